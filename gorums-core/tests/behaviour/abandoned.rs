@@ -27,7 +27,7 @@ impl Jobs for () {
         match how.as_str() {
             "hangs" => pending().await,
             "is busy" => busy().await,
-            "is busy until it is told" => tokio::select! {
+            "is busy until cancelled" => tokio::select! {
                 biased;
                 () = busy() => {}
                 () = ctx.cancelled() => {}
@@ -36,7 +36,7 @@ impl Jobs for () {
                 let stream_task = task::id();
                 task::yield_now().await;
                 if task::id() == stream_task {
-                    return Err(Status::aborted("the handler has gone on in the task of its stream"));
+                    return Err(Status::aborted("the handler is still running in its stream's task"));
                 }
             }
             _ => {}
@@ -81,7 +81,7 @@ async fn assert_frees_its_turn(node: &gorums_core::Node, how: &str) {
 
 // Busy handlers keep a paused clock from advancing.
 #[tokio::test]
-async fn a_handler_is_dropped_at_its_deadline_wherever_it_waits() {
+async fn handler_is_dropped_at_deadline_at_any_await_point() {
     let (_cluster, plain) = serve(|server| server.drop_abandoned_handlers(true)).await;
     let (_cluster, intercepted) =
         serve(|server| server.drop_abandoned_handlers(true).interceptor(stall)).await;
@@ -95,13 +95,13 @@ async fn a_handler_is_dropped_at_its_deadline_wherever_it_waits() {
 }
 
 #[tokio::test]
-async fn a_busy_handler_is_told_of_its_deadline() {
+async fn busy_handler_is_notified_of_deadline() {
     let (_cluster, node) = serve(|server| server).await;
-    assert_frees_its_turn(&node, "is busy until it is told").await;
+    assert_frees_its_turn(&node, "is busy until cancelled").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_interceptor_sees_the_error_of_a_dropped_handler() {
+async fn interceptor_sees_error_of_dropped_handler() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let codes = seen.clone();
     let record = move |call: ServerCall, next: Next| {
@@ -116,7 +116,7 @@ async fn an_interceptor_sees_the_error_of_a_dropped_handler() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn interceptors_finish_once_they_have_passed_the_call_on() {
+async fn interceptors_run_to_completion_after_calling_next() {
     // The inner interceptor's flush outlasts the deadline even if the handler returns immediately.
     for (how, code) in
         [("returns", Code::Ok), ("hangs", Code::DeadlineExceeded), ("hangs before", Code::DeadlineExceeded)]
@@ -148,7 +148,7 @@ async fn interceptors_finish_once_they_have_passed_the_call_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_leaves_the_task_of_its_stream_at_its_first_await() {
+async fn handler_leaves_stream_task_at_first_await() {
     for drops in [false, true] {
         let (_cluster, plain) = serve(move |server| server.drop_abandoned_handlers(drops)).await;
         plain.run("moves".into()).await.unwrap();
@@ -160,7 +160,7 @@ async fn a_handler_leaves_the_task_of_its_stream_at_its_first_await() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_handler_frees_its_turn_although_another_task_has_its_context() {
+async fn dropped_handler_frees_turn_while_another_task_holds_context() {
     const DELEGATE: Method<(), ()> = Method::prost("test.Delegating.Run", CallType::Rpc);
     let delegate = async |_, ctx: ServerContext, ()| {
         let hang = async move {

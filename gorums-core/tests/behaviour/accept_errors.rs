@@ -38,7 +38,7 @@ async fn failed_connections_neither_delay_others_nor_flood_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_listener_that_always_fails_is_polled_at_a_bounded_rate() {
+async fn failing_listener_is_polled_at_bounded_rate() {
     for (kind, limit) in [
         (ErrorKind::ConnectionAborted, 1_034),
         (ErrorKind::ConnectionRefused, 10),
@@ -57,7 +57,7 @@ async fn a_listener_that_always_fails_is_polled_at_a_bounded_rate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn occasional_errors_never_add_up_to_a_pause() {
+async fn occasional_errors_do_not_pause_accepting() {
     let start = Instant::now();
     let incoming = stream::iter(0..2_000).then(|_| async {
         sleep(200 * MS).await;

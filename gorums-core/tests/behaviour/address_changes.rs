@@ -8,7 +8,7 @@ use gorums_core::testing::Network;
 use gorums_core::{Configuration, System};
 
 #[tokio::test(start_paused = true)]
-async fn a_member_does_not_move_itself_to_an_address_where_nobody_answers() {
+async fn member_cannot_move_itself_to_unreachable_address() {
     let network = Network::new();
     let addresses = [1, 2, 3].map(|id| (id, format!("node{id}:1")));
     let first = View::first(addresses.clone());

@@ -10,46 +10,47 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::*;
 
-fn asked(node: &Test) -> usize {
+fn request_count(node: &Test) -> usize {
     node.seen.texts.lock().unwrap().len()
 }
 
 /// Over the slow link, the cancelled handler's reply arrives during the next attempt.
 #[tokio::test(start_paused = true)]
-async fn an_attempt_that_hangs_is_cancelled_and_repeated_where_that_is_safe() {
+async fn hung_attempt_is_cancelled_and_retried_only_if_idempotent() {
     for (method, attempts) in [(&SAFE, 3), (&ECHO, 1)] {
-        let ((mut cluster, far), local) = (faulty(Transport::Memory, 1).await, Test::new(1));
+        let (mut cluster, remote) = faulty(Transport::Memory, 1).await;
         cluster.faults(1).set_link(SECOND / 10, 1 << 30);
-        let own = Configuration::builder().local_node(1, local.clone()).connect_lazy().unwrap();
-        for (nodes, service) in [(cluster.configuration(), &far[0]), (own, &local)] {
+        let local = Test::new(1);
+        let in_process = Configuration::builder().local_node(1, local.clone()).connect_lazy().unwrap();
+
+        for (nodes, service) in [(cluster.configuration(), &remote[0]), (in_process, &local)] {
             let start = Instant::now();
             let call = nodes.nodes()[0].rpc(method, text("hang"));
             let error = call.retry(Retry::up_to(3).attempt_timeout(SECOND)).await.unwrap_err();
-            assert!(
-                matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(),
-                "{error}"
-            );
+            assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error}");
+            assert!(error.is_ambiguous(), "{error}");
             assert_eq!(start.elapsed().as_secs(), attempts);
 
             sleep(SECOND).await;
-            assert_eq!((asked(service) as u64, service.seen.cancelled.load(SeqCst)), (attempts, attempts));
+            assert_eq!(request_count(service) as u64, attempts);
+            assert_eq!(service.seen.cancelled.load(SeqCst), attempts);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn attempts_that_wait_behind_a_busy_handler_are_all_withdrawn() {
+async fn attempts_queued_behind_busy_handler_are_withdrawn() {
     let (mut cluster, services) = faulty(Transport::Memory, 1).await;
     let node = cluster.configuration().nodes()[0].clone();
     let _busy = node.rpc(&ECHO, text("sleep:4500")).send();
     let _between = node.rpc(&ECHO, text("x")).send();
 
     node.rpc(&SAFE, text("x")).retry(Retry::until_deadline().attempt_timeout(SECOND)).await.unwrap();
-    assert_eq!(asked(&services[0]), 3);
+    assert_eq!(request_count(&services[0]), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broadcast_without_a_timeout_reaches_a_node_once_after_an_hour() {
+async fn broadcast_without_timeout_is_delivered_once_after_long_outage() {
     let (mut cluster, services) = faulty(Transport::Memory, 3).await;
     cluster.faults(3).set_both(Traffic::Hold);
     let retry = Retry::until_deadline().attempt_timeout(SECOND);
@@ -60,18 +61,20 @@ async fn a_broadcast_without_a_timeout_reaches_a_node_once_after_an_hour() {
     let message =
         spawn(nodes.multicast(&NOTE, text("x")).wait_for_ready(true).no_timeout().all().into_future());
     sleep(3_600 * SECOND).await;
-    assert!(!rest.is_finished() && nodes.nodes()[2].stats().queue.queued <= 2);
+    assert!(!rest.is_finished());
+    assert!(nodes.nodes()[2].stats().queue.queued <= 2);
 
     cluster.faults(3).set_both(Traffic::Forward);
     message.await.unwrap().unwrap();
     sleep(5 * SECOND).await;
-    assert_eq!(services.iter().map(asked).collect::<Vec<_>>(), [2; 3]);
+    assert_eq!(services.iter().map(request_count).collect::<Vec<_>>(), [2; 3]);
     assert_eq!(*services[2].seen.last_remaining.lock().unwrap(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rejected_reply_is_asked_for_again_where_that_is_safe() {
-    let (transient, permanent) = (Status::unavailable("not yet"), Status::data_loss("forged"));
+async fn rejected_reply_is_retried_only_when_safe() {
+    let transient = Status::unavailable("not yet");
+    let permanent = Status::data_loss("forged");
 
     for (method, request, rejection, attempts) in [
         (&SAFE, "x", &transient, 3),
@@ -81,19 +84,21 @@ async fn a_rejected_reply_is_asked_for_again_where_that_is_safe() {
         (&ECHO, "panic", &transient, 1),
     ] {
         let (mut cluster, services) = faulty(Transport::Memory, 1).await;
-        let (mut seen, rejection) = (0, rejection.clone());
+        let mut seen = 0;
+        let rejection = rejection.clone();
         let call = cluster.configuration().quorum_call(method, text(request)).map_reply(move |_, node| {
             seen += 1;
             if seen < 3 { Err(NodeError::from_status(node, rejection.clone())) } else { Ok(text("good")) }
         });
 
         let result = call.retry(Retry::up_to(3)).all().await;
-        assert_eq!((result.is_ok(), asked(&services[0])), (attempts == 3, attempts), "{request}");
+        assert_eq!(result.is_ok(), attempts == 3, "{request}");
+        assert_eq!(request_count(&services[0]), attempts, "{request}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_lacks_the_method_is_passed_and_misses_messages() {
+async fn node_without_method_is_skipped_by_failover_and_misses_messages() {
     let server = |id| if id == 1 { Server::builder() } else { Server::builder().add_service(Test::new(2)) };
     let mut cluster = Cluster::in_memory(2, server).await;
     let nodes = cluster.configuration();
@@ -108,17 +113,19 @@ async fn a_node_that_lacks_the_method_is_passed_and_misses_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_too_long_is_no_answer_of_the_node() {
+async fn oversized_request_is_rejected_at_caller() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let error = cluster.configuration().nodes()[0].rpc(&ECHO, text(&"x".repeat(5 << 20))).await.unwrap_err();
     assert!(error.kind().to_string().starts_with("refused at the caller: a request of"), "{error}");
-    assert_eq!((error.status().unwrap().code(), error.is_ambiguous()), (tonic::Code::OutOfRange, false));
+    assert_eq!(error.status().unwrap().code(), tonic::Code::OutOfRange);
+    assert!(!error.is_ambiguous());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_names_the_limit_that_has_passed() {
+async fn error_distinguishes_attempt_timeout_from_deadline() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
-    let (nodes, retry) = (cluster.configuration(), Retry::until_deadline().attempt_timeout(SECOND));
+    let nodes = cluster.configuration();
+    let retry = Retry::until_deadline().attempt_timeout(SECOND);
     let call = |request| nodes.quorum_call(&ECHO, text(request)).retry(retry);
     let each = nodes
         .each(|_| std::future::pending::<Result<(), Status>>())
@@ -143,9 +150,11 @@ async fn an_error_names_the_limit_that_has_passed() {
         nodes.nodes()[0].rpc(&ECHO, text("hang")).retry(retry).await.unwrap_err().to_string(),
         each.majority().await.unwrap_err().to_string(),
     ] {
-        assert!(text.contains("`attempt_timeout`") && !text.contains("deadline"), "{text}");
+        assert!(text.contains("`attempt_timeout`"), "{text}");
+        assert!(!text.contains("deadline"), "{text}");
     }
 
     let text = call("hang").timeout(SECOND / 2).first().await.unwrap_err().to_string();
-    assert!(text.contains("deadline passed") && !text.contains("attempt"), "{text}");
+    assert!(text.contains("deadline passed"), "{text}");
+    assert!(!text.contains("attempt"), "{text}");
 }

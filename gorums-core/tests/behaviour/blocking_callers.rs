@@ -57,28 +57,29 @@ impl Wake for Signal {
 
 /// Runs a future on a minimal executor that is independent of Tokio.
 fn block_on<T>(future: impl IntoFuture<Output = T>) -> T {
-    let ((wake, woken), mut future) = (channel(), pin!(future.into_future()));
+    let (wake, woken) = channel();
+    let mut future = pin!(future.into_future());
     let waker = Waker::from(Arc::new(Signal(wake)));
 
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return output;
         }
-        woken.recv_timeout(PATIENCE).expect("the future is never woken");
+        woken.recv_timeout(PATIENCE).expect("the future was never woken");
     }
 }
 
 /// Runs `wrapper` in a task of one runtime, while another runtime serves its nodes and drives its timers.
 fn in_a_task(wrapper: fn(&Configuration)) {
-    let [own, application] =
+    let [background, application] =
         [(); 2].map(|()| Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap());
-    let (_cluster, nodes) = own.block_on(async {
+    let (_cluster, nodes) = background.block_on(async {
         let mut cluster = Cluster::in_memory(3, |_| Server::builder().add_service(FeedServer::new(()))).await;
         let nodes = cluster.configure(|builder| builder.timeout(PATIENCE).admission_control(false)).unwrap();
         (cluster, nodes)
     });
 
-    let timers = own.handle().clone();
+    let timers = background.handle().clone();
     let task = application.spawn(async move {
         let _entered = timers.enter();
         wrapper(&nodes);
@@ -87,7 +88,7 @@ fn in_a_task(wrapper: fn(&Configuration)) {
 }
 
 #[test]
-fn replies_that_have_arrived() {
+fn block_on_reads_buffered_replies() {
     in_a_task(|nodes| {
         let calls: Vec<_> = (0..ROUNDS).map(|_| nodes.ping().send()).collect();
         let mut numbers = nodes.nodes()[0].count().send();
@@ -101,7 +102,7 @@ fn replies_that_have_arrived() {
 }
 
 #[test]
-fn each_kind_of_call() {
+fn block_on_completes_every_kind_of_call() {
     in_a_task(|nodes| {
         for _ in 0..ROUNDS {
             block_on(nodes.wait_connected()).unwrap();
@@ -117,7 +118,7 @@ fn each_kind_of_call() {
 }
 
 #[test]
-fn calls_that_end_by_a_timer() {
+fn block_on_completes_calls_that_time_out() {
     in_a_task(|nodes| {
         for _ in 0..ROUNDS {
             block_on(nodes.wait_connected()).unwrap();

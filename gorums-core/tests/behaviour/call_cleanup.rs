@@ -18,15 +18,15 @@ const SHORT: Duration = Duration::from_millis(100);
 async fn with_one_down() -> (Cluster, Configuration) {
     let cluster = Cluster::start(2).await;
     // Do not use a recently freed port, because another test's server could bind it.
-    let nobody = "127.0.0.1:1".to_owned();
-    let addresses = cluster.addresses.iter().map(ToString::to_string).chain([nobody]);
+    let unreachable = "127.0.0.1:1".to_owned();
+    let addresses = cluster.addresses.iter().map(ToString::to_string).chain([unreachable]);
     let builder = small_limits(Configuration::builder().nodes(addresses));
     (cluster, builder.connect_lazy().unwrap())
 }
 
 fn small_limits(builder: ConfigurationBuilder) -> ConfigurationBuilder {
-    let often = Backoff { initial: Duration::from_millis(5), max: Duration::from_millis(5) };
-    builder.backoff(often).queue_limit(16 << 10)
+    let backoff = Backoff { initial: Duration::from_millis(5), max: Duration::from_millis(5) };
+    builder.backoff(backoff).queue_limit(16 << 10)
 }
 
 /// Like [`with_one_down`], but in memory, so that the live nodes can reply on a paused clock.
@@ -39,7 +39,7 @@ async fn in_memory_with_one_down() -> (gorums_core::testing::Cluster, Configurat
 
 /// Fills the queue of node 3, which is down, with fire-and-forget messages. Returns a configuration with only
 /// that node, and the number of messages that fit.
-fn full(configuration: &Configuration, timeout: Duration) -> (Configuration, u64) {
+fn fill_queue(configuration: &Configuration, timeout: Duration) -> (Configuration, u64) {
     let down = configuration.take(3).without([1, 2]);
     let note = || down.multicast(&NOTE, text("x")).wait_for_ready(true).timeout(timeout);
     let taken = std::iter::repeat_with(|| note().send()).take_while(Result::is_ok).count();
@@ -47,7 +47,7 @@ fn full(configuration: &Configuration, timeout: Duration) -> (Configuration, u64
     (down, taken as u64)
 }
 
-async fn nothing_is_left(configuration: &Configuration) {
+async fn assert_nothing_left(configuration: &Configuration) {
     assert_eq!(configuration.pending(), 0);
     for node in configuration {
         assert_eq!(node.pending(), 0, "{node}");
@@ -62,7 +62,7 @@ async fn nothing_is_left(configuration: &Configuration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_success() {
+async fn successful_call_leaves_nothing_behind() {
     let (_cluster, configuration) = in_memory_with_one_down().await;
     let call = configuration.quorum_call(&ECHO, text("x")).wait_for_ready(true).timeout(SHORT);
     call.majority().await.unwrap();
@@ -70,44 +70,44 @@ async fn after_success() {
 
     // The request for node 3 stays queued, but only until its deadline.
     assert_eq!(configuration.nodes()[2].stats().queue.queued, 1);
-    nothing_is_left(&configuration).await;
+    assert_nothing_left(&configuration).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_deadline() {
+async fn timed_out_call_leaves_nothing_behind() {
     let (_cluster, configuration) = in_memory_with_one_down().await;
 
     let call = configuration.quorum_call(&ECHO, text("x")).wait_for_ready(true).timeout(SHORT);
     let error = call.all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
-    assert!(!error.nodes()[0].is_ambiguous(), "it was never sent");
+    assert!(!error.nodes()[0].is_ambiguous(), "the request was never sent");
     assert_eq!(configuration.nodes()[2].stats().queue.queued, 0);
-    nothing_is_left(&configuration).await;
+    assert_nothing_left(&configuration).await;
 }
 
 #[tokio::test]
-async fn after_a_drop_in_mid_call() {
+async fn dropped_call_leaves_nothing_behind() {
     let (_cluster, configuration) = with_one_down().await;
     let replies = configuration.quorum_call(&ECHO, text("hang")).wait_for_ready(true).send();
     assert_eq!(configuration.nodes()[2].stats().queue.queued, 1);
 
     drop(replies);
     assert_eq!(configuration.nodes()[2].stats().queue.queued, 0);
-    nothing_is_left(&configuration).await;
+    assert_nothing_left(&configuration).await;
 }
 
 #[tokio::test]
-async fn after_an_impossible_quorum() {
+async fn unreachable_quorum_leaves_nothing_behind() {
     let (_cluster, configuration) = with_one_down().await;
     let error = within("all", configuration.quorum_call(&ECHO, text("x")).all()).await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
-    nothing_is_left(&configuration).await;
+    assert_nothing_left(&configuration).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_full_queue() {
+async fn queue_overflow_leaves_nothing_behind() {
     let (_cluster, configuration) = with_one_down().await;
-    let (down, _) = full(&configuration, SHORT);
+    let (down, _) = fill_queue(&configuration, SHORT);
     let note = || down.multicast(&NOTE, text("x")).wait_for_ready(true).timeout(SHORT);
 
     let error = note().send().unwrap_err();
@@ -120,15 +120,15 @@ async fn after_a_full_queue() {
 
     let waited = within("its deadline", note().timeout(SHORT).all()).await.unwrap_err();
     assert_eq!(waited.kind(), QuorumErrorKind::DeadlineExceeded, "{waited}");
-    nothing_is_left(&configuration).await;
+    assert_nothing_left(&configuration).await;
 }
 
 /// `queued()` waits only until the queue has room or the deadline passes. It does not wait for the message to
 /// be written.
 #[tokio::test(start_paused = true)]
-async fn queued_messages_wait_for_room_only() {
+async fn queued_waits_only_for_room() {
     let (_cluster, configuration) = with_one_down().await;
-    let (down, taken) = full(&configuration, 2 * SHORT);
+    let (down, taken) = fill_queue(&configuration, 2 * SHORT);
     let note = || down.multicast(&NOTE, text("x")).wait_for_ready(true);
 
     let late = within("the deadline", note().timeout(SHORT / 2).queued()).await.unwrap_err();
@@ -137,7 +137,7 @@ async fn queued_messages_wait_for_room_only() {
 
     // The queue may notice the expired deadline before the caller does, when another call checks for room.
     let mut waits = Box::pin(note().timeout(SHORT / 4).queued());
-    assert!(waits.as_mut().now_or_never().is_none(), "there is no room");
+    assert!(waits.as_mut().now_or_never().is_none(), "the queue should be full");
     tokio::time::advance(SHORT / 2).await;
     note().overflow(Overflow::Fail).send().unwrap_err();
     let late = waits.await.unwrap_err();
@@ -149,14 +149,14 @@ async fn queued_messages_wait_for_room_only() {
     // Room frees up when the earlier messages expire.
     within("room", note().timeout(10 * SHORT).queued()).await.unwrap();
     for _ in 1..taken {
-        note().timeout(SHORT).queued().await.expect("there is room");
+        note().timeout(SHORT).queued().await.expect("the queue should have room");
     }
-    nothing_is_left(&configuration).await;
+    assert_nothing_left(&configuration).await;
 }
 
 /// G5: a message does not count as queued if its node goes down while it is waiting for room.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_goes_has_not_taken_what_waited_for_room() {
+async fn message_waiting_for_room_fails_when_node_goes_down() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     let node = configuration.node(1).unwrap();
@@ -169,10 +169,10 @@ async fn a_node_that_goes_has_not_taken_what_waited_for_room() {
     }
 
     let mut waits = Box::pin(message().queued());
-    assert!(waits.as_mut().now_or_never().is_none(), "there is no room");
+    assert!(waits.as_mut().now_or_never().is_none(), "the queue should be full");
 
     cluster.kill(1).await;
-    let error = within("the end", waits).await.unwrap_err();
+    let error = within("the failure", waits).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
 
     drop(configuration);
@@ -182,30 +182,31 @@ async fn a_node_that_goes_has_not_taken_what_waited_for_room() {
 /// G2, G5: a call that can succeed without a down node does not wait for room in that node's queue, and the
 /// request is counted as missed.
 #[tokio::test]
-async fn what_has_no_room_when_a_quorum_is_reached_is_missed_and_counted() {
+async fn request_without_room_at_quorum_is_counted_as_missed() {
     let (cluster, configuration) = with_one_down().await;
-    let (down, taken) = full(&configuration, 60 * SECOND);
+    let (down, taken) = fill_queue(&configuration, 60 * SECOND);
     let node = &down.nodes()[0];
     let before = node.stats();
 
     let call = configuration.multicast(&NOTE, crate::common::number(7));
-    within("the others", call.wait_for_ready(true).timeout(60 * SECOND).majority()).await.unwrap();
+    within("a majority", call.wait_for_ready(true).timeout(60 * SECOND).majority()).await.unwrap();
     let call =
         configuration.quorum_call(&ECHO, crate::common::number(8)).wait_for_ready(true).timeout(60 * SECOND);
-    within("the others", call.majority()).await.unwrap();
-    eventually("the others have it", || (0..2).all(|node| cluster.seen(node) == [7, 8])).await;
+    within("a majority", call.majority()).await.unwrap();
+    eventually("the live nodes receive both", || (0..2).all(|node| cluster.seen(node) == [7, 8])).await;
 
     let after = node.stats();
-    assert_eq!((after.missed, after.queue.queued), (before.missed + 2, taken), "{after:?}");
+    assert_eq!(after.missed, before.missed + 2, "{after:?}");
+    assert_eq!(after.queue.queued, taken, "{after:?}");
     assert_eq!(after.queue.failed, before.queue.failed + 2, "{after:?}");
     within("close", configuration.abort()).await;
 }
 
 /// G6: each message is counted once, under its final outcome.
 #[tokio::test]
-async fn a_message_that_waits_for_room_is_counted_once() {
+async fn message_waiting_for_room_is_counted_once() {
     let (_cluster, configuration) = with_one_down().await;
-    let (down, taken) = full(&configuration, 2 * SECOND);
+    let (down, taken) = fill_queue(&configuration, 2 * SECOND);
     let node = &down.nodes()[0];
     let counts = || {
         let counts = node.stats().queue;
@@ -216,28 +217,31 @@ async fn a_message_that_waits_for_room_is_counted_once() {
     assert_eq!(counts(), (taken + 1, 1, taken));
 
     let message = || down.multicast(&NOTE, text("x")).wait_for_ready(true);
-    let (mut queued, mut awaited) = (Box::pin(message().queued()), Box::pin(message().all()));
-    assert!(queued.as_mut().now_or_never().is_none() && awaited.as_mut().now_or_never().is_none());
+    let mut queued = Box::pin(message().queued());
+    let mut awaited = Box::pin(message().all());
+    assert!(queued.as_mut().now_or_never().is_none());
+    assert!(awaited.as_mut().now_or_never().is_none());
     assert_eq!(counts(), (taken + 3, 1, taken + 2), "held by their calls");
 
     drop((queued, awaited));
-    assert_eq!(counts(), (taken + 3, 3, taken), "given up");
-    assert!(node.unicast(&NOTE, text("x")).wait_for_ready(true).send().is_err(), "which cannot wait");
+    assert_eq!(counts(), (taken + 3, 3, taken), "abandoned");
+
+    assert!(node.unicast(&NOTE, text("x")).wait_for_ready(true).send().is_err(), "`send` cannot wait");
     assert_eq!(counts(), (taken + 4, 4, taken));
 
     // Exhaust the task's cooperative budget, so that the next call has to yield first.
     while tokio::task::coop::consume_budget().now_or_never().is_some() {}
     assert!(message().queued().now_or_never().is_none());
-    assert_eq!(counts(), (taken + 5, 5, taken), "given up before others have run");
+    assert_eq!(counts(), (taken + 5, 5, taken), "abandoned while yielding");
     within("close", configuration.abort()).await;
 }
 
 /// A request that its call still holds is always queued. The overflow policy applies only to one-way
 /// messages.
 #[tokio::test]
-async fn a_call_with_replies_has_room_where_the_queue_is_full() {
+async fn two_way_call_is_queued_even_if_queue_is_full() {
     let (_cluster, configuration) = with_one_down().await;
-    let (down, taken) = full(&configuration, 60 * SECOND);
+    let (down, taken) = fill_queue(&configuration, 60 * SECOND);
 
     let policies = [Overflow::Fail, Overflow::Wait, Overflow::DropNewest, Overflow::DropOldest];
     let calls = policies.map(|overflow| {
@@ -246,7 +250,8 @@ async fn a_call_with_replies_has_room_where_the_queue_is_full() {
     });
 
     let queue = down.nodes()[0].stats().queue;
-    assert_eq!((queue.queued, queue.dropped), (taken + 4, 0));
+    assert_eq!(queue.queued, taken + 4);
+    assert_eq!(queue.dropped, 0);
 
     drop(calls);
     within("close", configuration.abort()).await;
@@ -254,7 +259,7 @@ async fn a_call_with_replies_has_room_where_the_queue_is_full() {
 
 /// There is a limit on calls that have been sent but are not being awaited yet.
 #[tokio::test(start_paused = true)]
-async fn calls_that_are_sent_ahead_take_sixteen_times_the_limit() {
+async fn unawaited_calls_are_capped_at_sixteen_times_queue_limit() {
     let (_cluster, configuration) = with_one_down().await;
     let node = configuration.node(3).unwrap();
     let call = || node.rpc(&ECHO, text(&"x".repeat(1 << 10))).wait_for_ready(true).timeout(SHORT);
@@ -270,12 +275,12 @@ async fn calls_that_are_sent_ahead_take_sixteen_times_the_limit() {
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error}");
 
     drop(sent);
-    nothing_is_left(&configuration).await;
+    assert_nothing_left(&configuration).await;
 }
 
 /// A node drops a request whose deadline has passed, which counts as a miss even though the call succeeded.
 #[tokio::test(start_paused = true)]
-async fn a_request_that_expires_at_a_node_is_missed() {
+async fn request_that_expires_at_node_counts_as_missed() {
     let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     let node = configuration.node(3).unwrap();
@@ -286,7 +291,8 @@ async fn a_request_that_expires_at_a_node_is_missed() {
     node.rpc(&ECHO, text("next")).await.unwrap();
 
     assert_eq!(*nodes[2].seen.texts.lock().unwrap(), ["sleep:3000", "next"]);
-    assert_eq!((node.stats().missed, configuration.node(1).unwrap().stats().missed), (1, 0));
+    assert_eq!(node.stats().missed, 1);
+    assert_eq!(configuration.node(1).unwrap().stats().missed, 0);
 
     drop(configuration);
     cluster.finish().await;
@@ -294,7 +300,7 @@ async fn a_request_that_expires_at_a_node_is_missed() {
 
 /// An expired one-way message also counts as missed, even though its sender does not wait for a reply.
 #[tokio::test(start_paused = true)]
-async fn a_one_way_message_that_expires_at_a_node_is_missed() {
+async fn one_way_message_that_expires_at_node_counts_as_missed() {
     let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
@@ -314,7 +320,7 @@ async fn a_one_way_message_that_expires_at_a_node_is_missed() {
 /// If a call succeeds and a node never confirms the request that it was sent, the request counts as missed
 /// exactly once.
 #[tokio::test(start_paused = true)]
-async fn a_straggler_that_is_never_confirmed_is_missed_once() {
+async fn unconfirmed_straggler_counts_as_missed_once() {
     for (cause, request) in
         [("late error", "fail:3"), ("broken stream", "x"), ("deadline", "x"), ("nothing", "x")]
     {
@@ -346,7 +352,7 @@ async fn a_straggler_that_is_never_confirmed_is_missed_once() {
 
 /// An error that arrives before the quorum also counts as a miss, but only if the call succeeds.
 #[tokio::test(start_paused = true)]
-async fn a_node_misses_only_calls_that_succeed() {
+async fn only_successful_calls_count_as_missed() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
@@ -366,7 +372,7 @@ async fn a_node_misses_only_calls_that_succeed() {
 
 /// A caller that detaches a call may never see an error, so only the `missed` counter reveals the lost write.
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_refused_as_overloaded_and_then_detached_is_missed() {
+async fn detached_call_rejected_as_overloaded_counts_as_missed() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
@@ -381,35 +387,39 @@ async fn a_call_that_is_refused_as_overloaded_and_then_detached_is_missed() {
 
     let hurried = || call().timeout(SHORT);
     hurried().staged(gorums_core::Stage::after(SECOND)).send().detach().await;
-    assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 1, before.missed));
+    assert_eq!(node.stats().refused, before.refused + 1);
+    assert_eq!(node.stats().missed, before.missed);
 
     hurried().map_request(|_, _| None).send().detach().await;
-    assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 2, before.missed), "skipped");
+    assert_eq!(node.stats().refused, before.refused + 2, "skipped");
+    assert_eq!(node.stats().missed, before.missed, "skipped");
 
     hurried().send().detach().await;
-    assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 3, before.missed + 1));
+    assert_eq!(node.stats().refused, before.refused + 3);
+    assert_eq!(node.stats().missed, before.missed + 1);
 }
 
 /// Each call that succeeds without a node counts as exactly one miss for that node. No other call does.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_down_misses_the_calls_that_succeed_without_it() {
+async fn down_node_misses_calls_that_succeed_without_it() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
     let node = configuration.node(1).unwrap();
     let call = || configuration.quorum_call(&ECHO, text("x"));
-    let again = || call().retry(Retry::up_to(3));
+    let with_retries = || call().retry(Retry::up_to(3));
 
     cluster.kill(1).await;
     call().majority().await.unwrap();
     tokio::time::sleep(SECOND).await;
-    assert_eq!(node.stats().missed, 1, "left to the queue, until it was clear that the node is down");
+    assert_eq!(node.stats().missed, 1, "queued until the node was known to be down");
 
     call().majority().await.unwrap();
-    assert_eq!(node.stats().missed, 2, "refused at once");
-    again().majority().await.unwrap();
-    assert_eq!(node.stats().missed, 3, "to be asked again");
-    for call in [call(), again()] {
+    assert_eq!(node.stats().missed, 2, "rejected immediately");
+    with_retries().majority().await.unwrap();
+    assert_eq!(node.stats().missed, 3, "waiting for a retry");
+
+    for call in [call(), with_retries()] {
         let before = node.stats().missed;
         let (_, stragglers) = call.majority().with_stragglers().await.unwrap();
         assert!(stragglers.into_map().await.values().any(Result::is_err));
@@ -420,37 +430,37 @@ async fn a_node_that_is_down_misses_the_calls_that_succeed_without_it() {
     assert_eq!(node.stats().missed, 6, "one-way");
 
     call().all().await.unwrap_err();
-    again().all().await.unwrap_err();
+    with_retries().all().await.unwrap_err();
     node.rpc(&ECHO, text("x")).retry(Retry::up_to(3)).await.unwrap_err();
     configuration.multicast(&NOTE, text("x")).send().unwrap_err();
     node.rpc(&ECHO, text("x")).failover(&configuration).await.unwrap();
-    assert_eq!(node.stats().missed, 6, "calls that failed, or needed any one node");
+    assert_eq!(node.stats().missed, 6, "calls that failed, or that any node could serve");
 
     let (_, stragglers) = call().retry(Retry::up_to(100)).majority().with_stragglers().await.unwrap();
     cluster.start(1).await;
     assert!(stragglers.into_map().await.values().all(Result::is_ok));
-    assert_eq!(node.stats().missed, 6, "it got the request in the end");
+    assert_eq!(node.stats().missed, 6, "the node eventually received the request");
 
     drop(configuration);
     cluster.finish().await;
 }
 
 #[tokio::test]
-async fn after_closing() {
+async fn closing_leaves_nothing_behind() {
     let (_cluster, configuration) = with_one_down().await;
     let hanging = configuration.quorum_call(&ECHO, text("hang")).wait_for_ready(true).send();
 
     within("close", configuration.close()).await;
     let error = within("closed", hanging.all()).await.unwrap_err();
     assert!(error.nodes().iter().any(|error| matches!(error.kind(), NodeErrorKind::Closed)), "{error}");
-    nothing_is_left(&configuration).await;
+    assert_nothing_left(&configuration).await;
 
     let error = configuration.quorum_call(&ECHO, text("x")).first().await.unwrap_err();
     assert_eq!(error.nodes().len(), 3);
 }
 
 #[tokio::test]
-async fn what_was_sent_before_the_last_handle_is_dropped_still_arrives() {
+async fn sent_messages_arrive_after_last_handle_is_dropped() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
 

@@ -69,7 +69,7 @@ fn calls_back() -> impl Service {
 }
 
 #[tokio::test]
-async fn a_handler_calls_its_caller_back() {
+async fn handler_calls_its_caller_back() {
     let mut cluster = Cluster::over_tcp(1, |_| Server::builder().add_service(calls_back())).await;
     let test = Test::new(1);
     let configuration = client(&mut cluster, &test);
@@ -98,7 +98,7 @@ fn offers_safe(test: Test) -> impl Service {
 /// A server cannot call a method that the client does not offer as a callback, even if the client serves it
 /// elsewhere.
 #[tokio::test]
-async fn only_what_is_offered_can_be_called() {
+async fn server_can_call_only_offered_methods() {
     let (mut cluster, _) = faulty(Transport::Tcp, 1).await;
     let test = Test::new(1);
     let elsewhere = Server::builder().add_service(test.clone()).bind("127.0.0.1:0").await.unwrap();
@@ -116,7 +116,8 @@ async fn only_what_is_offered_can_be_called() {
     assert_eq!(error.status().unwrap().code(), gorums_core::Code::Unimplemented);
 
     let replies: Vec<_> = clients.streaming_call(&COUNT, number(3)).send().collect().await;
-    assert!(replies.len() == 1 && replies[0].result.is_err(), "{replies:?}");
+    assert_eq!(replies.len(), 1, "{replies:?}");
+    assert!(replies[0].result.is_err(), "{replies:?}");
 
     client.unicast(&NOTE, number(8)).await.unwrap();
     client.rpc(&SAFE, text("offered")).await.unwrap();
@@ -130,7 +131,7 @@ async fn only_what_is_offered_can_be_called() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_goes_is_gone_and_its_calls_end() {
+async fn disconnected_client_is_removed_and_its_calls_fail() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let test = Test::new(1);
     let configuration = client(&mut cluster, &test);
@@ -147,7 +148,7 @@ async fn a_client_that_goes_is_gone_and_its_calls_end() {
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
 
     let error = with_client.quorum_call(&ECHO, text("x")).all().await.unwrap_err();
-    assert_eq!(error.kind(), QuorumErrorKind::Incomplete, "the old node stays gone");
+    assert_eq!(error.kind(), QuorumErrorKind::Incomplete, "the old node stays disconnected");
 
     // When the client reconnects, the server sees it as a new node.
     let node = configuration.node(1).unwrap();
@@ -170,7 +171,7 @@ async fn a_client_that_goes_is_gone_and_its_calls_end() {
 
 /// G1 holds for callbacks, even across reconnects and when handlers release their turn.
 #[tokio::test]
-async fn calls_back_keep_their_order() {
+async fn callbacks_are_handled_in_order() {
     let (mut cluster, _) = faulty(Transport::Tcp, 1).await;
     let test = Test::new(1);
     let configuration = client(&mut cluster, &test);
@@ -208,22 +209,22 @@ async fn calls_back_keep_their_order() {
 }
 
 /// Returns a service whose handler holds its turn until `resume` is notified, and then calls its caller back.
-fn calls_back_later(told: Arc<tokio::sync::Notify>) -> ServiceFn {
+fn calls_back_later(resume: Arc<tokio::sync::Notify>) -> ServiceFn {
     service_fn(move |methods| {
-        methods.two_way(&ECHO, &told, |told, ctx, request| async move {
-            told.notified().await;
+        methods.two_way(&ECHO, &resume, |resume, ctx, request| async move {
+            resume.notified().await;
             let caller = ctx.caller().ok_or_else(|| Status::failed_precondition("offers no services"))?;
             Ok(caller.rpc(&ECHO, request).await?)
         });
-        methods.one_way(&NOTE, &told, |_, ctx, _| async move { drop(ctx) });
+        methods.one_way(&NOTE, &resume, |_, ctx, _| async move { drop(ctx) });
     })
 }
 
 /// Requests queued behind a handler do not block the callback reply that the handler is waiting for.
 #[tokio::test(start_paused = true)]
-async fn a_full_stream_carries_replies_all_the_same() {
-    let told = Arc::new(tokio::sync::Notify::new());
-    let mut cluster = cluster_of(&[calls_back_later(told.clone())]).await;
+async fn full_stream_still_carries_callback_replies() {
+    let resume = Arc::new(tokio::sync::Notify::new());
+    let mut cluster = cluster_of(&[calls_back_later(resume.clone())]).await;
     let test = Test::new(1);
     let configuration = client(&mut cluster, &test);
     configuration.wait_connected().await.unwrap();
@@ -231,18 +232,19 @@ async fn a_full_stream_carries_replies_all_the_same() {
     let call = node.rpc(&ECHO, text("x")).timeout(10 * SECOND).send();
 
     // Fill the stream, until three sends in a row fail.
-    let mut full = 0;
-    while full < 3 {
+    let mut failures = 0;
+    while failures < 3 {
         let bulk = crate::common::Text { text: "x".repeat(16 << 10), number: 0 };
-        full = if node.unicast(&NOTE, bulk).timeout(60 * SECOND).send().is_ok() { 0 } else { full + 1 };
-        if full > 0 {
+        let is_queued = node.unicast(&NOTE, bulk).timeout(60 * SECOND).send().is_ok();
+        failures = if is_queued { 0 } else { failures + 1 };
+        if failures > 0 {
             tokio::time::sleep(SECOND / 10).await;
         }
     }
     let sent = node.stats().queue.sent;
     assert!(sent > 128, "the stream is full after {sent} messages");
 
-    told.notify_one();
+    resume.notify_one();
     assert_eq!(call.await.unwrap().number, 1);
 
     drop(configuration);
@@ -251,12 +253,12 @@ async fn a_full_stream_carries_replies_all_the_same() {
 
 /// During shutdown, a server keeps reading its clients' replies, because handlers may be waiting for them.
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_calls_back_finishes_although_the_server_shuts_down() {
+async fn handler_finishes_callback_during_shutdown() {
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(calls_back())).await;
     let test = Test::new(1);
     let configuration = client(&mut cluster, &test);
     let call = configuration.node(1).unwrap().rpc(&ECHO, text("sleep:500")).send();
-    eventually("the call back", || !test.seen.texts.lock().unwrap().is_empty()).await;
+    eventually("the callback", || !test.seen.texts.lock().unwrap().is_empty()).await;
 
     let start = Instant::now();
     cluster.stop(1).await;
@@ -268,9 +270,10 @@ async fn a_handler_that_calls_back_finishes_although_the_server_shuts_down() {
 
 /// G3: calls to clients end when the server stops, regardless of other activity on their streams.
 #[tokio::test]
-async fn calls_to_clients_end_although_the_server_is_aborted() {
+async fn calls_to_clients_end_when_server_is_aborted() {
     let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
-    let (address, handle) = (server.local_addr().to_string(), server.handle());
+    let address = server.local_addr().to_string();
+    let handle = server.handle();
     let serving = spawn(server.serve());
 
     let test = Test::new(1);
@@ -280,10 +283,10 @@ async fn calls_to_clients_end_although_the_server_is_aborted() {
     let busy = configuration.quorum_call(&ECHO, text("sleep:60000")).send();
     let clients = clients(&handle, 1).await;
     let waits = clients.nodes()[0].rpc(&ECHO, text("hang")).timeout(3_600 * SECOND).send();
-    eventually("the call back", || !test.seen.texts.lock().unwrap().is_empty()).await;
+    eventually("the callback", || !test.seen.texts.lock().unwrap().is_empty()).await;
 
     handle.abort().await;
-    let error = within("the end", waits).await.unwrap_err();
+    let error = within("the failure", waits).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
 
     drop(busy);

@@ -34,7 +34,7 @@ async fn terminals_count_successes() {
 }
 
 #[tokio::test]
-async fn a_sent_call_is_a_stream_of_replies() {
+async fn sent_call_yields_stream_of_replies() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
 
@@ -54,7 +54,7 @@ async fn a_sent_call_is_a_stream_of_replies() {
 }
 
 #[tokio::test]
-async fn an_impossible_quorum_fails_at_once_and_names_the_nodes() {
+async fn impossible_quorum_fails_immediately_and_lists_nodes() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
 
@@ -71,13 +71,14 @@ async fn an_impossible_quorum_fails_at_once_and_names_the_nodes() {
     assert!(rest.quorum_call(&ECHO, text("fail:2")).all().await.is_ok());
 
     let error = configuration.quorum_call(&ECHO, text("x")).threshold(4).await.unwrap_err();
-    assert_eq!((error.kind(), error.needed()), (QuorumErrorKind::Incomplete, 4));
+    assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+    assert_eq!(error.needed(), 4);
     assert_eq!(configuration.pending(), 0);
 }
 
 /// Runs in memory on a paused clock, so that the other nodes always reply before the deadline.
 #[tokio::test(start_paused = true)]
-async fn a_deadline_ends_the_call_and_names_who_is_missing() {
+async fn deadline_ends_call_and_lists_late_nodes() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
 
@@ -85,7 +86,8 @@ async fn a_deadline_ends_the_call_and_names_who_is_missing() {
     let error = within("deadline", call).await.unwrap_err();
 
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
-    assert_eq!((error.replies(), error.nodes().len()), (2, 1));
+    assert_eq!(error.replies(), 2);
+    assert_eq!(error.nodes().len(), 1);
     assert_eq!(error.nodes()[0].node(), 3);
     assert!(matches!(error.nodes()[0].kind(), NodeErrorKind::DeadlineExceeded));
     assert!(error.nodes()[0].is_ambiguous());
@@ -97,7 +99,7 @@ async fn a_deadline_ends_the_call_and_names_who_is_missing() {
 }
 
 #[tokio::test]
-async fn dropping_a_call_removes_it_and_tells_the_handler() {
+async fn dropping_call_removes_it_and_cancels_handlers() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
     configuration.quorum_call(&ECHO, text("warm up")).all().await.unwrap();
@@ -111,12 +113,14 @@ async fn dropping_a_call_removes_it_and_tells_the_handler() {
     drop(replies);
     assert_eq!(configuration.pending(), 0);
     assert!(configuration.iter().all(|node| node.pending() == 0));
-    eventually("told", || cluster.nodes.iter().all(|node| node.seen.cancelled.load(Ordering::SeqCst) == 1))
-        .await;
+    eventually("cancelled", || {
+        cluster.nodes.iter().all(|node| node.seen.cancelled.load(Ordering::SeqCst) == 1)
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn errors_of_handlers() {
+async fn handler_errors_reach_caller_as_status_codes() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
@@ -178,13 +182,14 @@ async fn streaming_replies_end_with_the_handlers() {
     request.text = "fail".into();
     let replies: Vec<_> = configuration.streaming_call(&COUNT, request).send().collect().await;
     let failed = replies.iter().filter_map(|reply| reply.result.as_ref().err()).collect::<Vec<_>>();
-    assert_eq!((replies.len(), failed.len()), (4, 2));
+    assert_eq!(replies.len(), 4);
+    assert_eq!(failed.len(), 2);
     assert!(failed.iter().all(|error| error.status().unwrap().code() == Code::Aborted));
     assert_eq!(configuration.pending(), 0);
 }
 
 #[tokio::test]
-async fn a_correctable_call_rises_and_stops_early() {
+async fn correctable_call_reaches_each_level_and_stops_handlers() {
     let cluster = Cluster::start(2).await;
     let configuration = cluster.configuration();
 
@@ -215,17 +220,17 @@ async fn a_correctable_call_rises_and_stops_early() {
 }
 
 #[tokio::test]
-async fn a_correctable_call_gives_what_is_left_when_its_last_level_is_out_of_reach() {
+async fn correctable_call_keeps_lower_levels_when_final_level_is_unreachable() {
     let cluster = Cluster::start(2).await;
     // A socket that is bound but not listening refuses connections.
-    let nobody = tokio::net::TcpSocket::new_v4().unwrap();
-    nobody.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let addresses = cluster.addresses.iter().copied().chain([nobody.local_addr().unwrap()]);
+    let down = tokio::net::TcpSocket::new_v4().unwrap();
+    down.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let addresses = cluster.addresses.iter().copied().chain([down.local_addr().unwrap()]);
     let addresses = addresses.map(|address| address.to_string());
     let configuration = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
 
     let mut correctable = configuration.quorum_call(&ECHO, text("sleep:50")).correctable(3);
-    within("it is out of reach", async {
+    within("the call is done", async {
         while !correctable.is_done() {
             tokio::task::yield_now().await;
         }
@@ -239,7 +244,7 @@ async fn a_correctable_call_gives_what_is_left_when_its_last_level_is_out_of_rea
 
 /// G3: the deadline applies no matter how many replies are waiting to be read.
 #[tokio::test]
-async fn a_stream_that_never_ends_has_a_deadline() {
+async fn endless_stream_ends_at_deadline() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     let call = configuration.streaming_call(&COUNT, number(0)).timeout(Duration::from_millis(200));
@@ -260,7 +265,7 @@ async fn a_stream_that_never_ends_has_a_deadline() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_down_does_not_hold_up_a_majority() {
+async fn down_node_does_not_delay_majority() {
     let cluster = Cluster::start(2).await;
     let mut addresses: Vec<_> = cluster.addresses.iter().map(ToString::to_string).collect();
     let free = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
@@ -273,14 +278,15 @@ async fn a_node_that_is_down_does_not_hold_up_a_majority() {
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
     let down = error.nodes().iter().find(|error| error.node() == 3).unwrap();
     assert!(matches!(down.kind(), NodeErrorKind::Unavailable), "{error}");
-    assert!(!down.is_ambiguous() && error.is_transient());
+    assert!(!down.is_ambiguous());
+    assert!(error.is_transient());
 
     let error = Configuration::builder().nodes([free.to_string()]).connect().await.unwrap_err();
     assert!(error.to_string().contains(&free.to_string()), "{error}");
 }
 
 #[tokio::test]
-async fn a_local_node_answers_in_process() {
+async fn local_node_replies_in_process() {
     let cluster = Cluster::start(2).await;
     let local = crate::common::Test::new(3);
     let configuration = Configuration::builder()
@@ -299,7 +305,7 @@ async fn a_local_node_answers_in_process() {
 }
 
 #[tokio::test]
-async fn a_server_that_stops_ends_calls_as_connection_lost() {
+async fn aborted_server_fails_calls_with_connection_lost() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
@@ -313,7 +319,7 @@ async fn a_server_that_stops_ends_calls_as_connection_lost() {
 }
 
 #[tokio::test]
-async fn a_dead_node_does_not_keep_a_multicast_from_the_others() {
+async fn multicast_reaches_live_nodes_despite_dead_node() {
     let cluster = Cluster::start(4).await;
     cluster.handles[1].abort().await;
     let configuration = cluster.configuration();
@@ -325,7 +331,8 @@ async fn a_dead_node_does_not_keep_a_multicast_from_the_others() {
         .unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::SendFailure);
     // The other three nodes accepted the message, so the error lists only the dead one.
-    assert_eq!((error.replies(), error.nodes().len()), (3, 1), "{error}");
+    assert_eq!(error.replies(), 3, "{error}");
+    assert_eq!(error.nodes().len(), 1, "{error}");
     for index in [0, 2, 3] {
         let seen = &cluster.nodes[index].seen;
         eventually("noted", || seen.texts.lock().unwrap().iter().any(|text| text == "note")).await;
@@ -333,7 +340,7 @@ async fn a_dead_node_does_not_keep_a_multicast_from_the_others() {
 }
 
 #[tokio::test]
-async fn options_and_metadata_of_a_configuration() {
+async fn configuration_applies_builder_options_and_metadata() {
     let cluster = Cluster::start(2).await;
     let mut metadata = MetadataMap::new();
     metadata.insert("x-client", "tester".parse().unwrap());
@@ -358,17 +365,20 @@ async fn options_and_metadata_of_a_configuration() {
     let node = configuration.node(3).unwrap();
     let first = node.unicast(&NOTE, text("x")).send();
     let second = node.unicast(&NOTE, text("x")).send();
-    assert!(first.is_ok() && second.is_err(), "the queue has room for one request");
+    assert!(first.is_ok(), "the queue has room for one request");
+    assert!(second.is_err(), "the queue has room for only one request");
 }
 
 #[test]
-fn a_quorum_function_can_be_tested_by_itself() {
+fn reply_set_can_be_built_to_test_quorum_functions() {
     let reply = |node, value| gorums_core::NodeReply {
         node: gorums_core::NodeId::new(node).unwrap(),
         result: Ok(number(value)),
     };
     let mut set = ReplySet::from_replies(3, [reply(1, 5), reply(3, 9)]);
-    assert_eq!((set.size(), set.success_count(), set.outstanding()), (3, 2, 1));
+    assert_eq!(set.size(), 3);
+    assert_eq!(set.success_count(), 2);
+    assert_eq!(set.outstanding(), 1);
 
     let taken = set.take_successes();
     assert_eq!(taken.iter().map(|(_, reply)| reply.number).max(), Some(9));
@@ -376,7 +386,7 @@ fn a_quorum_function_can_be_tested_by_itself() {
 }
 
 #[tokio::test]
-async fn a_server_whose_task_is_aborted_is_gone() {
+async fn aborting_server_task_closes_connections() {
     let server = gorums_core::Server::builder().add_service(crate::common::Test::new(1));
     let server = server.bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
@@ -387,14 +397,14 @@ async fn a_server_whose_task_is_aborted_is_gone() {
     let hanging = node.rpc(&ECHO, text("hang")).send();
 
     serving.abort();
-    let error = within("gone", hanging).await.unwrap_err();
+    let error = within("the failure", hanging).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
 }
 
 #[tokio::test]
-async fn empty_configuration() {
+async fn multicast_to_empty_configuration_fails() {
     let cluster = Cluster::start(1).await;
     let none = cluster.configuration().take(0);
     assert!(none.multicast(&NOTE, text("x")).all().await.is_err());
-    assert!(none.multicast(&NOTE, text("x")).send().is_err(), "send() on no nodes is a success");
+    assert!(none.multicast(&NOTE, text("x")).send().is_err(), "`send` should fail without nodes");
 }

@@ -13,7 +13,7 @@ use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, NodeError, NodeId, QuorumCall, QuorumError, ReplySet};
 
 /// Starts three in-memory nodes and connects to them.
-async fn three() -> (Cluster, Vec<Test>, Configuration) {
+async fn connect_three() -> (Cluster, Vec<Test>, Configuration) {
     let (mut cluster, tests) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();

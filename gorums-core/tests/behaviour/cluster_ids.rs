@@ -26,19 +26,20 @@ enum Release {
 }
 
 #[derive(Default)]
-struct World {
+struct Fixture {
     network: Network,
     disks: BTreeMap<u32, Memory>,
     servers: BTreeMap<u32, ServerHandle>,
 }
 
-impl World {
+impl Fixture {
     fn saved_by(release: &str) -> Self {
-        let (mut world, state) = (Self::default(), std::fs::read(format!("{SAVED}/{release}")).unwrap());
+        let mut fixture = Self::default();
+        let state = std::fs::read(format!("{SAVED}/{release}")).unwrap();
         for id in MEMBERS {
-            world.disks.entry(id).or_default().save(&state).unwrap();
+            fixture.disks.entry(id).or_default().save(&state).unwrap();
         }
-        world
+        fixture
     }
 
     fn members(&self) -> Members {
@@ -80,105 +81,118 @@ impl World {
 #[tokio::test(start_paused = true)]
 #[ignore = "writes the saved view of a new release"]
 async fn record_a_saved_view() {
-    let release = std::env::var("GORUMS_RELEASE").expect("GORUMS_RELEASE has to name the release");
-    let mut world = World::saved_by("523aeab");
-    world.start(&MEMBERS, Release::New).await;
-    assert!(world.ids().await[0].is_some());
-    let state = world.disks[&1].clone().load().unwrap().unwrap();
+    let release = std::env::var("GORUMS_RELEASE").expect("GORUMS_RELEASE must be set to the release name");
+    let mut fixture = Fixture::saved_by("523aeab");
+    fixture.start(&MEMBERS, Release::New).await;
+    assert!(fixture.ids().await[0].is_some());
+
+    let state = fixture.disks[&1].clone().load().unwrap().unwrap();
     let mut file = std::fs::File::create_new(format!("{SAVED}/{release}")).unwrap();
     std::io::Write::write_all(&mut file, &state).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_saved_view_of_each_release_opens() {
+async fn opens_saved_view_of_every_release() {
     for file in std::fs::read_dir(SAVED).unwrap() {
-        let mut world = World::saved_by(file.unwrap().file_name().to_str().unwrap());
-        let saved = View::from_saved(&world.disks[&1].clone().load().unwrap().unwrap()).unwrap();
-        world.start(&MEMBERS, Release::New).await;
-        let view = world.members().change(Change::leave(2), SECOND).await.unwrap();
+        let mut fixture = Fixture::saved_by(file.unwrap().file_name().to_str().unwrap());
+        let saved = View::from_saved(&fixture.disks[&1].clone().load().unwrap().unwrap()).unwrap();
+        fixture.start(&MEMBERS, Release::New).await;
+
+        let view = fixture.members().change(Change::leave(2), SECOND).await.unwrap();
         assert_eq!(view.epoch(), 5);
         assert!(saved.cluster_id().is_none_or(|id| view.cluster_id() == Some(id)));
-        assert!(
-            view.members().map(|(id, at)| (id.get(), at.to_owned())).eq([1, 4].map(|id| (id, address(id))))
-        );
+        let members = view.members().map(|(id, at)| (id.get(), at.to_owned()));
+        assert!(members.eq([1, 4].map(|id| (id, address(id)))));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upgraded_majority_agrees_on_an_id_within_its_epoch() {
-    let mut world = World::saved_by("523aeab");
-    world.start(&[1], Release::Old).await;
-    world.start(&[2], Release::New).await;
-    let early = world.members();
+async fn upgraded_majority_agrees_on_id_without_new_epoch() {
+    let mut fixture = Fixture::saved_by("523aeab");
+    fixture.start(&[1], Release::Old).await;
+    fixture.start(&[2], Release::New).await;
+    let early = fixture.members();
     let view = early.refresh().await.unwrap();
     let mut changes = early.changes().skip(1);
-    assert_eq!((world.ids().await, changes.next().now_or_never()), ([None; 3], None));
-
-    world.start(&[1], Release::New).await;
-    let [id, second, down] = world.ids().await;
-    assert!(id.is_some() && second == id && down.is_none());
-    world.servers[&1].abort().await;
-    world.start(&[2, 4], Release::New).await;
-    assert_eq!(world.ids().await, [id; 3]);
-    assert_eq!((early.refresh().await.unwrap(), early.view().cluster_id()), (view, id));
+    assert_eq!(fixture.ids().await, [None; 3]);
     assert_eq!(changes.next().now_or_never(), None);
 
-    let mut other = World::saved_by("523aeab");
+    fixture.start(&[1], Release::New).await;
+    let [id, second, down] = fixture.ids().await;
+    assert!(id.is_some());
+    assert_eq!(second, id);
+    assert!(down.is_none());
+
+    fixture.servers[&1].abort().await;
+    fixture.start(&[2, 4], Release::New).await;
+    assert_eq!(fixture.ids().await, [id; 3]);
+    assert_eq!(early.refresh().await.unwrap(), view);
+    assert_eq!(early.view().cluster_id(), id);
+    assert_eq!(changes.next().now_or_never(), None);
+
+    let mut other = Fixture::saved_by("523aeab");
     other.start(&MEMBERS, Release::New).await;
-    assert!(other.ids().await.iter().all(|other| other.is_some() && *other != id));
+    let other_ids = other.ids().await;
+    assert!(other_ids.iter().all(Option::is_some));
+    assert!(!other_ids.contains(&id));
 }
 
 /// If the change were allowed, nodes 4 and 5 could choose a different id after they are upgraded.
 #[tokio::test(start_paused = true)]
-async fn no_change_leaves_a_majority_that_cannot_store_the_id() {
-    let mut world = World::saved_by("523aeab");
-    world.start(&[1, 2], Release::New).await;
-    world.start(&[4, 5], Release::Old).await;
-    let [id, ..] = world.ids().await;
+async fn rejects_change_if_new_majority_cannot_store_id() {
+    let mut fixture = Fixture::saved_by("523aeab");
+    fixture.start(&[1, 2], Release::New).await;
+    fixture.start(&[4, 5], Release::Old).await;
+    let [id, ..] = fixture.ids().await;
 
     let replace = Change::replace(1, 5, address(5));
-    let error = world.members().change(replace.clone(), 9 * SECOND).await.unwrap_err();
+    let error = fixture.members().change(replace.clone(), 9 * SECOND).await.unwrap_err();
     assert!(error.to_string().contains("start or upgrade them"), "{error}");
 
-    world.start(&[5], Release::New).await;
-    assert_eq!(world.members().change(replace, 9 * SECOND).await.unwrap().cluster_id(), id);
+    fixture.start(&[5], Release::New).await;
+    assert_eq!(fixture.members().change(replace, 9 * SECOND).await.unwrap().cluster_id(), id);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hung_seed_delays_only_the_first_call_and_only_briefly() {
-    let mut world = World::saved_by("523aeab");
-    world.start(&MEMBERS, Release::New).await;
-    world.network.between("caller:1", &address(2)).set_both(Traffic::Hold);
-    let (members, begun) = (world.members(), Instant::now());
+async fn hung_seed_only_briefly_delays_first_call() {
+    let mut fixture = Fixture::saved_by("523aeab");
+    fixture.start(&MEMBERS, Release::New).await;
+    fixture.network.between("caller:1", &address(2)).set_both(Traffic::Hold);
+
+    let members = fixture.members();
+    let start = Instant::now();
     for _ in 0..9 {
         members.refresh().await.unwrap();
     }
-    assert!(begun.elapsed() < SECOND / 5, "{:?}", begun.elapsed());
+    assert!(start.elapsed() < SECOND / 5, "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lone_answer_does_not_choose_the_cluster_for_a_list_that_it_contradicts() {
-    let mut world = World::saved_by("523aeab");
-    world.start(&MEMBERS, Release::New).await;
+async fn single_reply_that_contradicts_seed_list_is_not_trusted() {
+    let mut fixture = Fixture::saved_by("523aeab");
+    fixture.start(&MEMBERS, Release::New).await;
     let list = |nodes: [(u32, String); 3]| {
-        let seeds = Configuration::builder().node_map(nodes).connector(world.network.clone());
+        let seeds = Configuration::builder().node_map(nodes).connector(fixture.network.clone());
         Members::new(seeds.connect_lazy().unwrap())
     };
-    let of_another_cluster = list([(1, "down:1".into()), (2, "down:2".into()), (4, address(4))]);
-    let error = of_another_cluster.refresh().await.unwrap_err().to_string();
-    assert!(error.contains("may be of different clusters") && error.contains("down:1, down:2"), "{error}");
-    assert_eq!(of_another_cluster.view().epoch(), 0);
 
-    let of_former_members = list([(3, "down:3".into()), (5, "down:5".into()), (4, address(4))]);
-    of_former_members.refresh().await.unwrap();
-    assert_eq!(of_former_members.view().epoch(), 3);
+    let other_cluster = list([(1, "down:1".into()), (2, "down:2".into()), (4, address(4))]);
+    let error = other_cluster.refresh().await.unwrap_err().to_string();
+    assert!(error.contains("may be of different clusters"), "{error}");
+    assert!(error.contains("down:1, down:2"), "{error}");
+    assert_eq!(other_cluster.view().epoch(), 0);
+
+    let former_members = list([(3, "down:3".into()), (5, "down:5".into()), (4, address(4))]);
+    former_members.refresh().await.unwrap();
+    assert_eq!(former_members.view().epoch(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_address_of_a_member_gets_no_second_vote() {
-    let mut world = World::saved_by("523aeab");
-    world.start(&MEMBERS, Release::New).await;
-    let network = world.network.clone();
+async fn member_with_two_addresses_cannot_vote_twice() {
+    let mut fixture = Fixture::saved_by("523aeab");
+    fixture.start(&MEMBERS, Release::New).await;
+
+    let network = fixture.network.clone();
     let connector = move |to: std::sync::Arc<str>| {
         gorums_core::Connector::connect(&network, if &*to == "alias:1" { address(1).into() } else { to })
     };

@@ -13,8 +13,8 @@ use prost::Message as _;
 /// A generous timeout whose only purpose is to turn a hang into a failure.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-fn frame(e: &Envelope) -> Bytes {
-    let body = e.encode_to_vec();
+fn frame(envelope: &Envelope) -> Bytes {
+    let body = envelope.encode_to_vec();
     let mut out = vec![0];
     out.extend_from_slice(&(body.len() as u32).to_be_bytes());
     out.extend_from_slice(&body);
@@ -23,7 +23,7 @@ fn frame(e: &Envelope) -> Bytes {
 
 /// The peer replies and immediately closes the connection.
 #[tokio::test]
-async fn a_reply_right_before_the_close_counts() {
+async fn reply_sent_just_before_close_is_delivered() {
     let (client, server) = tokio::io::duplex(1 << 20);
     let client = std::sync::Mutex::new(Some(client));
     let connector = move |_: Arc<str>| -> futures_util::future::BoxFuture<'static, std::io::Result<BoxedIo>> {
@@ -77,13 +77,13 @@ async fn a_reply_right_before_the_close_counts() {
 
 /// Opens two streams on one connection with the default window, as a proxy would.
 #[tokio::test]
-async fn an_idle_stream_takes_no_room_from_another_one() {
+async fn idle_stream_does_not_use_up_connection_window() {
     let cluster = Cluster::start(1).await;
     let io = tokio::net::TcpStream::connect(cluster.addresses[0]).await.unwrap();
     let (client, connection) = h2::client::handshake(io).await.unwrap();
     spawn(connection);
 
-    let mut keep = Vec::new();
+    let mut open_streams = Vec::new();
     for stream in 1..=2 {
         let mut client = client.clone().ready().await.unwrap();
         let request = http::Request::post(format!("http://x{NODE_STREAM}"))
@@ -93,25 +93,25 @@ async fn an_idle_stream_takes_no_room_from_another_one() {
             .unwrap();
         let (response, mut sink) = client.send_request(request, false).unwrap();
 
-        let e = Envelope {
+        let envelope = Envelope {
             message_seq_no: 1 << 20,
             method: "test.Test.Echo".into(),
             payload: text("hello").encode_to_vec().into(),
             ..Default::default()
         };
-        sink.send_data(frame(&e), false).unwrap();
+        sink.send_data(frame(&envelope), false).unwrap();
 
         let mut body = response.await.unwrap().into_body();
         let data = within(&format!("the reply on stream {stream}"), body.data()).await.unwrap().unwrap();
         assert!(data.len() > 5);
         body.flow_control().release_capacity(data.len()).unwrap();
-        keep.push((sink, body));
+        open_streams.push((sink, body));
     }
 }
 
 /// The port accepts connections but never responds, as if its process were suspended.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_never_answers_is_down() {
+async fn silent_node_is_considered_down() {
     let kept = Arc::new(std::sync::Mutex::new(Vec::new()));
     let dials = kept.clone();
     let connector = move |_: Arc<str>| -> futures_util::future::BoxFuture<'static, std::io::Result<BoxedIo>> {
@@ -129,14 +129,14 @@ async fn a_node_that_never_answers_is_down() {
     let error = configuration.nodes()[0].rpc(&ECHO, text("x")).send().await.unwrap_err();
     assert!(
         start.elapsed() < Duration::from_secs(1),
-        "after 30 s without a word ({} dials): {error} after {:?}",
+        "after 30 s of silence ({} dials): {error} after {:?}",
         dials.lock().unwrap().len(),
         start.elapsed()
     );
 }
 
 #[tokio::test]
-async fn keepalive_never() {
+async fn accepts_maximum_keepalive_interval() {
     let cluster = Cluster::start(1).await;
     let configuration = Configuration::builder()
         .nodes(cluster.addresses.iter().map(ToString::to_string))

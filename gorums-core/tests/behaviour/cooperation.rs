@@ -20,7 +20,7 @@ async fn down(network: &Network) -> Configuration {
 }
 
 /// Returns whether another task on this thread gets to run while `fails` is called in a loop.
-async fn gives_way(fails: impl AsyncFn() -> bool) -> bool {
+async fn yields(fails: impl AsyncFn() -> bool) -> bool {
     let other = spawn(async {});
     for _ in 0..1_000 {
         assert!(fails().await);
@@ -29,28 +29,29 @@ async fn gives_way(fails: impl AsyncFn() -> bool) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_kind_of_call_that_fails_at_once_gives_way() {
+async fn every_kind_of_call_yields_when_failing_immediately() {
     let configuration = down(&Network::new()).await;
     for state in ["down", "closed"] {
-        let (nodes, node) = (&configuration, &configuration.nodes()[0]);
+        let nodes = &configuration;
+        let node = &configuration.nodes()[0];
         let call = || nodes.quorum_call(&ECHO, text("x"));
         let each = || nodes.each(|node| node.rpc(&ECHO, text("x")));
         let stream = || nodes.streaming_call(&COUNT, text("x")).send();
 
         let kinds = [
-            ("rpc", gives_way(async || node.rpc(&ECHO, text("x")).await.is_err()).await),
-            ("unicast", gives_way(async || node.unicast(&NOTE, text("x")).await.is_err()).await),
-            ("multicast", gives_way(async || nodes.multicast(&NOTE, text("x")).all().await.is_err()).await),
-            ("majority", gives_way(async || call().majority().await.is_err()).await),
-            ("too few nodes", gives_way(async || call().threshold(2).await.is_err()).await),
-            ("stream", gives_way(async || stream().successes().count().await == 0).await),
-            ("correctable", gives_way(async || call().send().correctable(2).done().await.is_err()).await),
-            ("detached", gives_way(async || call().send().detach().map(|()| true).await).await),
-            ("each", gives_way(async || each().majority().await.is_err()).await),
-            ("each of too few", gives_way(async || each().threshold(2).await.is_err()).await),
+            ("rpc", yields(async || node.rpc(&ECHO, text("x")).await.is_err()).await),
+            ("unicast", yields(async || node.unicast(&NOTE, text("x")).await.is_err()).await),
+            ("multicast", yields(async || nodes.multicast(&NOTE, text("x")).all().await.is_err()).await),
+            ("majority", yields(async || call().majority().await.is_err()).await),
+            ("too few nodes", yields(async || call().threshold(2).await.is_err()).await),
+            ("stream", yields(async || stream().successes().count().await == 0).await),
+            ("correctable", yields(async || call().send().correctable(2).done().await.is_err()).await),
+            ("detached", yields(async || call().send().detach().map(|()| true).await).await),
+            ("each", yields(async || each().majority().await.is_err()).await),
+            ("each, too few nodes", yields(async || each().threshold(2).await.is_err()).await),
         ];
 
-        assert!(kinds.iter().all(|(_, gives_way)| *gives_way), "{state}: {kinds:?}");
+        assert!(kinds.iter().all(|(_, yields)| *yields), "{state}: {kinds:?}");
         configuration.close().await;
     }
 }
@@ -65,7 +66,7 @@ fn nested(job: LocalBoxFuture<'_, ()>, depth: usize, idle: usize) -> LocalBoxFut
 }
 
 #[tokio::test(start_paused = true)]
-async fn failing_jobs_that_restart_in_nested_sets_give_way() {
+async fn failing_calls_in_nested_futures_unordered_yield() {
     let nodes = &down(&Network::new()).await;
     let rpc = |node: &Node| node.rpc(&ECHO, text("x"));
     let job = |kind| match kind {
@@ -86,7 +87,8 @@ async fn failing_jobs_that_restart_in_nested_sets_give_way() {
 
                 // The jobs start in lockstep, and only drift apart after their first yield.
                 for _ in 0..3 {
-                    let (other, mut restarts) = (spawn(async {}), 0);
+                    let other = spawn(async {});
+                    let mut restarts = 0;
                     while !other.is_finished() && restarts < 300 {
                         jobs.next().await;
                         jobs.push(start());
@@ -102,7 +104,7 @@ async fn failing_jobs_that_restart_in_nested_sets_give_way() {
 }
 
 #[tokio::test]
-async fn a_caller_that_never_pauses_reaches_a_node_that_comes_up() {
+async fn busy_retry_loop_reaches_node_that_comes_up() {
     let network = Network::new();
     let configuration = down(&network).await;
     let server = Server::builder().add_service(Test::new(1)).with_incoming(network.listen("node:1"));

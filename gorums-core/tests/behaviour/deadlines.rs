@@ -9,20 +9,20 @@ use gorums_core::*;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
-fn waiting_for_room_of_a_node_that_is_down_does_not_spin() {
+fn waiting_for_room_at_down_node_does_not_spin() {
     let (tx, rx) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-            let often = Backoff { initial: 5 * MS, max: 5 * MS };
+            let backoff = Backoff { initial: 5 * MS, max: 5 * MS };
             let configuration = Configuration::builder()
                 .nodes(["127.0.0.1:9"])
-                .backoff(often)
+                .backoff(backoff)
                 .queue_limit(1)
                 .connect_lazy()
                 .unwrap();
             let _ = configuration.wait_connected().await;
             // Wait until the node is known to be down.
-            tokio::time::sleep(100 * MS).await; // down by now
+            tokio::time::sleep(100 * MS).await;
 
             // The first message fills the queue, so the second has to wait for room.
             configuration
@@ -43,14 +43,14 @@ fn waiting_for_room_of_a_node_that_is_down_does_not_spin() {
         });
     });
 
-    let kind = rx.recv_timeout(PATIENCE).expect("spins: its own deadline of 200 ms is never looked at");
+    let kind = rx.recv_timeout(PATIENCE).expect("the call is spinning and ignores its 200 ms deadline");
     assert_eq!(kind, QuorumErrorKind::DeadlineExceeded);
 }
 
 /// G3 regression test: a request used to be dropped after a day in the queue, without notifying a caller that
 /// had no deadline.
 #[tokio::test(start_paused = true)]
-async fn a_call_without_a_deadline_waits_for_its_node_for_as_long_as_it_takes() {
+async fn call_without_deadline_waits_indefinitely_for_node() {
     let server = |_| Server::builder().add_service(Test::new(1));
     let mut cluster = gorums_core::testing::Cluster::in_memory(1, server).await;
     let hour = Duration::from_secs(3600);
@@ -64,8 +64,9 @@ async fn a_call_without_a_deadline_waits_for_its_node_for_as_long_as_it_takes() 
     cluster.start(1).await;
 
     let replies = tokio::time::timeout(2 * hour, futures_util::StreamExt::collect::<Vec<_>>(replies));
-    let replies = replies.await.expect("the call neither goes on nor fails");
-    assert!(replies.len() == 3 && replies.iter().all(|reply| reply.result.is_ok()));
+    let replies = replies.await.expect("the call neither completed nor failed");
+    assert_eq!(replies.len(), 3);
+    assert!(replies.iter().all(|reply| reply.result.is_ok()));
 
     drop(configuration);
     cluster.finish().await;
@@ -73,12 +74,13 @@ async fn a_call_without_a_deadline_waits_for_its_node_for_as_long_as_it_takes() 
 
 /// G3: the nodes report that the deadline has passed before the caller polls the call.
 #[tokio::test(start_paused = true)]
-async fn a_deadline_that_nodes_noticed_first_is_a_deadline_all_the_same() {
+async fn deadline_noticed_by_nodes_first_is_reported_as_deadline_exceeded() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
 
     let first = configuration.quorum_call(&ECHO, text("sleep:1000")).send();
-    let (node, limit) = (configuration.node(1).unwrap(), 900 * MS);
+    let node = configuration.node(1).unwrap();
+    let limit = 900 * MS;
     let rpc = node.rpc(&ECHO, text("x")).timeout(limit).send();
     let majority = configuration.quorum_call(&ECHO, text("x")).timeout(limit).send();
     let custom = configuration.quorum_call(&ECHO, text("x")).timeout(limit).send();
@@ -98,9 +100,9 @@ async fn a_deadline_that_nodes_noticed_first_is_a_deadline_all_the_same() {
 }
 
 /// A quorum function that gives up at the first failure.
-struct Unforgiving;
+struct FailFast;
 
-impl QuorumFunction<Text> for Unforgiving {
+impl QuorumFunction<Text> for FailFast {
     type Output = ();
 
     fn decide(&mut self, replies: &mut ReplySet<Text>) -> Decision<()> {
@@ -110,13 +112,16 @@ impl QuorumFunction<Text> for Unforgiving {
 
 /// Regression test: the error used to list only the first late node when several failures arrived together.
 #[tokio::test]
-async fn every_node_that_was_late_is_named() {
+async fn error_lists_every_late_node() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
     let call = || configuration.quorum_call(&ECHO, text("hang")).timeout(50 * MS);
 
     let error = call().correctable(3).done().await.unwrap_err();
-    assert_eq!((error.nodes().len(), error.replies()), (3, 0), "{error}");
-    let error = call().quorum(Unforgiving).await.unwrap_err();
-    assert_eq!((error.nodes().len(), error.replies()), (3, 0), "{error}");
+    assert_eq!(error.nodes().len(), 3, "{error}");
+    assert_eq!(error.replies(), 0, "{error}");
+
+    let error = call().quorum(FailFast).await.unwrap_err();
+    assert_eq!(error.nodes().len(), 3, "{error}");
+    assert_eq!(error.replies(), 0, "{error}");
 }

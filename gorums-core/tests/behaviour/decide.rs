@@ -26,7 +26,7 @@ fn fail_and_hang(configuration: &Configuration) -> gorums_core::QuorumCall<Text,
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rule_decides_a_call() {
+async fn rule_decides_every_kind_of_quorum_call() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
 
@@ -42,7 +42,8 @@ async fn a_rule_decides_a_call() {
 
     let either = quorum::all().map(|_| ()).or(quorum::newest(|text: &Text| text.number));
     let OneOf::Second(newest) = two_reply(&configuration).decide(either).await.unwrap() else { panic!() };
-    assert_eq!((newest.value.number, newest.needs_write_back), (2, true));
+    assert_eq!(newest.value.number, 2);
+    assert!(newest.needs_write_back);
 
     assert_eq!(configuration.pending(), 0);
     drop(configuration);
@@ -51,7 +52,7 @@ async fn a_rule_decides_a_call() {
 
 /// Each node replies with its own id as the version.
 #[tokio::test(start_paused = true)]
-async fn the_newest_value_is_written_back_unless_a_majority_has_it() {
+async fn newest_value_is_written_back_unless_majority_has_it() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     assert_eq!(two_reply(&configuration).newest().await.unwrap().number, 2);
@@ -76,7 +77,7 @@ async fn the_newest_value_is_written_back_unless_a_majority_has_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_impossible_fails_at_once_and_says_why() {
+async fn impossible_quorum_fails_immediately_with_reason() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
 
@@ -84,14 +85,17 @@ async fn what_is_impossible_fails_at_once_and_says_why() {
     let error = configuration.quorum_call(&ECHO, text("x")).decide(quorum::threshold(4)).await.unwrap_err();
     let class = ErrorClass::Permanent;
     assert_eq!(error.reason(), Some(&Reason::NoQuorum { failed: Vec::new(), class }));
-    assert_eq!((error.kind(), error.nodes().len() + error.replies()), (QuorumErrorKind::Incomplete, 3));
+    assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+    assert_eq!(error.nodes().len() + error.replies(), 3);
 
     let error = configuration.quorum_call(&ECHO, text("fail:2")).decide(quorum::all()).await.unwrap_err();
     assert!(error.to_string().contains(" of 3 nodes had succeeded, 3 needed; node "), "{error}");
-    assert_eq!((error.kind(), error.nodes().len() + error.replies()), (QuorumErrorKind::Incomplete, 3));
-    // Nobody has no quorum of all.
-    let nobody = configuration.without([1, 2, 3]).quorum_call(&ECHO, text("x")).decide(quorum::all()).await;
-    assert_eq!(nobody.unwrap_err().kind(), QuorumErrorKind::Incomplete);
+    assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+    assert_eq!(error.nodes().len() + error.replies(), 3);
+
+    // An empty configuration does not satisfy `all`.
+    let empty = configuration.without([1, 2, 3]).quorum_call(&ECHO, text("x")).decide(quorum::all()).await;
+    assert_eq!(empty.unwrap_err().kind(), QuorumErrorKind::Incomplete);
 
     // Once one node has failed, there is no point in waiting for the hung one.
     let error = fail_and_hang(&configuration).decide(quorum::all()).await.unwrap_err();
@@ -102,7 +106,7 @@ async fn what_is_impossible_fails_at_once_and_says_why() {
     let failed = |replies: &mut ReplySet<Text>| (replies.success_count() == 3).then_some(());
     let error = configuration.quorum_call(&ECHO, text("fail:2")).quorum(failed).await.unwrap_err();
     assert_eq!(error.class(), class);
-    assert!(start.elapsed() < 1_000 * MS, "it waited for more");
+    assert!(start.elapsed() < 1_000 * MS, "the calls should fail immediately");
 
     // One node's panic does not rule out a majority on its own, so it does not determine the error class.
     let bug = |_: &Text, node: &Node| Some(text(["x", "fail", "panic"][node.id().get() as usize - 1]));
@@ -110,7 +114,8 @@ async fn what_is_impossible_fails_at_once_and_says_why() {
     assert_eq!(call.decide(quorum::majority()).await.unwrap_err().class(), ErrorClass::SteppedDown);
 
     let error = two_reply(&configuration).timeout(50 * MS).decide(quorum::all()).await.unwrap_err();
-    assert_eq!((error.kind(), error.replies()), (QuorumErrorKind::DeadlineExceeded, 2));
+    assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+    assert_eq!(error.replies(), 2);
 
     assert_eq!(configuration.pending(), 0);
     drop(configuration);
@@ -119,7 +124,7 @@ async fn what_is_impossible_fails_at_once_and_says_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn grace_gathers_stragglers_and_ends() {
+async fn grace_period_collects_stragglers_until_it_ends() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
 
@@ -153,7 +158,7 @@ async fn grace_gathers_stragglers_and_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn helpers_of_the_replies() {
+async fn reply_helpers_filter_and_collect_replies() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     let replies = || configuration.quorum_call(&ECHO, text("fail:2")).send();

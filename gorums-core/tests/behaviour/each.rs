@@ -33,39 +33,48 @@ async fn counted(millis: u32, _alive: Arc<()>) -> Result<u32, Status> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn terminals_and_grace_wait_no_longer_than_they_need() {
-    let (clients, start) = (clients([30, 10, 20]), Instant::now());
+async fn terminals_and_grace_wait_no_longer_than_needed() {
+    let clients = clients([30, 10, 20]);
+    let start = Instant::now();
     assert_eq!(spawn(clients.each(answer).majority()).await.unwrap().unwrap(), 10);
     assert_eq!(start.elapsed(), 20 * MS);
 
     for (grace, timeout, replies, took) in [(5, 99, 2, 25), (50, 99, 3, 30), (50, 22, 2, 22)] {
         let start = Instant::now();
         let call = clients.each(answer).timeout(timeout * MS).decide(majority()).grace(grace * MS);
-        assert_eq!((call.await.unwrap().len(), start.elapsed()), (replies, took * MS));
+        assert_eq!(call.await.unwrap().len(), replies);
+        assert_eq!(start.elapsed(), took * MS);
     }
     assert_eq!(clients.missed(1), Some(1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_fails_names_every_node_and_leaves_nothing_running() {
-    let (clients, alive, start) = (clients([1, 2, NEVER]), Arc::new(()), Instant::now());
+async fn failed_call_lists_every_node_and_leaves_nothing_running() {
+    let clients = clients([1, 2, NEVER]);
+    let alive = Arc::new(());
+    let start = Instant::now();
     let call = || clients.each(|millis| counted(millis, alive.clone()));
 
     let error = call().decide(matching(3)).await.unwrap_err();
-    assert!(error.reason().is_some() && start.elapsed() == 2 * MS, "{error}");
+    assert!(error.reason().is_some(), "{error}");
+    assert_eq!(start.elapsed(), 2 * MS, "{error}");
     assert!(matches!(error.nodes()[0].kind(), NodeErrorKind::Cancelled));
 
     let error = call().all().await.unwrap_err();
-    assert_eq!((error.kind(), error.replies(), error.needed()), (QuorumErrorKind::DeadlineExceeded, 2, 3));
+    assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+    assert_eq!(error.replies(), 2);
+    assert_eq!(error.needed(), 3);
 
     assert!(!call().threshold(4).await.unwrap_err().is_ambiguous(), "nothing has run");
     tokio::time::timeout(60_000 * MS, call().no_timeout().all()).await.unwrap_err();
-    assert_eq!((Arc::strong_count(&alive), clients.missed(3)), (1, Some(0)));
+    assert_eq!(Arc::strong_count(&alive), 1);
+    assert_eq!(clients.missed(3), Some(0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn errors_keep_their_type_and_their_class_decides_on_retries() {
-    let (one, retry) = (clients([0; 3]).select([2, 2]).unwrap(), Retry::up_to(3));
+async fn errors_keep_their_type_and_are_retried_by_class() {
+    let one = clients([0; 3]).select([2, 2]).unwrap();
+    let retry = Retry::up_to(3);
 
     for (is_classified, expected) in [(false, 1), (true, 3)] {
         let mut attempts = 0;
@@ -77,7 +86,9 @@ async fn errors_keep_their_type_and_their_class_decides_on_retries() {
         let error = call.retry(retry).all().await.unwrap_err();
 
         assert_eq!(error.nodes()[0].find_source::<io::Error>().unwrap().kind(), io::ErrorKind::TimedOut);
-        assert_eq!((attempts, error.is_transient(), error.is_ambiguous()), (expected, is_classified, true));
+        assert_eq!(attempts, expected);
+        assert_eq!(error.is_transient(), is_classified);
+        assert!(error.is_ambiguous());
     }
 
     let call = one.each(|_| ready(Err::<(), _>(Status::aborted("busy"))));
@@ -88,7 +99,8 @@ async fn errors_keep_their_type_and_their_class_decides_on_retries() {
 
 #[tokio::test(start_paused = true)]
 async fn stragglers_are_retried_while_they_are_read() {
-    let (clients, start) = (clients([1, 1, NEVER]), Instant::now());
+    let clients = clients([1, 1, NEVER]);
+    let start = Instant::now();
     let call = clients.each(|millis| answer(if start.elapsed() > 60_000 * MS { 7 } else { millis }));
     let call = call.no_timeout().retry(Retry::until_deadline().attempt_timeout(100 * MS));
     let (_, mut rest) = call.majority().with_stragglers().await.unwrap();
@@ -101,16 +113,20 @@ async fn stragglers_are_retried_while_they_are_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hung_client_has_bounded_stragglers_and_pauses_calls_once() {
-    let (clients, alive, start) = (clients([1, 1, NEVER]), Arc::new(()), Instant::now());
+async fn hung_client_has_bounded_stragglers_and_stalls_calls_only_once() {
+    let clients = clients([1, 1, NEVER]);
+    let alive = Arc::new(());
+    let start = Instant::now();
 
     for _ in 0..3_000 {
         clients.each(|millis| counted(millis, alive.clone())).majority().await.unwrap();
     }
-    assert_eq!((Arc::strong_count(&alive) - 1, start.elapsed()), (1_024, 3_100 * MS));
+    assert_eq!(Arc::strong_count(&alive) - 1, 1_024);
+    assert_eq!(start.elapsed(), 3_100 * MS);
 
     sleep(5_000 * MS).await;
-    assert_eq!((Arc::strong_count(&alive), clients.missed(3)), (1, Some(3_000)));
+    assert_eq!(Arc::strong_count(&alive), 1);
+    assert_eq!(clients.missed(3), Some(3_000));
 
     // Once the client has recovered, it misses no calls, even in a burst that exceeds the straggler limit.
     try_join_all((0..3_000).map(|_| clients.each(|millis| answer(millis.min(50))).majority())).await.unwrap();
@@ -119,7 +135,7 @@ async fn a_hung_client_has_bounded_stragglers_and_pauses_calls_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_recovers_although_one_of_its_stragglers_never_ends() {
+async fn client_recovers_even_if_one_straggler_never_ends() {
     let clients = clients([1, 1, NEVER]);
     clients.each(answer).no_timeout().majority().await.unwrap();
     try_join_all((0..1_100).map(|_| clients.each(answer).majority())).await.unwrap();
@@ -133,7 +149,7 @@ async fn a_client_recovers_although_one_of_its_stragglers_never_ends() {
 
 /// One straggler reuses its call's timer, and the other sets its own.
 #[tokio::test(start_paused = true)]
-async fn stragglers_that_always_have_work_end_at_the_deadline() {
+async fn busy_stragglers_end_at_deadline() {
     async fn work(millis: u32, _alive: Arc<()>) -> Result<u32, Status> {
         sleep(millis * MS).await;
         if millis == 1 {
@@ -144,7 +160,8 @@ async fn stragglers_that_always_have_work_end_at_the_deadline() {
         }
     }
 
-    let (clients, alive) = (clients([1, 3, 3]), Arc::new(()));
+    let clients = clients([1, 3, 3]);
+    let alive = Arc::new(());
     clients.each(|millis| work(millis, alive.clone())).timeout(50 * MS).first().await.unwrap();
 
     for (millis, running) in [(45, 2), (10, 0)] {
@@ -155,7 +172,8 @@ async fn stragglers_that_always_have_work_end_at_the_deadline() {
         assert_eq!(Arc::strong_count(&alive) - 1, running);
     }
 
-    assert_eq!((clients.missed(2), clients.missed(3)), (Some(1), Some(1)));
+    assert_eq!(clients.missed(2), Some(1));
+    assert_eq!(clients.missed(3), Some(1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,7 +191,7 @@ async fn stages_learn_which_clients_are_fast() {
 }
 
 #[test]
-fn wrong_ids_are_refused() {
+fn rejects_invalid_client_ids() {
     assert!(matches!(Clients::new([(1, ()), (1, ())]), Err(ConfigError::DuplicateId { .. })));
     assert!(matches!(Clients::new([(0, ())]), Err(ConfigError::ZeroId { .. })));
     assert!(matches!(Clients::new([(1, ()); 0]), Err(ConfigError::NoClients)));
@@ -181,7 +199,7 @@ fn wrong_ids_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_order_key_and_timeout_of_the_configuration_apply() {
+async fn inherits_order_key_and_timeout_from_configuration() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let nodes = cluster.configuration();
     let _hung = nodes.quorum_call(&ECHO, text("hang")).send();
@@ -209,7 +227,7 @@ fn coordinator(nodes: Configuration) -> impl Service {
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_a_handler_it_ends_with_the_caller_unless_it_has_succeeded() {
+async fn each_in_handler_is_cancelled_with_caller_unless_it_succeeded() {
     for (leaves_after, steps) in [(50, 1), (250, 2)] {
         let (mut cluster, services) = faulty(Transport::Memory, 3).await;
         let nodes = cluster.configuration();
@@ -222,15 +240,13 @@ async fn in_a_handler_it_ends_with_the_caller_unless_it_has_succeeded() {
         caller.abort().await;
         sleep(1_000 * MS).await;
 
-        assert_eq!(
-            services.iter().map(|node| node.seen.texts.lock().unwrap().len()).collect::<Vec<_>>(),
-            [steps; 3]
-        );
+        let handled: Vec<_> = services.iter().map(|node| node.seen.texts.lock().unwrap().len()).collect();
+        assert_eq!(handled, [steps; 3]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_straggler_that_panics_is_missed_and_does_not_reach_the_caller() {
+async fn straggler_panic_counts_as_missed_and_does_not_reach_caller() {
     // Without a delay, the straggler is polled in the caller's task.
     for delay in [0, 30] {
         let clients = Clients::new([(1, None), (2, None), (3, Some(delay))]).unwrap();

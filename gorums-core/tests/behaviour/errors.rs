@@ -9,10 +9,10 @@ use gorums_core::{ClientTls, ConfigError, Configuration, Node, ReplySet, Server,
 /// Returns the error as `anyhow` formats it with `{:#}` and `{:?}`. Asserts that the former matches the
 /// error's own `{:#}` output.
 fn printed(error: impl Error + Send + Sync + 'static) -> [String; 2] {
-    let own = format!("{error:#}");
+    let unwrapped = format!("{error:#}");
     let error = anyhow::Error::new(error);
     let line = format!("{error:#}");
-    assert_eq!(line, own);
+    assert_eq!(line, unwrapped);
 
     // Strip the backtrace that `RUST_BACKTRACE` adds.
     let report = format!("{error:?}");
@@ -20,7 +20,7 @@ fn printed(error: impl Error + Send + Sync + 'static) -> [String; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_node() {
+async fn node_error_prints_each_cause_once() {
     let (mut cluster, _) = faulty(Transport::Memory, 2).await;
     cluster.kill(2).await;
     let configuration = cluster.configuration();
@@ -48,7 +48,7 @@ async fn of_a_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_quorum() {
+async fn quorum_error_prints_each_node_once() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     cluster.kill(3).await;
     let configuration = cluster.configuration();
@@ -66,7 +66,8 @@ async fn of_a_quorum() {
     assert_eq!(format!("{error:?}"), format!("{error:#}"));
 
     let error = anyhow::Error::new(error);
-    assert_eq!([format!("{error:#}"), error.chain().count().to_string()], [line, "1".to_owned()]);
+    assert_eq!(format!("{error:#}"), line);
+    assert_eq!(error.chain().count(), 1);
 
     let ConfigError::Connect(nodes) = configuration.wait_connected().await.unwrap_err() else { panic!() };
     let line = format!("could not connect to every node: {}", parts[2]);
@@ -77,7 +78,7 @@ async fn of_a_quorum() {
 }
 
 #[tokio::test]
-async fn of_what_was_set_up() {
+async fn setup_errors_print_each_cause_once() {
     let taken = Server::builder().bind("127.0.0.1:0").await.unwrap();
     let address = taken.local_addr().to_string();
     let in_use = std::net::TcpListener::bind(&address).unwrap_err();
@@ -111,7 +112,7 @@ async fn of_what_was_set_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_many_nodes_that_were_not_asked() {
+async fn quorum_error_summarizes_nodes_that_were_not_called() {
     let (mut cluster, _) = faulty(Transport::Memory, 20).await;
     cluster.kill(15).await;
     let nodes = cluster.configuration();

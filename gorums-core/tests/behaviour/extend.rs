@@ -16,14 +16,14 @@ async fn known_nodes_keep_their_connections() {
     let more = all.extend([(2, "b:1"), (3, "c:1"), (1, "a:1")]).unwrap();
     assert_eq!(more.to_string(), "[1=a:1, 2=b:1, 3=c:1]");
     assert_eq!(more.without([3]), all);
-    assert_eq!(all.without([1]).extend([(1, "a:1")]).unwrap(), all, "it is in use elsewhere");
+    assert_eq!(all.without([1]).extend([(1, "a:1")]).unwrap(), all, "the node is still in use elsewhere");
     assert_eq!(all.extend::<u32, &str>([]).unwrap(), all);
 
     let moved = more.extend([(2, "d:1")]).unwrap();
     assert_eq!(moved.to_string(), "[1=a:1, 2=d:1, 3=c:1]");
     assert_ne!(moved.node(2), more.node(2));
-    assert_eq!(more.extend([(2, "b:1")]).unwrap(), more, "its old address is in use as well");
-    assert_eq!(moved.extend([(2, "b:1")]).unwrap(), more, "and it may go back");
+    assert_eq!(more.extend([(2, "b:1")]).unwrap(), more, "the old address is still in use too");
+    assert_eq!(moved.extend([(2, "b:1")]).unwrap(), more, "the node can move back");
 
     // Set operations compare nodes by id.
     assert_eq!(moved.union(&more).unwrap(), moved);
@@ -34,7 +34,7 @@ async fn known_nodes_keep_their_connections() {
 }
 
 #[tokio::test]
-async fn the_node_in_this_process_stays_there() {
+async fn local_node_stays_local() {
     let all = Configuration::builder().local_node(1, Test::new(7)).node(2, "b:1").connect_lazy().unwrap();
     let more = all.extend([(1, "a:1"), (2, "b:1"), (3, "c:1")]).unwrap();
     assert_eq!(more.node(1), all.node(1));
@@ -42,7 +42,7 @@ async fn the_node_in_this_process_stays_there() {
 }
 
 #[tokio::test]
-async fn what_collides_is_named() {
+async fn rejects_duplicate_ids_and_addresses() {
     let all = idle(&[(1, "a:1"), (2, "b:1")]);
     let error = all.extend([(3, "a:1")]).unwrap_err();
     assert_eq!(error.to_string(), "nodes 1 and 3 have the same address a:1: one process would vote twice");
@@ -63,8 +63,9 @@ async fn what_collides_is_named() {
 
 /// Requests sent before the move arrive once at the old address. Later requests go to the new one.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_moves_gets_each_request_once() {
-    let (network, test) = (Network::new(), Test::new(1));
+async fn moved_node_receives_each_request_once() {
+    let network = Network::new();
+    let test = Test::new(1);
     let [faults, _] = ["old:1", "new:1"].map(|address| {
         let listener = network.listen(address);
         let faults = listener.faults();
@@ -85,7 +86,7 @@ async fn a_node_that_moves_gets_each_request_once() {
     drop(old);
     faults.set_both(Traffic::Forward);
     in_flight.await.unwrap();
-    eventually("the end of the old connection", || faults.connections() == 0).await;
+    eventually("the old connection closes", || faults.connections() == 0).await;
     assert_eq!(seen(), [3, 1, 2]);
 
     new.node(1).unwrap().rpc(&ECHO, number(4)).await.unwrap();

@@ -64,7 +64,7 @@ async fn append_from(first: u32, nodes: &Configuration) -> Result<u32, NodeError
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hung_disk_costs_one_write() {
+async fn hung_disk_costs_only_one_write() {
     // The caller's own timeout expires either before or after the call's deadline.
     for (has_staged_reads, limit) in [(false, 60 * SECOND), (true, 60 * SECOND), (true, SECOND)] {
         let (_cluster, nodes, hung) = start().await;
@@ -75,7 +75,8 @@ async fn a_hung_disk_costs_one_write() {
             if has_staged_reads {
                 nodes.read().staged(Stage::adaptive()).majority().await.unwrap();
             }
-            lost += u32::from(!matches!(timeout(limit, append_from(FOLLOWER, &nodes)).await, Ok(Ok(FAR))));
+            let result = timeout(limit, append_from(FOLLOWER, &nodes)).await;
+            lost += u32::from(!matches!(result, Ok(Ok(FAR))));
             sleep(SECOND).await;
         }
 
@@ -84,7 +85,7 @@ async fn a_hung_disk_costs_one_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_gets_its_place_back_when_it_replies_to_a_failover() {
+async fn node_regains_rank_after_replying_to_failover() {
     let (_cluster, nodes, hung) = start().await;
     hung.store(NEAR, SeqCst);
     append_from(FOLLOWER, &nodes).await.unwrap_err();
@@ -101,7 +102,7 @@ async fn a_node_gets_its_place_back_when_it_replies_to_a_failover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_node_that_hangs_now_goes_behind_one_that_has_hung_before() {
+async fn currently_hung_node_ranks_below_previously_hung_node() {
     // Each case lists the nodes that get staged reads, and whether all nodes also get plain reads.
     let reads: [(&[u32], bool); 4] = [(&[], false), (&[1, 2, 3], false), (&[1, 2, 3], true), (&[1, 2], true)];
     for ((staged, has_plain_reads), [before, now]) in
@@ -144,7 +145,7 @@ async fn the_node_that_hangs_now_goes_behind_one_that_has_hung_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn plain_calls_or_a_new_connection_give_a_node_its_place_back() {
+async fn plain_calls_or_reconnect_restore_node_rank() {
     for has_staged_reads in [false, true] {
         let (cluster, nodes, hung) = start().await;
         hung.store(NEAR, SeqCst);

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// G7: a peer counts as alive as long as data arrives from it, even if its ping reply is stuck behind a long
 /// message.
 #[tokio::test(start_paused = true)]
-async fn a_long_message_over_a_slow_link_is_no_death() {
+async fn long_message_on_slow_link_does_not_trip_keepalive() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let configuration = cluster.configure(|builder| builder.timeout(60 * SECOND)).unwrap();
     let node = configuration.node(1).unwrap();
@@ -35,7 +35,7 @@ async fn a_long_message_over_a_slow_link_is_no_death() {
 
 /// G7: when both ends saturate the link, neither stops reading in order to send or answer a ping.
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_is_busy_both_ways_stays() {
+async fn connection_saturated_in_both_directions_stays_up() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let configuration = cluster.configure(|builder| builder.timeout(600 * SECOND)).unwrap();
     let node = configuration.node(1).unwrap();
@@ -54,7 +54,7 @@ async fn a_connection_that_is_busy_both_ways_stays() {
 
 /// G8: detached work outlives its caller and its handler, but is stopped at its time limit.
 #[tokio::test(start_paused = true)]
-async fn detached_work_goes_on_within_its_limit() {
+async fn detached_work_runs_until_its_time_limit() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
@@ -72,7 +72,7 @@ async fn detached_work_goes_on_within_its_limit() {
 
 /// A down node is redialled with backoff, no matter how many requests are made to it.
 #[tokio::test(start_paused = true)]
-async fn requests_do_not_dial() {
+async fn requests_do_not_bypass_dial_backoff() {
     let dials = Arc::new(AtomicUsize::new(0));
     let counted = dials.clone();
     let connector = move |_: Arc<str>| -> BoxFuture<'static, std::io::Result<BoxedIo>> {
@@ -99,7 +99,7 @@ async fn requests_do_not_dial() {
 
 /// G7: the peer answers pings but resets every stream, as a proxy might.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_resets_its_streams_is_dialled_with_a_back_off() {
+async fn node_that_resets_streams_is_redialled_with_backoff() {
     let dials = Arc::new(AtomicUsize::new(0));
     let counted = dials.clone();
     let connector = move |_: Arc<str>| {
@@ -128,7 +128,7 @@ async fn a_node_that_resets_its_streams_is_dialled_with_a_back_off() {
 
 /// I7: `abort` ends every call without waiting for it.
 #[tokio::test(start_paused = true)]
-async fn an_abort_ends_calls_at_once() {
+async fn abort_ends_calls_immediately() {
     let (mut cluster, _) = faulty(Transport::Memory, 2).await;
     let configuration = cluster.configure(|builder| builder.drain_timeout(60 * SECOND)).unwrap();
     configuration.quorum_call(&ECHO, text("warm up")).all().await.unwrap();
@@ -140,7 +140,7 @@ async fn an_abort_ends_calls_at_once() {
         async move { configuration.close().await }
     });
     sleep(SECOND).await;
-    assert!(!closing.is_finished(), "closing does not wait for the call");
+    assert!(!closing.is_finished(), "`close` should wait for the call");
 
     configuration.abort().await;
     closing.await.unwrap();
@@ -152,10 +152,11 @@ async fn an_abort_ends_calls_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn closing_does_not_wait_for_a_node_that_is_down() {
+async fn close_does_not_wait_for_down_node() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     cluster.stop(3).await;
-    let (configuration, start) = (cluster.configuration(), Instant::now());
+    let configuration = cluster.configuration();
+    let start = Instant::now();
 
     configuration.quorum_call(&ECHO, text("x")).majority().await.unwrap();
     configuration.close().await;

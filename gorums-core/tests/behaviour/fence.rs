@@ -90,14 +90,15 @@ fn client(test: &Test) -> (Configuration, mpsc::UnboundedReceiver<HalfOpen>) {
 }
 
 #[tokio::test]
-async fn a_lost_request_that_arrives_late_never_runs() {
+async fn lost_request_that_arrives_late_never_runs() {
     let test = Test::new(1);
     let (configuration, mut connections) = client(&test);
     let node = configuration.node(1).unwrap();
     node.rpc(&ECHO, number(1)).await.unwrap();
 
     let first = connections.recv().await.unwrap().hold().await;
-    let (lost, one_way) = (node.rpc(&ECHO, number(2)).send(), node.unicast(&NOTE, number(3)));
+    let lost = node.rpc(&ECHO, number(2)).send();
+    let one_way = node.unicast(&NOTE, number(3));
     one_way.await.unwrap();
     first.close.send(()).unwrap();
     let error = within("the lost call", lost).await.unwrap_err();
@@ -109,18 +110,14 @@ async fn a_lost_request_that_arrives_late_never_runs() {
         node.rpc(&ECHO, number(5)).await.unwrap();
     }
 
-    assert_eq!(
-        test.seen.numbers.lock().unwrap()[..3],
-        [1, 4, 5],
-        "what was lost has run after what followed"
-    );
+    assert_eq!(test.seen.numbers.lock().unwrap()[..3], [1, 4, 5], "a lost request ran after a later one");
     configuration.close().await;
 }
 
 /// The old stream's handlers keep their turns, so requests on the new stream start only after those handlers
 /// return.
 #[tokio::test(start_paused = true)]
-async fn a_handler_of_the_old_stream_is_waited_for() {
+async fn new_stream_waits_for_old_streams_handler() {
     let test = Test::new(1);
     let (configuration, mut connections) = client(&test);
     let node = configuration.node(1).unwrap();
@@ -137,15 +134,16 @@ async fn a_handler_of_the_old_stream_is_waited_for() {
 
     let start = tokio::time::Instant::now();
     node.rpc(&ECHO, text("next")).wait_for_ready(true).await.unwrap();
-    assert!(start.elapsed() > Duration::from_secs(2), "started beside a handler that has the turn");
+    assert!(start.elapsed() > Duration::from_secs(2), "started while the old handler still held the turn");
     assert_eq!(test.seen.overlaps.load(std::sync::atomic::Ordering::SeqCst), 0);
     configuration.close().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_whose_refusal_is_lost_does_not_run_after_later_ones() {
+async fn request_whose_rejection_is_lost_does_not_run_after_later_ones() {
     let test = Test::new(1);
-    let (service, limits) = (test.clone(), PeerLimits::new().requests_per_second(1));
+    let service = test.clone();
+    let limits = PeerLimits::new().requests_per_second(1);
     let mut cluster =
         Cluster::in_memory(1, move |_| Server::builder().add_service(service.clone()).peer_limits(limits))
             .await;

@@ -57,18 +57,18 @@ async fn transfer(members: Members) -> Result<(), QuorumError> {
 }
 
 #[derive(Default)]
-struct World {
+struct Fixture {
     network: Network,
     values: Vec<Arc<AtomicU64>>,
     servers: Vec<ServerHandle>,
 }
 
-impl World {
+impl Fixture {
     /// Starts nodes 1 to `size`. The first three are the initial members.
     fn start(size: u32) -> Self {
-        let mut world = Self::default();
-        (1..=size).for_each(|id| world.run(id, id));
-        world
+        let mut fixture = Self::default();
+        (1..=size).for_each(|id| fixture.run(id, id));
+        fixture
     }
 
     fn run(&mut self, id: u32, place: u32) {
@@ -100,12 +100,12 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_kind_of_write_succeeds_in_an_old_view() {
-    let world = World::start(5);
-    let members = world.members();
+async fn every_kind_of_write_fails_in_outdated_view() {
+    let fixture = Fixture::start(5);
+    let members = fixture.members();
     members.refresh().await.unwrap();
     let old = members.configuration();
-    world.replace_two().await;
+    fixture.replace_two().await;
 
     assert!(!old.write(1).majority().await.unwrap_err().is_ambiguous());
     assert!(!old.put(stream::iter([2])).majority().await.unwrap_err().is_ambiguous());
@@ -113,64 +113,68 @@ async fn no_kind_of_write_succeeds_in_an_old_view() {
     old.each(|node| node.with_order_key(1).write(4)).majority().await.unwrap_err();
     old.each(|node| node.put(stream::iter([5]))).majority().await.unwrap_err();
 
-    assert!(world.values.iter().all(|value| value.load(SeqCst) == 0));
+    assert!(fixture.values.iter().all(|value| value.load(SeqCst) == 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_that_overlaps_a_change_reaches_the_new_members() {
-    let world = World::start(5);
-    let members = world.members();
+async fn upload_during_change_reaches_new_members() {
+    let fixture = Fixture::start(5);
+    let members = fixture.members();
     members.refresh().await.unwrap();
 
-    let parts = stream::iter([1; 20]).then(async |part| (sleep(SECOND / 10).await, part).1);
+    let parts = stream::iter([1; 20]).then(async |part| {
+        sleep(SECOND / 10).await;
+        part
+    });
     let (written, ()) = tokio::join!(members.configuration().put(parts).majority(), async {
         sleep(SECOND / 5).await;
-        world.replace_two().await;
+        fixture.replace_two().await;
     });
 
     written.unwrap();
-    assert!(world.holders(20) >= 2);
+    assert!(fixture.holders(20) >= 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_and_functions_on_the_members_continue_in_the_new_view() {
-    let world = World::start(5);
-    let [uploader, runner, fresh] = [(); 3].map(|()| world.members());
+async fn uploads_and_each_continue_in_new_view() {
+    let fixture = Fixture::start(5);
+    let [uploader, runner, fresh] = [(); 3].map(|()| fixture.members());
     uploader.refresh().await.unwrap();
     runner.refresh().await.unwrap();
-    world.replace_two().await;
+    fixture.replace_two().await;
 
     let upload = async move { uploader.call(|nodes| nodes.put(stream::iter([1, 2]))).majority().await };
     spawn(upload).await.unwrap().unwrap();
-    assert!(world.holders(3) >= 2);
+    assert!(fixture.holders(3) >= 2);
 
     let functions = async move {
         let value = 4;
         runner.call(|nodes| nodes.each(|node| node.write(value))).majority().await
     };
     spawn(functions).await.unwrap().unwrap();
-    assert!(world.holders(4) >= 2);
+    assert!(fixture.holders(4) >= 2);
 
     let call = fresh.call(|nodes| nodes.each(|node| node.write(5)));
     let (_, stragglers) =
         call.decide_with_stragglers(|view| gather(view.quorums(Quorum::Majority))).await.unwrap();
     assert!(stragglers.all(async |reply| reply.result.is_ok()).await);
-    assert_eq!(world.holders(5), 3);
+    assert_eq!(fixture.holders(5), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_caller_finds_members_that_were_all_replaced_at_the_same_addresses() {
-    let mut world = World::start(3);
-    let (operator, idle) = (world.members(), world.members());
+async fn idle_caller_finds_members_replaced_at_same_addresses() {
+    let mut fixture = Fixture::start(3);
+    let operator = fixture.members();
+    let idle = fixture.members();
     idle.call(|nodes| nodes.write(7)).majority().await.unwrap();
     sleep(10 * SECOND).await;
     idle.refresh().await.unwrap();
 
     for place in 1..=3 {
         operator.change(Change::leave(place), 60 * SECOND).await.unwrap();
-        world.servers[place as usize - 1].shutdown().await;
+        fixture.servers[place as usize - 1].shutdown().await;
         sleep(5 * SECOND).await;
-        world.run(place + 3, place);
+        fixture.run(place + 3, place);
         operator.change(Change::join(place + 3, address(place)), 60 * SECOND).await.unwrap();
         sleep(60 * SECOND).await;
     }

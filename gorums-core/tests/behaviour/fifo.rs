@@ -34,7 +34,7 @@ enum Step {
 /// How the handler behaves: it returns immediately, yields first, or releases its turn and then yields.
 #[derive(Clone, Copy, Debug)]
 enum Handling {
-    AtOnce,
+    Immediate,
     Later,
     Released,
 }
@@ -58,12 +58,12 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn handling() -> impl Strategy<Value = Handling> {
-    prop_oneof![Just(Handling::AtOnce), Just(Handling::Later), Just(Handling::Released)]
+    prop_oneof![Just(Handling::Immediate), Just(Handling::Later), Just(Handling::Released)]
 }
 
 fn request(number: u64, handling: Handling) -> Text {
     let text = match handling {
-        Handling::AtOnce => "",
+        Handling::Immediate => "",
         Handling::Later => "yield",
         Handling::Released => "yield-release",
     };
@@ -83,7 +83,7 @@ async fn run(program: &[(Step, Handling)]) {
     let mut expected = vec![Vec::new(); NODES];
     let mut sent = Sent::default();
     for (number, &(step, handling)) in (1..).zip(program) {
-        let target = make(&configuration, step, request(number, handling), &mut sent).await;
+        let target = make_call(&configuration, step, request(number, handling), &mut sent).await;
         for (node, expected) in expected.iter_mut().enumerate() {
             if target.is_none_or(|target| target == node) {
                 expected.push(number);
@@ -127,7 +127,12 @@ impl Sent {
 }
 
 /// Makes a call. Returns the index of its target node, or `None` if it goes to all nodes.
-async fn make(configuration: &Configuration, step: Step, request: Text, sent: &mut Sent) -> Option<usize> {
+async fn make_call(
+    configuration: &Configuration,
+    step: Step,
+    request: Text,
+    sent: &mut Sent,
+) -> Option<usize> {
     let node = |index: usize| &configuration.nodes()[index];
     match step {
         Step::QuorumSend => sent.replies.push(configuration.quorum_call(&ECHO, request).send()),
@@ -155,13 +160,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn on_two_threads(program in prop::collection::vec((step(), handling()), 0..80)) {
+    fn calls_stay_in_order_on_two_threads(program in prop::collection::vec((step(), handling()), 0..80)) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(within("program", run(&program)));
     }
 
     #[test]
-    fn on_one_thread(program in prop::collection::vec((step(), handling()), 0..80)) {
+    fn calls_stay_in_order_on_one_thread(program in prop::collection::vec((step(), handling()), 0..80)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(within("program", run(&program)));
     }
@@ -170,7 +175,7 @@ proptest! {
 /// G1 across a reconnect: if a stream breaks after delivering an idempotent request and then a one-way
 /// message, the message is still handled, but does not overtake the request.
 #[tokio::test(start_paused = true)]
-async fn what_is_sent_again_is_not_overtaken_by_what_had_arrived() {
+async fn resent_request_is_not_overtaken_by_later_message() {
     let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
     let configuration = cluster.configuration();
     let node = &configuration.nodes()[0];
@@ -204,13 +209,13 @@ async fn what_is_sent_again_is_not_overtaken_by_what_had_arrived() {
     let mut first = numbers();
     let mut known = std::collections::HashSet::new();
     first.retain(|number| known.insert(*number));
-    assert_eq!(first, [1, 2, 3], "of {:?}", numbers());
+    assert_eq!(first, [1, 2, 3], "handled: {:?}", numbers());
 }
 
 /// G1 across a reconnect: the server reads the resent copy of a request late, so that copy's timeout has not
 /// expired yet.
 #[tokio::test(start_paused = true)]
-async fn a_request_that_expired_on_a_broken_stream_does_not_run_on_the_next() {
+async fn request_that_expired_on_broken_stream_does_not_run_on_new_stream() {
     // The request expires either just before its turn comes, or long before.
     for busy in ["sleep:2005", "sleep:4000"] {
         let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
@@ -254,7 +259,7 @@ fn meeting_service(meeting: Meeting) -> impl Service {
 
 /// Handlers for a concurrent method start in order, without waiting for the previous one to return.
 #[tokio::test]
-async fn concurrent_handlers_start_in_order_and_keep_nobody_waiting() {
+async fn concurrent_handlers_start_in_order_without_blocking() {
     let meeting = Meeting { barrier: Arc::new(tokio::sync::Barrier::new(100)), started: Arc::default() };
     let shared = meeting.clone();
     let server = move |_| Server::builder().add_service(meeting_service(shared.clone()));
@@ -264,7 +269,7 @@ async fn concurrent_handlers_start_in_order_and_keep_nobody_waiting() {
     let meet = |number| configuration.quorum_call(&MEET, Text { number, ..Text::default() }).send();
     let sent: Vec<_> = (0..100).map(meet).collect();
     for replies in sent {
-        within("the others", replies.all()).await.unwrap();
+        within("all handlers to start", replies.all()).await.unwrap();
     }
 
     assert_eq!(*meeting.started.lock().unwrap(), (0..100).collect::<Vec<_>>());
@@ -278,7 +283,7 @@ enum Fate {
     /// The caller waits for a majority in the background, while making further calls.
     Awaited,
     /// The caller abandons the call after this many milliseconds.
-    GivenUp(u64),
+    Abandoned(u64),
     /// A one-way message that the caller does not wait for.
     OneWay(Overflow),
     /// A one-way message for which the caller waits only until it is queued.
@@ -289,7 +294,7 @@ fn fate() -> impl Strategy<Value = Fate> {
     let overflow = prop_oneof![Just(Overflow::Fail), Just(Overflow::DropNewest), Just(Overflow::DropOldest)];
     prop_oneof![
         5 => Just(Fate::Awaited),
-        1 => (0..60_u64).prop_map(Fate::GivenUp),
+        1 => (0..60_u64).prop_map(Fate::Abandoned),
         1 => overflow.prop_map(Fate::OneWay),
         1 => Just(Fate::Queued),
     ]
@@ -308,21 +313,22 @@ async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Opt
     let mut calls = Vec::new();
     for (number, (fate, padding)) in (1..).zip(program) {
         // If node 3 is not receiving, make the messages long enough to fill its transport.
-        let usual = Text { text: " ".repeat(padding * if slow.is_none() { 200 } else { 1 }), number };
-        let (mut call, mut note) =
-            (configuration.quorum_call(&ECHO, usual.clone()), configuration.multicast(&NOTE, usual));
+        let message = Text { text: " ".repeat(padding * if slow.is_none() { 200 } else { 1 }), number };
+        let mut call = configuration.quorum_call(&ECHO, message.clone());
+        let mut note = configuration.multicast(&NOTE, message);
         if let Some(slow) = slow {
             // Node 3 sleeps while holding its turn.
-            let request = move |usual: &Text, node: &Node| {
-                let text = if node.id().get() == 3 { format!("sleep:{slow}") } else { usual.text.clone() };
+            let request = move |original: &Text, node: &Node| {
+                let text = if node.id().get() == 3 { format!("sleep:{slow}") } else { original.text.clone() };
                 Some(Text { text, number })
             };
-            (call, note) = (call.map_request(request), note.map_request(request));
+            call = call.map_request(request);
+            note = note.map_request(request);
         }
 
         let mut ending: BoxFuture<'static, ()> = match fate {
             Fate::Awaited => Box::pin(async { drop(call.majority().await.unwrap()) }),
-            Fate::GivenUp(after) => Box::pin(async move {
+            Fate::Abandoned(after) => Box::pin(async move {
                 let _ = timeout(Duration::from_millis(after), call.all()).await;
             }),
             Fate::OneWay(overflow) => Box::pin(async move { drop(note.overflow(overflow).send()) }),
@@ -347,11 +353,9 @@ async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Opt
     sleep(Duration::from_secs(5)).await;
     for (index, node) in nodes.iter().enumerate() {
         let seen = node.seen.numbers.lock().unwrap();
-        assert!(
-            seen.is_sorted_by(|first, next| first < next) && node.seen.overlaps.load(Ordering::SeqCst) == 0,
-            "node {}: {seen:?}",
-            index + 1
-        );
+        let id = index + 1;
+        assert!(seen.is_sorted_by(|first, next| first < next), "node {id}: {seen:?}");
+        assert_eq!(node.seen.overlaps.load(Ordering::SeqCst), 0, "node {id}: {seen:?}");
     }
     assert_eq!(configuration.pending(), 0);
 
@@ -364,7 +368,7 @@ proptest! {
 
     /// G1 and G3 also hold when calls wait for room, are abandoned, or leave a slow node behind.
     #[test]
-    fn while_a_node_lags(
+    fn calls_stay_in_order_while_one_node_lags(
         program in prop::collection::vec((fate(), 0..300_usize), 0..80), limit in 1..3_000_usize,
         slow in prop::option::of(1..50_u64),
     ) {

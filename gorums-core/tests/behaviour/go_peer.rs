@@ -48,9 +48,9 @@ fn fields(mut message: &[u8]) -> Vec<(u8, Vec<u8>)> {
 /// Returns a copy of a recorded message with its id replaced.
 fn with_id(message: &[u8], id: u64) -> Vec<u8> {
     let mut fields = fields(message);
-    let mut own = vec![0x08];
-    prost::encode_length_delimiter(id as usize, &mut own).unwrap();
-    fields[0].1 = own;
+    let mut id_field = vec![0x08];
+    prost::encode_length_delimiter(id as usize, &mut id_field).unwrap();
+    fields[0].1 = id_field;
     fields.into_iter().flat_map(|(_, field)| field).collect()
 }
 
@@ -59,8 +59,8 @@ fn bad_bytes() -> [(&'static str, Vec<u8>); 5] {
     [
         ("compressed", vec![1, 0, 0, 0, 1, 0]),
         ("too long", vec![0, 0xff, 0xff, 0xff, 0xff]),
-        ("a little too long, and of nobody", [&[0, 0, 0x40, 0, 1][..], &[0xff; 64]].concat()),
-        ("no envelope", framed(&[0x0a, 1, 0])),
+        ("slightly too long, with an unreadable id", [&[0, 0, 0x40, 0, 1][..], &[0xff; 64]].concat()),
+        ("not an envelope", framed(&[0x0a, 1, 0])),
         ("a method that is not UTF-8", framed(&[8, 1, 0x12, 1, 0xff])),
     ]
 }

@@ -11,7 +11,7 @@ const ABOUT: Method<Text, Text> = Method::prost("test.About.Tell", CallType::Quo
 /// address.
 fn about() -> impl Service {
     answering(&ABOUT, (), |_, ctx, request| async move {
-        let tell = |metadata: &MetadataMap, key: &str| {
+        let lookup = |metadata: &MetadataMap, key: &str| {
             let all: Vec<_> = metadata.get_all(key).iter().map(|value| value.to_str().unwrap()).collect();
             let binary = metadata.get_all_bin(key);
             let binary = binary.iter().map(|value| format!("{:?}", &*value.to_bytes().unwrap()));
@@ -19,8 +19,8 @@ fn about() -> impl Service {
         };
 
         match request.text.split_once(' ') {
-            Some(("call", key)) => Ok(text(&tell(ctx.metadata(), key))),
-            Some(("connection", key)) => Ok(text(&tell(ctx.connection_metadata(), key))),
+            Some(("call", key)) => Ok(text(&lookup(ctx.metadata(), key))),
+            Some(("connection", key)) => Ok(text(&lookup(ctx.connection_metadata(), key))),
             _ => ctx.peer_addr().map(|address| text(&address.to_string())).ok_or(Status::not_found("local")),
         }
     })
@@ -35,7 +35,7 @@ fn metadata() -> MetadataMap {
     metadata
 }
 
-async fn tell(configuration: &Configuration, what: &str) -> String {
+async fn query(configuration: &Configuration, what: &str) -> String {
     configuration.nodes()[0].rpc(&ABOUT, text(what)).metadata(metadata()).await.unwrap().text
 }
 
@@ -45,13 +45,13 @@ async fn cluster() -> Cluster {
 
 /// Based on `TestMetadata` in Go Gorums.
 #[tokio::test]
-async fn of_a_connection() {
+async fn handler_sees_connection_metadata() {
     let mut cluster = cluster().await;
     let configuration = cluster.configure(|builder| builder.metadata(metadata())).unwrap();
 
-    assert_eq!(tell(&configuration, "connection id").await, "1,2");
-    assert_eq!(tell(&configuration, "connection key-bin").await, "[0, 200, 255]");
-    assert_eq!(tell(&configuration, "connection empty-bin").await, "[]");
+    assert_eq!(query(&configuration, "connection id").await, "1,2");
+    assert_eq!(query(&configuration, "connection key-bin").await, "[0, 200, 255]");
+    assert_eq!(query(&configuration, "connection empty-bin").await, "[]");
 
     drop(configuration);
     cluster.finish().await;
@@ -59,22 +59,22 @@ async fn of_a_connection() {
 
 /// Based on `TestPerMessageMetadata` in Go Gorums.
 #[tokio::test]
-async fn of_a_call() {
+async fn handler_sees_call_metadata() {
     let mut cluster = cluster().await;
     let local = Configuration::builder().local_node(1, about()).connect_lazy().unwrap();
 
     for configuration in [cluster.configuration(), local] {
-        assert_eq!(tell(&configuration, "call id").await, "1,2");
-        assert_eq!(tell(&configuration, "call key-bin").await, "[0, 200, 255]");
-        assert_eq!(tell(&configuration, "call empty-bin").await, "[]");
-        assert_eq!(tell(&configuration, "connection id").await, "");
+        assert_eq!(query(&configuration, "call id").await, "1,2");
+        assert_eq!(query(&configuration, "call key-bin").await, "[0, 200, 255]");
+        assert_eq!(query(&configuration, "call empty-bin").await, "[]");
+        assert_eq!(query(&configuration, "connection id").await, "");
 
         let reply = configuration.quorum_call(&ABOUT, text("call key-bin")).metadata(metadata()).all().await;
         assert_eq!(reply.unwrap().text, "[0, 200, 255]");
         assert_eq!(configuration.quorum_call(&ABOUT, text("call id")).all().await.unwrap().text, "");
 
         // The deadline does not appear in the metadata.
-        assert_eq!(tell(&configuration, "call grpc-timeout").await, "");
+        assert_eq!(query(&configuration, "call grpc-timeout").await, "");
         configuration.close().await;
     }
     cluster.finish().await;
@@ -82,12 +82,13 @@ async fn of_a_call() {
 
 /// Based on `TestCanGetPeerInfo` in Go Gorums.
 #[tokio::test]
-async fn of_who_calls() {
+async fn handler_sees_peer_address() {
     let mut cluster = cluster().await;
     let configuration = cluster.configuration();
 
-    let address: std::net::SocketAddr = tell(&configuration, "address").await.parse().unwrap();
-    assert!(address.ip().is_loopback() && address.port() > 0);
+    let address: std::net::SocketAddr = query(&configuration, "address").await.parse().unwrap();
+    assert!(address.ip().is_loopback());
+    assert!(address.port() > 0);
 
     drop(configuration);
     cluster.finish().await;

@@ -9,7 +9,7 @@ use gorums_core::{
     CallInterceptor, Code, ErrorClass, Node, NodeError, NodeErrorKind, QuorumErrorKind, ReplySet, Status,
 };
 
-use crate::client_interceptors::{Log, TERMINALS, echo, finish, ids, node, three};
+use crate::client_interceptors::{Log, TERMINALS, connect_three, echo, finish, ids, node};
 use crate::common::{COUNT, ECHO, OnConfiguration, OnNode, Text, number, text, within};
 
 type Reply = Result<Text, NodeError>;
@@ -27,29 +27,29 @@ fn recover(reply: Reply, node: &Node) -> Reply {
 
 /// Based on `TestCustomLoggingInterceptor` and `TestInterceptorChaining` in Go Gorums.
 #[tokio::test]
-async fn replies_are_seen_in_the_order_of_the_chain() {
-    let (cluster, _, configuration) = three().await;
+async fn interceptors_see_replies_in_chain_order() {
+    let (cluster, _, configuration) = connect_three().await;
     for (name, terminal) in TERMINALS {
         let log = Log::<String>::default();
-        let notes = |who: &'static str| {
+        let record = |label: &'static str| {
             let log = log.clone();
             move |reply: &Reply, node: &Node| {
                 let text = reply.as_ref().map_or("error", |reply| &reply.text);
-                log.lock().unwrap().push(format!("{who} {} {text}", node.id()));
+                log.lock().unwrap().push(format!("{label} {} {text}", node.id()));
             }
         };
 
         let call = echo(&configuration, "fail:2")
-            .inspect_replies(notes("a"))
+            .inspect_replies(record("a"))
             .map_reply(|reply, _| reply.map(|reply| Text { text: reply.text + "!", ..reply }))
-            .inspect_replies(notes("b"))
+            .inspect_replies(record("b"))
             .map_reply(recover)
             .map_reply(|reply, _| reply.map(|reply| Text { text: reply.text + "?", ..reply }));
         let reply = terminal(call, 3).await.unwrap();
         assert!(reply.text == "fail:2!?" || reply.text == "recovered?", "{name}: {reply:?}");
 
         let log = log.lock().unwrap();
-        assert_eq!(log.len(), 6, "{name}: each once");
+        assert_eq!(log.len(), 6, "{name}: each interceptor should see each reply once");
         for pair in log.chunks(2) {
             let id = &pair[0][2..3];
             let expected = match id {
@@ -65,7 +65,7 @@ async fn replies_are_seen_in_the_order_of_the_chain() {
 
 /// Based on `TestCustomInterceptorWithMapRequest` in Go Gorums.
 #[tokio::test]
-async fn with_a_mapping_of_requests() {
+async fn custom_interceptor_combines_with_map_request() {
     struct Counting(Arc<AtomicUsize>);
     impl CallInterceptor<Text, Text> for Counting {
         fn reply(&mut self, _: &Node, reply: Reply) -> Option<Reply> {
@@ -74,7 +74,7 @@ async fn with_a_mapping_of_requests() {
         }
     }
 
-    let (cluster, _, configuration) = three().await;
+    let (cluster, _, configuration) = connect_three().await;
     let count = Arc::default();
     let call = echo(&configuration, "x")
         .intercept(Counting(Arc::clone(&count)))
@@ -91,8 +91,8 @@ async fn with_a_mapping_of_requests() {
 }
 
 #[tokio::test]
-async fn a_reply_can_become_a_failure() {
-    let (cluster, _, configuration) = three().await;
+async fn map_reply_can_turn_reply_into_failure() {
+    let (cluster, _, configuration) = connect_three().await;
     for (name, terminal) in TERMINALS {
         let call = || echo(&configuration, "x").map_reply(reject(2, Status::failed_precondition("untrue")));
         let reply = terminal(call(), 2).await.unwrap();
@@ -103,13 +103,14 @@ async fn a_reply_can_become_a_failure() {
         let rejected = error.nodes().iter().find(|error| error.node() == 2).unwrap();
         assert_eq!(rejected.status().unwrap().code(), Code::FailedPrecondition);
         assert_eq!(rejected.class(), ErrorClass::SteppedDown);
-        assert!(rejected.is_ambiguous(), "{name}: the handler did what was asked");
+        assert!(rejected.is_ambiguous(), "{name}: the handler did run");
         assert_eq!(configuration.without_errors(&error).len(), 2, "{name}");
     }
 
     let rpc = configuration.nodes()[1].rpc(&ECHO, text("x")).map_reply(reject(2, Status::aborted("untrue")));
     let error = rpc.await.unwrap_err();
-    assert!(error.is_transient() && error.is_ambiguous(), "{error}");
+    assert!(error.is_transient(), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
 
     // When one error replaces another, the new error determines whether the outcome is ambiguous.
     let rpc = configuration.nodes()[1]
@@ -121,8 +122,8 @@ async fn a_reply_can_become_a_failure() {
 }
 
 #[tokio::test]
-async fn a_failure_can_become_a_reply() {
-    let (cluster, _, configuration) = three().await;
+async fn map_reply_can_turn_failure_into_reply() {
+    let (cluster, _, configuration) = connect_three().await;
     for (name, terminal) in TERMINALS {
         let call = || echo(&configuration, "fail").map_reply(recover);
         assert_eq!(terminal(call(), 3).await.unwrap().text, "recovered", "{name}");
@@ -140,8 +141,8 @@ async fn a_failure_can_become_a_reply() {
 
 /// Interceptors treat a hung node's timeout like any other failure.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_late_can_be_stood_in_for() {
-    let (cluster, _, configuration) = three().await;
+async fn map_reply_can_substitute_reply_for_late_node() {
+    let (cluster, _, configuration) = connect_three().await;
     for (name, terminal) in TERMINALS {
         // Correctable calls and quorum functions also learn of the timeout through the reply stream.
         let call = || echo(&configuration, "hang:3").timeout(Duration::from_secs(1));
@@ -150,7 +151,8 @@ async fn a_node_that_is_late_can_be_stood_in_for() {
 
         let error = terminal(call().inspect_replies(|_, _| ()), 3).await.unwrap_err();
         assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded, "{name}: {error}");
-        assert_eq!((ids(error.nodes()), error.replies()), (vec![3], 2), "{name}: each node once");
+        assert_eq!(ids(error.nodes()), [3], "{name}: each node should be counted once");
+        assert_eq!(error.replies(), 2, "{name}: each node should be counted once");
 
         let error = terminal(call().filter_replies(|reply, _| reply.is_ok()), 3).await.unwrap_err();
         assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded, "{name}: {error}");
@@ -167,8 +169,8 @@ async fn a_node_that_is_late_can_be_stood_in_for() {
 
 /// Based on `TestCustomFilterInterceptor` in Go Gorums.
 #[tokio::test]
-async fn replies_that_are_filtered_out_do_not_count() {
-    let (cluster, _, configuration) = three().await;
+async fn filtered_replies_do_not_count() {
+    let (cluster, _, configuration) = connect_three().await;
     for (name, terminal) in TERMINALS {
         let call = |keep: u64| {
             echo(&configuration, "x").filter_replies(move |reply, node| {
@@ -184,7 +186,8 @@ async fn replies_that_are_filtered_out_do_not_count() {
         assert_eq!(error.kind(), QuorumErrorKind::Incomplete, "{name}: {error}");
         let filtered = error.nodes().iter().find(|error| error.node() == 1).unwrap();
         assert!(matches!(filtered.kind(), NodeErrorKind::Filtered), "{name}: {filtered}");
-        assert!(filtered.is_ambiguous() && !filtered.is_transient(), "{name}");
+        assert!(filtered.is_ambiguous(), "{name}");
+        assert!(!filtered.is_transient(), "{name}");
         assert_eq!(configuration.without_errors(&error).len(), 3, "{name}");
 
         // A filtered failure is still listed in the error.
@@ -216,8 +219,8 @@ async fn replies_that_are_filtered_out_do_not_count() {
 /// A call keeps waiting for slow nodes even if its raw failures would rule out a quorum, because an
 /// interceptor may turn them into replies.
 #[tokio::test(start_paused = true)]
-async fn what_counts_is_what_comes_out_however_late() {
-    let (cluster, _, configuration) = three().await;
+async fn quorum_is_decided_on_intercepted_replies() {
+    let (cluster, _, configuration) = connect_three().await;
     for (name, terminal) in TERMINALS {
         let call = || {
             echo(&configuration, "x").map_request(|_, node| match node.id().get() {
@@ -239,8 +242,8 @@ async fn what_counts_is_what_comes_out_however_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replies_of_a_streaming_call() {
-    let (cluster, _, configuration) = three().await;
+async fn interceptors_apply_to_streaming_replies() {
+    let (cluster, _, configuration) = connect_three().await;
     let call = || configuration.streaming_call(&COUNT, number(6));
     let even = |reply: &Reply, _: &Node| reply.as_ref().is_ok_and(|reply| reply.number % 2 == 0);
 
@@ -273,7 +276,8 @@ async fn replies_of_a_streaming_call() {
 
     let mut correctable = call().filter_replies(even).correctable(10);
     let error = within("level", correctable.done()).await.unwrap_err();
-    assert_eq!((error.replies(), error.needed()), (3, 10), "nodes are counted, not replies: {error}");
+    assert_eq!(error.replies(), 3, "nodes are counted, not replies: {error}");
+    assert_eq!(error.needed(), 10, "{error}");
     assert_eq!(correctable.level(), 9);
 
     finish(cluster, configuration).await;
@@ -281,8 +285,8 @@ async fn replies_of_a_streaming_call() {
 
 /// G6: the errors that a call retains do not grow with the number of failures in a stream.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_fails_again_and_again_is_named_once() {
-    let (cluster, _, configuration) = three().await;
+async fn repeatedly_failing_node_is_listed_once() {
+    let (cluster, _, configuration) = connect_three().await;
     let refuse = |_, node: &Node| Err(NodeError::from_status(node, Status::data_loss("no")));
     let call = || configuration.streaming_call(&COUNT, number(6)).map_reply(refuse);
 
@@ -301,8 +305,8 @@ async fn a_node_that_fails_again_and_again_is_named_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_reply_of_a_node_counts_even_if_it_was_read() {
-    let (cluster, _, configuration) = three().await;
+async fn first_reply_from_node_counts_even_if_already_read() {
+    let (cluster, _, configuration) = connect_three().await;
     cluster.faults(2).set_both(gorums_core::testing::Traffic::Hold);
     let mut is_first = true;
     let call = configuration.only([1, 2]).streaming_call(&COUNT, number(6)).map_reply(move |reply, node| {
@@ -325,7 +329,7 @@ async fn the_first_reply_of_a_node_counts_even_if_it_was_read() {
 
 /// Support for interceptors must not stop calls and replies from being `Send` and `Sync`.
 #[test]
-fn calls_can_be_sent_and_shared() {
+fn calls_are_send_and_sync() {
     fn check<T: Send + Sync>() {}
     check::<gorums_core::QuorumCall<Text, Text>>();
     check::<gorums_core::Replies<Text>>();

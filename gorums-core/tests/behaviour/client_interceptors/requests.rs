@@ -8,7 +8,7 @@ use gorums_core::{
     QuorumFunction, ReplySet, Status,
 };
 
-use crate::client_interceptors::{TERMINALS, echo, finish, ids, three};
+use crate::client_interceptors::{TERMINALS, connect_three, echo, finish, ids};
 use crate::common::{
     COUNT, Cluster, ECHO, NOTE, OnConfiguration, OnNode, Text, eventually, number, spawn, text, within,
 };
@@ -25,7 +25,7 @@ fn skip<const N: usize>(ids: [u32; N]) -> impl FnMut(&Text, &Node) -> Option<Tex
 
 #[tokio::test]
 async fn each_node_gets_its_own_request() {
-    let (cluster, tests, configuration) = three().await;
+    let (cluster, tests, configuration) = connect_three().await;
 
     // Mappings run in the order in which they were added.
     let call = echo(&configuration, "x")
@@ -45,8 +45,8 @@ async fn each_node_gets_its_own_request() {
 }
 
 #[tokio::test]
-async fn a_skipped_node_is_neither_a_success_nor_a_failure() {
-    let (cluster, tests, configuration) = three().await;
+async fn skipped_node_is_neither_success_nor_failure() {
+    let (cluster, tests, configuration) = connect_three().await;
     for (name, terminal) in TERMINALS {
         let call = || echo(&configuration, name).map_request(skip([2]));
         assert_eq!(terminal(call(), 2).await.unwrap().text, name);
@@ -55,7 +55,9 @@ async fn a_skipped_node_is_neither_a_success_nor_a_failure() {
         assert_eq!(error.kind(), QuorumErrorKind::Incomplete, "{name}: {error}");
         let skipped = error.nodes().iter().find(|error| error.node() == 2).unwrap();
         assert!(matches!(skipped.kind(), NodeErrorKind::Skipped), "{name}: {skipped}");
-        assert!(!skipped.is_transient() && !skipped.is_ambiguous() && skipped.status().is_none());
+        assert!(!skipped.is_transient());
+        assert!(!skipped.is_ambiguous());
+        assert!(skipped.status().is_none());
 
         // The skipped node is not treated as faulty.
         assert_eq!(configuration.without_errors(&error).len(), 3, "{name}");
@@ -70,20 +72,23 @@ async fn a_skipped_node_is_neither_a_success_nor_a_failure() {
 
 /// The call fails immediately, even though a node hangs and the deadline is far away.
 #[tokio::test(start_paused = true)]
-async fn a_quorum_that_skipped_nodes_rule_out_fails_at_once() {
-    let (cluster, _, configuration) = three().await;
+async fn call_fails_immediately_if_too_many_nodes_are_skipped() {
+    let (cluster, _, configuration) = connect_three().await;
     for (name, terminal) in &TERMINALS[..2] {
         let start = tokio::time::Instant::now();
         let call = echo(&configuration, "hang").map_request(skip([1, 3])).timeout(Duration::from_secs(60));
         let error = terminal(call, 2).await.unwrap_err();
         assert_eq!(start.elapsed(), Duration::ZERO, "{name}");
-        assert_eq!((error.kind(), error.needed(), error.replies()), (QuorumErrorKind::Incomplete, 2, 0));
+        assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+        assert_eq!(error.needed(), 2);
+        assert_eq!(error.replies(), 0);
         assert_eq!(ids(error.nodes()), [1, 2, 3]);
         assert!(matches!(error.nodes()[1].kind(), NodeErrorKind::Cancelled), "{name}: {error}");
 
         let error = terminal(echo(&configuration, "x").map_request(skip([1, 2, 3])), 1).await.unwrap_err();
         assert!(error.nodes().iter().all(|error| matches!(error.kind(), NodeErrorKind::Skipped)));
-        assert!(!error.is_ambiguous() && !error.is_transient());
+        assert!(!error.is_ambiguous());
+        assert!(!error.is_transient());
         assert_eq!(Status::from(error).code(), gorums_core::Code::Cancelled);
     }
 
@@ -113,8 +118,8 @@ impl QuorumFunction<Text> for TwoOrNone {
 }
 
 #[tokio::test]
-async fn quorum_functions_see_who_was_left_out() {
-    let (cluster, _, configuration) = three().await;
+async fn quorum_function_sees_skipped_nodes() {
+    let (cluster, _, configuration) = connect_three().await;
     let call =
         echo(&configuration, "fail:3").map_request(skip([2])).quorum(|replies: &mut ReplySet<Text>| {
             let counts = (replies.success_count(), replies.failure_count(), replies.left_out().len());
@@ -132,7 +137,7 @@ async fn quorum_functions_see_who_was_left_out() {
 
 /// Based on `TestMulticastPerNode` in Go Gorums.
 #[tokio::test]
-async fn multicast_per_node() {
+async fn multicast_maps_request_per_node() {
     const CALLS: u64 = 50;
     for size in [1, 3, 9] {
         for skipped in [vec![], vec![1], vec![2], vec![1, 2], vec![1, 2, 3]] {
@@ -166,8 +171,8 @@ async fn multicast_per_node() {
 /// For a multicast, `all` means all nodes that are not skipped. Skipping does not change the other quorum
 /// sizes.
 #[tokio::test]
-async fn skipping_makes_no_majority_smaller() {
-    let (cluster, _, configuration) = three().await;
+async fn skipping_nodes_does_not_shrink_majority() {
+    let (cluster, _, configuration) = connect_three().await;
     let call = |skipped: [u32; 2]| configuration.multicast(&NOTE, text("x")).map_request(skip(skipped));
 
     call([1, 1]).majority().await.unwrap();
@@ -177,7 +182,8 @@ async fn skipping_makes_no_majority_smaller() {
     for result in [call([1, 2]).majority().await, call([1, 2]).threshold(2).await] {
         let error = result.unwrap_err();
         assert_eq!(error.kind(), QuorumErrorKind::SendFailure);
-        assert_eq!((error.needed(), error.replies()), (2, 1));
+        assert_eq!(error.needed(), 2);
+        assert_eq!(error.replies(), 1);
         assert_eq!(ids(error.nodes()), [1, 2]);
     }
 
@@ -187,8 +193,8 @@ async fn skipping_makes_no_majority_smaller() {
 }
 
 #[tokio::test]
-async fn requests_of_a_streaming_call() {
-    let (cluster, _, configuration) = three().await;
+async fn streaming_call_maps_request_per_node() {
+    let (cluster, _, configuration) = connect_three().await;
     let call = configuration
         .streaming_call(&COUNT, number(0))
         .map_request(|_, node| (node.id() != 2).then(|| number(node.id().get().into())));
@@ -205,9 +211,9 @@ async fn requests_of_a_streaming_call() {
 }
 
 /// An interceptor that reads the message from earlier mappings, adds metadata, and skips node 3.
-struct Shares;
+struct TagAndSkip;
 
-impl CallInterceptor<Text, Text> for Shares {
+impl CallInterceptor<Text, Text> for TagAndSkip {
     fn request(&mut self, request: &mut NodeRequest<'_, Text>) {
         assert_eq!(request.message().text, "meta");
         let trace = format!("{}/{}", request.node().id(), request.metadata_mut().len());
@@ -220,14 +226,14 @@ impl CallInterceptor<Text, Text> for Shares {
 
 #[tokio::test]
 async fn each_node_gets_its_own_metadata() {
-    let (cluster, _, configuration) = three().await;
+    let (cluster, _, configuration) = connect_three().await;
     let mut metadata = MetadataMap::new();
     metadata.insert("x-other", "1".parse().unwrap());
     let call = echo(&configuration, "x")
         .map_request(|_, _| Some(text("meta")))
-        .intercept(Shares)
+        .intercept(TagAndSkip)
         .map_metadata(|metadata, node| {
-            assert_ne!(node.id(), 3, "was skipped before");
+            assert_ne!(node.id(), 3, "node 3 was already skipped");
             metadata.insert("x-more", "1".parse().unwrap());
         })
         .metadata(metadata);
@@ -247,8 +253,8 @@ async fn each_node_gets_its_own_metadata() {
 
 /// A mapping that panics leaves no call state behind.
 #[tokio::test]
-async fn a_panic_of_a_mapping_is_the_callers() {
-    let (cluster, tests, configuration) = three().await;
+async fn panic_in_mapping_propagates_to_caller() {
+    let (cluster, tests, configuration) = connect_three().await;
     let call = echo(&configuration, "x").map_request(|_, node| {
         assert_ne!(node.id(), 2, "told to panic");
         None
@@ -261,8 +267,8 @@ async fn a_panic_of_a_mapping_is_the_callers() {
 }
 
 #[tokio::test]
-async fn an_rpc_that_is_skipped() {
-    let (cluster, tests, configuration) = three().await;
+async fn skipped_rpc_fails_without_being_sent() {
+    let (cluster, tests, configuration) = connect_three().await;
 
     let error = configuration.nodes()[0].rpc(&ECHO, text("x")).map_request(|_, _| None).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Skipped), "{error}");

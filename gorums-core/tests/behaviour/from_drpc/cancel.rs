@@ -11,23 +11,31 @@ use crate::common::rng::{TestRng, pause};
 use crate::common::talk::{BAD, PANIC, Talk, is_late, nobody_talks, talking};
 use crate::common::{Transport, eventually, on_each_transport, within};
 
-on_each_transport!(a_storm_of_cancellations, cancel_isolation, deadline_isolation, error_isolation);
+on_each_transport!(
+    cancellation_storm_spares_other_calls,
+    cancellation_ends_only_its_call,
+    deadline_ends_only_its_call,
+    handler_error_ends_only_its_call
+);
 
 /// Asserts that no calls are pending, and that only one connection was ever opened.
-fn nothing_left(configuration: &Configuration) {
+fn assert_nothing_left(configuration: &Configuration) {
     let node = &configuration.nodes()[0];
-    assert_eq!((configuration.pending(), node.pending(), node.stats().connections), (0, 0, 1));
+    assert_eq!(configuration.pending(), 0);
+    assert_eq!(node.pending(), 0);
+    assert_eq!(node.stats().connections, 1);
 }
 
 /// G2, G4: cancelling half of 30 talks at random times within 500 us does not affect the others.
 ///
 /// Based on `TestStress_CancelStorm`.
-async fn a_storm_of_cancellations(transport: Transport) {
+async fn cancellation_storm_spares_other_calls(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
     let rng = TestRng::new();
     let cancelled = rng.half(30);
-    let (start, mut tasks) = (Arc::new(Barrier::new(30)), JoinSet::new());
+    let start = Arc::new(Barrier::new(30));
+    let mut tasks = JoinSet::new();
 
     for number in 0..30_usize {
         let cancel_after = cancelled.contains(&number).then(|| Duration::from_micros(rng.number(0..500)));
@@ -58,9 +66,9 @@ async fn a_storm_of_cancellations(transport: Transport) {
     }
     within("the storm", tasks.join_all()).await;
 
-    nothing_left(&configuration);
+    assert_nothing_left(&configuration);
     nobody_talks(&nodes[0]).await;
-    assert_eq!(nodes[0].cancelled(), 15, "each cancelled talk, and no other, was told so");
+    assert_eq!(nodes[0].cancelled(), 15, "only the cancelled talks should see a cancellation");
     cluster.finish().await;
 }
 
@@ -77,24 +85,25 @@ async fn three_talks(configuration: &Configuration, second: Option<Duration>) ->
 ///
 /// Based on `TestMultiplex_CancelIsolation`. Here, the caller cancels by dropping the call, so it receives no
 /// error.
-async fn cancel_isolation(transport: Transport) {
+async fn cancellation_ends_only_its_call(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
     let [mut first, second, mut third] = three_talks(&configuration, None).await;
-    assert_eq!((nodes[0].open(), configuration.pending()), (3, 3));
+    assert_eq!(nodes[0].open(), 3);
+    assert_eq!(configuration.pending(), 3);
 
     drop(second);
-    assert_eq!(configuration.pending(), 2, "gone at once");
+    assert_eq!(configuration.pending(), 2, "the call should be removed immediately");
     first.echo(10).await;
     third.echo(30).await;
-    eventually("the handler is told", || nodes[0].cancelled() == 1 && nodes[0].open() == 2).await;
+    eventually("the handler is cancelled", || nodes[0].cancelled() == 1 && nodes[0].open() == 2).await;
 
     first.echo(11).await;
     third.echo(31).await;
     first.hang_up().await;
     third.hang_up().await;
 
-    nothing_left(&configuration);
+    assert_nothing_left(&configuration);
     nobody_talks(&nodes[0]).await;
     assert_eq!(nodes[0].cancelled(), 1);
     cluster.finish().await;
@@ -103,7 +112,7 @@ async fn cancel_isolation(transport: Transport) {
 /// G2, G3: when a call's deadline passes, its caller gets an error and only its handler stops.
 ///
 /// Based on `TestMultiplex_CancelIsolation`.
-async fn deadline_isolation(transport: Transport) {
+async fn deadline_ends_only_its_call(transport: Transport) {
     const LIMIT: Duration = Duration::from_millis(250);
 
     let (mut cluster, nodes) = talking(transport, 1).await;
@@ -118,11 +127,11 @@ async fn deadline_isolation(transport: Transport) {
 
     first.echo(11).await;
     third.echo(30).await;
-    eventually("the handler is told", || nodes[0].cancelled() == 1 && nodes[0].open() == 2).await;
+    eventually("the handler is cancelled", || nodes[0].cancelled() == 1 && nodes[0].open() == 2).await;
     first.hang_up().await;
     third.hang_up().await;
 
-    nothing_left(&configuration);
+    assert_nothing_left(&configuration);
     nobody_talks(&nodes[0]).await;
     cluster.finish().await;
 }
@@ -130,7 +139,7 @@ async fn deadline_isolation(transport: Transport) {
 /// G2: a handler that fails or panics ends only its own call, with the corresponding status.
 ///
 /// Based on `TestMultiplex_ErrorIsolation`.
-async fn error_isolation(transport: Transport) {
+async fn handler_error_ends_only_its_call(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
     let [bad, panics, mut good] = three_talks(&configuration, None).await;
@@ -144,14 +153,15 @@ async fn error_isolation(transport: Transport) {
     ] {
         let error = talk.error().await;
         let status = error.status().unwrap_or_else(|| panic!("no status: {error}"));
-        assert_eq!((status.code(), status.message()), (code, message));
+        assert_eq!(status.code(), code);
+        assert_eq!(status.message(), message);
     }
 
     good.hear(42).await.unwrap();
     good.echo(100).await;
     good.hang_up().await;
 
-    nothing_left(&configuration);
+    assert_nothing_left(&configuration);
     nobody_talks(&nodes[0]).await;
     assert!(!cluster.take_panics().is_empty());
     cluster.finish().await;

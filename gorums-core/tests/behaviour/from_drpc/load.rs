@@ -11,23 +11,25 @@ use crate::common::talk::{ADD, ASK, COUNT, Line, NOTE, TOTAL, Talk, Talks, line,
 use crate::common::{OnConfiguration, OnNode, Transport, eventually, on_each_transport, within};
 
 on_each_transport!(
-    fifty_talks_of_a_hundred_echoes,
-    five_hundred_talks_one_after_the_other,
-    five_hundred_connections_one_after_the_other,
-    a_mix_of_all_call_types,
-    a_hundred_tasks_of_fifty_calls,
-    a_burst_of_a_thousand_calls,
+    concurrent_talks_get_their_own_echoes,
+    sequential_talks_leave_nothing_behind,
+    sequential_connections_leave_nothing_behind,
+    mixed_call_types_get_their_own_replies,
+    concurrent_rpcs_get_their_own_replies,
+    burst_of_a_thousand_calls_succeeds,
 );
 
-async fn all(tasks: JoinSet<()>) {
-    within("the tasks of the test", tasks.join_all()).await;
+async fn join_tasks(tasks: JoinSet<()>) {
+    within("the test's tasks", tasks.join_all()).await;
 }
 
 /// Asserts that each node has used a single connection, and that nothing is pending or queued.
-fn one_connection_and_nothing_left(configuration: &Configuration) {
+fn assert_nothing_left(configuration: &Configuration) {
     for node in configuration {
         let stats = node.stats();
-        assert_eq!((stats.connections, stats.pending, stats.queue.queued), (1, 0, 0), "{stats:?}");
+        assert_eq!(stats.connections, 1, "{stats:?}");
+        assert_eq!(stats.pending, 0, "{stats:?}");
+        assert_eq!(stats.queue.queued, 0, "{stats:?}");
 
         let counts = stats.queue;
         assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued);
@@ -38,13 +40,16 @@ fn one_connection_and_nothing_left(configuration: &Configuration) {
 /// G2, G4: concurrent calls never receive each other's replies.
 ///
 /// Based on `TestStress_SustainedConcurrentStreams`.
-async fn fifty_talks_of_a_hundred_echoes(transport: Transport) {
+async fn concurrent_talks_get_their_own_echoes(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
 
-    let (all_open, mut tasks) = (Arc::new(Barrier::new(50)), JoinSet::new());
+    let all_open = Arc::new(Barrier::new(50));
+    let mut tasks = JoinSet::new();
     for number in 0..50 {
-        let (configuration, all_open, node) = (configuration.clone(), all_open.clone(), nodes[0].clone());
+        let configuration = configuration.clone();
+        let all_open = all_open.clone();
+        let node = nodes[0].clone();
         tasks.spawn(async move {
             let mut talk = Talk::open(&configuration, number).await;
             all_open.wait().await;
@@ -58,17 +63,17 @@ async fn fifty_talks_of_a_hundred_echoes(transport: Transport) {
             talk.hang_up().await;
         });
     }
-    all(tasks).await;
+    join_tasks(tasks).await;
 
     nobody_talks(&nodes[0]).await;
-    one_connection_and_nothing_left(&configuration);
+    assert_nothing_left(&configuration);
     cluster.finish().await;
 }
 
 /// G4: a finished call leaves nothing behind, no matter how many calls the connection has carried.
 ///
 /// Based on `TestStress_RapidOpenCloseCycles`.
-async fn five_hundred_talks_one_after_the_other(transport: Transport) {
+async fn sequential_talks_leave_nothing_behind(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
 
@@ -76,18 +81,19 @@ async fn five_hundred_talks_one_after_the_other(transport: Transport) {
         let mut talk = Talk::open(&configuration, number).await;
         talk.echo(number).await;
         talk.hang_up().await;
-        assert_eq!((configuration.pending(), configuration.nodes()[0].pending()), (0, 0));
+        assert_eq!(configuration.pending(), 0);
+        assert_eq!(configuration.nodes()[0].pending(), 0);
     }
 
     nobody_talks(&nodes[0]).await;
-    one_connection_and_nothing_left(&configuration);
+    assert_nothing_left(&configuration);
     cluster.finish().await;
 }
 
 /// I7: opens a new connection for each talk, and alternates between closing and dropping the configuration.
 ///
 /// Based on `TestStress_RapidOpenCloseCycles`, which reuses one connection.
-async fn five_hundred_connections_one_after_the_other(transport: Transport) {
+async fn sequential_connections_leave_nothing_behind(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
 
     for number in 0..500 {
@@ -95,7 +101,7 @@ async fn five_hundred_connections_one_after_the_other(transport: Transport) {
         let mut talk = Talk::open(&configuration, number).await;
         talk.echo(number).await;
         talk.hang_up().await;
-        one_connection_and_nothing_left(&configuration);
+        assert_nothing_left(&configuration);
         if number % 2 == 0 {
             within("close", configuration.close()).await;
         }
@@ -110,21 +116,23 @@ async fn five_hundred_connections_one_after_the_other(transport: Transport) {
 ///
 /// Based on `TestStress_MixedRPCTypes`. A client stream is modelled as five messages followed by a request
 /// for their sum, which is correct only if they arrive first.
-async fn a_mix_of_all_call_types(transport: Transport) {
+async fn mixed_call_types_get_their_own_replies(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 3).await;
     let configuration = cluster.configuration();
 
-    let (rng, mut tasks) = (TestRng::new(), JoinSet::new());
+    let rng = TestRng::new();
+    let mut tasks = JoinSet::new();
     for task in 0..30 {
-        let (configuration, rng) = (configuration.clone(), rng.of_task(task));
+        let configuration = configuration.clone();
+        let rng = rng.of_task(task);
         tasks.spawn(async move {
             for round in 0..10 {
                 let only = configuration.only([rng.number(1..4) as u32]);
-                one_of_all_types(&configuration, &only, &rng, task * 100 + round).await;
+                make_random_call(&configuration, &only, &rng, task * 100 + round).await;
             }
         });
     }
-    all(tasks).await;
+    join_tasks(tasks).await;
 
     let mut kept: Vec<Vec<Line>> = Vec::new();
     for node in &nodes {
@@ -136,15 +144,13 @@ async fn a_mix_of_all_call_types(transport: Transport) {
     }
     assert!(kept.iter().all(|lines| *lines == kept[0]), "a message is missing on a node");
 
-    eventually("what goes on after its quorum", || {
-        configuration.iter().all(|node| node.stats().queue.queued == 0)
-    })
-    .await;
-    one_connection_and_nothing_left(&configuration);
+    eventually("the stragglers are sent", || configuration.iter().all(|node| node.stats().queue.queued == 0))
+        .await;
+    assert_nothing_left(&configuration);
     cluster.finish().await;
 }
 
-async fn one_of_all_types(configuration: &Configuration, only: &Configuration, rng: &TestRng, id: u64) {
+async fn make_random_call(configuration: &Configuration, only: &Configuration, rng: &TestRng, id: u64) {
     let node = &only.nodes()[0];
     match rng.number(0..6) {
         0 => assert_eq!(node.rpc(&ASK, line(id, id)).await.unwrap(), line(id, id)),
@@ -192,7 +198,7 @@ async fn one_of_all_types(configuration: &Configuration, only: &Configuration, r
 /// G2: each of many concurrent calls gets its own reply.
 ///
 /// Based on `TestStress_ConcurrentUnary`.
-async fn a_hundred_tasks_of_fifty_calls(transport: Transport) {
+async fn concurrent_rpcs_get_their_own_replies(transport: Transport) {
     let (mut cluster, _) = talking(transport, 1).await;
     let configuration = cluster.configuration();
 
@@ -201,21 +207,24 @@ async fn a_hundred_tasks_of_fifty_calls(transport: Transport) {
         let node = configuration.nodes()[0].clone();
         tasks.spawn(async move {
             for call in 0..50 {
-                let asked = line(task, task * 1_000 + call);
-                assert_eq!(within("a call", node.rpc(&ASK, asked.clone())).await.unwrap(), asked);
+                let request = line(task, task * 1_000 + call);
+                assert_eq!(within("a call", node.rpc(&ASK, request.clone())).await.unwrap(), request);
             }
         });
     }
-    all(tasks).await;
-    one_connection_and_nothing_left(&configuration);
+    join_tasks(tasks).await;
+
+    assert_nothing_left(&configuration);
     cluster.finish().await;
 }
 
 /// Starts `calls` calls simultaneously, and returns their results.
 async fn burst(configuration: &Configuration, calls: u64) -> Vec<Result<(), NodeError>> {
-    let (start, mut tasks) = (Arc::new(Barrier::new(calls as usize)), JoinSet::new());
+    let start = Arc::new(Barrier::new(calls as usize));
+    let mut tasks = JoinSet::new();
     for call in 0..calls {
-        let (node, start) = (configuration.nodes()[0].clone(), start.clone());
+        let node = configuration.nodes()[0].clone();
+        let start = start.clone();
         tasks.spawn(async move {
             start.wait().await;
             let reply = node.rpc(&ASK, line(call, call)).await?;
@@ -231,7 +240,7 @@ async fn burst(configuration: &Configuration, calls: u64) -> Vec<Result<(), Node
 ///
 /// Based on `TestStress_BurstUnary` and upstream DRPC's `TestConcurrent`, but with a distinct value for each
 /// call.
-async fn a_burst_of_a_thousand_calls(transport: Transport) {
+async fn burst_of_a_thousand_calls_succeeds(transport: Transport) {
     let (mut cluster, nodes) = talking(transport, 1).await;
     let configuration = cluster.configuration();
 
@@ -242,29 +251,31 @@ async fn a_burst_of_a_thousand_calls(transport: Transport) {
     let mut asked = nodes[0].asked();
     asked.sort_unstable();
     assert_eq!(asked, (0..1_000).collect::<Vec<_>>());
-    one_connection_and_nothing_left(&configuration);
+    assert_nothing_left(&configuration);
     cluster.finish().await;
 }
 
 /// Runs the same mix of call types, with one node in the caller's process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mix_with_a_local_node() {
+async fn mixed_call_types_work_with_local_node() {
     for _ in 0..crate::common::repetitions() {
         let (mut cluster, _) = talking(Transport::Tcp, 2).await;
         let local = Talks::default();
         let configuration = cluster.configure(|builder| builder.local_node(3, local.clone())).unwrap();
 
-        let (rng, mut tasks) = (TestRng::new(), JoinSet::new());
+        let rng = TestRng::new();
+        let mut tasks = JoinSet::new();
         for task in 0..30 {
-            let (configuration, rng) = (configuration.clone(), rng.of_task(task));
+            let configuration = configuration.clone();
+            let rng = rng.of_task(task);
             tasks.spawn(async move {
                 let only = configuration.only([3]);
                 for round in 0..10 {
-                    one_of_all_types(&configuration, &only, &rng, task * 100 + round).await;
+                    make_random_call(&configuration, &only, &rng, task * 100 + round).await;
                 }
             });
         }
-        all(tasks).await;
+        join_tasks(tasks).await;
 
         assert_eq!(configuration.pending(), 0);
         cluster.finish().await;

@@ -18,23 +18,23 @@ use crate::common::{OnConfiguration, OnNode, Transport, end_within, eventually, 
 use crate::common::{rng::TestRng, spawn};
 
 on_each_transport!(
-    close_with_twenty_busy_talks,
-    server_shutdown_with_twenty_busy_talks,
-    server_abort_with_twenty_busy_talks,
-    race_of_cancel_close_and_socket_kill,
-    close_with_handlers_that_wait,
-    close_with_handlers_that_listen_to_nobody,
-    socket_death_ends_every_call,
-    death_of_a_node_ends_every_call,
+    close_ends_busy_talks,
+    server_shutdown_ends_busy_talks,
+    server_abort_ends_busy_talks,
+    racing_cancel_close_and_reset_end_every_call,
+    close_ends_idle_talks,
+    close_ends_calls_whose_handlers_ignore_cancellation,
+    connection_reset_ends_every_call,
+    node_restart_ends_every_call,
 );
 
 end_within!(
-    LIMIT: close_with_twenty_busy_talks,
-    server_shutdown_with_twenty_busy_talks,
-    server_abort_with_twenty_busy_talks,
-    race_of_cancel_close_and_socket_kill,
-    close_with_handlers_that_wait,
-    close_with_handlers_that_listen_to_nobody,
+    LIMIT: close_ends_busy_talks,
+    server_shutdown_ends_busy_talks,
+    server_abort_ends_busy_talks,
+    racing_cancel_close_and_reset_end_every_call,
+    close_ends_idle_talks,
+    close_ends_calls_whose_handlers_ignore_cancellation,
 );
 
 /// The time limit used by the original tests.
@@ -59,7 +59,7 @@ async fn one_node(transport: Transport) -> (Cluster, Talks, Configuration) {
 }
 
 /// Asserts that every talk failed because its configuration was closed.
-async fn closed(busy: Busy) {
+async fn assert_all_closed(busy: Busy) {
     for ended in busy.ends().await {
         let error = ended.unwrap();
         assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
@@ -67,25 +67,27 @@ async fn closed(busy: Busy) {
 }
 
 /// Asserts that every talk failed because its connection was lost.
-async fn lost(busy: Busy) {
+async fn assert_all_lost(busy: Busy) {
     for ended in busy.ends().await {
         let error = ended.unwrap();
-        assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost) && error.is_ambiguous(), "{error}");
+        assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
+        assert!(error.is_ambiguous(), "{error}");
     }
 }
 
 /// I7: closing a configuration waits for in-flight calls no longer than its drain timeout.
 ///
 /// Based on `TestStress_ShutdownDuringActivity`.
-async fn close_with_twenty_busy_talks(transport: Transport) {
+async fn close_ends_busy_talks(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 20).await;
 
     ends("close", DRAIN, configuration.close()).await;
-    closed(busy).await;
+    assert_all_closed(busy).await;
 
     let error = configuration.nodes()[0].rpc(&ASK, line(1, 1)).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::Closed) && !error.is_ambiguous(), "{error}");
+    assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
+    assert!(!error.is_ambiguous(), "{error}");
 
     nobody_talks(&node).await;
     assert_eq!(node.cancelled(), 20);
@@ -95,14 +97,16 @@ async fn close_with_twenty_busy_talks(transport: Transport) {
 /// I7: a server waits for its handlers no longer than its drain timeout.
 ///
 /// Based on `TestStress_ShutdownDuringActivity`, but shuts down the server instead of the client.
-async fn server_shutdown_with_twenty_busy_talks(transport: Transport) {
+async fn server_shutdown_ends_busy_talks(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 20).await;
     let handle = cluster.server(1).unwrap().clone();
 
     ends("shutdown", Duration::ZERO, cluster.stop(1)).await;
-    assert_eq!((node.open(), handle.stats().handlers, handle.stats().streams), (0, 0, 0));
-    lost(busy).await;
+    assert_eq!(node.open(), 0);
+    assert_eq!(handle.stats().handlers, 0);
+    assert_eq!(handle.stats().streams, 0);
+    assert_all_lost(busy).await;
 
     drop(configuration);
     cluster.finish().await;
@@ -111,14 +115,16 @@ async fn server_shutdown_with_twenty_busy_talks(transport: Transport) {
 /// I7: an aborted server does not wait for its handlers.
 ///
 /// Based on `TestStress_ShutdownDuringActivity`, but aborts the server instead of closing the client.
-async fn server_abort_with_twenty_busy_talks(transport: Transport) {
+async fn server_abort_ends_busy_talks(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 20).await;
     let handle = cluster.server(1).unwrap().clone();
 
     ends("abort", Duration::ZERO, handle.abort()).await;
-    assert_eq!((node.open(), handle.stats().handlers, handle.stats().streams), (0, 0, 0));
-    lost(busy).await;
+    assert_eq!(node.open(), 0);
+    assert_eq!(handle.stats().handlers, 0);
+    assert_eq!(handle.stats().streams, 0);
+    assert_all_lost(busy).await;
 
     cluster.stop(1).await;
     drop(configuration);
@@ -128,13 +134,16 @@ async fn server_abort_with_twenty_busy_talks(transport: Transport) {
 /// I1, I7: every call ends, however a cancellation, a `close` and a connection reset interleave.
 ///
 /// Based on `TestStress_ConcurrentCancelCloseTransportClose`.
-async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
+async fn racing_cancel_close_and_reset_end_every_call(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let busy = Busy::start(&configuration, 10).await;
-    let (rng, start) = (TestRng::new(), Arc::new(Barrier::new(3)));
+    let rng = TestRng::new();
+    let start = Arc::new(Barrier::new(3));
 
     let cancel = {
-        let (cancels, rng, start) = (busy.cancels.clone(), rng.of_task(1), start.clone());
+        let cancels = busy.cancels.clone();
+        let rng = rng.of_task(1);
+        let start = start.clone();
         spawn(async move {
             start.wait().await;
             for cancel in cancels {
@@ -144,7 +153,9 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
         })
     };
     let close = {
-        let (configuration, rng, start) = (configuration.clone(), rng.of_task(2), start.clone());
+        let configuration = configuration.clone();
+        let rng = rng.of_task(2);
+        let start = start.clone();
         spawn(async move {
             start.wait().await;
             rng.pause(300).await;
@@ -152,7 +163,8 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
         })
     };
     let kill = {
-        let (faults, rng) = (cluster.faults(1).clone(), rng.of_task(3));
+        let faults = cluster.faults(1).clone();
+        let rng = rng.of_task(3);
         spawn(async move {
             start.wait().await;
             rng.pause(300).await;
@@ -167,7 +179,8 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
         let kind = error.kind();
         assert!(matches!(kind, NodeErrorKind::Closed | NodeErrorKind::ConnectionLost), "{error}");
     }
-    assert_eq!((configuration.pending(), configuration.nodes()[0].pending()), (0, 0));
+    assert_eq!(configuration.pending(), 0);
+    assert_eq!(configuration.nodes()[0].pending(), 0);
     nobody_talks(&node).await;
     cluster.finish().await;
 }
@@ -175,7 +188,7 @@ async fn race_of_cancel_close_and_socket_kill(transport: Transport) {
 /// I7: closing a configuration ends calls whose handlers are waiting for input from the caller.
 ///
 /// Based on `TestMultiplex_ConnCloseWithActiveStreams`.
-async fn close_with_handlers_that_wait(transport: Transport) {
+async fn close_ends_idle_talks(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let mut talks = Vec::new();
     for number in 0..3 {
@@ -193,7 +206,7 @@ async fn close_with_handlers_that_wait(transport: Transport) {
     cluster.finish().await;
 }
 
-async fn kinds(calls: Vec<RpcFuture<Line>>) -> Vec<NodeError> {
+async fn collect_errors(calls: Vec<RpcFuture<Line>>) -> Vec<NodeError> {
     join_all(calls).await.into_iter().map(Result::unwrap_err).collect()
 }
 
@@ -201,7 +214,7 @@ async fn kinds(calls: Vec<RpcFuture<Line>>) -> Vec<NodeError> {
 /// beyond its drain timeout.
 ///
 /// Based on `TestMultiplex_ConnCloseWithActiveStreams`, whose handlers do respond to cancellation.
-async fn close_with_handlers_that_listen_to_nobody(transport: Transport) {
+async fn close_ends_calls_whose_handlers_ignore_cancellation(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     node.set_gate(false);
     let call = |number| configuration.nodes()[0].rpc(&STUBBORN, line(number, 0)).timeout(10 * LIMIT).send();
@@ -209,12 +222,13 @@ async fn close_with_handlers_that_listen_to_nobody(transport: Transport) {
     eventually("handlers", || node.stubborn.load(SeqCst) == 3).await;
 
     ends("close", DRAIN, configuration.close()).await;
-    for error in within("the calls", kinds(calls)).await {
-        assert!(matches!(error.kind(), NodeErrorKind::Closed) && error.is_ambiguous(), "{error}");
+    for error in within("the calls", collect_errors(calls)).await {
+        assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
+        assert!(error.is_ambiguous(), "{error}");
     }
 
     let handle = cluster.server(1).unwrap().clone();
-    assert_eq!(handle.stats().handlers, 3, "they still wait");
+    assert_eq!(handle.stats().handlers, 3, "the handlers should still be running");
     ends("shutdown", DRAIN, cluster.stop(1)).await;
     assert_eq!(handle.stats().handlers, 0);
     cluster.finish().await;
@@ -243,7 +257,8 @@ impl Waiting {
             let call = configuration.nodes()[0].rpc(method, line(10, value));
             call.wait_for_ready(true).timeout(10 * LIMIT).send()
         };
-        let (once, again) = (rpc(&ASK, 2), rpc(&ASK_AGAIN, 3));
+        let once = rpc(&ASK, 2);
+        let again = rpc(&ASK_AGAIN, 3);
 
         let sent = || configuration.nodes()[0].stats().queue.queued == 0;
         eventually("sent", || sent() && node.asked() == [1]).await;
@@ -258,12 +273,15 @@ impl Waiting {
         }
 
         let error = within("the rpc", self.once).await.unwrap_err();
-        assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost) && error.is_ambiguous(), "{error}");
+        assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
+        assert!(error.is_ambiguous(), "{error}");
 
         let error = within("the quorum call", self.quorum.all()).await.unwrap_err();
-        assert_eq!((error.kind(), error.replies()), (QuorumErrorKind::Incomplete, 0));
+        assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+        assert_eq!(error.replies(), 0);
         let [lost] = error.nodes() else { panic!("{error}") };
-        assert!(matches!(lost.kind(), NodeErrorKind::ConnectionLost) && lost.node() == 1, "{error}");
+        assert!(matches!(lost.kind(), NodeErrorKind::ConnectionLost), "{error}");
+        assert_eq!(lost.node(), 1, "{error}");
 
         node.set_gate(true);
         assert_eq!(within("the idempotent rpc", self.again).await.unwrap(), line(10, 3));
@@ -274,28 +292,30 @@ impl Waiting {
 /// calls are resent instead.
 ///
 /// Based on `TestMultiplex_TransportCloseTerminatesAllStreams` and `TestTransport_ErrorCausesCancel`.
-async fn socket_death_ends_every_call(transport: Transport) {
+async fn connection_reset_ends_every_call(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let waiting = Waiting::start(&configuration, &node).await;
 
     cluster.faults(1).reset();
     waiting.end(&node).await;
 
-    eventually("the handlers are told", || node.cancelled() == 3 && node.open() == 0).await;
-    assert_eq!((configuration.pending(), configuration.nodes()[0].stats().connections), (0, 2));
+    eventually("the handlers are cancelled", || node.cancelled() == 3 && node.open() == 0).await;
+    assert_eq!(configuration.pending(), 0);
+    assert_eq!(configuration.nodes()[0].stats().connections, 2);
     cluster.finish().await;
 }
 
 /// G3, G5: when a node restarts, its calls fail as lost, except for idempotent ones, which are resent.
 ///
 /// Based on `TestMultiplex_TransportCloseTerminatesAllStreams`.
-async fn death_of_a_node_ends_every_call(transport: Transport) {
+async fn node_restart_ends_every_call(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     let waiting = Waiting::start(&configuration, &node).await;
 
     ends("restart", Duration::ZERO, cluster.restart(1)).await;
     waiting.end(&node).await;
 
-    assert_eq!((node.open(), configuration.pending()), (0, 0));
+    assert_eq!(node.open(), 0);
+    assert_eq!(configuration.pending(), 0);
     cluster.finish().await;
 }

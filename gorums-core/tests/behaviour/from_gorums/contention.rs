@@ -9,15 +9,15 @@ use crate::common::talk::{ASK, Line, Talks, line, talking};
 use crate::common::{OnConfiguration, Transport, end_within, eventually, on_each_transport, spawn, within};
 
 on_each_transport!(
-    majority_then_all,
-    first_then_all,
-    majority_then_all_with_a_local_node,
-    first_then_all_with_a_local_node,
-    a_slow_local_node_does_not_hold_up_the_next_call,
-    a_slow_node_does_not_hold_up_the_next_call,
+    majority_then_all_stays_in_order,
+    first_then_all_stays_in_order,
+    majority_then_all_stays_in_order_with_local_node,
+    first_then_all_stays_in_order_with_local_node,
+    slow_local_node_does_not_delay_next_call,
+    slow_node_does_not_delay_next_call,
 );
 
-end_within!(LIMIT: a_slow_local_node_does_not_hold_up_the_next_call, a_slow_node_does_not_hold_up_the_next_call);
+end_within!(LIMIT: slow_local_node_does_not_delay_next_call, slow_node_does_not_delay_next_call);
 
 /// The per-call timeout used by the original tests.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -32,9 +32,9 @@ async fn three_nodes(transport: Transport, local: bool) -> (Cluster, Configurati
         nodes.push(Talks::default());
     }
 
-    let here = nodes[2].clone();
+    let third = nodes[2].clone();
     let with_local = |builder: gorums_core::ConfigurationBuilder| {
-        if local { builder.local_node(3, here) } else { builder }
+        if local { builder.local_node(3, third) } else { builder }
     };
     let configuration = cluster.configure(|builder| with_local(builder).timeout(LIMIT)).unwrap();
     (cluster, configuration, nodes)
@@ -51,37 +51,38 @@ async fn alternate(transport: Transport, local: bool, terminal: Terminal) {
 
     for pair in 0..500 {
         for (number, terminal) in [(2 * pair, terminal), (2 * pair + 1, Call::all)] {
-            let asked = line(pair, number);
-            let reply = within("a call", terminal(configuration.quorum_call(&ASK, asked.clone()))).await;
-            assert_eq!(reply.unwrap_or_else(|error| panic!("call {number}: {error}")), asked);
+            let request = line(pair, number);
+            let reply = within("a call", terminal(configuration.quorum_call(&ASK, request.clone()))).await;
+            assert_eq!(reply.unwrap_or_else(|error| panic!("call {number}: {error}")), request);
         }
     }
 
     for (index, node) in nodes.iter().enumerate() {
         assert!(
             node.asked() == (0..1_000).collect::<Vec<_>>(),
-            "node {}: not all, or out of order",
+            "node {}: requests are missing or out of order",
             index + 1
         );
     }
     assert_eq!(configuration.pending(), 0);
-    assert!(configuration.iter().all(|node| node.pending() == 0 && node.stats().queue.queued == 0));
+    assert!(configuration.iter().all(|node| node.pending() == 0));
+    assert!(configuration.iter().all(|node| node.stats().queue.queued == 0));
     cluster.finish().await;
 }
 
-async fn majority_then_all(transport: Transport) {
+async fn majority_then_all_stays_in_order(transport: Transport) {
     alternate(transport, false, Call::majority).await;
 }
 
-async fn first_then_all(transport: Transport) {
+async fn first_then_all_stays_in_order(transport: Transport) {
     alternate(transport, false, Call::first).await;
 }
 
-async fn majority_then_all_with_a_local_node(transport: Transport) {
+async fn majority_then_all_stays_in_order_with_local_node(transport: Transport) {
     alternate(transport, true, Call::majority).await;
 }
 
-async fn first_then_all_with_a_local_node(transport: Transport) {
+async fn first_then_all_stays_in_order_with_local_node(transport: Transport) {
     alternate(transport, true, Call::first).await;
 }
 
@@ -101,7 +102,7 @@ async fn delayed(transport: Transport, local: bool) {
     let mut replies = configuration.quorum_call(&ASK, line(2, 2)).send();
     let mut answered = Vec::new();
     for _ in 0..2 {
-        let reply = within("a reply of a quick node", replies.next()).await.unwrap();
+        let reply = within("a fast node's reply", replies.next()).await.unwrap();
         assert_eq!(reply.result.unwrap(), line(2, 2));
         answered.push(reply.node.get());
     }
@@ -109,15 +110,16 @@ async fn delayed(transport: Transport, local: bool) {
     assert_eq!(answered, [1, 2]);
 
     let all = spawn(configuration.quorum_call(&ASK, line(3, 3)).all());
-    eventually("the quick nodes have it", || nodes[..2].iter().all(|node| node.asked() == [0, 1, 2, 3]))
+    eventually("the fast nodes get the call", || nodes[..2].iter().all(|node| node.asked() == [0, 1, 2, 3]))
         .await;
-    assert!(!all.is_finished(), "one node cannot have answered");
-    assert_eq!(nodes[2].asked(), [0, 1], "the turn of the slow node has not passed");
+    assert!(!all.is_finished(), "the slow node cannot have replied yet");
+    assert_eq!(nodes[2].asked(), [0, 1], "the slow handler should still hold the turn");
     assert_eq!(configuration.nodes()[2].pending(), 2);
 
     nodes[2].set_gate(true);
-    let last = within("the reply of the slow node", replies.next()).await.unwrap();
-    assert_eq!((last.node.get(), last.result.unwrap()), (3, line(2, 2)));
+    let last = within("the slow node's reply", replies.next()).await.unwrap();
+    assert_eq!(last.node.get(), 3);
+    assert_eq!(last.result.unwrap(), line(2, 2));
     assert!(within("the end of the replies", replies.next()).await.is_none());
     assert_eq!(within("the call to all", all).await.unwrap().unwrap(), line(3, 3));
 
@@ -126,10 +128,10 @@ async fn delayed(transport: Transport, local: bool) {
     cluster.finish().await;
 }
 
-async fn a_slow_local_node_does_not_hold_up_the_next_call(transport: Transport) {
+async fn slow_local_node_does_not_delay_next_call(transport: Transport) {
     delayed(transport, true).await;
 }
 
-async fn a_slow_node_does_not_hold_up_the_next_call(transport: Transport) {
+async fn slow_node_does_not_delay_next_call(transport: Transport) {
     delayed(transport, false).await;
 }

@@ -16,9 +16,9 @@ use crate::common::{OnConfiguration, OnNode, Transport, eventually, on_each_tran
 use crate::common::{connect, rng::TestRng};
 
 on_each_transport!(
-    a_reply_is_preferred_to_the_deadline,
-    a_reply_is_preferred_to_the_loss_of_the_connection,
-    a_reply_is_preferred_to_close,
+    reply_takes_precedence_over_deadline,
+    reply_takes_precedence_over_connection_loss,
+    reply_takes_precedence_over_close,
     replies_race_with_deadlines,
     cancelled_callers_never_block_the_reader,
 );
@@ -31,14 +31,14 @@ async fn one_node(transport: Transport) -> (Cluster, Talks, Configuration) {
 }
 
 /// One call of each kind that has been sent but not polled yet. Their handlers wait at the node's gate.
-struct Unseen {
+struct UnpolledCalls {
     rpc: RpcFuture<Line>,
     quorum: Replies<Line>,
     each: Replies<Line>,
     refused: RpcFuture<Line>,
 }
 
-impl Unseen {
+impl UnpolledCalls {
     fn start(configuration: &Configuration, timeout: Duration) -> Self {
         let rpc = |value| configuration.nodes()[0].rpc(&STUBBORN, line(0, value)).timeout(timeout).send();
         let quorum_call =
@@ -47,7 +47,7 @@ impl Unseen {
     }
 
     /// Polls each call, and asserts that it returns the node's reply.
-    async fn look(mut self) {
+    async fn assert_replies(mut self) {
         assert_eq!(within("the rpc", self.rpc).await.unwrap(), line(0, 1));
         assert_eq!(within("the quorum call", self.quorum.all()).await.unwrap(), line(0, 2));
 
@@ -55,7 +55,7 @@ impl Unseen {
         assert_eq!(reply.result.unwrap(), line(0, 3));
         assert!(within("the end of the replies", self.each.next()).await.is_none());
 
-        let error = within("the rpc that is refused", self.refused).await.unwrap_err();
+        let error = within("the rejected rpc", self.refused).await.unwrap_err();
         assert_eq!(error.status().map(gorums_core::Status::code), Some(Code::InvalidArgument), "{error}");
     }
 }
@@ -66,11 +66,11 @@ async fn delivered(configuration: &Configuration) {
 }
 
 /// I6: asserts that delivered replies are returned even if `event` happens before the caller polls them.
-async fn seen_in_spite_of(configuration: &Configuration, what: impl Future<Output = ()>) {
-    let unseen = Unseen::start(configuration, Duration::from_secs(60));
+async fn assert_replies_survive(configuration: &Configuration, event: impl Future<Output = ()>) {
+    let calls = UnpolledCalls::start(configuration, Duration::from_secs(60));
     delivered(configuration).await;
-    what.await;
-    unseen.look().await;
+    event.await;
+    calls.assert_replies().await;
     assert_eq!(configuration.pending(), 0);
 }
 
@@ -79,13 +79,13 @@ async fn seen_in_spite_of(configuration: &Configuration, what: impl Future<Outpu
 ///
 /// Based on
 /// `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady` and `TestReplyErrorPrefersDeliveryWhenCanceledAndReplyChanReady`.
-async fn a_reply_is_preferred_to_the_deadline(transport: Transport) {
+async fn reply_takes_precedence_over_deadline(transport: Transport) {
     // On a busy machine, some handlers may not start in time, and the node then rejects the remaining
     // requests. Retry with a longer timeout, on a fresh node so that late replies do not interfere.
     for timeout in (0..10).map(|doublings| Duration::from_millis(10 << doublings)) {
         let (cluster, node, configuration) = one_node(transport).await;
         node.set_gate(false);
-        let unseen = Unseen::start(&configuration, timeout);
+        let calls = UnpolledCalls::start(&configuration, timeout);
         let deadline = Instant::now() + timeout;
 
         let started = || node.stubborn.load(SeqCst) == 4;
@@ -96,39 +96,40 @@ async fn a_reply_is_preferred_to_the_deadline(transport: Transport) {
         node.set_gate(true);
         if in_time {
             delivered(&configuration).await;
-            unseen.look().await;
+            calls.assert_replies().await;
             let late = configuration.nodes()[0].stats().late_replies;
-            assert_eq!((configuration.pending(), late), (0, 0));
+            assert_eq!(configuration.pending(), 0);
+            assert_eq!(late, 0);
             return cluster.finish().await;
         }
 
-        drop(unseen);
+        drop(calls);
         cluster.finish().await;
     }
-    panic!("the handlers do not start within 5 s");
+    panic!("the handlers did not start within 5 s");
 }
 
 /// I6: a reply that arrived before the connection broke is still returned.
 ///
 /// Based on `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`.
-async fn a_reply_is_preferred_to_the_loss_of_the_connection(transport: Transport) {
+async fn reply_takes_precedence_over_connection_loss(transport: Transport) {
     let (cluster, _, configuration) = one_node(transport).await;
     let cut = async {
         cluster.faults(1).reset();
         // The node may reconnect before this check sees the disconnect.
         let node = &configuration.nodes()[0];
-        eventually("the loss", || !node.is_connected() || node.stats().connections > 1).await;
+        eventually("the disconnect", || !node.is_connected() || node.stats().connections > 1).await;
     };
-    seen_in_spite_of(&configuration, cut).await;
+    assert_replies_survive(&configuration, cut).await;
     cluster.finish().await;
 }
 
 /// I6: a reply that arrived before the configuration was closed is still returned.
 ///
 /// Based on `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`.
-async fn a_reply_is_preferred_to_close(transport: Transport) {
+async fn reply_takes_precedence_over_close(transport: Transport) {
     let (cluster, _, configuration) = one_node(transport).await;
-    seen_in_spite_of(&configuration, configuration.close()).await;
+    assert_replies_survive(&configuration, configuration.close()).await;
     cluster.finish().await;
 }
 
@@ -138,31 +139,34 @@ async fn a_reply_is_preferred_to_close(transport: Transport) {
 /// Based on `TestRouterDeliverPendingPrefersDeliveryWhenCanceledAndReplyChanReady`.
 async fn replies_race_with_deadlines(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
-    let (rng, to) = (TestRng::new(), &configuration.nodes()[0]);
+    let rng = TestRng::new();
+    let target = &configuration.nodes()[0];
 
     for round in 0..10 {
         node.set_gate(false);
         let start = Instant::now();
         let timeout = Duration::from_micros(rng.number(1_000..4_000));
-        let call = to.rpc(&ASK, line(round, round)).timeout(timeout).send();
+        let call = target.rpc(&ASK, line(round, round)).timeout(timeout).send();
         rng.pause(4_000).await;
         node.set_gate(true);
         rng.pause(500).await;
 
-        let came = to.pending() == 0;
+        let has_reply = target.pending() == 0;
         match within("a call", call).await {
             Ok(reply) => assert_eq!(reply, line(round, round)),
             Err(error) => {
                 // The reply itself may be the node reporting that the deadline has passed.
                 let by_node = error.status().is_some() || error.source().is_some();
-                assert!(!came || by_node, "a reply was there: {error}");
-                assert!(is_late(&error) && start.elapsed() >= timeout, "{error} after {:?}", start.elapsed());
+                assert!(!has_reply || by_node, "a reply had arrived: {error}");
+                assert!(is_late(&error), "{error} after {:?}", start.elapsed());
+                assert!(start.elapsed() >= timeout, "{error} after {:?}", start.elapsed());
             }
         }
-        assert_eq!((configuration.pending(), to.pending()), (0, 0));
+        assert_eq!(configuration.pending(), 0);
+        assert_eq!(target.pending(), 0);
     }
 
-    assert_eq!(to.stats().connections, 1);
+    assert_eq!(target.stats().connections, 1);
     cluster.finish().await;
 }
 
@@ -173,9 +177,13 @@ async fn replies_race_with_deadlines(transport: Transport) {
 /// `TestReplyErrorDoesNotBlockOnCanceledRequest`.
 async fn cancelled_callers_never_block_the_reader(transport: Transport) {
     let (cluster, _, configuration) = one_node(transport).await;
-    let (rng, to, mut tasks) = (TestRng::new(), &configuration.nodes()[0], JoinSet::new());
+    let rng = TestRng::new();
+    let target = &configuration.nodes()[0];
+
+    let mut tasks = JoinSet::new();
     for task in 0..20 {
-        let (configuration, rng) = (configuration.clone(), rng.of_task(task));
+        let configuration = configuration.clone();
+        let rng = rng.of_task(task);
         tasks.spawn(async move {
             for _ in 0..3 {
                 let overflow =
@@ -190,13 +198,15 @@ async fn cancelled_callers_never_block_the_reader(transport: Transport) {
 
     let mut answered = 0;
     while answered < 20 || !tasks.is_empty() {
-        assert_eq!(within("a call", to.rpc(&ASK, line(0, answered))).await.unwrap(), line(0, answered));
+        assert_eq!(within("a call", target.rpc(&ASK, line(0, answered))).await.unwrap(), line(0, answered));
         answered += 1;
         while let Some(ended) = tasks.try_join_next() {
             ended.unwrap();
         }
     }
 
-    assert_eq!((configuration.pending(), to.pending(), to.stats().connections), (0, 0, 1));
+    assert_eq!(configuration.pending(), 0);
+    assert_eq!(target.pending(), 0);
+    assert_eq!(target.stats().connections, 1);
     cluster.finish().await;
 }

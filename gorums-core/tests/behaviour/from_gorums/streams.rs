@@ -11,12 +11,12 @@ use crate::common::talk::{ASK, ASK_AGAIN, Line, Talk, Talks, line, nobody_talks,
 use crate::common::{OnNode, Transport, eventually, on_each_transport, within};
 
 on_each_transport!(
-    a_broken_connection_requeues_only_its_own_requests,
-    what_is_requeued_comes_before_what_is_new,
-    a_late_cancellation_strands_nobody,
-    a_cancelled_send_keeps_the_connection,
-    clean_up_leaves_the_new_connection_alone,
-    clean_up_of_a_dead_server_leaves_the_new_one_alone,
+    broken_connection_requeues_only_its_own_requests,
+    requeued_requests_precede_new_ones,
+    cancellation_during_disconnect_strands_no_other_call,
+    cancelled_send_keeps_connection,
+    old_connection_cleanup_does_not_affect_new_connection,
+    old_server_cleanup_does_not_affect_new_server,
 );
 
 /// Starts one node, and connects to it with a short reconnect backoff.
@@ -34,7 +34,7 @@ fn connections(configuration: &Configuration) -> u64 {
 }
 
 /// Waits until the node is connected and has opened more than `old` connections in total.
-async fn connected_anew(configuration: &Configuration, old: u64) {
+async fn wait_for_reconnect(configuration: &Configuration, old: u64) {
     let node = &configuration.nodes()[0];
     eventually("a new connection", || node.is_connected() && connections(configuration) > old).await;
 }
@@ -44,9 +44,10 @@ async fn connected_anew(configuration: &Configuration, old: u64) {
 ///
 /// Based on `TestChannelStaleReceiverDoesNotRequeueCurrentPending` and
 /// `TestChannelConcurrentStreamReconnect`.
-async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport) {
+async fn broken_connection_requeues_only_its_own_requests(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
-    let (rng, to) = (TestRng::new(), &configuration.nodes()[0]);
+    let rng = TestRng::new();
+    let target = &configuration.nodes()[0];
 
     let mut calls = HashMap::new();
     for batch in 0..10_u64 {
@@ -54,7 +55,7 @@ async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport
         let sent: Vec<_> = (batch * 20..batch * 20 + 20)
             .map(|id| {
                 let method = if id % 2 == 0 { &ASK } else { &ASK_AGAIN };
-                (id, to.rpc(method, line(batch, id)).wait_for_ready(true).send())
+                (id, target.rpc(method, line(batch, id)).wait_for_ready(true).send())
             })
             .collect();
 
@@ -73,13 +74,13 @@ async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport
         };
         let (replies, ()) = tokio::join!(replies, cut);
 
-        let lives = 1 + connections(&configuration) - before;
+        let connections_used = 1 + connections(&configuration) - before;
         for (id, reply) in replies {
             // The minimum and maximum number of times that the request may have been handled.
             let runs = match reply {
                 Ok(reply) => {
                     assert_eq!(reply, line(batch, id));
-                    if id % 2 == 0 { 1..=1 } else { 1..=lives }
+                    if id % 2 == 0 { 1..=1 } else { 1..=connections_used }
                 }
                 Err(error) => {
                     assert!(id % 2 == 0, "{error}");
@@ -93,7 +94,8 @@ async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport
         }
     }
 
-    let (mut handled, mut firsts) = (HashMap::<u64, u64>::new(), Vec::new());
+    let mut handled = HashMap::<u64, u64>::new();
+    let mut firsts = Vec::new();
     for id in node.asked() {
         let runs = handled.entry(id).or_default();
         *runs += 1;
@@ -108,8 +110,10 @@ async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport
     }
     assert!(firsts.is_sorted(), "out of order: {firsts:?}");
 
-    let counts = to.stats().queue;
-    assert_eq!((counts.queued, configuration.pending(), to.pending()), (0, 0, 0));
+    let counts = target.stats().queue;
+    assert_eq!(counts.queued, 0);
+    assert_eq!(configuration.pending(), 0);
+    assert_eq!(target.pending(), 0);
     assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed);
     cluster.finish().await;
 }
@@ -117,16 +121,17 @@ async fn a_broken_connection_requeues_only_its_own_requests(transport: Transport
 /// I5: requests from a broken connection are resent in their original order, ahead of any newer requests.
 ///
 /// Based on `TestChannelConcurrentStreamReconnect`.
-async fn what_is_requeued_comes_before_what_is_new(transport: Transport) {
+async fn requeued_requests_precede_new_ones(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
-    let to = &configuration.nodes()[0];
+    let target = &configuration.nodes()[0];
     cluster.faults(1).set(Direction::ToServer, Traffic::Drop);
 
     // The stream's window is 4 MiB, so the later requests have to wait in the queue.
     let large = |id| Line { padding: vec![0; 1 << 20], ..line(0, id) };
-    let calls: Vec<_> = (0..10).map(|id| to.rpc(&ASK_AGAIN, large(id)).wait_for_ready(true).send()).collect();
-    eventually("sent, and swallowed", || to.stats().queue.sent >= 3).await;
-    assert!(to.stats().queue.queued > 0, "some wait");
+    let calls: Vec<_> =
+        (0..10).map(|id| target.rpc(&ASK_AGAIN, large(id)).wait_for_ready(true).send()).collect();
+    eventually("requests are sent and dropped", || target.stats().queue.sent >= 3).await;
+    assert!(target.stats().queue.queued > 0, "some requests should still be queued");
 
     // Forwarding again breaks the connection, because it has lost bytes. An explicit reset could hit the next
     // connection instead.
@@ -143,14 +148,14 @@ async fn what_is_requeued_comes_before_what_is_new(transport: Transport) {
 /// cancellation has no effect on the new connection.
 ///
 /// Based on `TestChannelLateCancelWatcherRequeuesPending`.
-async fn a_late_cancellation_strands_nobody(transport: Transport) {
+async fn cancellation_during_disconnect_strands_no_other_call(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     let rng = TestRng::new();
 
     for round in 0..5 {
         let before = connections(&configuration);
-        let [cancelled, other] =
-            [Talk::open(&configuration, 10 * round).await, Talk::open(&configuration, 10 * round + 1).await];
+        let cancelled = Talk::open(&configuration, 10 * round).await;
+        let other = Talk::open(&configuration, 10 * round + 1).await;
         let again = configuration.nodes()[0].rpc(&ASK_AGAIN, line(round, round)).wait_for_ready(true).send();
 
         let cancel = async {
@@ -167,19 +172,20 @@ async fn a_late_cancellation_strands_nobody(transport: Transport) {
         other.lost().await;
         assert_eq!(within("the idempotent call", again).await.unwrap(), line(round, round));
 
-        connected_anew(&configuration, before).await;
+        wait_for_reconnect(&configuration, before).await;
         let mut next = Talk::open(&configuration, 10 * round + 2).await;
-        nobody_else_talks(&node).await;
+        wait_for_old_talks_to_end(&node).await;
         next.echo(round).await;
         next.hang_up().await;
-        assert_eq!((configuration.pending(), connections(&configuration)), (0, before + 1));
+        assert_eq!(configuration.pending(), 0);
+        assert_eq!(connections(&configuration), before + 1);
     }
 
     nobody_talks(&node).await;
     cluster.finish().await;
 }
 
-async fn nobody_else_talks(node: &Talks) {
+async fn wait_for_old_talks_to_end(node: &Talks) {
     eventually("the end of the old talks", || node.open() == 1).await;
 }
 
@@ -188,28 +194,34 @@ async fn nobody_else_talks(node: &Talks) {
 ///
 /// Based on `TestChannelInboundCancelledSendKeepsStream` and `TestChannelCancelledSendKeepsStream`, with
 /// which later versions of Go Gorums reverted the behaviour of `TestChannelLateCancelWatcherRequeuesPending`.
-async fn a_cancelled_send_keeps_the_connection(transport: Transport) {
+async fn cancelled_send_keeps_connection(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
-    let (rng, to) = (TestRng::new(), &configuration.nodes()[0]);
+    let rng = TestRng::new();
+    let target = &configuration.nodes()[0];
     cluster.faults(1).set(Direction::ToServer, Traffic::StopReading);
 
     // Exceed the stream's 4 MiB window, so that some requests stay queued and one is partially written.
     let large = |id| Line { padding: vec![0; 1 << 20], ..line(0, id) };
-    let stalled: Vec<_> = (0..7).map(|id| to.rpc(&ASK, large(id)).send()).collect();
-    eventually("the first is on its way", || to.stats().queue.sent > 0).await;
+    let stalled: Vec<_> = (0..7).map(|id| target.rpc(&ASK, large(id)).send()).collect();
+    eventually("the first request is sent", || target.stats().queue.sent > 0).await;
     rng.pause(500).await;
-    let other = to.rpc(&ASK, line(0, 7)).send();
+    let other = target.rpc(&ASK, line(0, 7)).send();
 
     drop(stalled);
-    assert!(to.stats().queue.queued <= 1, "withdrawn at once, all but the call behind them");
-    assert!(to.is_connected() && configuration.pending() == 1);
+    assert!(target.stats().queue.queued <= 1, "the cancelled requests should be withdrawn immediately");
+    assert!(target.is_connected());
+    assert_eq!(configuration.pending(), 1);
 
     cluster.faults(1).set(Direction::ToServer, Traffic::Forward);
-    assert_eq!(within("the call behind them", other).await.unwrap(), line(0, 7));
-    let counts = to.stats().queue;
-    assert_eq!((connections(&configuration), counts.sent + counts.failed, counts.queued), (1, 8, 0));
+    assert_eq!(within("the remaining call", other).await.unwrap(), line(0, 7));
+
+    let counts = target.stats().queue;
+    assert_eq!(connections(&configuration), 1);
+    assert_eq!(counts.sent + counts.failed, 8);
+    assert_eq!(counts.queued, 0);
     let asked = node.asked();
-    assert!(asked.len() as u64 <= counts.sent && asked.is_sorted(), "{asked:?}: withdrawn, or out of order");
+    assert!(asked.len() as u64 <= counts.sent, "a withdrawn request was handled: {asked:?}");
+    assert!(asked.is_sorted(), "out of order: {asked:?}");
     cluster.finish().await;
 }
 
@@ -217,10 +229,10 @@ async fn a_cancelled_send_keeps_the_connection(transport: Transport) {
 /// fails, and none of their handlers is cancelled.
 ///
 /// Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement`.
-async fn clean_up_leaves_the_new_connection_alone(transport: Transport) {
+async fn old_connection_cleanup_does_not_affect_new_connection(transport: Transport) {
     let (cluster, node, configuration) = one_node(transport).await;
     replace(&node, &configuration, cluster.faults(1).clone()).await;
-    assert_eq!(node.cancelled(), 15, "only those of old connections");
+    assert_eq!(node.cancelled(), 15, "only talks on old connections should be cancelled");
     cluster.finish().await;
 }
 
@@ -235,7 +247,7 @@ async fn replace(node: &Talks, configuration: &Configuration, faults: gorums_cor
 
         rng.pause(200).await;
         faults.reset();
-        connected_anew(configuration, before).await;
+        wait_for_reconnect(configuration, before).await;
 
         let mut new = Talk::open(configuration, 10 * round + 5).await;
         for echo in 0..5 {
@@ -245,11 +257,12 @@ async fn replace(node: &Talks, configuration: &Configuration, faults: gorums_cor
         for talk in old {
             talk.lost().await;
         }
-        nobody_else_talks(node).await;
+        wait_for_old_talks_to_end(node).await;
         new.echo(round).await;
         assert_eq!(node.cancelled(), 3 * (round + 1));
         new.hang_up().await;
-        assert_eq!((connections(configuration), configuration.pending()), (before + 1, 0));
+        assert_eq!(connections(configuration), before + 1);
+        assert_eq!(configuration.pending(), 0);
     }
 
     nobody_talks(node).await;
@@ -260,7 +273,7 @@ async fn replace(node: &Talks, configuration: &Configuration, faults: gorums_cor
 ///
 /// Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` and
 /// `TestOnConfigChangeCallbackIdempotentCleanup`.
-async fn clean_up_of_a_dead_server_leaves_the_new_one_alone(transport: Transport) {
+async fn old_server_cleanup_does_not_affect_new_server(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     for round in 0..5 {
         let before = connections(&configuration);
@@ -268,18 +281,18 @@ async fn clean_up_of_a_dead_server_leaves_the_new_one_alone(transport: Transport
         let dead = cluster.server(1).unwrap().clone();
 
         cluster.restart(1).await;
-        connected_anew(&configuration, before).await;
+        wait_for_reconnect(&configuration, before).await;
         let mut new = Talk::open(&configuration, 10 * round + 1).await;
         new.echo(round).await;
 
         old.lost().await;
-        within("another end of the dead server", dead.abort()).await;
+        within("aborting the old server again", dead.abort()).await;
         new.echo(round + 1).await;
         new.hang_up().await;
     }
 
     nobody_talks(&node).await;
     configuration.close().await;
-    within("another close", configuration.close()).await;
+    within("closing again", configuration.close()).await;
     cluster.finish().await;
 }

@@ -63,7 +63,8 @@ impl GoClient {
         }
 
         let (response, sink) = client.send_request(request.body(()).unwrap(), false).unwrap();
-        let (source, messages) = (Source::Awaited(response), Messages::new(LIMIT));
+        let source = Source::Awaited(response);
+        let messages = Messages::new(LIMIT);
         Self { client, sink, source, messages, frames: Vec::new(), io: spawn(connection) }
     }
 

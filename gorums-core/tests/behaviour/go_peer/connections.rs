@@ -72,7 +72,8 @@ impl GoServer {
 
     async fn serve_stream(self: Arc<Self>, mut body: RecvStream, mut respond: SendResponse<Bytes>) {
         let head = || Response::builder().header("content-type", "application/grpc").body(()).unwrap();
-        let (mut messages, mut replies) = (Messages::new(LIMIT), None);
+        let mut messages = Messages::new(LIMIT);
+        let mut replies = None;
 
         while !self.ends_streams
             && let Some(Ok(data)) = body.data().await
@@ -104,7 +105,7 @@ impl GoServer {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_server_that_retires_its_connections_loses_no_messages() {
+async fn retiring_connections_loses_no_one_way_messages() {
     for (key, age) in [(0, 8 * SECOND), (1, 8 * SECOND), (0, 1500 * MS)] {
         let (server, nodes) = GoServer { max_age: Some(age), ..GoServer::default() }.start();
         for _ in 0..1_000 {
@@ -113,12 +114,12 @@ async fn a_silent_server_that_retires_its_connections_loses_no_messages() {
         }
 
         assert_eq!(server.notes.load(Relaxed), 1_000);
-        assert!(server.dials.load(Relaxed) >= 5, "the connections were retired");
+        assert!(server.dials.load(Relaxed) >= 5, "the server should have retired its connections");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_order_key_that_is_first_used_just_before_a_goaway_loses_no_messages() {
+async fn order_key_first_used_just_before_goaway_loses_no_messages() {
     let (server, nodes) = GoServer { max_age: Some(8 * SECOND), ..GoServer::default() }.start();
     nodes.wait_connected().await.unwrap();
     sleep(7500 * MS).await;
@@ -128,11 +129,12 @@ async fn an_order_key_that_is_first_used_just_before_a_goaway_loses_no_messages(
         sleep(MS).await;
     }
 
-    assert_eq!((server.notes.load(Relaxed), server.dials.load(Relaxed)), (1_000, 2));
+    assert_eq!(server.notes.load(Relaxed), 1_000);
+    assert_eq!(server.dials.load(Relaxed), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_keeps_ending_its_streams_gets_the_back_off() {
+async fn server_that_keeps_ending_streams_is_redialled_with_backoff() {
     for server in [
         GoServer { ends_streams: true, ..GoServer::default() },
         GoServer { max_age: Some(MS), ..GoServer::default() },
@@ -150,7 +152,7 @@ async fn a_server_that_keeps_ending_its_streams_gets_the_back_off() {
 
 /// G7: traffic on an order key's stream permits a ping, just like traffic on the main stream.
 #[tokio::test(start_paused = true)]
-async fn a_hang_is_noticed_as_soon_with_an_order_key() {
+async fn hung_server_is_detected_promptly_with_order_key() {
     for silence in [Duration::ZERO, HOUR] {
         let (server, nodes) = GoServer::default().start();
         let call = || nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(1).no_timeout();
@@ -169,7 +171,7 @@ async fn a_hang_is_noticed_as_soon_with_an_order_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn traffic_with_order_keys_earns_no_complaint_about_pings() {
+async fn order_key_traffic_does_not_exceed_ping_limit() {
     let (server, nodes) = GoServer::default().start();
     for pause in [SECOND, 11 * SECOND, MINUTE, 4 * MINUTE] {
         for key in (0..3).cycle().take(30) {

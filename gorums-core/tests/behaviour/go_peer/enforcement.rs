@@ -46,7 +46,8 @@ struct Pings {
 impl Pings {
     /// Records a frame from the client. Returns `true` if it is a ping that exceeds the limit.
     fn received(&mut self, head: &[u8]) -> bool {
-        let (kind, flags) = (head[3], head[4]);
+        let kind = head[3];
+        let flags = head[4];
         self.has_stream |= kind == HEADERS;
         if kind != PING || flags & ACK != 0 {
             return false;

@@ -13,7 +13,7 @@ fn request(id: u64) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_new_stream_runs_behind_one_that_drains() {
+async fn new_stream_waits_for_draining_stream() {
     let cluster = Cluster::start(1).await;
     let mut old = GoClient::open(cluster.addresses[0], &[("gorums-stream", "token.1")]).await;
     assert_eq!(old.headers().await["gorums-accepted"], "1");

@@ -63,7 +63,7 @@ impl Script {
 }
 
 #[tokio::test]
-async fn our_calls_are_the_recorded_bytes_and_understand_the_recorded_replies() {
+async fn client_sends_recorded_requests_and_parses_recorded_replies() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let node = configuration.node(1).unwrap();
@@ -117,8 +117,9 @@ async fn our_calls_are_the_recorded_bytes_and_understand_the_recorded_replies() 
     let id = peer.receive().await.message_seq_no;
     let refusal = script.replies.iter().find(|reply| reply.seq == unparsable.seq).unwrap();
     peer.send(&with_id(&refusal.bytes, id)).await;
-    let (unknown, reason) = code(call.await);
-    assert_eq!((unknown, reason.starts_with("gorums: could not unmarshal request:")), (Code::Unknown, true));
+    let (status_code, reason) = code(call.await);
+    assert_eq!(status_code, Code::Unknown);
+    assert!(reason.starts_with("gorums: could not unmarshal request:"));
 
     let mut metadata = MetadataMap::new();
     metadata.append("x-trace", "abc".parse().unwrap());
@@ -130,11 +131,12 @@ async fn our_calls_are_the_recorded_bytes_and_understand_the_recorded_replies() 
     assert_eq!(reply.unwrap(), found("val-A"));
 
     assert!(script.requests.next().is_none());
-    assert_eq!((configuration.pending(), node.stats().connections), (0, 1));
+    assert_eq!(configuration.pending(), 0);
+    assert_eq!(node.stats().connections, 1);
 }
 
 #[tokio::test]
-async fn our_request_for_a_stream_is_that_of_a_go_client() {
+async fn stream_request_headers_match_go_client() {
     let server = GoServer::bind().await;
     let mut metadata = MetadataMap::new();
     metadata.insert("message", "hello".parse().unwrap());
@@ -179,7 +181,7 @@ async fn one_way_calls_arrive_before_any_response_headers() {
 }
 
 #[tokio::test]
-async fn a_quorum_call_has_one_id_and_a_late_reply_is_dropped() {
+async fn quorum_call_uses_one_id_and_drops_late_reply() {
     let servers = [GoServer::bind().await, GoServer::bind().await];
     let configuration =
         Configuration::builder().nodes(servers.iter().map(GoServer::address)).connect_lazy().unwrap();
@@ -223,7 +225,7 @@ async fn a_quorum_call_has_one_id_and_a_late_reply_is_dropped() {
 }
 
 #[tokio::test]
-async fn replies_that_nobody_asked_for_are_dropped() {
+async fn unsolicited_replies_are_dropped() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let node = configuration.node(1).unwrap();
@@ -244,7 +246,7 @@ async fn replies_that_nobody_asked_for_are_dropped() {
 }
 
 #[tokio::test]
-async fn a_long_request_is_cut_into_frames() {
+async fn long_request_is_split_into_frames() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let recorded = conversation(&[23], "node1/3", true).remove(0);
@@ -266,7 +268,7 @@ async fn a_long_request_is_cut_into_frames() {
 }
 
 #[tokio::test]
-async fn long_replies_come_in_frames() {
+async fn long_replies_are_reassembled_from_frames() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let node = configuration.node(1).unwrap();
@@ -278,7 +280,8 @@ async fn long_replies_come_in_frames() {
     // Together, the replies exceed our window, so the client has to replenish it.
     for _ in 0..3 {
         let id = peer.receive().await.message_seq_no;
-        let (method, payload) = (READ_RPC.name().into(), response.encode_to_vec().into());
+        let method = READ_RPC.name().into();
+        let payload = response.encode_to_vec().into();
         let reply = Envelope { message_seq_no: id, method, payload, ..Envelope::default() }.encode_to_vec();
         let (received, ()) = tokio::join!(next, peer.send(&reply));
         assert_eq!(received.unwrap(), response);
@@ -287,7 +290,7 @@ async fn long_replies_come_in_frames() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streaming_replies_of_a_go_node_have_no_end() {
+async fn streaming_call_to_go_node_ends_only_at_deadline() {
     let network = Network::new();
     let mut listener = network.listen("go:1");
     let configuration = Configuration::builder().nodes(["go:1"]).connector(network).connect_lazy().unwrap();
@@ -306,11 +309,12 @@ async fn streaming_replies_of_a_go_node_have_no_end() {
     assert_eq!(values.iter().map(|reply| reply.value.as_str()).collect::<Vec<_>>(), ["update 1", "update 2"]);
     let late = replies[2].result.as_ref().unwrap_err();
     assert!(matches!(late.kind(), NodeErrorKind::DeadlineExceeded), "{late}");
-    assert_eq!((replies.len(), configuration.pending()), (3, 0));
+    assert_eq!(replies.len(), 3);
+    assert_eq!(configuration.pending(), 0);
 }
 
 #[tokio::test]
-async fn a_call_back_is_refused_by_a_plain_client() {
+async fn client_without_services_rejects_callback() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let node = configuration.node(1).unwrap();
@@ -318,10 +322,11 @@ async fn a_call_back_is_refused_by_a_plain_client() {
     let mut peer = server.accept().await;
     let id = peer.receive().await.message_seq_no;
 
-    let back = conversation(&[18], "node1/2", false).remove(0);
-    peer.send(&back.bytes).await;
+    let callback = conversation(&[18], "node1/2", false).remove(0);
+    peer.send(&callback.bytes).await;
     let refusal = peer.receive().await;
-    assert_eq!((refusal.message_seq_no, refusal.method_name()), (back.seq, "proto.Storage.ReadQC"));
+    assert_eq!(refusal.message_seq_no, callback.seq);
+    assert_eq!(refusal.method_name(), "proto.Storage.ReadQC");
     assert_eq!(refusal.status.unwrap().to_status().code(), Code::Unimplemented);
 
     peer.send(&with_id(&conversation(&[2], "node1", false)[1].bytes, id)).await;
@@ -329,7 +334,7 @@ async fn a_call_back_is_refused_by_a_plain_client() {
 }
 
 #[tokio::test]
-async fn a_server_that_stops_is_dialled_again() {
+async fn client_reconnects_after_server_stops() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let node = configuration.node(1).unwrap();
@@ -370,7 +375,7 @@ async fn closing_ends_the_stream_and_the_connection() {
 }
 
 #[tokio::test]
-async fn a_server_that_talks_nonsense_loses_its_stream() {
+async fn malformed_server_message_ends_stream() {
     for (what, bytes) in bad_bytes() {
         let server = GoServer::bind().await;
         let configuration = server.configuration();

@@ -44,7 +44,8 @@ async fn our_server_replies_with_the_recorded_bytes() {
             if id == 14 {
                 // Go returns `Unknown` here, with its own parser's error message.
                 let status = envelope.status.unwrap().to_status();
-                assert_eq!((status.code(), envelope.payload.len()), (Code::InvalidArgument, 0));
+                assert_eq!(status.code(), Code::InvalidArgument);
+                assert_eq!(envelope.payload.len(), 0);
                 assert!(status.message().contains("proto.Storage.ReadRPC"), "{status}");
                 assert_eq!(envelope.method, "proto.Storage.ReadRPC");
                 continue;
@@ -65,7 +66,7 @@ async fn our_server_replies_with_the_recorded_bytes() {
 }
 
 #[tokio::test]
-async fn updates_end_only_for_who_wants_to_know() {
+async fn end_of_updates_is_sent_only_to_clients_that_support_it() {
     let (address, _handle) = serve(Storage::default()).await;
     let request = conversation(&[8], "node1", true).remove(0);
     let after = conversation(&[2], "node1", true).remove(1);
@@ -102,13 +103,14 @@ async fn replies_are_short_only_for_clients_that_announce_it() {
         let mut peer = GoClient::open(address, &[("gorums-features", features)]).await;
         peer.send(&read_rpc(7, "k")).await;
         let reply = peer.receive().await;
-        assert_eq!((reply.message_seq_no, reply.method_name()), (7, method));
+        assert_eq!(reply.message_seq_no, 7);
+        assert_eq!(reply.method_name(), method);
         peer.close().await;
     }
 }
 
 #[tokio::test]
-async fn a_bad_one_way_message_is_answered_as_go_does() {
+async fn malformed_one_way_message_gets_error_reply_as_in_go() {
     let (address, _handle) = serve(Storage::default()).await;
     let mut peer = GoClient::open(address, &[]).await;
     let mut envelope =
@@ -122,18 +124,18 @@ async fn a_bad_one_way_message_is_answered_as_go_does() {
 }
 
 #[tokio::test]
-async fn our_response_headers_are_those_of_grpc() {
+async fn response_headers_follow_grpc() {
     let (address, _handle) = serve(Storage::default()).await;
     let mut peer = GoClient::open(address, &[]).await;
     let headers = peer.headers().await;
     assert!(headers.get("grpc-status").is_none());
 
-    let mut lost = GoClient::open_path(address, "/stream.Gorums/Other", &[]).await;
-    assert_eq!(lost.headers().await["grpc-status"], "12");
+    let mut wrong_path = GoClient::open_path(address, "/stream.Gorums/Other", &[]).await;
+    assert_eq!(wrong_path.headers().await["grpc-status"], "12");
 }
 
 #[tokio::test]
-async fn a_long_reply_is_cut_into_frames() {
+async fn long_reply_is_split_into_frames() {
     let (address, _handle) = serve(Storage::default()).await;
     let mut peer = GoClient::open(address, &[]).await;
     peer.send(&read_rpc(1, "large")).await;
@@ -143,7 +145,7 @@ async fn a_long_reply_is_cut_into_frames() {
 }
 
 #[tokio::test]
-async fn long_requests_come_in_frames() {
+async fn long_requests_are_reassembled_from_frames() {
     let storage = Storage::default();
     let (address, _handle) = serve(storage.clone()).await;
     let mut peer = GoClient::open(address, &[]).await;
@@ -158,13 +160,13 @@ async fn long_requests_come_in_frames() {
     }
 
     let lengths = || storage.writes.lock().unwrap().iter().map(String::len).collect::<Vec<_>>();
-    eventually("all have come", || lengths() == [40_000, 3 << 20, 3 << 20, 3 << 20]).await;
+    eventually("all requests arrive", || lengths() == [40_000, 3 << 20, 3 << 20, 3 << 20]).await;
 }
 
 /// Go sends each message in a separate frame, and h2 closes a connection if too many small frames are waiting
 /// to be read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_small_frames_at_a_busy_handler_do_not_lose_the_connection() {
+async fn connection_survives_many_small_frames_while_handler_is_busy() {
     const FRAMES: u64 = 120_000;
     let (storage, gate) = Storage::with_gate();
 
@@ -178,18 +180,19 @@ async fn many_small_frames_at_a_busy_handler_do_not_lose_the_connection() {
     for id in 2..=FRAMES {
         peer.send(&with_id(&small, id)).await;
     }
-    within("all is on its way", peer.flushed()).await;
+    within("all frames are written", peer.flushed()).await;
 
     gate.add_permits(1);
     for id in 1..=FRAMES {
         let reply = peer.receive().await;
-        assert_eq!((reply.message_seq_no, reply.status), (id, None));
+        assert_eq!(reply.message_seq_no, id);
+        assert_eq!(reply.status, None);
     }
     peer.close().await;
 }
 
 #[tokio::test]
-async fn a_client_that_closes_ends_its_handlers() {
+async fn closing_client_cancels_its_handlers() {
     let storage = Storage::default();
     let (address, handle) =
         spawn_tcp(Server::builder().add_service(storage.clone()).drain_timeout(HOUR)).await;
@@ -199,13 +202,13 @@ async fn a_client_that_closes_ends_its_handlers() {
     eventually("started", || !storage.started.lock().unwrap().is_empty()).await;
 
     peer.close().await;
-    eventually("told", || storage.cancelled.lock().unwrap().len() == 1).await;
+    eventually("cancelled", || storage.cancelled.lock().unwrap().len() == 1).await;
     // No handlers remain, so shutdown does not wait for the drain timeout.
     within("shutdown", handle.shutdown()).await;
 }
 
 #[tokio::test]
-async fn a_server_that_shuts_down_ends_the_stream_with_a_status() {
+async fn shutdown_ends_stream_with_ok_status() {
     let (address, handle) = serve(Storage::default()).await;
     let mut peer = GoClient::open(address, &[]).await;
     peer.send(&conversation(&[2], "node1", true)[1].bytes).await;
@@ -216,7 +219,7 @@ async fn a_server_that_shuts_down_ends_the_stream_with_a_status() {
 }
 
 #[tokio::test]
-async fn a_client_that_talks_nonsense_loses_only_its_stream() {
+async fn malformed_client_message_ends_only_its_stream() {
     let storage = Storage::default();
     let (address, _handle) = serve(storage.clone()).await;
     let mut good = GoClient::open(address, &[]).await;

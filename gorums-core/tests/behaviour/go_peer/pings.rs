@@ -18,7 +18,7 @@ use crate::go_peer::with_id;
 use crate::vectors::{conversation, found, read};
 
 /// An in-memory Go server, and our client with its default settings.
-struct Scene {
+struct Fixture {
     dialled: mpsc::UnboundedReceiver<DuplexStream>,
     min_time: Duration,
     hangs: Arc<Notify>,
@@ -26,7 +26,7 @@ struct Scene {
     _configuration: Configuration,
 }
 
-impl Scene {
+impl Fixture {
     fn new(min_time: Duration) -> Self {
         let (dials, dialled) = mpsc::unbounded_channel();
         let connect = move |_| {
@@ -62,61 +62,62 @@ async fn answer(peer: &mut GoStream, after: Duration) {
 }
 
 /// Creates a fixture, and opens its stream by making one call.
-async fn connected(min_time: Duration) -> (Scene, GoStream) {
-    let mut scene = Scene::new(min_time);
-    let call = scene.node.rpc(&READ_RPC, read("k")).send();
-    let mut peer = scene.accept().await;
+async fn connected(min_time: Duration) -> (Fixture, GoStream) {
+    let mut fixture = Fixture::new(min_time);
+    let call = fixture.node.rpc(&READ_RPC, read("k")).send();
+    let mut peer = fixture.accept().await;
     answer(&mut peer, Duration::ZERO).await;
     assert!(call.await.is_ok());
-    (scene, peer)
+    (fixture, peer)
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_silence_nor_long_calls_nor_many_calls_cost_the_connection() {
-    let (scene, mut peer) = connected(MIN_TIME).await;
+async fn pings_stay_within_go_limit_when_idle_or_busy() {
+    let (fixture, mut peer) = connected(MIN_TIME).await;
 
     sleep(HOUR).await;
     for _ in 0..6 {
-        scene.call(&mut peer, 10 * MINUTE).await;
+        fixture.call(&mut peer, 10 * MINUTE).await;
     }
     for pause in [SECOND, 9 * SECOND, 11 * SECOND, 25 * SECOND, MINUTE, 4 * MINUTE] {
         for _ in 0..20 {
-            scene.call(&mut peer, pause / 2).await;
+            fixture.call(&mut peer, pause / 2).await;
             sleep(pause / 2).await;
         }
     }
 
-    assert_eq!(scene.node.stats().connections, 1);
+    assert_eq!(fixture.node.stats().connections, 1);
 }
 
 /// A stricter server closes the connection with `too_many_pings`. The client then pings less often, so this
 /// happens only a few times.
 #[tokio::test(start_paused = true)]
-async fn a_stricter_server_is_pinged_less_often_after_it_has_complained() {
-    let (mut scene, first) = connected(2 * HOUR).await;
-    let lost = scene.node.rpc(&READ_RPC, read("k")).timeout(HOUR).send();
+async fn client_pings_less_often_after_too_many_pings() {
+    let (mut fixture, first) = connected(2 * HOUR).await;
+    let lost = fixture.node.rpc(&READ_RPC, read("k")).timeout(HOUR).send();
 
     let mut streams = vec![first];
     let ends = Instant::now() + 24 * HOUR;
-    while let Ok(peer) = timeout_at(ends, scene.accept()).await {
+    while let Ok(peer) = timeout_at(ends, fixture.accept()).await {
         streams.push(peer);
     }
 
     let error = lost.await.unwrap_err();
     assert!(format!("{error:#}").contains("too_many_pings"), "{error}");
-    assert!(scene.node.is_connected() && (2..10).contains(&streams.len()), "{} connections", streams.len());
+    assert!(fixture.node.is_connected(), "{} connections", streams.len());
+    assert!((2..10).contains(&streams.len()), "{} connections", streams.len());
 }
 
 /// G7, within a Go server's ping limits: an unanswered call triggers a ping to check whether the server is
 /// alive.
 #[tokio::test(start_paused = true)]
-async fn a_server_that_hangs_is_noticed_by_the_next_call() {
-    let (scene, _peer) = connected(MIN_TIME).await;
+async fn hung_server_is_detected_by_next_call() {
+    let (fixture, _peer) = connected(MIN_TIME).await;
     sleep(HOUR).await;
-    scene.hangs.notify_one();
+    fixture.hangs.notify_one();
 
     let start = Instant::now();
-    let call = scene.node.rpc(&READ_RPC, read("k")).timeout(MINUTE).send();
+    let call = fixture.node.rpc(&READ_RPC, read("k")).timeout(MINUTE).send();
     let error = call.await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
     assert!(start.elapsed() <= 13 * SECOND, "{:?}", start.elapsed());
@@ -124,14 +125,15 @@ async fn a_server_that_hangs_is_noticed_by_the_next_call() {
 
 /// G7: a Go server that has recently sent data is pinged as often as one of our own servers.
 #[tokio::test(start_paused = true)]
-async fn a_server_that_hangs_after_a_reply_is_noticed_at_once() {
-    let (scene, mut peer) = connected(MIN_TIME).await;
+async fn server_that_hangs_after_reply_is_detected_promptly() {
+    let (fixture, mut peer) = connected(MIN_TIME).await;
     sleep(HOUR).await;
-    scene.call(&mut peer, SECOND).await;
-    scene.hangs.notify_one();
+    fixture.call(&mut peer, SECOND).await;
+    fixture.hangs.notify_one();
 
     let start = Instant::now();
-    let mut states = scene.node.states().filter(|state| std::future::ready(*state == NodeState::Unreachable));
+    let mut states =
+        fixture.node.states().filter(|state| std::future::ready(*state == NodeState::Unreachable));
     states.next().await.unwrap();
     assert!(start.elapsed() <= 13 * SECOND, "{:?}", start.elapsed());
 }

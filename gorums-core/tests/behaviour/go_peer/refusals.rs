@@ -28,7 +28,7 @@ fn answer(http: u16, code: Option<Code>, headers: &[(&str, &str)]) -> Response<(
 /// handler has already received the request. The status can come from a failed stream, or from a proxy that
 /// timed out.
 #[tokio::test]
-async fn a_status_behind_a_request_leaves_open_whether_it_was_handled() {
+async fn status_after_request_is_ambiguous() {
     for response in [
         answer(200, Some(Code::ResourceExhausted), &[]),
         answer(200, Some(UNAUTHENTICATED), &[]),
@@ -53,9 +53,9 @@ async fn a_status_behind_a_request_leaves_open_whether_it_was_handled() {
         // The write is not retried, so the next request to arrive is the read.
         let next = node.rpc(&READ_RPC, read("k")).wait_for_ready(true).send();
         let mut peer = server.accept().await;
-        let id = peer.receive().await;
-        assert_eq!(id.method_name(), READ_RPC.name(), "{what}");
-        peer.send(&with_id(&conversation(&[2], "node1", false)[1].bytes, id.message_seq_no)).await;
+        let request = peer.receive().await;
+        assert_eq!(request.method_name(), READ_RPC.name(), "{what}");
+        peer.send(&with_id(&conversation(&[2], "node1", false)[1].bytes, request.message_seq_no)).await;
         assert_eq!(next.await.unwrap(), found("val-A"), "{what}");
     }
 }
@@ -63,7 +63,7 @@ async fn a_status_behind_a_request_leaves_open_whether_it_was_handled() {
 /// A response that can only occur before any handler runs is not ambiguous, so even a non-idempotent call can
 /// be retried.
 #[tokio::test]
-async fn a_refusal_of_the_stream_is_no_answer_to_a_request() {
+async fn stream_rejection_is_not_ambiguous() {
     for response in [
         answer(200, Some(Code::Unimplemented), &[]),
         answer(200, Some(UNAUTHENTICATED), &[("gorums-features", "cancel,end,window")]),
@@ -89,7 +89,7 @@ async fn a_refusal_of_the_stream_is_no_answer_to_a_request() {
 
 /// Idempotent requests are resent in their original order, ahead of later requests.
 #[tokio::test]
-async fn what_may_be_repeated_is_sent_again_in_order() {
+async fn idempotent_requests_are_resent_in_order() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let node = configuration.node(1).unwrap();
@@ -112,7 +112,8 @@ async fn what_may_be_repeated_is_sent_again_in_order() {
     }
 
     for request in &again {
-        let (id, payload) = (request.message_seq_no, request.payload.clone());
+        let id = request.message_seq_no;
+        let payload = request.payload.clone();
         let reply = gorums_core::wire::Envelope {
             message_seq_no: id,
             method: crate::common::SAFE.name().into(),
@@ -129,14 +130,15 @@ async fn what_may_be_repeated_is_sent_again_in_order() {
 /// Our server is sent no requests until it has accepted the stream, even if it answered the ping much
 /// earlier.
 #[tokio::test]
-async fn our_server_refuses_before_it_reads() {
+async fn our_server_rejects_stream_before_any_request_is_sent() {
     let hook = |_| async {
         tokio::time::sleep(Duration::from_millis(200)).await;
         Err(Status::unauthenticated("not you"))
     };
     let server = Server::builder().on_connect(hook).add_service(crate::common::Test::new(1));
     let server = server.bind("127.0.0.1:0").await.unwrap();
-    let (address, handle) = (server.local_addr(), server.handle());
+    let address = server.local_addr();
+    let handle = server.handle();
     let serving = spawn(server.serve());
     let configuration =
         gorums_core::Configuration::builder().nodes([address.to_string()]).connect_lazy().unwrap();
@@ -145,7 +147,8 @@ async fn our_server_refuses_before_it_reads() {
     let call = node.rpc(&ECHO, text("x")).send();
     let error = within("refused", call).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
-    assert!(!error.is_ambiguous() && format!("{error:#}").contains("not you"), "{error}");
+    assert!(!error.is_ambiguous(), "{error}");
+    assert!(format!("{error:#}").contains("not you"), "{error}");
     assert_eq!(node.stats().queue.sent, 0);
 
     handle.shutdown().await;

@@ -89,8 +89,8 @@ impl GoStream {
             assert!(!matches!(another, Some(Ok(_))), "a second stream on the connection");
         });
 
-        let (messages, frames) = (Messages::new(LIMIT), Vec::new());
-        Self { head, body, messages, frames, answer: Answer::Owed(respond), io }
+        let messages = Messages::new(LIMIT);
+        Self { head, body, messages, frames: Vec::new(), answer: Answer::Owed(respond), io }
     }
 
     /// Returns the next message without decoding it, or `None` if the client has ended the stream.

@@ -60,22 +60,19 @@ fn refusal(id: u64) -> GoReply {
 }
 
 #[tokio::test]
-async fn a_go_client_finds_our_error_in_the_details() {
+async fn go_client_finds_our_error_in_status_details() {
     let refuse = async |_: ServerCall, _: Next| Err(NotLeader { leader: 3 }.to_status());
     let server = Server::builder().add_service(Storage::default()).interceptor(refuse);
     let (address, _) = spawn_tcp(server).await;
     let mut peer = GoClient::open(address, &[]).await;
 
-    peer.send(
-        &Envelope { message_seq_no: 1, method: READ_RPC.name().into(), ..Envelope::default() }
-            .encode_to_vec(),
-    )
-    .await;
+    let request = Envelope { message_seq_no: 1, method: READ_RPC.name().into(), ..Envelope::default() };
+    peer.send(&request.encode_to_vec()).await;
     assert_eq!(GoReply::decode(peer.next().await.unwrap()).unwrap(), refusal(1));
 }
 
 #[tokio::test]
-async fn our_client_reads_the_detail_of_a_go_server() {
+async fn our_client_decodes_error_from_go_status_details() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let answer = async {
@@ -87,5 +84,6 @@ async fn our_client_reads_the_detail_of_a_go_server() {
 
     let (result, _peer) = tokio::join!(configuration.node(1).unwrap().rpc(&READ_RPC, read("k")), answer);
     let error = result.unwrap_err();
-    assert_eq!((error.service_error(), error.is_ambiguous()), (Some(NotLeader { leader: 3 }), false));
+    assert_eq!(error.service_error::<NotLeader>(), Some(NotLeader { leader: 3 }));
+    assert!(!error.is_ambiguous());
 }

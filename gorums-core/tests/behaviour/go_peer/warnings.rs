@@ -28,7 +28,7 @@ async fn count(peer: &mut GoClient, entries: &[(&'static str, &'static str)]) ->
 }
 
 #[tokio::test]
-async fn the_log_of_refusals_says_why_a_stream_cannot_be_read() {
+async fn logs_why_stream_is_unreadable() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
 
@@ -43,12 +43,14 @@ async fn the_log_of_refusals_says_why_a_stream_cannot_be_read() {
         peer.trailers().await;
 
         let lines = log.take_lines("refused a connection");
-        assert!(lines.len() == 1 && lines[0].contains(reason) && lines[0].contains("127.0.0.1"), "{lines:?}");
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        assert!(lines[0].contains(reason), "{lines:?}");
+        assert!(lines[0].contains("127.0.0.1"), "{lines:?}");
     }
 }
 
 #[tokio::test]
-async fn metadata_that_is_left_out_is_logged_without_its_value() {
+async fn dropped_metadata_is_logged_without_its_value() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
     let mut peer = GoClient::open(address, &[]).await;
@@ -56,7 +58,7 @@ async fn metadata_that_is_left_out_is_logged_without_its_value() {
     assert_eq!(count(&mut peer, &[("tenant", "a"), ("proof", "b")]).await, 2);
     assert_eq!(log.take_lines(""), [""; 0]);
 
-    for (key, value, shown) in [
+    for (key, value, logged_key) in [
         ("example.org/tenant", "secret", "example.org/tenant"),
         ("proof", "secret\nlines", "proof"),
         ("ballot-bin", "secret\0", "ballot-bin"),
@@ -64,12 +66,14 @@ async fn metadata_that_is_left_out_is_logged_without_its_value() {
     ] {
         assert_eq!(count(&mut peer, &[("tenant", "a"), (key, value)]).await, 1);
         let lines = log.take_lines("");
-        assert!(lines.len() == 1 && lines[0].contains(shown) && !lines[0].contains("secret"), "{lines:?}");
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        assert!(lines[0].contains(logged_key), "{lines:?}");
+        assert!(!lines[0].contains("secret"), "{lines:?}");
     }
 }
 
 #[tokio::test]
-async fn warnings_about_metadata_are_limited_across_connections() {
+async fn metadata_warnings_are_rate_limited_across_connections() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
 
