@@ -1,5 +1,6 @@
-//! Ordinary gRPC services beside the node stream: called by tonic's client, which shares nothing with this server, while
-//! calls go on over the node stream. They are served (G8), disturb nobody (G2, G9), and leave nothing behind (G4).
+//! Plain gRPC services hosted alongside the node stream. The tests call them with tonic's client, which
+//! shares no code with this server, while other calls run over the node stream. The gRPC calls must be served
+//! (G8), must not disturb other calls (G2, G9), and must not leak resources (G4).
 
 mod echo;
 mod handler_cleanup;

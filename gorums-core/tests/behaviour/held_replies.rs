@@ -1,6 +1,8 @@
-//! A finished reply waits for others to share its write, but not behind handlers that compute.
+//! A finished reply may be held back to share a write with other replies, but must not wait behind CPU-bound
+//! handlers.
 //!
-//! The handlers here block their threads until earlier replies have arrived. So a reply that waits behind them never does.
+//! The handlers in these tests block their threads until earlier replies have reached the client, so a reply
+//! that waits behind them never arrives.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
@@ -14,20 +16,21 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::common::{soon, spawn};
 
 const CALLS: usize = 48;
-/// More than the queue of one of Tokio's threads holds.
+/// More calls than fit in a Tokio worker's local run queue.
 const MANY_CALLS: usize = 400;
-/// How many finished replies may be on their way when a further handler computes.
+/// The number of finished replies that may still be in flight when another handler starts computing.
 const REPLIES_ON_THEIR_WAY: usize = 8;
-/// If each of these slept for 50 ms, one after the other, they would outlast [`PATIENCE`].
+/// Enough relays to exceed [`TIMEOUT`] if each of them slept for 50 ms in turn.
 const RELAYS: usize = 600;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[gorums_macros::service(crate = "::gorums_core")]
 trait Ledger {
-    /// Waits for the commit, and computes. It returns once all but `lead` of the handlers before it have been answered.
+    /// Waits for the commit, then blocks its thread until all but `lead` of the earlier replies have reached
+    /// the client.
     #[rpc(concurrent)]
     async fn verify(&self, lead: u64) -> Result<(), Status>;
-    /// The same, but it asks an actor instead of waiting for the commit.
+    /// Like `verify`, but waits for an actor's response instead of the commit.
     #[rpc(concurrent)]
     async fn verify_with_actor(&self, lead: u64) -> Result<(), Status>;
     #[rpc(concurrent)]
@@ -36,10 +39,10 @@ trait Ledger {
     async fn long_poll(&self) -> Result<(), Status>;
     #[rpc(stream, concurrent)]
     async fn watch(&self, updates: Updates<u64>) -> Result<(), Status>;
-    /// Waits for a lock that all these handlers share.
+    /// Waits for a lock that all `relay` handlers share.
     #[rpc(concurrent)]
     async fn relay(&self) -> Result<(), Status>;
-    /// Blocks the task of its stream until all relays have finished.
+    /// Blocks the stream's task until all relays have finished.
     #[rpc(concurrent)]
     async fn block(&self) -> Result<(), Status>;
 }
@@ -50,11 +53,11 @@ struct Node {
     may_commit: Notify,
     actor: OnceLock<mpsc::UnboundedSender<oneshot::Sender<()>>>,
     baton: Arc<tokio::sync::Mutex<()>>,
-    /// Keeps the relays waiting until the task of their stream is blocked.
+    /// Keeps the relays waiting until their stream's task is blocked.
     held_baton: Mutex<Option<tokio::sync::OwnedMutexGuard<()>>>,
     started: AtomicUsize,
     computed: AtomicUsize,
-    /// The replies that the client has got.
+    /// The number of replies that the client has received.
     answered: (Mutex<usize>, Condvar),
 }
 
@@ -67,10 +70,11 @@ impl Node {
     fn compute(&self, lead: u64) -> Result<(), Status> {
         std::thread::sleep(Duration::from_millis(1));
         let needed = (self.computed.fetch_add(1, SeqCst) + 1).saturating_sub(lead as usize);
+
         let (answered, changed) = &self.answered;
         let waited = changed.wait_timeout_while(answered.lock().unwrap(), PATIENCE, |count| *count < needed);
         if waited.unwrap().1.timed_out() {
-            // The other handlers need not wait as long.
+            // Unblock the other handlers, so that they do not all wait for the timeout.
             self.record_answer(MANY_CALLS);
             return Err(Status::aborted("finished replies were held back"));
         }
@@ -95,6 +99,7 @@ impl Ledger for Node {
             });
             actor
         };
+
         let (answer, answered) = oneshot::channel();
         self.actor.get_or_init(start_actor).send(answer).unwrap();
         answered.await.unwrap();
@@ -138,7 +143,7 @@ impl Ledger for Node {
     }
 }
 
-/// A server on threads of its own, with clients on another one.
+/// A server that runs on its own runtime, so that its handlers cannot block the clients.
 struct Setup {
     node: Arc<Node>,
     server: Option<Runtime>,
@@ -151,6 +156,7 @@ impl Setup {
         let node = Arc::<Node>::default();
         let builder = Server::builder().add_service(LedgerServer::from_arc(node.clone()));
         let bound = server.spawn(builder.bind("127.0.0.1:0")).await.unwrap().unwrap();
+
         let address = bound.local_addr();
         server.spawn(bound.serve());
         Self { node, server: Some(server), address }
@@ -161,7 +167,8 @@ impl Setup {
         builder.connect().await.unwrap().nodes()[0].clone()
     }
 
-    /// Waits until this many handlers have started, and all threads of the server sleep.
+    /// Waits until the given number of handlers have started and all of the server's worker threads are
+    /// parked.
     async fn settled(&self, handlers: usize) {
         let metrics = self.server.as_ref().unwrap().metrics();
         let sleeps = |worker| metrics.worker_park_unpark_count(worker) % 2 == 1;
@@ -182,9 +189,11 @@ async fn replies_leave_while_other_handlers_of_their_client_compute() {
     for watches in [0, 16] {
         let setup = Setup::new(2).await;
         let client = setup.connect().await;
+
         let _watches: Vec<_> = (0..watches).map(|_| client.watch().send()).collect();
         let calls: Vec<_> = (0..CALLS).map(|_| client.verify(REPLIES_ON_THEIR_WAY as u64).send()).collect();
         setup.settled(CALLS + watches).await;
+
         let node = setup.node.clone();
         setup.server.as_ref().unwrap().spawn(async move { node.committed.send_replace(true) });
         let count = async |call| {
@@ -192,6 +201,7 @@ async fn replies_leave_while_other_handlers_of_their_client_compute() {
             setup.node.record_answer(1);
             result
         };
+
         for result in join_all(calls.into_iter().map(|call: gorums_core::RpcFuture<()>| count(call))).await {
             result.unwrap();
         }
@@ -203,11 +213,13 @@ async fn replies_leave_although_their_writer_stands_behind_the_handlers_in_the_r
     for (threads, calls) in [(1, CALLS), (2, CALLS), (1, MANY_CALLS), (2, MANY_CALLS)] {
         let setup = Setup::new(threads).await;
         let client = setup.connect().await;
+
         let call = async |_| {
             let result = client.verify_with_actor(REPLIES_ON_THEIR_WAY as u64).await;
             setup.node.record_answer(1);
             result
         };
+
         for _burst in 0..3 {
             for result in join_all((0..calls).map(call)).await {
                 result.unwrap();
@@ -221,12 +233,14 @@ async fn open_watches_and_long_polls_keep_no_reply_behind_the_handlers_of_other_
     for is_long_poll in [false, true] {
         let setup = Setup::new(2).await;
         let (client, other) = (setup.connect().await, setup.connect().await);
+
         let (long_polls, watches) = if is_long_poll { (16, 0) } else { (0, 16) };
         let _long_polls: Vec<_> = (0..long_polls).map(|_| client.long_poll().send()).collect();
         let _watches: Vec<_> = (0..watches).map(|_| client.watch().send()).collect();
         let busy: Vec<_> = (0..CALLS).map(|_| other.verify(0).send()).collect();
         let commit = client.commit().send();
         setup.settled(CALLS + 17).await;
+
         setup.node.may_commit.notify_one();
         commit.await.unwrap();
         setup.node.record_answer(CALLS);
@@ -241,8 +255,10 @@ async fn handlers_do_not_sleep_for_a_writer_that_a_handler_blocks() {
     let setup = Setup::new(2).await;
     let client = setup.connect().await;
     *setup.node.held_baton.lock().unwrap() = setup.node.baton.clone().try_lock_owned().ok();
+
     let relays: Vec<_> = (0..RELAYS).map(|_| client.relay().send()).collect();
     setup.settled(RELAYS).await;
+
     client.block().await.unwrap();
     for result in join_all(relays).await {
         result.unwrap();

@@ -1,4 +1,4 @@
-//! A vote belongs to the node that was meant, and no server has two.
+//! Server identity: a vote must come from the intended node, and no server can vote twice.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, SECOND, Test, spawn_at,
 const A: ClusterId = ClusterId::from_bytes([0xaa; 16]);
 const B: ClusterId = ClusterId::from_bytes([0xbb; 16]);
 
-/// A network whose names can be pointed at any server.
+/// A network in which any name can be pointed at any server.
 #[derive(Clone, Default)]
 struct Names {
     network: Network,
@@ -57,11 +57,14 @@ async fn two_addresses_of_one_server_are_no_majority() {
         let (service, _) = names.serve("a", 1, Server::builder());
         names.point("b", "a");
         let nodes = names.client().nodes(["a", "b", "down"]).connect_lazy().unwrap();
+
         let error = nodes.quorum_call(&ECHO, text("x")).order_key(key).majority().await.unwrap_err();
         assert!(format!("{error:#}").contains("two addresses lead to the same server"), "{error:#}");
         nodes.multicast(&NOTE, text("y")).order_key(key).majority().await.unwrap_err();
         sleep(10 * SECOND).await;
         assert_eq!(*service.seen.texts.lock().unwrap(), ["x", "y"]);
+
+        // Once the second address leads to a different server, there is a majority.
         names.serve("b", 2, Server::builder());
         names.point("b", "b");
         sleep(10 * SECOND).await;
@@ -76,14 +79,17 @@ async fn a_server_that_moves_during_a_call_counts_once() {
         names.serve("x", 1, member(1));
         names.point("a", "x");
         let nodes = names.client().nodes(["a", "b", "c"]).timeout(30 * SECOND).connect_lazy().unwrap();
+
         let call = nodes.quorum_call(&ECHO, text("x")).wait_for_ready(true).send();
         sleep(SECOND).await;
+
         names.point("a", "down");
         names.network.between("client", "x").reset();
         if restarts {
             names.serve("x", 1, member(1));
         }
         names.point("b", "x");
+
         call.majority().await.unwrap_err();
         nodes.node(2).unwrap().rpc(&ECHO, text("later")).wait_for_ready(true).await.unwrap();
     }
@@ -93,6 +99,7 @@ async fn a_server_that_moves_during_a_call_counts_once() {
 async fn a_wrong_server_handles_nothing_and_the_error_names_both() {
     let names = Names::default();
     let (service, _) = names.serve("x", 3, member(3).cluster_id(B));
+
     for (client, expected) in [
         (names.client().node(2, "x"), "expected node 2,".to_owned()),
         (names.client().node(3, "x").cluster_id(A), format!("expected node 3 of cluster {A}")),
@@ -104,6 +111,7 @@ async fn a_wrong_server_handles_nothing_and_the_error_names_both() {
             let error =
                 error.unwrap_or(nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(key).await.unwrap_err());
             assert!(matches!(error.kind(), NodeErrorKind::Unavailable) && !error.is_ambiguous());
+
             let error = format!("{error:#}");
             assert!(
                 error.contains(&expected) && error.contains(&format!("to node 3 of cluster {B}")),
@@ -111,6 +119,7 @@ async fn a_wrong_server_handles_nothing_and_the_error_names_both() {
             );
         }
     }
+
     assert_eq!(handled(&service), 0);
 }
 
@@ -118,6 +127,7 @@ async fn a_wrong_server_handles_nothing_and_the_error_names_both() {
 async fn positions_and_labels_are_no_claims() {
     let names = Names::default();
     names.serve("x", 3, member(3).cluster_id(B));
+
     for client in
         [names.client().nodes(["x"]), names.client().node(30, "x"), names.client().node(3, "x").cluster_id(B)]
     {
@@ -132,12 +142,15 @@ async fn the_first_answer_does_not_choose_the_cluster() {
     let names = Names::default();
     names.serve("b", 9, member(3).cluster_id(B));
     let nodes = names.client().nodes(["a1", "a2", "b"]).timeout(30 * SECOND).connect_lazy().unwrap();
+
     let call = nodes.quorum_call(&ECHO, text("x")).wait_for_ready(true).send();
     sleep(SECOND).await;
     names.serve("a1", 1, member(1).cluster_id(A));
     names.serve("a2", 2, member(2).cluster_id(A));
+
     let error = call.majority().await.unwrap_err();
     assert!(format!("{error:#}").contains("mixes two clusters"), "{error:#}");
+
     sleep(10 * SECOND).await;
     let replies = nodes.quorum_call(&ECHO, text("x")).send().into_map().await;
     assert_eq!(replies.values().flatten().map(|reply| reply.number).collect::<Vec<_>>(), [1, 2]);
@@ -149,13 +162,16 @@ async fn ids_that_are_learned_later_apply_to_open_streams() {
         let names = Names::default();
         let (service, server) = names.serve("x", 1, member(1));
         let nodes = names.client().node(1, "x").connect().await.unwrap();
+
         let call = |key| nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(key);
         call(1).await.unwrap();
         let slow = nodes.nodes()[0].rpc(&ECHO, text("release-sleep:3000")).send();
+
         for is_server in [server_first, !server_first] {
             sleep(SECOND).await;
             if is_server { server.set_cluster_id(cluster) } else { nodes.set_cluster_id(A) }
         }
+
         assert!(slow.await.is_ok() || cluster == B);
         assert_eq!([call(0).await.is_ok(), call(1).await.is_ok()], [cluster == A; 2]);
         assert_eq!(handled(&service), if cluster == A { 4 } else { 2 });

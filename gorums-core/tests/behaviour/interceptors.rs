@@ -1,4 +1,4 @@
-//! Interceptors of servers.
+//! Server interceptors.
 
 mod call_types;
 mod chain;
@@ -9,14 +9,14 @@ use gorums_core::testing::Cluster;
 use gorums_core::{Next, Reply, Server, ServerBuilder, ServerCall, Status};
 use std::sync::{Arc, Mutex};
 
-/// What interceptors have seen.
+/// The events that interceptors have recorded.
 type Log = Arc<Mutex<Vec<String>>>;
 
 fn taken(log: &Log) -> Vec<String> {
     std::mem::take(&mut *log.lock().unwrap())
 }
 
-/// One server in memory, with interceptors, and its service.
+/// Starts one in-memory server with interceptors, and returns its cluster and its service.
 async fn one_server(
     intercept: impl Fn(ServerBuilder) -> ServerBuilder + Send + Sync + 'static,
 ) -> (Cluster, Test) {
@@ -25,7 +25,7 @@ async fn one_server(
     (Cluster::in_memory(1, server).await, test)
 }
 
-/// Notes the call and what comes of it.
+/// Returns an interceptor that logs each call and its outcome.
 fn noting(log: &Log) -> impl gorums_core::Interceptor + use<> {
     let log = log.clone();
     move |call: ServerCall, next: Next| {
@@ -33,6 +33,7 @@ fn noting(log: &Log) -> impl gorums_core::Interceptor + use<> {
         async move {
             let name = call.method().rsplit('.').next().unwrap();
             log.lock().unwrap().push(format!("{name} {:?}", call.call_type()));
+
             let result = next.run(call).await;
             let outcome = match &result {
                 Ok(reply) => format!("{name} ok {}", reply.payload().len()),
@@ -44,7 +45,7 @@ fn noting(log: &Log) -> impl gorums_core::Interceptor + use<> {
     }
 }
 
-/// Changes the texts of requests and replies.
+/// Appends its first string to the request's text, and its second string to the reply's text.
 struct Appends(&'static str, &'static str);
 
 impl gorums_core::Interceptor for Appends {
@@ -52,6 +53,7 @@ impl gorums_core::Interceptor for Appends {
         let Self(before, after) = self;
         let request: Text = call.message()?;
         call.set_message(&Text { text: request.text + before, ..request })?;
+
         let mut reply = next.run(call).await?;
         let message: Text = reply.message()?;
         reply.set_message(&Text { text: message.text + after, ..message })?;

@@ -1,4 +1,4 @@
-//! G2: calls do without a node that lags, but only while the others answer.
+//! G2: calls skip a lagging node, but only as long as the other nodes respond.
 
 use futures_util::FutureExt;
 use gorums_core::testing::{Cluster, Direction, Traffic};
@@ -11,16 +11,18 @@ fn write(configuration: &Configuration, number: u64) -> QuorumCall<Text, Text> {
     configuration.quorum_call(&ECHO, Text { text: "x".repeat(64 << 10), number })
 }
 
-/// Three nodes, of which the last one lags and takes nothing.
+/// Starts three nodes and blocks all traffic to the last one until it is lagging.
 async fn with_one_that_lags() -> (Cluster, Configuration) {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     write(&configuration, 0).all().await.unwrap();
+
     cluster.faults(3).set_both(Traffic::Hold);
     while configuration.node(3).unwrap().state() != NodeState::Lagging {
         write(&configuration, 0).majority().await.unwrap();
     }
-    // The others have just answered.
+
+    // Make sure that the other two nodes have replied recently.
     write(&configuration, 0).majority().await.unwrap();
     (cluster, configuration)
 }
@@ -29,6 +31,7 @@ async fn with_one_that_lags() -> (Cluster, Configuration) {
 async fn a_node_that_lags_is_asked_when_another_one_is_skipped_or_fails() {
     let (cluster, configuration) = with_one_that_lags().await;
     cluster.faults(3).set_both(Traffic::Forward);
+
     let but_one = |request: &Text, node: &Node| (node.id() != 1).then(|| request.clone());
     configuration.quorum_call(&ECHO, text("x")).map_request(but_one).majority().await.unwrap();
     let fails_at_one = || configuration.quorum_call(&ECHO, text("fail:1")).majority();
@@ -36,6 +39,7 @@ async fn a_node_that_lags_is_asked_when_another_one_is_skipped_or_fails() {
     let _ = fails_at_one().await;
     assert_eq!(configuration.node(3).unwrap().state(), NodeState::Lagging);
     fails_at_one().await.unwrap();
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -43,10 +47,12 @@ async fn a_node_that_lags_is_asked_when_another_one_is_skipped_or_fails() {
 #[tokio::test(start_paused = true)]
 async fn a_straggler_that_lags_fails_at_once() {
     let (cluster, configuration) = with_one_that_lags().await;
+
     let call = configuration.quorum_call(&ECHO, text("hang:2")).first();
     let (_, mut stragglers) = call.with_stragglers().await.unwrap();
     let missed = stragglers.next().now_or_never().expect("it does not wait for node 2").unwrap();
     assert!(matches!(missed.result.unwrap_err().kind(), NodeErrorKind::Lagging) && missed.node == 3);
+
     drop((stragglers, configuration));
     cluster.finish().await;
 }
@@ -56,44 +62,54 @@ async fn stragglers_that_are_dropped_still_get_the_request() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     write(&configuration, 0).all().await.unwrap();
+
     cluster.faults(3).set_both(Traffic::Hold);
     for number in 1..100 {
         drop(write(&configuration, number).majority().with_stragglers().await.unwrap());
     }
+
     assert!(configuration.node(3).unwrap().stats().queue.queued > 0, "some are not sent yet");
+
     cluster.faults(3).set_both(Traffic::Forward);
     write(&configuration, 100).all().await.unwrap();
     assert_eq!(*nodes[2].seen.numbers.lock().unwrap(), (0..=100).collect::<Vec<_>>());
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// Two of three nodes are alive all the time, although one of them lags when another one falls silent.
+/// Two of the three nodes are always reachable, but one of them is still lagging when another stops
+/// responding.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_lags_is_asked_when_another_one_is_silent() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     write(&configuration, 0).all().await.unwrap();
     let state = || configuration.node(3).unwrap().state();
+
     cluster.faults(3).set_both(Traffic::Hold);
     let mut number = 0;
     while state() != NodeState::Lagging {
         number += 1;
         write(&configuration, number).majority().await.unwrap();
     }
+
     cluster.faults(3).set_both(Traffic::Forward);
     cluster.faults(2).set_both(Traffic::Hold);
     sleep(100 * MS).await;
     assert_eq!(state(), NodeState::Lagging);
+
     let start = Instant::now();
     write(&configuration, 1_000).majority().await.unwrap();
     assert!(start.elapsed() < 100 * MS, "{:?}", start.elapsed());
+
     cluster.faults(2).set_both(Traffic::Forward);
     soon("an ordinary node again", 10 * SECOND, || state() == NodeState::Connected).await;
     write(&configuration, 1_001).all().await.unwrap();
     for node in nodes {
         assert!(node.seen.numbers.lock().unwrap().is_sorted(), "node {}", node.id);
     }
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -104,6 +120,7 @@ async fn closing_does_not_wait_for_a_node_that_lags() {
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     configuration.wait_connected().await.unwrap();
     let lags = || configuration.node(3).unwrap().state() == NodeState::Lagging;
+
     for caught_up in [false, true] {
         cluster.faults(3).set_both(Traffic::Hold);
         while !lags() {
@@ -114,24 +131,29 @@ async fn closing_does_not_wait_for_a_node_that_lags() {
             soon("an ordinary node again", 10 * SECOND, || !lags()).await;
         }
     }
+
     let start = Instant::now();
     configuration.close().await;
     assert!(start.elapsed() < SECOND, "{:?}", start.elapsed());
     cluster.finish().await;
 }
 
-/// G5: a node that has the request and has not answered is named, although the call fails without it.
+/// G5: the error lists a node that received the request but has not replied, even though the call fails
+/// regardless of its reply.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_fails_names_the_node_that_is_still_at_work() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     write(&configuration, 0).all().await.unwrap();
+
     cluster.faults(3).set_both(Traffic::Hold);
     while configuration.node(3).unwrap().state() != NodeState::Lagging {
         write(&configuration, 0).majority().await.unwrap();
     }
+
     cluster.faults(2).set(Direction::ToClient, Traffic::Hold);
     let error = configuration.quorum_call(&ECHO, text("fail:1")).majority().await.unwrap_err();
+
     assert_eq!(
         error.nodes().iter().map(|error| error.node().get()).collect::<Vec<_>>(),
         [1, 2, 3],
@@ -139,6 +161,7 @@ async fn a_call_that_fails_names_the_node_that_is_still_at_work() {
     );
     assert!(error.is_ambiguous(), "{error}");
     assert_eq!(nodes[1].seen.texts.lock().unwrap().last().unwrap(), "fail:1");
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -148,12 +171,14 @@ async fn lag_with_any_order_key_shows_in_the_state_of_the_node() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     write(&configuration, 0).order_key(1).all().await.unwrap();
+
     cluster.faults(3).set_both(Traffic::Hold);
     let node = configuration.node(3).unwrap();
     while node.stats().missed == 0 {
         write(&configuration, 0).order_key(1).majority().await.unwrap();
     }
     assert_eq!(node.state(), NodeState::Lagging);
+
     cluster.faults(3).set_both(Traffic::Forward);
     sleep(2 * SECOND).await;
     assert_eq!(node.state(), NodeState::Connected);

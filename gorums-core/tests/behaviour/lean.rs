@@ -1,4 +1,4 @@
-//! Rust nodes agree on lean frames by themselves, unless the server has turned them off.
+//! Rust nodes negotiate lean frames automatically, unless the server has disabled them.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -8,11 +8,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
 
 use crate::common::{ECHO, OnNode, Test, spawn, text};
 
-/// The types of the long frames that a server sends, while it echoes more than the windows of two order keys hold.
+/// The frame type of an HTTP/2 `DATA` frame.
+
+/// Echoes enough data to exceed the windows of two order keys, and returns the types of the large frames that
+/// the server sent.
 async fn frames_with_replies(server: gorums_core::ServerBuilder) -> BTreeSet<u8> {
     let ((client, near), (far, accepted)) = (duplex(64 << 10), duplex(64 << 10));
     let incoming = futures_util::stream::iter([Ok(accepted)]);
     spawn(server.add_service(Test::new(1)).serve_with_incoming(incoming));
+
+    // Relay traffic in both directions, and record the frame types from the server.
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (split(near), split(far));
     spawn(async move { copy(&mut from_client, &mut to_server).await });
     let mut kinds = BTreeSet::new();
@@ -24,10 +29,12 @@ async fn frames_with_replies(server: gorums_core::ServerBuilder) -> BTreeSet<u8>
             to_client.write_all(&[&head.to_be_bytes()[..], &rest].concat()).await.unwrap();
         }
     };
+
     let client = Mutex::new(Some(client));
     let connector = move |_| std::future::ready(Ok(client.lock().unwrap().take().expect("one connection")));
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
+
     let (node, long) = (configuration.node(1).unwrap(), "x".repeat(1 << 20));
     let calls = (0..12).map(|call| node.rpc(&ECHO, text(&long)).order_key(call % 2));
     tokio::select! {

@@ -1,4 +1,4 @@
-//! Calls to the own node: nothing is encoded, and yet the handler cannot tell the difference.
+//! Calls to the local node skip encoding, but look like any other call to the handler.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -12,7 +12,7 @@ use tonic::metadata::MetadataMap;
 
 static ENCODED: AtomicUsize = AtomicUsize::new(0);
 
-/// Text that counts how often any of it is encoded.
+/// A string message that increments `ENCODED` each time it is encoded.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Counted(String);
 
@@ -48,7 +48,7 @@ trait Local {
     async fn echo(&self, request: Counted) -> Result<Counted, Status>;
 }
 
-/// Bytes on the wire as those of [`Local::echo`], and another type.
+/// The same method and wire format as [`Local::echo`], but with a different Rust type.
 static OTHER_ECHO: Method<String, String> = Method::prost("test.Local.Echo", CallType::Rpc);
 
 impl Local for () {
@@ -62,7 +62,7 @@ impl Local for () {
     }
 }
 
-/// The first node is this process, the second is another one, of the same service.
+/// Returns a configuration with a local node and a remote node that run the same service.
 async fn here_and_elsewhere() -> Configuration {
     let (address, _) = spawn_tcp(Server::builder().add_service(LocalServer::new(()))).await;
     Configuration::builder().local_node(1, LocalServer::new(())).node(2, address).connect().await.unwrap()
@@ -73,10 +73,12 @@ async fn calls_to_the_own_node_are_not_encoded() {
     let configuration = here_and_elsewhere().await;
     let (here, elsewhere) = (&configuration.nodes()[0], &configuration.nodes()[1]);
     let text = || Counted("text".to_owned());
+
     for _ in 0..3 {
         assert_eq!(here.echo(text()).await.unwrap(), text());
     }
     assert_eq!(ENCODED.load(SeqCst), 0);
+
     elsewhere.echo(text()).await.unwrap();
     assert_eq!(ENCODED.swap(0, SeqCst), 2, "a request and a reply");
 
@@ -97,9 +99,10 @@ async fn calls_to_the_own_node_are_not_encoded() {
     }
     assert_eq!(ENCODED.load(SeqCst), 4, "two requests for the other node, and its two replies");
 
-    // Errors and limits are those of any node.
+    // Errors and size limits work as they do for a remote node.
     let refused = here.echo(Counted("refuse".to_owned())).await.unwrap_err();
     assert!(matches!(refused.kind(), NodeErrorKind::Status(status) if status.code() == Code::Aborted));
+
     let long = Counted("x".repeat(5 << 20));
     for node in [here, elsewhere] {
         let too_long = node.echo(long.clone()).await.unwrap_err();
@@ -107,7 +110,8 @@ async fn calls_to_the_own_node_are_not_encoded() {
             matches!(too_long.kind(), NodeErrorKind::Status(status) if status.code() == Code::OutOfRange)
         );
     }
-    // A client that was generated elsewhere has types of its own.
+
+    // A separately generated client can use its own message types.
     assert_eq!(here.rpc(&OTHER_ECHO, "text".to_owned()).await.unwrap(), "text");
 }
 
@@ -115,8 +119,10 @@ async fn calls_to_the_own_node_are_not_encoded() {
 async fn a_local_handler_hears_that_its_caller_has_gone() {
     let test = Test::new(1);
     let configuration = Configuration::builder().local_node(1_u32, test.clone()).connect_lazy().unwrap();
+
     let call = configuration.nodes()[0].rpc(&ECHO, text("hang")).timeout(Duration::from_secs(3600)).send();
     eventually("seen", || test.seen.texts.lock().unwrap().len() == 1).await;
+
     drop(call);
     eventually("the handler is told", || test.seen.cancelled.load(SeqCst) == 1).await;
 }
@@ -130,8 +136,10 @@ async fn dropping_a_local_node_ends_its_handlers() {
         .local_node(1_u32, test.clone())
         .connect_lazy()
         .unwrap();
+
     let _ = configuration.nodes()[0].rpc(&ECHO, text("sleep:3600000")).timeout(50 * MS).send().await;
     assert_eq!(test.seen.texts.lock().unwrap().len(), 1);
+
     drop(test);
     drop(configuration);
     tokio::time::sleep(3 * SECOND).await;

@@ -1,4 +1,5 @@
-//! What users can rely on, asked over the public API. `cargo test --test behaviour fifo` runs the tests of one file.
+//! Tests the behaviour that users can rely on, through the public API. To run the tests in one file, pass its
+//! name as a filter: `cargo test --test behaviour fifo`.
 #![allow(
     clippy::cast_precision_loss,
     clippy::float_cmp,

@@ -1,4 +1,4 @@
-//! Many replies that arrive together are routed in portions.
+//! When many replies arrive together, they are routed in batches.
 
 use std::time::Duration;
 
@@ -15,20 +15,23 @@ async fn callers_run_between_portions_and_no_reply_is_lost_with_the_connection()
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Test::new(1))).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
+
     let faults = cluster.faults(1).clone();
     faults.set(Direction::ToClient, Traffic::Hold);
     let callers = (0..CALLS).map(|_| {
         let (node, faults) = (configuration.nodes()[0].clone(), faults.clone());
         spawn(async move {
             node.rpc(&ECHO, text("x")).await.unwrap();
-            // All replies have arrived with the first.
+            // All the replies arrived together, so resetting the connection must not lose any.
             faults.reset();
             node.pending()
         })
     });
     let callers = join_all(callers);
+
     tokio::time::sleep(Duration::from_millis(100)).await;
     faults.set(Direction::ToClient, Traffic::Forward);
+
     let unrouted = callers.await.into_iter().map(Result::unwrap).max().unwrap();
     assert!(unrouted > CALLS / 2, "the first caller ran when only {unrouted} replies were left");
 }

@@ -1,4 +1,4 @@
-//! Members that come and go.
+//! Membership changes: nodes that join, leave, move and are replaced.
 
 mod restarts;
 pub(crate) mod world;
@@ -27,9 +27,11 @@ fn ids(view: &View) -> Vec<u32> {
 async fn calls_go_on_while_members_are_replaced() {
     let mut world = World::start();
     let (caller, operator) = (world.members(), world.members());
+
     assert_eq!(caller.view().epoch(), 0);
     caller.call(|nodes| nodes.quorum_call(&ECHO, text("a"))).majority().await.unwrap();
     assert_eq!(caller.view(), founders());
+
     let first = caller.configuration().node(1).unwrap().clone();
     let mut views = caller.changes();
     assert_eq!(views.next().await.unwrap().epoch(), 1);
@@ -37,6 +39,7 @@ async fn calls_go_on_while_members_are_replaced() {
     world.join(4);
     let view = operator.change(Change::replace(2, 4, address(4)), SECOND).await.unwrap();
     assert_eq!((view.epoch(), ids(&view), view.is_changing()), (3, vec![1, 3, 4], false));
+
     world.crash(2);
     caller.call(|nodes| nodes.quorum_call(&ECHO, text("b"))).majority().await.unwrap();
     assert_eq!(views.next().await.unwrap(), view);
@@ -66,26 +69,31 @@ async fn requests_of_another_epoch_are_not_handled() {
     let members = world.members();
     members.refresh().await.unwrap();
     let old = members.configuration();
+
     members.change(Change::leave(2), SECOND).await.unwrap();
     let error = old.quorum_call(&ECHO, text("old")).all().await.unwrap_err();
+
     let refused = error.nodes().iter().filter(|error| error.node() != 2);
     assert!(refused.clone().count() > 0 && refused.clone().all(|error| !error.is_ambiguous()), "{error}");
     let handled = world.handled("old");
     assert_eq!((handled[0], handled[2]), (0, 0));
 }
 
-/// Node 3 was away, and handles the request in the old view. The others refuse it first, and then there are four members.
+/// Node 3 missed the change, so it handles the request in the old view. The other nodes reject the request at
+/// first, and the call then continues with four members.
 #[tokio::test(start_paused = true)]
 async fn a_reply_counts_after_the_members_have_changed() {
     for (method, times) in [(&ECHO, 1), (&SAFE, 2)] {
         let mut world = World::start();
         let (caller, operator) = (world.members(), world.members());
         caller.refresh().await.unwrap();
+
         world.crash(3);
         let join = world.join(4);
         operator.change(join, SECOND).await.unwrap();
         world.run(3, &address(3));
         caller.configuration().only([3]).wait_connected().await.unwrap();
+
         let call = caller.call(|nodes| nodes.quorum_call(method, text("once")));
         let all = call.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap();
         assert_eq!(all.len(), 4);
@@ -93,16 +101,18 @@ async fn a_reply_counts_after_the_members_have_changed() {
     }
 }
 
-/// The one that has failed by then, and the one that is slower.
+/// The stragglers include both the node that had already failed and the node that replied late.
 #[tokio::test(start_paused = true)]
 async fn stragglers_are_told_after_the_result() {
     let mut world = World::start();
     let (join, members) = (world.join(4), world.members());
     members.change(join, SECOND).await.unwrap();
     world.crash(1);
+
     let call = members.call(|nodes| nodes.quorum_call(&ECHO, text("late")));
     let rule = |view: &View| gather(view.quorums(Quorum::Threshold(2)));
     let (replies, stragglers) = call.decide_with_stragglers(rule).await.unwrap();
+
     let late: Vec<_> = stragglers.collect().await;
     assert_eq!((replies.len(), late.len()), (2, 2));
     let failed: Vec<_> =
@@ -110,21 +120,24 @@ async fn stragglers_are_told_after_the_result() {
     assert_eq!(failed, [1]);
 }
 
-/// Otherwise a request that began in an older view could still count there, after its data was copied.
+/// Without this wait, a request that started in the old view could still count there after the data had been
+/// copied.
 #[tokio::test(start_paused = true)]
 async fn a_change_waits_for_requests_that_are_being_handled() {
     let world = World::start();
     let (caller, operator) = (world.members(), world.members());
     caller.refresh().await.unwrap();
+
     let start = Instant::now();
     let replies = caller.configuration().quorum_call(&ECHO, text("release-sleep:300")).send();
     sleep(MS).await;
+
     operator.change(Change::leave(2), SECOND).await.unwrap();
     assert!(start.elapsed() >= 300 * MS, "{:?}", start.elapsed());
     assert_eq!(replies.successes().count().await, 3);
 }
 
-/// Its transfer needs an answer of every node.
+/// Gives the member a transfer function that needs a reply from every node.
 fn asks_all(member: Member) -> Member {
     member.transfer(async |members: Members| {
         let all = members.call(|nodes| nodes.quorum_call(&SAFE, text("copy")));
@@ -132,30 +145,35 @@ fn asks_all(member: Member) -> Member {
     })
 }
 
-/// Node 3 still writes something that counts in the old view, when the others have gone on.
+/// Node 3 is still handling a write that counts in the old view when the other nodes move to the new one.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_finds_what_is_still_written_in_an_older_view() {
     let mut world = World::start_with(asks_all);
     let (caller, operator) = (world.members(), world.members());
     caller.refresh().await.unwrap();
+
     let start = Instant::now();
     let slow = caller.configuration().only([3]).quorum_call(&ECHO, text("release-sleep:300")).send();
     sleep(MS).await;
+
     let join = world.join(4);
     operator.change(join, SECOND).await.unwrap();
     assert!(start.elapsed() >= 300 * MS, "{:?}", start.elapsed());
     assert_eq!(slow.successes().count().await, 1);
 }
 
-/// The transfer waits for the handler, and the handler's call needs the same node.
+/// This could deadlock, because the transfer waits for the handler while the handler's call needs the same
+/// node.
 #[tokio::test(start_paused = true)]
 async fn a_handler_can_call_the_members_during_a_transfer() {
     let world = World::start_with(asks_all);
     // Node 1 makes the change.
     let (caller, operator) = (world.members(), world.members_from([1]));
     caller.refresh().await.unwrap();
+
     let coordinated = caller.configuration().only([1]).quorum_call(&COORDINATE, text("nested")).send();
     sleep(MS).await;
+
     operator.change(Change::leave(3), SECOND).await.unwrap();
     assert_eq!(coordinated.successes().count().await, 1);
 }
@@ -164,14 +182,17 @@ async fn a_handler_can_call_the_members_during_a_transfer() {
 async fn callers_teach_nodes_that_are_behind() {
     let mut world = World::start();
     let members = world.members();
+
     world.crash(3);
     let join = world.join(4);
     members.change(join, SECOND).await.unwrap();
     world.run(3, &address(3));
     members.configuration().only([3]).wait_connected().await.unwrap();
-    // Lessons do not wait for calls with other order keys.
+
+    // View updates do not wait behind calls with other order keys.
     let _slow = members.configuration().node(3).unwrap().rpc(&ECHO, text("sleep:900")).send();
     sleep(MS).await;
+
     for method in [&SAFE, &ECHO] {
         let call =
             members.call(|nodes| nodes.quorum_call(method, text("all")).wait_for_ready(true).order_key(1));
@@ -179,21 +200,25 @@ async fn callers_teach_nodes_that_are_behind() {
     }
 }
 
-/// Not every caller may teach it: these calls do not.
+/// Not every caller sends view updates. The calls in this test do not, so the node has to fetch the view
+/// itself.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_behind_asks_the_others() {
     let mut world = World::start();
     let members = world.members();
+
     world.crash(3);
     let join = world.join(4);
     members.change(join, SECOND).await.unwrap();
-    // The members do not try to teach it any longer.
+    // Wait until the members have stopped trying to send node 3 the new view.
     sleep(9 * SECOND).await;
     world.run(3, &address(3));
+
     let node = members.configuration().only([3]);
     node.wait_connected().await.unwrap();
     let refused = node.quorum_call(&ECHO, text("refused")).all().await.unwrap_err();
     assert!(refused.to_string().contains("knows epoch 1"), "{refused}");
+
     sleep(SECOND).await;
     node.quorum_call(&ECHO, text("handled")).all().await.unwrap();
 }
@@ -239,16 +264,19 @@ async fn a_change_that_is_requested_again_waits_for_its_transfer() {
             }
         })
     });
-    // Node 1 makes both.
+
+    // Node 1 drives both changes.
     let operators = [world.members_from([1]), world.members_from([1])];
     let join = world.join(4);
+
     let [first, second] = operators.each_ref().map(|operator| operator.change(join.clone(), 9 * SECOND));
     let (first, second) = tokio::join!(first, second);
+
     assert_eq!(first.unwrap(), second.unwrap());
     assert_eq!(transfers.load(SeqCst), 1);
 }
 
-/// Options with which a call stays with a node that is down.
+/// Returns the call options that make a call keep waiting for a node that is down.
 fn patient_options() -> [CallOptions; 2] {
     [CallOptions::new().retry(Retry::until_deadline()), CallOptions::new().wait_for_ready(true)]
 }
@@ -269,6 +297,7 @@ async fn a_member_that_is_down_does_not_hold_up_a_change() {
         let operator = operator_with(&world, options).await;
         world.crash(down);
         sleep(SECOND).await;
+
         world.join(4);
         let view = operator.change(Change::replace(down, 4, address(4)), SECOND).await.unwrap();
         assert_eq!(ids(&view), (1..=4).filter(|id| *id != down).collect::<Vec<_>>());
@@ -281,6 +310,7 @@ async fn a_member_that_answers_but_never_begins_does_not_hold_up_a_change() {
         let mut world = World::start();
         world.crash(stuck);
         sleep(SECOND).await;
+
         let member = Member::open(stuck, world.members(), Memory::default(), founders()).unwrap();
         let server = Server::builder().interceptor(|call: ServerCall, next: Next| async move {
             if call.method() == "gorums.Membership.Change" {
@@ -290,6 +320,7 @@ async fn a_member_that_answers_but_never_begins_does_not_hold_up_a_change() {
             next.run(call).await
         });
         spawn(server.add_service(member).serve_with_incoming(world.network.listen(address(stuck))));
+
         let operator = operator_with(&world, CallOptions::new()).await;
         world.join(4);
         let view = operator.change(Change::replace(stuck, 4, address(4)), 5 * SECOND).await.unwrap();
@@ -304,10 +335,12 @@ async fn a_patient_change_waits_for_members_until_its_timeout() {
         let (operator, join) = (operator_with(&world, options).await, world.join(4));
         (1..=3).for_each(|id| world.crash(id));
         sleep(SECOND).await;
+
         let start = Instant::now();
         let error = operator.change(join.clone(), 3 * SECOND).await.unwrap_err();
         assert_eq!((start.elapsed(), error.kind()), (3 * SECOND, QuorumErrorKind::DeadlineExceeded));
         assert!(error.nodes().len() == 3 && !error.is_ambiguous(), "{error:#}");
+
         let restart = async {
             sleep(SECOND).await;
             (2..=3).for_each(|id| world.run(id, &address(id)));
@@ -316,14 +349,17 @@ async fn a_patient_change_waits_for_members_until_its_timeout() {
     }
 }
 
-/// Somebody else may have made it meanwhile, and undone it.
+/// Starting late would be unsafe, because another caller may have made and reverted the same change in the
+/// meantime.
 #[tokio::test(start_paused = true)]
 async fn a_change_does_not_begin_after_its_caller_has_gone() {
     let mut world = World::start();
     let members = world.members();
     let join = world.join(4);
+
     world.hosts[&4].link.set_both(Traffic::Hold);
     members.change(join, SECOND / 2).await.unwrap_err();
+
     world.hosts[&4].link.set_both(Traffic::Forward);
     sleep(9 * SECOND).await;
     assert_eq!(members.refresh().await.unwrap(), founders());
@@ -334,16 +370,19 @@ async fn of_two_changes_at_once_one_comes_first() {
     let mut world = World::start();
     (4..=7).for_each(|id| drop(world.join(id)));
     let operators = [world.members(), world.members()];
+
     let both = async |changes: [Change; 2]| {
         let [first, second] = changes;
         tokio::join!(operators[0].change(first, 9 * SECOND), operators[1].change(second, 9 * SECOND))
     };
-    // Only one can take the place of node 1.
+
+    // Only one of the new nodes can replace node 1.
     let (first, second) = both([4, 5].map(|id| Change::replace(1, id, address(id)))).await;
     assert!(first.is_ok() != second.is_ok(), "{first:?} {second:?}");
     let error = first.err().or(second.err()).unwrap();
     assert!(error.to_string().contains("node 1 is not a member"), "{error}");
-    // Both can join.
+
+    // Two joins do not conflict, so both succeed.
     let (first, second) = both([6, 7].map(|id| Change::join(id, address(id)))).await;
     assert!(first.is_ok() && second.is_ok(), "{first:?} {second:?}");
     let members = ids(&operators[0].refresh().await.unwrap());
@@ -361,19 +400,22 @@ async fn anybody_can_finish_a_change_or_take_it_back() {
             async move { if is_broken { Err("no space") } else { Ok(()) } }
         })
     });
+
     let members = world.members();
     let join = world.join(4);
     let error = members.change(join.clone(), SECOND).await.unwrap_err();
     assert!(error.to_string().contains("no space"), "{error}");
+
     let view = members.refresh().await.unwrap();
     assert!(view.is_changing() && view.next_members().count() == 4, "{view:?}");
     members.call(|nodes| nodes.quorum_call(&ECHO, text("goes on"))).majority().await.unwrap();
 
-    // Although the node that was to join has gone.
+    // The change can be reverted even though the joining node has crashed.
     world.crash(4);
     let view = members.change(Change::leave(4), SECOND).await.unwrap();
     assert_eq!((view.epoch(), ids(&view), view.is_changing()), (3, vec![1, 2, 3], false));
 
+    // Another member can finish an interrupted change after node 1 crashes.
     let join = world.join(5);
     members.change(join.clone(), SECOND).await.unwrap_err();
     broken.store(false, SeqCst);
@@ -391,18 +433,20 @@ async fn a_change_that_was_taken_back_does_not_begin_again() {
     let mut world = World::start_with(move |member| member.transfer(slow));
     let operators = [world.members(), world.members()];
     let join = world.join(4);
+
     let takes_back = async {
         sleep(SECOND / 2).await;
         operators[1].change(Change::leave(4), 9 * SECOND).await
     };
     let (joined, left) = tokio::join!(operators[0].change(join, 9 * SECOND), takes_back);
+
     let error = joined.unwrap_err().to_string();
     assert!(error.contains("taken back"), "{error}");
     assert_eq!(left.unwrap(), operators[0].refresh().await.unwrap());
     assert_eq!(ids(&operators[0].view()), [1, 2, 3]);
 }
 
-/// Makes these members promise the highest ballot, as only a faulty peer would.
+/// Makes `members` promise the highest possible ballot, which only a faulty peer would do.
 async fn use_last_ballot(members: &Configuration, epoch: u64) {
     #[derive(Clone, PartialEq, prost::Message)]
     struct Ballot {
@@ -416,6 +460,7 @@ async fn use_last_ballot(members: &Configuration, epoch: u64) {
         #[prost(message, required, tag = "2")]
         ballot: Ballot,
     }
+
     const VOTE: Method<Vote, ()> = Method::prost("gorums.Membership.Vote", CallType::QuorumCall);
     members.quorum_call(&VOTE, Vote { epoch, ballot: Ballot { round: u64::MAX } }).all().await.unwrap();
 }
@@ -427,6 +472,7 @@ async fn one_member_without_a_ballot_blocks_no_change() {
         let operator = world.members();
         let epoch = operator.refresh().await.unwrap().epoch();
         use_last_ballot(&operator.configuration().only([stuck]), epoch).await;
+
         let view = operator.change(Change::leave(stuck), 10 * SECOND).await.unwrap();
         assert!(ids(&view).len() == 2 && !ids(&view).contains(&stuck), "{view:?}");
     }
@@ -438,6 +484,7 @@ async fn a_change_says_that_no_ballot_is_left() {
     let operator = world.members();
     let epoch = operator.refresh().await.unwrap().epoch();
     use_last_ballot(&operator.configuration(), epoch).await;
+
     let error = operator.change(Change::leave(3), 10 * SECOND).await.unwrap_err();
     assert!(error.to_string().contains("the highest possible ballot") && !error.is_transient(), "{error}");
 }
@@ -448,8 +495,10 @@ async fn no_change_follows_the_last_epoch() {
     let (mut last, mut field) = (founders(), Vec::new());
     prost::encoding::uint64::encode(1, &u64::MAX, &mut field);
     prost::Message::merge(&mut last, &field[..]).unwrap();
+
     let world = World::found(last, |member| member);
     let members = world.members();
+
     let error = members.change(Change::leave(3), 10 * SECOND).await.unwrap_err();
     assert!(error.to_string().contains("the highest possible epoch") && !error.is_transient(), "{error}");
     assert_eq!(
@@ -463,9 +512,11 @@ async fn members_whose_quorums_would_not_meet_are_refused() {
     let mut world = World::start_with(|member| member.quorums(Quorum::Threshold(2)));
     let members = world.members();
     let join = world.join(4);
+
     let error = members.change(join, SECOND).await.unwrap_err().to_string();
     let sets = "the quorums [1, 2] and [3, 4] have no node in common";
     assert!(error.contains(sets), "{error}");
+
     let view = members.change(Change::leave(3), SECOND).await.unwrap();
     let error = members.change(Change::leave(2), SECOND).await.unwrap_err().to_string();
     assert!(error.contains("[1] have no quorum"), "{error}");
@@ -477,8 +528,10 @@ async fn reads_have_to_meet_writes_but_writes_need_not_meet() {
     let quorums = |member: Member| member.read_write_quorums(Quorum::Threshold(3), Quorum::Threshold(2));
     let mut world = World::start_with(quorums);
     let members = world.members();
+
     let join = world.join(4);
     members.change(join, SECOND).await.unwrap();
+
     let join = world.join(5);
     let error = members.change(join, SECOND).await.unwrap_err().to_string();
     assert!(error.contains("the quorums [1, 2, 3] and [4, 5] have no node in common"), "{error}");
@@ -502,10 +555,13 @@ async fn a_member_can_move_to_a_new_address() {
     let mut world = World::start();
     let (caller, operator) = (world.members(), world.members());
     caller.refresh().await.unwrap();
+
     world.crash(2);
     world.run(2, "elsewhere:1");
+
     let view = operator.change(Change::join(2, "elsewhere:1"), SECOND).await.unwrap();
     assert_eq!((view.epoch(), ids(&view)), (2, vec![1, 2, 3]));
+
     let all = caller.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
     assert_eq!(all.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap().len(), 3);
 }
@@ -516,46 +572,53 @@ async fn a_node_can_take_the_address_of_one_that_has_gone() {
     let members = world.members();
     world.crash(2);
     world.run(4, &address(2));
+
     let view = members.change(Change::replace(2, 4, address(2)), SECOND).await.unwrap();
     assert_eq!(ids(&view), [1, 3, 4]);
+
     let join = world.join(5);
     assert_eq!(ids(&members.change(join, SECOND).await.unwrap()), [1, 3, 4, 5]);
 }
 
-/// Others rely on what the member has stored.
+/// The new node lacks the old member's stored data, which other nodes rely on.
 #[tokio::test(start_paused = true)]
 async fn a_node_does_not_answer_for_the_member_that_had_its_address() {
     let mut world = World::start();
     let members = world.members();
     world.crash(2);
     world.run(5, &address(2));
+
     let join = world.join(4);
     members.change(join, SECOND).await.unwrap();
+
     let call = members.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
     let error = call.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap_err().to_string();
     assert!(error.contains("expected node 2") && error.contains("leads to node 5"), "{error}");
 }
 
-/// Its data is needed, and not that of another node.
+/// A member's new address must lead to the same node, because the system depends on that node's data.
 #[tokio::test(start_paused = true)]
 async fn a_member_cannot_move_to_another_node() {
     let mut world = World::start();
     let members = world.members();
     world.join(4);
+
     let error = members.change(Change::join(2, address(4)), SECOND).await.unwrap_err().to_string();
     assert!(error.contains("expected node 2") && error.contains("leads to node 4"), "{error}");
     assert_eq!(members.refresh().await.unwrap(), founders());
 }
 
-/// Otherwise its view would be the newest, and everybody would follow it.
+/// If the foreign node could join, its view would have the highest epoch, and every member would adopt it.
 #[tokio::test(start_paused = true)]
 async fn a_node_of_another_system_cannot_join() {
     let (mut world, mut other) = (World::start(), World::start());
     other.members().change(Change::leave(3), SECOND).await.unwrap();
     other.crash(1);
     world.hosts.insert(4, other.hosts.remove(&1).unwrap());
+
     let members = world.members();
     let join = world.join(4);
+
     let error = members.change(join, SECOND).await.unwrap_err().to_string();
     assert!(
         error.contains("expected node 4 of cluster") && error.contains("leads to node 4 of cluster"),
@@ -570,24 +633,28 @@ async fn a_founder_knows_that_it_was_one() {
     world.first = View::default();
     world.crash(1);
     world.run(1, &address(1));
+
     let members = world.members();
     let all = members.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
     assert_eq!(all.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap().len(), 3);
     assert_eq!(members.view(), founders());
 }
 
-/// It has forgotten what it has promised and stored, and others rely on that.
+/// A node with empty storage has lost its promises and its data, which other nodes rely on.
 #[tokio::test(start_paused = true)]
 async fn a_node_without_its_storage_does_not_come_back() {
     let mut world = World::start();
     let members = world.members();
     let join = world.join(4);
     members.change(join, SECOND).await.unwrap();
+
     world.crash(4);
     world.hosts.remove(&4);
     world.run(4, "node4:2");
+
     let error = members.change(Change::join(4, "node4:2"), SECOND).await.unwrap_err().to_string();
     assert!(error.contains("its storage is empty"), "{error}");
+
     let all = members
         .call(|nodes| nodes.quorum_call(&SAFE, text("all")))
         .decide(|view| gather(view.quorums(Quorum::All)));
@@ -600,11 +667,12 @@ async fn nobody_answers_before_there_are_members() {
     let error = members.call(|nodes| nodes.quorum_call(&ECHO, text("a"))).majority().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
     assert!(error.to_string().contains("not a member of a system yet"), "{error}");
+
     let error = members.change(Change::join(5, address(5)), SECOND).await.unwrap_err().to_string();
     assert!(error.contains("none of these nodes is a member"), "{error}");
 }
 
-/// The members are servers and callers at once, and call themselves within the process.
+/// Each member is both a server and a caller, and calls itself through its local node.
 #[tokio::test(start_paused = true)]
 async fn a_symmetric_system_grows() {
     let network = Network::new();
@@ -619,8 +687,10 @@ async fn a_symmetric_system_grows() {
         let member = Member::open(id, members.clone(), Memory::default(), first).unwrap();
         systems.push((bound.add_service(Test::new(id.into())).add_service(member).serve(), members));
     }
+
     let own = systems[3].0.configuration().node(4).unwrap().clone();
     systems[3].1.change(Change::join(4, address(4)), SECOND).await.unwrap();
+
     for (system, members) in &systems {
         let all = members.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
         assert_eq!(
@@ -630,14 +700,17 @@ async fn a_symmetric_system_grows() {
         );
     }
     assert_eq!(systems[3].1.configuration().node(4), Some(&own), "called within the process");
+
     for (system, _) in &systems {
         system.server().wait_for_peers(|peers| peers.len() == 4).await.unwrap();
     }
+
     systems[0].1.change(Change::leave(2), SECOND).await.unwrap();
     for (system, _) in [&systems[0], &systems[2], &systems[3]] {
         let peers = system.server().wait_for_peers(|peers| peers.len() == 3).await.unwrap();
         assert_eq!(peers.node_ids().collect::<Vec<_>>(), [1, 3, 4]);
     }
+
     for (system, _) in systems {
         system.stop().await.unwrap();
     }
@@ -649,11 +722,13 @@ fn a_file_keeps_what_was_saved_last() {
     let folder = folder.path();
     let path = folder.join("state");
     assert_eq!(File::new(&path).load().unwrap(), None);
+
     for state in [&b"a longer state"[..], b"state"] {
         File::new(&path).save(state).unwrap();
-        // A later attempt that was cut short does no harm.
+        // A partial file left by an interrupted save is ignored.
         std::fs::write(folder.join("state.new"), b"sta").unwrap();
         assert_eq!(File::new(&path).load().unwrap().as_deref(), Some(state));
     }
+
     assert!(File::new(folder.join("nowhere/state")).save(b"").is_err());
 }

@@ -1,4 +1,4 @@
-//! Stages ask a minimal quorum of their rule, in the order that the user has chosen.
+//! A staged call contacts only a minimal quorum for its rule, in the order that the user chose.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -17,13 +17,15 @@ fn ids() -> impl Iterator<Item = NodeId> {
     (1..=12).filter_map(NodeId::new)
 }
 
-/// Checks whom a quorum call and `each` ask of 12 nodes, with the highest ids preferred.
+/// Checks which of 12 nodes a staged quorum call and a staged `each` contact, when the highest ids are
+/// preferred.
 async fn asks(rule: impl QuorumRule<Text> + Clone, request: &str, expected: &[u64]) {
     for is_each in [false, true] {
         let (mut cluster, services) = faulty(Transport::Memory, 12).await;
         let nodes = cluster.configuration().sorted_by(|node| Reverse(node.id()));
-        // By latency, a measured node would come last.
+        // Give the first node a latency sample, which would put it last if nodes were ordered by latency.
         nodes.nodes()[0].rpc(&ECHO, text("warm")).await.unwrap();
+
         let (stage, start) = (Stage::after(DELAY).in_order(), Instant::now());
         if is_each {
             nodes
@@ -36,6 +38,7 @@ async fn asks(rule: impl QuorumRule<Text> + Clone, request: &str, expected: &[u6
             nodes.quorum_call(&ECHO, text(request)).staged(stage).decide(rule.clone()).await.unwrap();
         }
         assert_eq!(start.elapsed() >= DELAY, request.starts_with("hang"));
+
         sleep(DELAY).await;
         let asked =
             services.iter().filter(|node| node.seen.texts.lock().unwrap().iter().any(|text| text == request));

@@ -1,4 +1,5 @@
-//! Fake nodes: what they are told, what they answer, and what they remember. Nothing here takes time.
+//! Mock nodes: how they are configured, how they reply, and what they record. No test here waits in real
+//! time.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use gorums_core::testing::{Direction, Held, MockMethod, MockNodes, MockOneWay, M
 use gorums_core::{Code, Methods, NodeErrorKind, QuorumErrorKind, Service, Status};
 use tokio::time::Instant;
 
-/// As it is generated.
+/// A handwritten equivalent of a generated mock.
 #[derive(Clone, Debug)]
 struct TestMock {
     echo: MockMethod<Text, Text>,
@@ -39,13 +40,16 @@ fn nodes(size: u32) -> MockNodes<TestMock> {
 #[tokio::test(start_paused = true)]
 async fn they_answer_unimplemented_until_they_are_told() {
     let (start, nodes) = (Instant::now(), nodes(3));
+
     let error = nodes.configuration().quorum_call(&ECHO, text("x")).all().await.unwrap_err();
     let status = error.nodes().iter().find_map(|error| error.status()).unwrap();
     assert_eq!(status.code(), Code::Unimplemented);
     assert_eq!(status.message(), "the mock of test.Test.Echo was not told what to answer");
+
     let mut updates = nodes.configuration().streaming_call(&COUNT, text("x")).send();
     let error = updates.next().await.unwrap().result.unwrap_err();
     assert_eq!(error.status().unwrap().code(), Code::Unimplemented);
+
     assert_eq!(start.elapsed(), Duration::ZERO);
 }
 
@@ -56,6 +60,7 @@ async fn they_answer_as_they_are_told() {
     nodes[0].echo.replies(number(1));
     nodes[1].echo.answers(|request| Ok(number(request.number * 2)));
     nodes.node(3).echo.fails(Status::aborted("no")).in_turn([Ok(number(30)), Err(Status::not_found("gone"))]);
+
     let mut seen = Vec::new();
     for round in 1..=4 {
         let replies = configuration.quorum_call(&ECHO, number(round)).send();
@@ -68,6 +73,7 @@ async fn they_answer_as_they_are_told() {
         results.sort_by_key(|(node, _)| *node);
         seen.push(results);
     }
+
     let third = [Ok(30), Err(Some(Code::NotFound)), Err(Some(Code::Aborted)), Err(Some(Code::Aborted))];
     for (round, (results, third)) in (1..).zip(seen.into_iter().zip(third)) {
         assert_eq!(results, [(1, Ok(1)), (2, Ok(round * 2)), (3, third)]);
@@ -76,7 +82,8 @@ async fn they_answer_as_they_are_told() {
         assert_eq!(mock.echo.calls(), 4);
         assert_eq!(mock.echo.requests(), [1, 2, 3, 4].map(number));
     }
-    // What was told last counts, and a closure may look at what was asked.
+
+    // The latest configuration wins, and a closure can inspect the mock's recorded calls.
     let mock = nodes[0].clone();
     nodes[0].echo.answers(move |_| Ok(number(mock.echo.calls() as u64)));
     assert_eq!(configuration.nodes()[0].rpc(&ECHO, text("x")).await.unwrap(), number(5));
@@ -90,10 +97,12 @@ async fn a_method_that_hangs_holds_nothing_else_up() {
     nodes[1].echo.hangs();
     let held = nodes[2].echo.hold();
     nodes[2].echo.replies(number(3));
+
     let error = configuration.quorum_call(&ECHO, text("x")).majority().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
     assert_eq!(start.elapsed(), Duration::from_secs(5));
-    // The next request is not behind those that wait.
+
+    // The next request does not queue behind the ones that are still waiting.
     let all: Vec<_> =
         configuration.quorum_call(&ECHO, text("y")).timeout(Duration::from_secs(1)).send().collect().await;
     let ok: Vec<_> = all.iter().filter(|reply| reply.result.is_ok()).map(|reply| reply.node.get()).collect();
@@ -102,7 +111,6 @@ async fn a_method_that_hangs_holds_nothing_else_up() {
     held.release(Ok(number(3)));
 }
 
-/// Whatever order they are released in is the order in which the replies come.
 #[tokio::test(start_paused = true)]
 async fn replies_come_in_the_order_in_which_they_are_released() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
@@ -116,14 +124,16 @@ async fn replies_come_in_the_order_in_which_they_are_released() {
                     assert_eq!(held.request().await, text("x"));
                 }
             }
+
             for node in order {
                 let held: Held<_, _> = held[node].take().unwrap();
                 held.release(Ok(number(node as u64)));
                 if !released_before {
-                    // Nothing is known of when the request comes.
+                    // The request may not have reached the node yet.
                     nodes[node].echo.received(1).await;
                 }
             }
+
             let come: Vec<_> = replies.map(|reply| reply.result.unwrap().number as usize).collect().await;
             if released_before {
                 assert_eq!(come, order);
@@ -148,6 +158,7 @@ async fn a_call_that_is_given_up_is_over_for_the_mock_as_well() {
     let mut held = nodes[0].echo.hold();
     let call = nodes.configuration().nodes()[0].rpc(&ECHO, text("x")).send();
     assert_eq!(held.request().await, text("x"));
+
     drop(call);
     crate::common::within("the end of the call at the node", held.given_up()).await;
     held.release(Ok(number(1)));
@@ -158,9 +169,11 @@ async fn one_way_calls_are_remembered_and_can_be_waited_for() {
     let nodes = nodes(3);
     let (sender, mut done) = tokio::sync::mpsc::unbounded_channel();
     nodes[1].note.does(move |note| sender.send(note.number).unwrap());
+
     for sent in 1..=3 {
         nodes.configuration().multicast(&NOTE, number(sent)).send().unwrap();
     }
+
     for mock in &nodes {
         mock.note.received(3).await;
         assert_eq!(mock.note.requests(), [1, 2, 3].map(number));
@@ -177,11 +190,13 @@ async fn streams_reply_as_they_are_told() {
     nodes[1].count.answers(|request| Ok(vec![request])).in_turn([Err(Status::aborted("first"))]);
     let held = nodes[2].count.hold();
     nodes[2].count.fails(Status::data_loss("second"));
+
     let mut updates = configuration.streaming_call(&COUNT, number(9)).send();
     let mut come = Vec::new();
     for _ in 0..3 {
         come.push(updates.next().await.unwrap());
     }
+
     let of = |node, come: &[gorums_core::NodeReply<Text>]| -> Vec<_> {
         let of_node = come.iter().filter(|reply| reply.node.get() == node);
         of_node
@@ -190,22 +205,26 @@ async fn streams_reply_as_they_are_told() {
     };
     assert_eq!(of(1, &come), [Ok(1), Ok(2)]);
     assert_eq!(of(2, &come), [Err(Code::Aborted)]);
+
     held.send(number(30));
     assert_eq!(updates.next().await.unwrap().result.unwrap(), number(30));
     held.send(number(31));
     held.end();
     assert_eq!(updates.next().await.unwrap().result.unwrap(), number(31));
     assert!(updates.next().await.is_none());
+
     let again: Vec<_> = configuration.streaming_call(&COUNT, number(9)).send().collect().await;
     assert_eq!(of(1, &again), [Ok(1), Ok(2)]);
     assert_eq!(of(2, &again), [Ok(9)]);
     assert_eq!(of(3, &again), [Err(Code::DataLoss)]);
-    // A stream that hangs has no end; one whose hold is dropped or failed has a bad one.
+
+    // A hung stream never ends, whereas dropping or failing a hold ends the stream with an error.
     nodes[0].count.hangs();
     drop(nodes[1].count.hold());
     let failed = nodes[2].count.hold();
     failed.send(number(1));
     failed.fail(Status::out_of_range("late"));
+
     let call = configuration.streaming_call(&COUNT, number(9)).timeout(Duration::from_secs(1));
     let last: Vec<_> = call.send().collect().await;
     assert_eq!(of(2, &last), [Err(Code::Cancelled)]);
@@ -223,8 +242,10 @@ async fn a_node_that_is_stopped_is_unavailable_until_it_is_started() {
     for mock in &nodes {
         mock.echo.replies(number(1));
     }
+
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
     other.quorum_call(&ECHO, text("x")).all().await.unwrap();
+
     for _ in 0..3 {
         nodes.stop(2).await;
         nodes.stop(2).await;
@@ -235,14 +256,17 @@ async fn a_node_that_is_stopped_is_unavailable_until_it_is_started() {
             assert!(!of_node.is_ambiguous());
             configuration.quorum_call(&ECHO, text("x")).majority().await.unwrap();
         }
+
         nodes.start(2).await;
         nodes.start(2).await;
         configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
         other.quorum_call(&ECHO, text("x")).all().await.unwrap();
     }
-    // It remembers what it was asked before.
+
+    // The mock keeps its recorded calls across restarts.
     assert_eq!(nodes[1].echo.calls(), 8);
-    // A node that nobody has called as yet can be stopped as well.
+
+    // A node can be stopped before it has ever been called.
     let fresh = self::nodes(1);
     fresh.stop(1).await;
     let error = fresh.configuration().nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
@@ -255,6 +279,7 @@ async fn what_was_in_flight_when_a_node_stopped_is_lost() {
     let mut held = nodes[0].echo.hold();
     let call = nodes.configuration().nodes()[0].rpc(&ECHO, text("x")).send();
     held.request().await;
+
     nodes.stop(1).await;
     let error = call.await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
@@ -266,6 +291,7 @@ async fn links_have_faults() {
     let nodes = nodes(1);
     nodes[0].echo.replies(number(1));
     nodes.faults(1).set_both(Traffic::Hold);
+
     let node = nodes.configuration().nodes()[0].clone();
     let error = node.rpc(&ECHO, text("x")).timeout(Duration::from_secs(1)).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded | NodeErrorKind::Unavailable), "{error}");
@@ -289,7 +315,7 @@ async fn a_node_starts_while_its_link_is_faulty() {
     }
 }
 
-/// The nodes end with the value, whatever else is held.
+/// Dropping `MockNodes` stops the nodes, even if a handler is still hung.
 #[tokio::test(start_paused = true)]
 async fn dropping_them_ends_them() {
     let before = tokio::runtime::Handle::current().metrics().num_alive_tasks();
@@ -297,6 +323,7 @@ async fn dropping_them_ends_them() {
     nodes[0].echo.hangs();
     let call = nodes.configuration().quorum_call(&ECHO, text("x")).send();
     nodes[0].echo.received(1).await;
+
     drop((nodes, call));
     crate::common::eventually("the end of all tasks", || {
         tokio::runtime::Handle::current().metrics().num_alive_tasks() == before
@@ -304,13 +331,14 @@ async fn dropping_them_ends_them() {
     .await;
 }
 
-/// The panic of a future.
+/// Runs a future that is expected to panic, and returns the panic message.
 async fn panic_of(future: impl Future<Output = ()> + Send + 'static) -> String {
     let panic = spawn(future).await.unwrap_err().into_panic();
     *panic.downcast().unwrap()
 }
 
-/// Nobody else would tell: a one-way call has no reply, and a quorum does without one of its nodes.
+/// These panics would otherwise go unnoticed: a one-way call has no reply, and a quorum tolerates one failed
+/// node.
 #[tokio::test(start_paused = true)]
 async fn an_assertion_that_fails_in_a_mock_fails_the_test() {
     let one_way = async {
@@ -335,7 +363,7 @@ async fn an_assertion_that_fails_in_a_mock_fails_the_test() {
     assert_eq!(panic_of(quorum).await, "the mock of test.Test.Echo at node 3 panicked: wrong request");
 }
 
-/// Otherwise, the test could end before an assertion in the closure fails.
+/// If `received` returned earlier, a test could end before an assertion in the closure fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_has_been_received_when_its_closure_has_run() {
     let nodes = nodes(1);
@@ -345,20 +373,23 @@ async fn a_request_has_been_received_when_its_closure_has_run() {
         starts.send(()).unwrap();
         end.recv().unwrap();
     });
+
     nodes.configuration().multicast(&NOTE, number(1)).send().unwrap();
     started.recv().await.unwrap();
     assert_eq!(nodes[0].note.calls(), 1);
     assert!(nodes[0].note.received(1).now_or_never().is_none(), "the closure still runs");
+
     ends.send(()).unwrap();
     nodes[0].note.received(1).await;
 }
 
-/// Whoever waits in vain learns what has come instead, to which method of which node.
+/// When a wait times out, the panic message lists the requests that did arrive, by method and node.
 #[tokio::test(start_paused = true)]
 async fn waiting_in_vain_tells_what_has_come() {
     let nodes = nodes(2);
     let note = nodes[1].note.clone();
     let text_of = |what: &str| format!("waited 60s for {what} of test.Test.");
+
     let waits = {
         let note = note.clone();
         async move { note.received(1).await }
@@ -371,12 +402,14 @@ async fn waiting_in_vain_tells_what_has_come() {
     }
     nodes.configuration().nodes()[1].unicast(&NOTE, number(7)).await.unwrap();
     note.received(1).await;
+
     let came = "and only these have come:
 - test.Test.Echo at node 1 got 4, lately [Text { text: \"\", number: 2 }, Text { text: \"\", number: 3 }, \
                 Text { text: \"\", number: 4 }]
 - test.Test.Note at node 2 got 1: [Text { text: \"\", number: 7 }]";
     let waits = async move { note.received(2).await };
     assert_eq!(panic_of(waits).await, text_of("2 requests") + "Note at node 2, " + came);
+
     let mut held = nodes[1].echo.hold();
     let waits = async move { drop(held.request().await) };
     assert_eq!(panic_of(waits).await, text_of("the held request") + "Echo at node 2, " + came);

@@ -1,4 +1,5 @@
-//! A server that is mounted in one of tonic. The matrix and the tests of streams cross it with call types and faults.
+//! A gorums server mounted in a tonic host server. The matrix and stream tests also run this setup with every
+//! call type and fault.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ const WHO: Method<(), String> = Method::prost("test.Who.Who", CallType::QuorumCa
 #[derive(Clone, Debug)]
 struct User(&'static str);
 
-/// Tells its callers what it knows of them.
+/// Returns a service that replies with the caller's address, certificate names and user.
 fn who() -> impl Service {
     answering(&WHO, (), async |_, ctx, ()| {
         let host = ctx.peer_addr().map(|address| address.ip());
@@ -40,12 +41,15 @@ fn who() -> impl Service {
     })
 }
 
-/// Serves a host in memory, until the sender is used. Returns a builder for its clients.
+/// Runs a host server in memory. Returns a builder for its clients, a sender that shuts it down, and its
+/// task.
 fn in_memory(host: Router) -> (ConfigurationBuilder, oneshot::Sender<()>, JoinHandle<()>) {
     let (connect, mut connections) = tokio::sync::mpsc::channel(16);
     let connections = stream::poll_fn(move |cx| connections.poll_recv(cx)).map(std::io::Result::Ok);
+
     let (stop, stopped) = oneshot::channel();
     let serving = host.serve_with_incoming_shutdown(connections, stopped.map(drop)).map(Result::unwrap);
+
     let connector = move |_: Arc<str>| {
         let (near, far) = duplex(64 << 10);
         let sent = connect.try_send(far).map_err(|_| std::io::ErrorKind::ConnectionRefused.into());
@@ -70,12 +74,14 @@ async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
     let issued = |id: u32| ca.issue(&["127.0.0.1", &format!("gorums://node/{id}")]);
     let listeners = [bind(), bind()];
     let addresses = [listeners[0].1, listeners[1].1];
+
     let mut systems = Vec::new();
     for (id, (incoming, _)) in (1..).zip(listeners) {
         let own = issued(id);
         let dialler = Configuration::builder().tls(ca.client_as(&own));
         let (bound, mounted) =
             System::builder().own(id).nodes(addresses).configuration(dialler).mount().unwrap();
+
         let tls = ServerTlsConfig::new()
             .identity(Identity::from_pem(own.certificate, own.key))
             .client_ca_root(Certificate::from_pem(&ca.pem));
@@ -83,6 +89,7 @@ async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
         spawn(host.add_service(mounted).serve_with_incoming(incoming));
         systems.push(bound.add_service(MembersOnly(who())).serve());
     }
+
     let second = systems[0].configuration().node(2).unwrap();
     for key in [0, 1] {
         let told = within("a member", second.rpc(&WHO, ()).order_key(key)).await.unwrap();
@@ -93,10 +100,12 @@ async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
     let call = async |nodes: Configuration| within("a stranger", nodes.quorum_call(&WHO, ()).all()).await;
     let error = call(stranger.connect_lazy().unwrap()).await.unwrap_err();
     assert!(format!("{error:#}").contains("for members of the system only"), "{error:#}");
+
     let dialler = Configuration::builder().tls(ca.client_named(&["app"]));
     let (impostor, _) = System::builder().own(1).nodes(addresses).configuration(dialler).mount().unwrap();
     let error = call(impostor.configuration().only([2])).await.unwrap_err();
     assert!(format!("{error:#}").contains("does not have the name gorums://node/1"), "{error:#}");
+
     for system in systems {
         within("stop", system.stop()).await.unwrap();
     }
@@ -114,6 +123,7 @@ async fn layers_of_the_host_admit_clients_and_describe_them() {
             .insert(GrpcPeer::new(Some(([127, 0, 0, 7], 1).into())).with_certificates([&der]));
         Ok(request)
     };
+
     let server = Server::builder().add_service(who()).on_connect(async |client| {
         client.extensions().get::<User>().map(drop).ok_or_else(|| Status::permission_denied("no user"))
     });
@@ -131,7 +141,8 @@ async fn layers_of_the_host_admit_clients_and_describe_them() {
     assert_eq!(told, r#"Some(127.0.0.7) Some("laptop") Some("ada")"#);
 }
 
-/// tonic answers pings by itself, and its settings are nearly those of a Go node.
+/// The client cannot treat a ping reply as acceptance: tonic answers pings automatically, and its settings
+/// resemble a Go node's.
 #[tokio::test(start_paused = true)]
 async fn a_client_is_not_connected_before_it_is_admitted() {
     let server = Server::builder().on_connect(async |_| {
@@ -150,9 +161,11 @@ async fn a_graceful_shutdown_of_the_host_alone_finishes_calls_and_ends_the_serve
     let (client, stop, serving) = in_memory(host(mounted));
     let nodes = client.connect().await.unwrap();
     let calls = [0, 1].map(|key| nodes.nodes()[0].rpc(&ECHO, text("sleep:3000")).order_key(key).send());
+
     sleep(SECOND).await;
     stop.send(()).unwrap();
     let start = Instant::now();
+
     for call in calls {
         assert_eq!(call.await.unwrap().number, 1);
     }
@@ -176,22 +189,26 @@ async fn a_busy_handler_stops_its_sender_and_learns_when_that_is_gone() {
     let (client, _stop, _) = in_memory(host(Server::builder().add_service(test.clone()).mount().unwrap()));
     let nodes = client.connect().await.unwrap();
     let node = &nodes.nodes()[0];
+
     let hung = node.rpc(&ECHO, text("hang")).no_timeout().send();
     for _ in 0..100 {
         let large = Text { text: "x".repeat(100 << 10), number: 0 };
         spawn(node.unicast(&NOTE, large).timeout(60 * SECOND).into_future());
     }
     sleep(SECOND).await;
-    // 4 MiB wait at the node, 1 MiB in its host, and at most a batch at the sender's end of the stream.
+
+    // The node buffers 4 MiB, the host server 1 MiB, and the sender at most one batch.
     assert!((40..64).contains(&node.stats().queue.sent), "{:?}", node.stats().queue);
     assert_eq!(test.seen.cancelled.load(SeqCst), 0);
+
     nodes.close().await;
     sleep(SECOND).await;
     assert!(hung.await.is_err());
     assert_eq!(test.seen.cancelled.load(SeqCst), 1);
 }
 
-/// Clients of 0.1.1 that serve calls back would keep 1 MiB of the window free, which is all that tonic grants.
+/// The response must not advertise a window: version 0.1.1 clients that serve callbacks would reserve 1 MiB
+/// of it, which is all that tonic grants.
 #[tokio::test(start_paused = true)]
 async fn the_response_promises_no_window_and_other_requests_are_turned_away() {
     let mounted = Server::builder().mount().unwrap();
@@ -200,6 +217,7 @@ async fn the_response_promises_no_window_and_other_requests_are_turned_away() {
             http::Request::builder().method(method).uri(MountedServer::PATH).header("content-type", kind);
         mounted.clone().oneshot(request.body(tonic::body::Body::empty()).unwrap()).await.unwrap()
     };
+
     let accepted = ask("POST", "application/grpc").await;
     assert_eq!(accepted.headers()[wire::FEATURES], "cancel,end,short,retire,credit,backlog");
     assert_eq!(ask("POST", "text/plain").await.status(), 415);

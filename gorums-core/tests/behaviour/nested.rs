@@ -1,4 +1,4 @@
-//! Calls that handlers make: what they inherit, and that no deadlock stays without an explanation.
+//! Calls made by handlers: what they inherit from the outer call, and how deadlocks are reported.
 
 use std::future::IntoFuture;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -23,7 +23,7 @@ trait Outer {
     async fn note(&self, ctx: &ServerContext, request: Text);
 }
 
-/// Makes calls on other nodes when it is called.
+/// A service that forwards each request to other nodes.
 struct Forwarder {
     inner: Configuration,
     errors: Arc<Mutex<Vec<QuorumErrorKind>>>,
@@ -39,6 +39,7 @@ impl Outer for Forwarder {
         if release {
             ctx.release();
         }
+
         let result = match command {
             "detach" => {
                 let inner = self.inner.clone();
@@ -52,6 +53,7 @@ impl Outer for Forwarder {
             }
             command => self.inner.quorum_call(&ECHO, text(command)).timeout(60 * SECOND).all().await,
         };
+
         if let Err(error) = &result {
             self.errors.lock().unwrap().push(error.kind());
         }
@@ -73,7 +75,7 @@ struct World {
     ended: Arc<Notify>,
 }
 
-/// A client, a node that it calls, and a node that this one calls.
+/// Starts a client, an outer node that it calls, and an inner node that the outer node calls.
 async fn world() -> World {
     let (mut inner, tests) = faulty(Transport::Memory, 1).await;
     let (errors, ended) = (Arc::<Mutex<Vec<_>>>::default(), Arc::<Notify>::default());
@@ -84,26 +86,29 @@ async fn world() -> World {
     World { inner, test: tests[0].clone(), outer, client, errors, ended }
 }
 
-/// G8: the inner node is told how long the outer caller still waits, whatever the handler asked for.
+/// G8: the inner node receives the outer caller's remaining time, even if the handler sets a longer timeout.
 #[tokio::test(start_paused = true)]
 async fn the_deadline_is_inherited() {
     let world = world().await;
     let started = Instant::now();
+
     let error = world.client.call(text("release,hang")).timeout(3 * SECOND).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+
     world.ended.notified().await;
     assert!(started.elapsed() >= 3 * SECOND && started.elapsed() < 4 * SECOND, "{:?}", started.elapsed());
     let remaining = world.test.seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining > 2 * SECOND && remaining <= 3 * SECOND, "{remaining:?}");
     assert_eq!(*world.errors.lock().unwrap(), [QuorumErrorKind::DeadlineExceeded]);
-    // A shorter deadline of its own stays.
+
+    // If the handler's own timeout is shorter, that timeout applies.
     world.client.call(text("x")).timeout(100 * SECOND).all().await.unwrap();
     let remaining = world.test.seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining <= 60 * SECOND, "{remaining:?}");
     world.finish().await;
 }
 
-/// G8: when the outer caller goes, the inner call ends, and its handler is told.
+/// G8: when the outer call is cancelled, the inner call ends and its handler is notified.
 #[tokio::test(start_paused = true)]
 async fn cancellation_is_inherited() {
     let world = world().await;
@@ -111,6 +116,7 @@ async fn cancellation_is_inherited() {
         let calls_before = world.test.seen.texts.lock().unwrap().len();
         let numbers_before = world.test.seen.numbers.lock().unwrap().len();
         let call = world.client.call(text(command)).timeout(50 * SECOND).send();
+
         let seen = || {
             let (texts, numbers) = (&world.test.seen.texts, &world.test.seen.numbers);
             texts.lock().unwrap().len() > calls_before || numbers.lock().unwrap().len() > numbers_before
@@ -118,11 +124,13 @@ async fn cancellation_is_inherited() {
         while !seen() {
             tokio::task::yield_now().await;
         }
+
         let dropped = Instant::now();
         drop(call);
         world.ended.notified().await;
         assert!(dropped.elapsed() < SECOND, "{command}: {:?}", dropped.elapsed());
     }
+
     assert_eq!(*world.errors.lock().unwrap(), [QuorumErrorKind::Cancelled; 2]);
     while world.test.seen.cancelled.load(SeqCst) < 2 {
         tokio::task::yield_now().await;
@@ -130,8 +138,8 @@ async fn cancellation_is_inherited() {
     world.finish().await;
 }
 
-/// G5: the status of a handler whose nested call was lost says that it may have taken effect, whatever its code, and what
-/// is not idempotent is not asked again.
+/// G5: if a handler's nested call is lost, the handler's error is marked as ambiguous regardless of its code,
+/// and a non-idempotent call is not retried.
 #[tokio::test(start_paused = true)]
 async fn doubt_is_passed_on() {
     let mut world = world().await;
@@ -140,12 +148,14 @@ async fn doubt_is_passed_on() {
     while world.test.seen.texts.lock().unwrap().is_empty() {
         tokio::task::yield_now().await;
     }
+
     world.inner.stop(1).await;
     let error = call.await.unwrap().unwrap_err();
     assert_eq!(error.nodes()[0].status().unwrap().code(), Code::Unavailable, "{error}");
     assert!(error.is_transient() && error.is_ambiguous(), "{error}");
     assert_eq!(world.errors.lock().unwrap().len(), 1, "it was asked again");
-    // What was never sent has done nothing.
+
+    // A nested request that was never sent had no effect, so the outer call is retried.
     let call = world.client.call(text("x")).retry(Retry::up_to(3));
     let error = call.timeout(50 * SECOND).all().await.unwrap_err();
     assert!(error.is_transient() && !error.is_ambiguous(), "{error}");
@@ -153,8 +163,8 @@ async fn doubt_is_passed_on() {
     world.finish().await;
 }
 
-/// Nobody waits for a one-way message, so that calls on its behalf have their own deadline only; nor do calls that
-/// were detached.
+/// No caller waits for a one-way handler or for detached work, so their nested calls use only their own
+/// deadlines.
 #[tokio::test(start_paused = true)]
 async fn what_nobody_waits_for_inherits_nothing() {
     let world = world().await;
@@ -162,6 +172,7 @@ async fn what_nobody_waits_for_inherits_nothing() {
     world.ended.notified().await;
     let remaining = world.test.seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining > 50 * SECOND, "{remaining:?}");
+
     let error = world.client.call(text("detach")).timeout(SECOND).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
     world.ended.notified().await;
@@ -178,15 +189,18 @@ impl World {
     }
 }
 
-/// Calls its caller back, which calls here again before it answers: that can only start once this has released.
+/// Returns a service that calls its caller back. The callback calls this service again, and that call can
+/// start only once the first handler has released its turn.
 fn ping_pong(release: bool) -> impl Service {
     answering(&ECHO, AtomicU64::new(0), move |depth, ctx, request| async move {
         if depth.fetch_add(1, SeqCst) > 0 {
             return Ok(request);
         }
+
         if release {
             ctx.release();
         }
+
         let caller = ctx.caller().ok_or_else(|| Status::internal("no caller"))?;
         match caller.rpc(&ECHO, request).await {
             Ok(reply) => Ok(reply),
@@ -195,7 +209,7 @@ fn ping_pong(release: bool) -> impl Service {
     })
 }
 
-/// Asks whoever calls it.
+/// Returns a service that forwards each request back to its caller.
 fn asks_back() -> impl Service {
     answering(&ECHO, (), |_, ctx, request| async move {
         let caller = ctx.caller().ok_or_else(|| Status::internal("no caller"))?;
@@ -210,6 +224,7 @@ async fn a_handler_that_waits_for_its_own_stream_learns_how_to_release_it() {
             Cluster::in_memory(1, move |_| Server::builder().add_service(ping_pong(release))).await;
         let client = cluster.configure(|builder| builder.serve_callbacks(asks_back())).unwrap();
         let node = client.node(1).unwrap();
+
         let started = Instant::now();
         let result = within("call", node.rpc(&ECHO, text("x")).timeout(2 * SECOND)).await;
         if release {
@@ -217,7 +232,7 @@ async fn a_handler_that_waits_for_its_own_stream_learns_how_to_release_it() {
         } else {
             assert!(matches!(result.unwrap_err().kind(), NodeErrorKind::DeadlineExceeded));
             assert_eq!(started.elapsed().as_secs(), 2);
-            // The others have the same deadline.
+            // Let the nested calls end too, since they share the deadline.
             tokio::time::sleep(SECOND).await;
         }
         drop(client);
@@ -225,7 +240,7 @@ async fn a_handler_that_waits_for_its_own_stream_learns_how_to_release_it() {
     }
 }
 
-/// The handler of a local call that calls its own node again.
+/// The state of a local handler that calls its own node.
 struct CallsItself {
     own: std::sync::OnceLock<Configuration>,
     release: bool,
@@ -238,9 +253,11 @@ fn calls_itself(state: Arc<CallsItself>) -> impl Service {
         if this.depth.fetch_add(1, SeqCst) > 0 {
             return Ok(request);
         }
+
         if this.release {
             ctx.release();
         }
+
         let own = this.own.get().unwrap();
         let result = own.quorum_call(&ECHO, request).all().await;
         if let Err(error) = &result {
@@ -264,6 +281,7 @@ async fn a_local_handler_that_calls_itself_learns_how_to_release() {
         let services = calls_itself(service.clone());
         let configuration = Configuration::builder().local_node(1, services).connect_lazy().unwrap();
         service.own.set(configuration.clone()).ok().unwrap();
+
         let started = Instant::now();
         let result = configuration.quorum_call(&ECHO, text("x")).timeout(2 * SECOND).all().await;
         if release {
@@ -277,12 +295,13 @@ async fn a_local_handler_that_calls_itself_learns_how_to_release() {
             assert_eq!(service.depth.load(SeqCst), 1, "withdrawn");
             configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
         }
+
         assert_eq!(configuration.pending(), 0);
         configuration.close().await;
     }
 }
 
-/// Writes to two of three nodes, and waits until its caller goes.
+/// A handler that writes to two of three nodes, and is still waiting for the third when its caller cancels.
 struct Writer {
     nodes: Configuration,
     with_grace: bool,
@@ -305,14 +324,15 @@ impl Writer {
     }
 }
 
-/// G5: what has succeeded goes to all nodes, also to those that are away, although nobody waits any more for the handler
-/// that has made the call.
+/// G5: a successful write is still delivered to every node, including one that is temporarily down, even
+/// after the outer caller has cancelled.
 #[tokio::test(start_paused = true)]
 async fn a_write_that_has_succeeded_outlives_the_caller() {
     for with_grace in [false, true] {
         let (mut inner, tests) = faulty(Transport::Memory, 3).await;
         let nodes = connect(&mut inner).await;
         inner.stop(3).await;
+
         let (results, mut ended) = mpsc::unbounded_channel();
         let writer = Writer { nodes, with_grace, results };
         let service = answering(&OuterMethods::CALL, writer, async |writer, ctx, request| {
@@ -320,21 +340,24 @@ async fn a_write_that_has_succeeded_outlives_the_caller() {
         });
         let mut outer = cluster_of(&[service]).await;
         let client = outer.configuration();
+
         let call = client.call(text("x")).timeout(50 * SECOND).send();
         tokio::time::sleep(SECOND).await;
         assert!(tests[..2].iter().all(|test| *test.seen.texts.lock().unwrap() == ["x"]));
+
         drop(call);
         tokio::time::sleep(SECOND).await;
         inner.start(3).await;
         assert_eq!(within("the end", ended.recv()).await.unwrap(), "Ok(\"x\")");
         eventually("the third node", || *tests[2].seen.texts.lock().unwrap() == ["x"]).await;
+
         drop(client);
         outer.finish().await;
         inner.finish().await;
     }
 }
 
-/// A handler that calls other nodes, and sends a message to its own.
+/// Returns a service that calls other nodes, and then sends a one-way message to its own node.
 fn calls_others(others: Configuration, own: Arc<std::sync::OnceLock<Configuration>>) -> impl Service {
     let state = Arc::new((others, own));
     service_fn(move |methods| {
@@ -349,7 +372,7 @@ fn calls_others(others: Configuration, own: Arc<std::sync::OnceLock<Configuratio
     })
 }
 
-/// Only a call that waits for the turn of its own handler is one that waits for itself.
+/// A call is reported as a deadlock only if it waits for the turn that its own handler holds.
 #[tokio::test(start_paused = true)]
 async fn a_local_handler_that_keeps_its_turn_may_call_others() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
@@ -357,9 +380,11 @@ async fn a_local_handler_that_keeps_its_turn_may_call_others() {
     let service = calls_others(cluster.configuration(), known.clone());
     let own = Configuration::builder().local_node(1, service).connect_lazy().unwrap();
     known.set(own.clone()).ok().unwrap();
+
     for _ in 0..3 {
         assert_eq!(own.quorum_call(&ECHO, text("x")).all().await.unwrap().text, "x");
     }
+
     own.close().await;
     drop((own, known));
     cluster.finish().await;

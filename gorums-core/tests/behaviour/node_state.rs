@@ -1,4 +1,4 @@
-//! What can be watched of a node's connection, and what a cluster of a test finds left behind.
+//! Watching a node's connection state, and the leak checks in `Cluster::finish`.
 
 use crate::common::{ECHO, OnConfiguration, OnNode, SECOND, Transport, faulty, spawn, text, within};
 use futures_util::{Stream, StreamExt};
@@ -12,24 +12,28 @@ async fn whoever_watches_hears_that_a_node_is_unreachable_and_that_it_is_back() 
     let node = configuration.node(2).unwrap();
     let mut states = node.states();
     let mut next = async || within("state", states.next()).await;
+
     assert_eq!(next().await, Some(NodeState::Idle));
     configuration.wait_connected().await.unwrap();
     assert_eq!(next().await, Some(NodeState::Connected));
+
     cluster.kill(2).await;
     assert_eq!(next().await, Some(NodeState::Unreachable));
     tokio::time::sleep(30 * SECOND).await;
     assert_eq!(node.state(), NodeState::Unreachable);
     let why = node.connect_error().unwrap().to_string();
     assert!(why.contains("node2:1"), "{why}");
+
     cluster.start(2).await;
     assert_eq!(next().await, Some(NodeState::Connected), "once for the outage, however many dials failed");
     assert!(node.connect_error().is_none());
+
     cluster.finish().await;
     assert_eq!(next().await, Some(NodeState::Closed));
     assert_eq!(next().await, None);
 }
 
-/// The nodes that the stream yields until it has been silent for a minute, by ascending id.
+/// Collects node ids from the stream until it has been idle for a minute, and returns them sorted.
 async fn heard(connections: &mut (impl Stream<Item = NodeId> + Unpin)) -> Vec<u32> {
     let mut nodes = Vec::new();
     while let Ok(Some(node)) = tokio::time::timeout(60 * SECOND, connections.next()).await {
@@ -44,21 +48,26 @@ async fn each_new_connection_is_heard_of_even_by_a_slow_reader() {
     let (mut cluster, _) = faulty(Transport::Memory, 2).await;
     let configuration = cluster.configuration();
     let mut connections = configuration.new_connections();
+
     assert_eq!(heard(&mut connections).await, [0; 0], "the stream dials nobody");
     configuration.wait_connected().await.unwrap();
     assert_eq!(heard(&mut connections).await, [1, 2]);
     assert_eq!(heard(&mut configuration.new_connections()).await, [1, 2], "a late reader");
+
     cluster.kill(2).await;
     assert_eq!(heard(&mut connections).await, [0; 0], "failed dials are no connections");
     cluster.start(2).await;
     assert_eq!(heard(&mut connections).await, [2]);
+
     for _ in 0..2 {
         cluster.faults(1).reset();
         tokio::time::sleep(10 * SECOND).await;
     }
     assert_eq!(heard(&mut connections).await, [1], "it was connected before, and is connected now");
+
     configuration.node(2).unwrap().rpc(&ECHO, text("hello")).order_key(3).await.unwrap();
     assert_eq!(heard(&mut connections).await, [2], "the stream of another order key");
+
     drop(configuration);
     cluster.finish().await;
     assert_eq!(within("the end", connections.next()).await, None);
@@ -111,12 +120,15 @@ async fn faults_leave_nothing_behind() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.timeout(SECOND)).unwrap();
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
+
     cluster.faults(1).set_both(Traffic::Hold);
     cluster.faults(2).set_both(Traffic::StopReading);
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap_err();
+
     cluster.restart(3).await;
     let node = configuration.node(3).unwrap();
     node.rpc(&ECHO, text("x")).wait_for_ready(true).await.unwrap();
+
     drop(configuration);
     cluster.finish().await;
 }

@@ -1,4 +1,4 @@
-//! Spans, traces across processes, metrics, and the snapshot of a configuration.
+//! Spans, distributed traces, metrics, and configuration snapshots.
 
 mod drop_log;
 mod gone;
@@ -15,20 +15,22 @@ use crate::common::{ECHO, OnConfiguration, ServiceFn, Text, answering, servers};
 use gorums_core::testing::Cluster;
 use gorums_core::{Configuration, Server, ServerBuilder};
 
-/// A service that asks other nodes, if there are any, and answers with the `traceparent` that came with the request at
-/// the end of the line.
+/// Returns a service that forwards each request to `next`, if that is set. The last node in the chain replies
+/// with the `traceparent` that it received.
 fn relaying(next: Arc<OnceLock<Configuration>>) -> ServiceFn {
     answering(&ECHO, next, |next, ctx, request| async move {
         if let Some(next) = next.get() {
             ctx.release();
             return Ok(next.quorum_call(&ECHO, request).all().await?);
         }
+
         let trace = ctx.metadata().get("traceparent").map(|value| value.to_str().unwrap().to_owned());
         Ok(Text { text: trace.unwrap_or_default(), number: request.number })
     })
 }
 
-/// Two nodes in memory, and the nodes that the first one asks, once they are set.
+/// Starts two in-memory nodes. Returns their cluster, and a cell for the configuration that node 1 forwards
+/// to.
 async fn relay(
     server: impl Fn() -> ServerBuilder + Send + Sync + 'static,
 ) -> (Cluster, Arc<OnceLock<Configuration>>) {

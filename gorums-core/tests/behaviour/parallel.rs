@@ -1,4 +1,4 @@
-//! Handlers of `parallel` methods wait for their turn, and then run in tasks of their own (G1).
+//! Handlers for `parallel` methods wait for their turn, and then run in their own tasks (G1).
 
 use std::sync::{Arc, Condvar, Mutex};
 
@@ -14,16 +14,16 @@ use tokio::time::{advance, sleep, timeout};
 
 use crate::common::{MINUTE, SECOND, connect};
 
-/// How many handlers of `meet` have to run at once before any of them returns.
+/// The number of `meet` handlers that must be running concurrently before any of them returns.
 const PARTIES: usize = 3;
 
 #[gorums_macros::service(package = "parallel", crate = "::gorums_core")]
 trait Worker {
-    /// Holds the turn for so many seconds.
+    /// Holds the turn for the given number of seconds.
     async fn hold(&self, seconds: u32) -> Result<(), Status>;
     #[rpc(parallel)]
     async fn meet(&self) -> Result<(), Status>;
-    /// Keeps the only thread busy for so many seconds.
+    /// Simulates keeping the only thread busy for the given number of seconds.
     #[rpc(parallel)]
     async fn compute(&self, seconds: u32) -> Result<(), Status>;
     #[rpc(parallel)]
@@ -38,9 +38,9 @@ trait Worker {
 
 #[derive(Default)]
 struct Recorder {
-    /// The method and the task of each handler, at its first line.
+    /// The name and task id of each recorded event, such as the start of a handler.
     starts: Mutex<Vec<(&'static str, task::Id)>>,
-    /// How many handlers of `meet` have started.
+    /// The number of `meet` handlers that have started.
     arrivals: Mutex<usize>,
     arrived: Condvar,
 }
@@ -72,6 +72,7 @@ impl Worker for Recorder {
             *arrivals += 1;
             let full = arrivals.next_multiple_of(PARTIES);
             self.arrived.notify_all();
+
             let (_arrivals, wait) =
                 self.arrived.wait_timeout_while(arrivals, MINUTE, |now| *now < full).unwrap();
             if wait.timed_out() {
@@ -110,7 +111,7 @@ impl Worker for Recorder {
     }
 }
 
-/// One node, and a connection to it.
+/// A single node and a connection to it.
 struct Scene {
     cluster: Cluster,
     node: Node,
@@ -135,8 +136,9 @@ async fn handlers_of_one_sender_overlap_although_they_never_await() {
     let measured = Scene::start(|server| server.metrics("parallel", MINUTE)).await;
     let own = Configuration::builder().local_node(1, WorkerServer::from_arc(Recorder::new()));
     let own = own.connect_lazy().unwrap();
+
     for node in [&plain.node, &measured.node, &own.nodes()[0]] {
-        // Later rounds use the tasks of the first one again.
+        // Later rounds reuse the tasks from the first round.
         for _ in 0..3 {
             let calls = (0..PARTIES).map(|_| node.meet().no_timeout().into_future());
             try_join_all(calls).await.unwrap();
@@ -156,6 +158,8 @@ async fn all_call_types_and_their_interceptors_leave_the_task_of_the_stream() {
     );
     let own = Configuration::builder().local_node(1, methods).connect_lazy().unwrap();
     let node = &own.nodes()[0];
+
+    // `hold` is not parallel, so it starts in the stream's task.
     node.hold(0).await.unwrap();
     let (_, task_of_stream) = recorder.starts.lock().unwrap().split_off(0)[0];
 
@@ -163,6 +167,7 @@ async fn all_call_types_and_their_interceptors_leave_the_task_of_the_stream() {
     node.note().await.unwrap();
     assert_eq!(node.list().send().successes().count().await, 1);
     assert_eq!(node.count(stream::iter([1, 2, 3])).await.unwrap(), 3);
+
     let starts = recorder.starts.lock().unwrap();
     assert!(starts.len() == 8 && starts.iter().all(|(_, task)| *task != task_of_stream), "{starts:?}");
 }
@@ -188,6 +193,7 @@ async fn both_limits_on_handlers_apply() {
         let mut calls: Vec<_> = (0..4).map(|_| node.wait().send()).collect();
         sleep(SECOND).await;
         assert_eq!(recorder.take_events(), ["wait", "wait"]);
+
         drop(calls.remove(0));
         sleep(SECOND).await;
         assert_eq!(recorder.take_events(), ["cancelled", "wait"]);
@@ -198,6 +204,7 @@ async fn both_limits_on_handlers_apply() {
 async fn a_request_that_expires_while_it_waits_for_a_thread_is_not_handled() {
     let Scene { node, recorder, .. } = &Scene::start(|server| server).await;
     let (long, late) = (node.compute(2).send(), node.wait().timeout(SECOND).send());
+
     long.await.unwrap();
     late.await.unwrap_err();
     sleep(SECOND).await;
@@ -207,7 +214,7 @@ async fn a_request_that_expires_while_it_waits_for_a_thread_is_not_handled() {
 #[tokio::test(start_paused = true)]
 async fn a_request_that_is_cancelled_while_it_waits_for_a_thread_is_not_handled() {
     let Scene { cluster, node, recorder, .. } = &Scene::start(|server| server).await;
-    // The request and its cancellation arrive together.
+    // Hold the traffic, so that the request and its cancellation arrive together.
     cluster.faults(1).set_both(Traffic::Hold);
     timeout(SECOND, node.wait()).await.unwrap_err();
     sleep(SECOND).await;

@@ -1,4 +1,4 @@
-//! What may be said about calls: retries, priorities, and options of configurations.
+//! Call policies: retries, order keys, and per-configuration options.
 
 mod ambiguity;
 mod options;
@@ -15,15 +15,15 @@ use gorums_core::testing::Cluster;
 use gorums_core::{Methods, Server, Service, Status};
 use tokio::sync::Notify;
 
-/// A service that fails the first so many times that it is called.
+/// A service that fails a configurable number of calls before it starts succeeding.
 #[derive(Clone, Default)]
 struct Flaky {
     id: u64,
     failures: Arc<AtomicU32>,
     status: Arc<Mutex<Option<Status>>>,
-    /// What it was asked.
+    /// The text of each request received.
     asked: Arc<Mutex<Vec<String>>>,
-    /// What holds up the answer to `then hang`, once there is one.
+    /// Delays the reply to a successful `then hang` request until it is notified.
     gate: Arc<Notify>,
 }
 
@@ -60,11 +60,13 @@ impl Service for Flaky {
                     ctx.cancelled().await;
                     return Err(Status::cancelled("gone"));
                 }
+
                 let hangs = request.text == "then hang";
                 let tenant = ctx.metadata().get("tenant").map(|value| value.to_str().unwrap().to_owned());
                 let text =
                     tenant.map_or(request.text.clone(), |tenant| format!("{} of {tenant}", request.text));
                 let answer = inner.answer(&Text { text, ..request })?;
+
                 if hangs {
                     ctx.release();
                     inner.gate.notified().await;
@@ -75,7 +77,7 @@ impl Service for Flaky {
     }
 }
 
-/// Flaky nodes in memory.
+/// Starts an in-memory cluster of `Flaky` nodes.
 async fn flaky(size: u32) -> (Cluster, Vec<Flaky>) {
     let nodes: Vec<_> = (1..=u64::from(size)).map(|id| Flaky { id, ..Flaky::default() }).collect();
     (cluster_of(&nodes).await, nodes)

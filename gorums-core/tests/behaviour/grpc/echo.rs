@@ -1,4 +1,4 @@
-//! A gRPC service by hand, as tonic generates them, and its client.
+//! A handwritten gRPC service, modelled on tonic's generated code, and a client for it.
 
 use std::convert::Infallible;
 use std::future::{Future, pending, ready};
@@ -20,21 +20,21 @@ use tonic_prost::ProstCodec;
 
 use crate::common::{Text, spawn};
 
-/// More than any message here.
+/// A message size limit that no test reaches.
 const LIMIT: usize = 64 << 20;
 
-/// What the handlers have seen.
+/// The events that the handlers have recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     running: AtomicUsize,
     pub(crate) sent: AtomicUsize,
-    /// How the body ended for a task that a handler had given it to.
+    /// The error code that a detached task received when it read the request body.
     pub(crate) detached: Mutex<Option<Code>>,
     pub(crate) peers: Mutex<Vec<GrpcPeer>>,
 }
 
 impl Seen {
-    /// Handlers, and streams of theirs, that are still there.
+    /// Returns the number of live handlers and reply streams.
     pub(crate) fn running(&self) -> usize {
         self.running.load(SeqCst)
     }
@@ -64,10 +64,11 @@ impl Echo {
         (Self(seen.clone()), seen)
     }
 
-    /// Commands are in the text, as with [`Test`](crate::common::Test).
+    /// Echoes the request, unless its text is a command, as in [`Test`](crate::common::Test).
     async fn unary(self, request: Request<Text>) -> Result<Response<Text>, Status> {
         let _running = self.0.enter();
         self.0.peers.lock().unwrap().extend(request.extensions().get::<GrpcPeer>().cloned());
+
         let said = request.into_inner();
         match said.text.as_str() {
             "fail" => {
@@ -81,7 +82,7 @@ impl Echo {
         }
     }
 
-    /// As many replies as the number says.
+    /// Streams as many replies as the request's `number` specifies.
     fn count(self, request: Request<Text>) -> Response<Replies> {
         let (running, said) = (self.0.enter(), request.into_inner());
         let replies = stream::iter(1..=said.number).map(move |number| {
@@ -91,7 +92,8 @@ impl Echo {
         Response::new(replies.boxed())
     }
 
-    /// Echoes what is said, until it is told to fail, to panic, or to leave what is said to nobody.
+    /// Echoes each request until it receives a command to fail, panic, hang, or pass the request stream to a
+    /// detached task.
     fn chat(self, request: Request<Streaming<Text>>) -> Response<Replies> {
         let running = self.0.enter();
         let said = request.into_inner();
@@ -133,6 +135,7 @@ impl tower_service::Service<http::Request<Body>> for Echo {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let echo = self.clone();
         let mut grpc = Grpc::new(ProstCodec::<Text, Text>::default()).max_decoding_message_size(LIMIT);
+
         Box::pin(async move {
             Ok(match request.uri().path() {
                 "/test.Echo/Unary" => {
@@ -152,7 +155,7 @@ impl tower_service::Service<http::Request<Body>> for Echo {
     }
 }
 
-/// Makes a call with one reply.
+/// Makes a unary call.
 pub(crate) async fn unary(channel: Channel, path: &'static str, said: Text) -> Result<Text, Status> {
     unary_with(channel, path, said.into_request()).await
 }
@@ -182,7 +185,8 @@ pub(crate) async fn chat<M: prost::Message + Default + 'static>(
     let mut client = client(channel).await;
     let codec = ProstCodec::<M, M>::default();
     let path = PathAndQuery::from_static(path);
-    // With the box, tonic's client is compiled once for each type of message.
+
+    // Box the stream, so that tonic's client is compiled only once per message type.
     let said = said.into_streaming_request().map(StreamExt::boxed);
     client.streaming(said, path, codec).await.map(Response::into_inner)
 }
@@ -193,7 +197,7 @@ async fn client(channel: Channel) -> Client<Channel> {
     client
 }
 
-/// A chat, and what to say in it.
+/// Opens a `Chat` call, and returns its request sender and its reply stream.
 pub(crate) async fn talk(channel: &Channel) -> (mpsc::Sender<Text>, Streaming<Text>) {
     let (say, said) = mpsc::channel(1);
     let said = stream::unfold(said, async |mut said| Some((said.recv().await?, said)));

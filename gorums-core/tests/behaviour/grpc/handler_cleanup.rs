@@ -1,4 +1,4 @@
-//! However a call of a gRPC service ends, its handler does, and nothing is left.
+//! No matter how a call to a gRPC service ends, its handler stops and nothing leaks.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const UNARY: &str = "/test.Echo/Unary";
 const CHAT: &str = "/test.Echo/Chat";
 const COUNT: &str = "/test.Echo/Count";
 
-/// Says these texts, and then nothing for ever.
+/// Returns a request stream that sends `texts` and then stays open forever.
 fn open(texts: &'static [&'static str]) -> impl IntoStreamingRequest<Message = Text> {
     Request::new(stream::iter(texts.iter().map(|said| text(said))).chain(stream::pending()))
 }
@@ -40,12 +40,14 @@ async fn a_call_that_is_given_up() {
             client.drive(scene.eventually("its begin", |_, seen| seen.running() == 1)).await;
             client.drive(sleep(Duration::from_millis(50))).await;
             assert_eq!((scene.seen.running(), scene.server.stats().grpc_calls), (1, 1), "{path}");
+
             drop((response, sink));
             client.drive(scene.eventually("its end", nobody)).await;
         }
     };
     scene.undisturbed(giving_up).await;
     assert_eq!(scene.server.stats().connections, 2, "the connection stays");
+
     drop(client);
     scene.finish().await;
 }
@@ -65,14 +67,15 @@ async fn calls_on_a_connection_that_breaks() {
     scene.finish().await;
 }
 
-/// A task that a handler has given the body to learns that the call has ended: as an error, and not as the end of what
-/// the client had to say.
+/// If a handler passes the request body to another task, that task sees an error when the call ends, rather
+/// than a normal end of stream.
 #[tokio::test(start_paused = true)]
 async fn the_body_ends_with_the_call() {
     let scene = Scene::new(|builder| builder);
     let mut client = scene.raw().await;
     let cut = |_: ServerStats, seen: &Seen| *seen.detached.lock().unwrap() == Some(Code::Aborted);
-    // The deadline passes, while the client could still say something; then it gives a call up.
+
+    // The first call's deadline passes while its request stream is still open.
     let late = client.open(CHAT, &text("detach"), Some("2S"));
     client.drive(sleep(Duration::from_millis(1_900))).await;
     assert_eq!(scene.seen.running(), 1);
@@ -83,11 +86,13 @@ async fn the_body_ends_with_the_call() {
     client.drive(scene.eventually("the second", |_, seen| seen.running() == 1)).await;
     drop(given_up);
     client.drive(scene.eventually("the body of the second", cut)).await;
+
     drop((late, client));
+
     scene.finish().await;
 }
 
-/// A call that does not end by itself has the drain timeout, and no longer.
+/// A shutdown waits for a hung call until the drain timeout expires, and no longer.
 #[tokio::test(start_paused = true)]
 async fn shutdown_with_calls_that_hang() {
     let drain = Duration::from_secs(3);
@@ -104,15 +109,17 @@ async fn shutdown_with_calls_that_hang() {
         drop((open, unread, channel));
     });
     let took = took.await;
+
     assert!(took >= drain && took < drain + Duration::from_millis(100), "{took:?}");
 }
 
-/// A call that is in progress is answered, although the server has been told to stop.
+/// A call in progress still receives its replies after the shutdown has started.
 #[tokio::test(start_paused = true)]
 async fn shutdown_lets_calls_finish() {
     let scene = Scene::new(|builder| builder);
     let channel = scene.channel();
     let (say, mut replies) = talk(&channel).await;
+
     let finishes = async {
         sleep(Duration::from_millis(500)).await;
         for number in 0..3 {
@@ -123,11 +130,12 @@ async fn shutdown_lets_calls_finish() {
         assert!(replies.next().await.is_none());
         drop((replies, channel));
     };
+
     let took = scene.finish_with(finishes).await;
     assert!(took >= Duration::from_millis(500) && took < Duration::from_millis(600), "{took:?}");
 }
 
-/// A connection without calls is told to go, and a call that comes at this moment is answered.
+/// The server sends GOAWAY on an idle connection, but still answers a call that races with it.
 #[tokio::test(start_paused = true)]
 async fn a_connection_without_calls() {
     let idle = Duration::from_secs(5);
@@ -151,13 +159,15 @@ async fn a_connection_without_calls() {
     scene.undisturbed(sleep(2 * idle + Duration::from_millis(100))).await;
     assert_eq!(scene.server.stats().connections, 1);
     drop((client, silent));
-    // A client that does makes another one without a word.
+
+    // A well-behaved client reconnects transparently.
     let channel = scene.channel();
     for _ in 0..3 {
         unary(channel.clone(), UNARY, text("x")).await.unwrap();
         scene.undisturbed(sleep(idle + Duration::from_millis(100))).await;
         assert_eq!(scene.server.stats().connections, 1);
     }
+
     drop(channel);
     scene.finish().await;
 }

@@ -1,4 +1,4 @@
-//! The standard health service, as probes and those who watch see it.
+//! The standard gRPC health service, as seen by probes and watchers.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ async fn watch(channel: &Channel, service: &str) -> Streaming<HealthCheckRespons
     HealthClient::new(channel.clone()).watch(request).await.unwrap().into_inner()
 }
 
-/// What is told next; nothing at the end.
+/// Returns the next status update, or `None` if the stream has ended.
 async fn next(watched: &mut Streaming<HealthCheckResponse>) -> Option<ServingStatus> {
     watched.message().await.unwrap().map(|response| response.status())
 }
@@ -37,6 +37,7 @@ async fn everything_serves_until_it_is_told_otherwise() {
     health.set_not_serving("test.Echo");
     let scene = Scene::new(|builder| builder.health(&health));
     let channel = scene.channel();
+
     let checks = async {
         for service in ["", "test.Test", "grpc.health.v1.Health"] {
             assert_eq!(check(&channel, service).await, Ok(ServingStatus::Serving), "{service}");
@@ -49,16 +50,19 @@ async fn everything_serves_until_it_is_told_otherwise() {
         for unknown in ["test", "test.Test.Echo", "test.Nobody", "."] {
             assert_eq!(check(&channel, unknown).await, Err(Code::NotFound), "{unknown}");
         }
+
         health.set_not_serving("test.Test");
         health.set_serving("test.Echo");
         assert_eq!(check(&channel, "test.Test").await, Ok(ServingStatus::NotServing));
         assert_eq!(check(&channel, "test.Echo").await, Ok(ServingStatus::Serving));
         assert_eq!(check(&channel, Health::SERVER).await, Ok(ServingStatus::Serving), "as it was");
+
         health.set_not_serving(Health::SERVER);
         assert_eq!(check(&channel, Health::SERVER).await, Ok(ServingStatus::NotServing));
     };
-    // Calls are handled whatever is told.
+    // The server handles calls regardless of the health status that it reports.
     scene.undisturbed(checks).await;
+
     drop(channel);
     scene.finish().await;
 }
@@ -68,26 +72,31 @@ async fn those_who_watch_are_told_each_change() {
     let health = Health::new();
     let scene = Scene::new(|builder| builder.health(&health));
     let channel = scene.channel();
+
     let watches = async {
         let mut test = watch(&channel, "test.Test").await;
         let mut later = watch(&channel, "a.shard").await;
         assert_eq!(next(&mut test).await, Some(ServingStatus::Serving));
         assert_eq!(next(&mut later).await, Some(ServingStatus::ServiceUnknown), "it may come");
+
         health.set_serving("test.Test");
         health.set_not_serving("test.Test");
         assert_eq!(next(&mut test).await, Some(ServingStatus::NotServing));
+
         health.set_serving("a.shard");
         assert_eq!(next(&mut later).await, Some(ServingStatus::Serving));
+
         health.set_serving("test.Test");
         assert_eq!(next(&mut test).await, Some(ServingStatus::Serving));
     };
     scene.undisturbed(watches).await;
     scene.eventually("the end of both", |stats, _| stats.grpc_calls == 0).await;
+
     drop(channel);
     scene.finish().await;
 }
 
-/// Who watches is told that the server stops, and does not keep it from stopping.
+/// Watchers are notified when the server shuts down, and do not delay the shutdown.
 #[tokio::test(start_paused = true)]
 async fn shutdown_is_told_and_not_held_up() {
     let health = Health::new();
@@ -95,6 +104,7 @@ async fn shutdown_is_told_and_not_held_up() {
     let drain = Duration::from_secs(30);
     let scene = Scene::new(|builder| builder.health(&health).drain_timeout(drain));
     let channel = scene.channel();
+
     let mut watched = Vec::new();
     for service in ["", "test.Test", "a.shard", "test.Echo"] {
         let mut watch = watch(&channel, service).await;
@@ -104,6 +114,7 @@ async fn shutdown_is_told_and_not_held_up() {
     for _ in 0..3 {
         unread.push(watch(&channel, "").await);
     }
+
     let start = Instant::now();
     let told = async {
         for (service, before, mut watch) in watched {
@@ -113,7 +124,8 @@ async fn shutdown_is_told_and_not_held_up() {
             assert_eq!(next(&mut watch).await, None, "{service:?}");
         }
         assert!(start.elapsed() < Duration::from_millis(100), "{:?}", start.elapsed());
-        // Whatever the application still says.
+
+        // Updating the status during the shutdown has no effect.
         health.set_serving(Health::SERVER);
         drop((channel, unread));
     };
@@ -121,7 +133,7 @@ async fn shutdown_is_told_and_not_held_up() {
     assert!(took < Duration::from_millis(100), "{took:?}");
 }
 
-/// While the server drains, who has asked in this moment is told that it does not serve.
+/// A health check that arrives while the server is draining gets `NOT_SERVING`.
 #[tokio::test(start_paused = true)]
 async fn a_server_that_drains_does_not_serve() {
     let health = Health::new();
@@ -134,12 +146,15 @@ async fn a_server_that_drains_does_not_serve() {
             assert!(scene.server.shutdown().now_or_never().is_none());
             client.drive(tokio::time::sleep(Duration::from_millis(10))).await;
         }
+
         let begun = client.begin("/grpc.health.v1.Health/Check", &HealthCheckRequest::default(), None);
         let answer = client.answer(begun).await;
         HealthCheckResponse::decode(&answer.data[5..]).unwrap().status()
     };
+
     assert_eq!(checked(None).await, ServingStatus::Serving);
     assert_eq!(checked(Some(&scene)).await, ServingStatus::NotServing);
+
     drop(client);
     scene.finish().await;
 }

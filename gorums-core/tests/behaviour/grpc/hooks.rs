@@ -1,4 +1,4 @@
-//! Who may call a gRPC service.
+//! Access control for gRPC services, through the `on_connect` hook.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::grpc::scene::Scene;
 
 const UNARY: &str = "/test.Echo/Unary";
 
-/// Takes node streams and probes, and others by what they say.
+/// Accepts all node streams and health probes. For other calls, the `mood` header decides.
 async fn hook(client: ConnectRequest) -> Result<(), Status> {
     match client.grpc_path() {
         None => Ok(()),
@@ -38,12 +38,15 @@ fn with_mood(mood: &'static str) -> tonic::Request<Text> {
 async fn a_hook_is_asked_about_each_call() {
     let scene = Scene::new(|builder| builder.on_connect(hook).health(&Health::new()));
     let channel = scene.channel();
+
     let calls = async {
         let status = unary(channel.clone(), UNARY, text("x")).await.unwrap_err();
         assert_eq!((status.code(), status.message()), (Code::Unauthenticated, "no good mood"));
         assert_eq!(scene.seen.peers.lock().unwrap().len(), 0, "handled before the hook had decided");
+
         unary_with(channel.clone(), UNARY, with_mood("good")).await.unwrap();
         HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await.unwrap();
+
         let start = Instant::now();
         let status = unary_with(channel.clone(), UNARY, with_mood("stuck")).await.unwrap_err();
         assert_eq!((status.code(), start.elapsed().as_secs()), (Code::Unavailable, 5));
@@ -52,11 +55,12 @@ async fn a_hook_is_asked_about_each_call() {
     };
     scene.undisturbed(calls).await;
     scene.eventually("the end of all hooks", |stats, _| stats.grpc_calls == 0).await;
+
     drop(channel);
     scene.finish().await;
 }
 
-/// A hook sees which member a client says it is.
+/// The hook can see which member the client claims to be.
 #[tokio::test(start_paused = true)]
 async fn a_hook_is_told_of_the_claim() {
     let claims = Arc::new(Mutex::new(Vec::new()));
@@ -67,11 +71,13 @@ async fn a_hook_is_told_of_the_claim() {
             async { Ok(()) }
         })
     });
+
     let channel = scene.channel();
     let mut request = text("x").into_request();
     request.metadata_mut().insert("gorums-node-id", "7".parse().unwrap());
     unary_with(channel.clone(), UNARY, request).await.unwrap();
     assert_eq!(*claims.lock().unwrap(), [(Some(7), true)]);
+
     drop(channel);
     scene.finish().await;
 }

@@ -1,4 +1,5 @@
-//! Slow and hung consumers of gRPC streams, on connections of their own and on that of the node stream.
+//! Slow and hung consumers of gRPC streams do not disturb the node stream, whether or not they share its
+//! connection.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::grpc::scene::Scene;
 const UNARY: &str = "/test.Echo/Unary";
 const CHAT: &str = "/test.Echo/Chat";
 
-/// A node stream on the channel of a client of gRPC.
+/// A node stream that runs on a tonic client's channel.
 struct NodeStream {
     say: mpsc::Sender<Envelope>,
     replies: Streaming<Envelope>,
@@ -32,7 +33,7 @@ impl NodeStream {
         Self { say, replies, next: 1 }
     }
 
-    /// Makes a call, which is to take no time, however long the text.
+    /// Makes a call and checks that it completes promptly, however long `content` is.
     async fn call(&mut self, said: &str) {
         let payload = Text { text: said.into(), number: 0 }.encode_to_vec();
         let method = "test.Test.Echo".into();
@@ -45,18 +46,19 @@ impl NodeStream {
     }
 }
 
-/// Large windows, as a client needs who is slow on some streams and not on others.
+/// Sets large flow control windows, which a client needs if it reads some streams more slowly than others.
 fn wide(endpoint: Endpoint) -> Endpoint {
     endpoint.initial_stream_window_size(1 << 20).initial_connection_window_size(64 << 20)
 }
 
-/// The client reads nothing of what a service would send for ever.
+/// The service streams replies endlessly, but the client never reads them.
 #[tokio::test(start_paused = true)]
 async fn a_client_that_never_reads() {
     let scene = Scene::new(|builder| builder);
     let (alone, shared) = (scene.channel(), scene.channel_with(wide));
     let mut node = NodeStream::open(&shared).await;
     let endless = || Text { text: "x".repeat(64 << 10), number: u64::MAX };
+
     let disturb = async {
         let mut unread = Vec::new();
         for channel in [&alone, &shared] {
@@ -64,7 +66,9 @@ async fn a_client_that_never_reads() {
                 unread.push(count(channel.clone(), endless()).await.unwrap());
             }
         }
-        // What each has sent is bounded by the windows and by what is kept for the client.
+
+        // Wait until the handlers stall. The flow control windows and the server's send buffers limit how
+        // much each one can send.
         let mut before = 0;
         loop {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -76,23 +80,27 @@ async fn a_client_that_never_reads() {
         }
         let bytes = before * (64 << 10);
         assert!(bytes < unread.len() * (8 << 20), "{bytes} bytes for {} streams", unread.len());
+
         for size in [1, 100, 1 << 20] {
             node.call(&"y".repeat(size)).await;
         }
         assert_eq!(unary(shared.clone(), UNARY, text("x")).await.unwrap(), text("x"));
     };
     scene.undisturbed(disturb).await;
+
     drop((node, alone, shared));
     scene.finish().await;
 }
 
-/// The handlers read nothing of what the client would send for ever: the node stream beside them has its room all the
-/// same, although they keep more than the window that a connection with node streams alone would have.
+/// The client streams requests endlessly, but the handlers never read them. The node stream on the same
+/// connection must still make progress, even though the unread data exceeds the window of a connection that
+/// carries only node streams.
 #[tokio::test(start_paused = true)]
 async fn handlers_that_never_read() {
     let scene = Scene::new(|builder| builder);
     let channel = scene.channel_with(wide);
     let mut node = NodeStream::open(&channel).await;
+
     let disturb = async {
         let mut unread = Vec::new();
         for _ in 0..8 {
@@ -102,23 +110,26 @@ async fn handlers_that_never_read() {
             assert_eq!(replies.message().await.unwrap().unwrap(), text("one"));
             unread.push(replies);
         }
-        // All of them send until their windows are full.
+
+        // Let every stream send until its window is full.
         tokio::time::sleep(Duration::from_secs(1)).await;
         for size in [1, 100, 1 << 20] {
             node.call(&"y".repeat(size)).await;
         }
     };
     scene.undisturbed(disturb).await;
+
     drop((node, channel));
     scene.finish().await;
 }
 
-/// Calls beyond the limit of a connection wait at the client, and others' connections have limits of their own.
+/// Calls that exceed a connection's stream limit wait at the client. Each connection has its own limit.
 #[tokio::test(start_paused = true)]
 async fn more_calls_than_streams() {
     let scene = Scene::new(|builder| builder.max_streams(2));
     let channel = scene.channel();
     let hang = || unary(channel.clone(), UNARY, text("hang"));
+
     let calls = async {
         let three = futures_util::future::join3(hang(), hang(), hang());
         timeout(Duration::from_secs(1), three).await.unwrap_err();
@@ -131,10 +142,12 @@ async fn more_calls_than_streams() {
         assert_eq!(scene.server.stats().grpc_calls, 2);
     };
     scene.undisturbed(futures_util::future::join(calls, looks)).await;
+
     assert_eq!(
         unary(channel.clone(), "/no.Service/There", text("x")).await.unwrap_err().code(),
         Code::Unimplemented
     );
+
     drop(channel);
     scene.finish().await;
 }
@@ -143,10 +156,12 @@ async fn more_calls_than_streams() {
 async fn by_default_a_connection_has_room_for_a_thousand_calls() {
     let scene = Scene::new(|builder| builder);
     let channel = scene.channel();
+
     let calls = (0..1000).map(|_| unary(channel.clone(), UNARY, text("hang")));
     let hanging = spawn(futures_util::future::join_all(calls));
     scene.eventually("all calls run", |stats, _| stats.grpc_calls == 1000).await;
     assert_eq!(unary(channel.clone(), UNARY, text("x")).await.unwrap(), text("x"));
+
     hanging.abort();
     drop(channel);
     scene.finish().await;

@@ -1,4 +1,4 @@
-//! Plain gRPC calls of a gorums service, each on a server of its own and on a mounted one.
+//! Plain gRPC calls to a gorums service, tested against both a standalone server and a mounted one.
 
 mod connections;
 mod downloads;
@@ -38,7 +38,7 @@ const MANY: &str = "/plain.Desk/Many";
 const JOIN: &str = "/plain.Desk/Join";
 const PATHS: [&str; 4] = [ONE, NOTE, MANY, JOIN];
 
-/// A service that does what its requests say, and logs it.
+/// A service that logs the command in each request and then executes it.
 #[derive(Clone, Default)]
 struct Desk(Arc<Mutex<Vec<String>>>);
 
@@ -78,6 +78,7 @@ impl Service for Desk {
         static MANY: Method<String, String> = Method::prost("plain.Desk.Many", CallType::StreamingQuorumCall);
         static JOIN: UploadMethod<String, String> =
             UploadMethod::with_codec::<Prost>("plain.Desk.Join", CallType::Upload);
+
         let desk = &Arc::new(self);
         for method in [&ONE, &CBOR, &SHADOWED] {
             methods.two_way(method, desk, async |desk, ctx, order| desk.obey(&ctx, order).await);
@@ -114,18 +115,21 @@ struct World {
 }
 
 impl World {
-    /// A server of its own, and one that is mounted in tonic.
+    /// Starts a standalone server, and then one that is mounted in tonic.
     fn both(options: impl Fn(ServerBuilder) -> ServerBuilder) -> impl Iterator<Item = Self> {
         [false, true].into_iter().map(move |is_mounted| Self::start(is_mounted, &options))
     }
 
-    /// It is not generic, because each copy would compile all of tonic's server again.
+    /// Starts one server. Takes a trait object, because each generic instantiation would recompile tonic's
+    /// entire server.
     fn start(is_mounted: bool, options: &dyn Fn(ServerBuilder) -> ServerBuilder) -> Self {
         eprintln!("mounted: {is_mounted}");
         let (network, desk) = (Network::new(), Desk::default());
+
         let builder = options(Server::builder().add_service(desk.clone()).plain_grpc(true));
         let listener = network.listen(ADDRESS);
         let faults = listener.faults();
+
         let server;
         if is_mounted {
             let mounted = builder.mount().unwrap();
@@ -137,6 +141,7 @@ impl World {
             server = bound.handle();
             spawn(bound.serve());
         }
+
         Self { channel: tonic_client::channel(network.clone(), ADDRESS), network, faults, desk, server }
     }
 
@@ -169,14 +174,16 @@ impl World {
     }
 }
 
-/// The connections of a listener as byte streams that tonic knows. The last bytes of a server that closes one still arrive.
+/// Converts a listener's connections into byte streams that tonic accepts. Data that the server writes just
+/// before closing a connection still reaches the client.
 fn relayed(listener: Listener) -> impl Stream<Item = std::io::Result<DuplexStream>> {
     async fn pass_on(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
-        // Each step fails if its end has closed.
+        // Ignore errors, which only mean that one end has closed.
         let _ = copy(&mut from, &mut to).await;
         let _ = to.shutdown().await;
         let _ = copy(&mut from, &mut sink()).await;
     }
+
     listener.map_ok(|connection| {
         let (near, far) = duplex(64 << 10);
         let ((from_client, to_client), (from_server, to_server)) = (split(connection.into_io()), split(far));
@@ -185,7 +192,7 @@ fn relayed(listener: Listener) -> impl Stream<Item = std::io::Result<DuplexStrea
     })
 }
 
-/// Opens a call with bare HTTP/2, which has no timer and reads nothing by itself.
+/// Opens a call with a bare HTTP/2 client, which neither enforces the deadline nor consumes the response.
 async fn open(
     network: &Network,
     path: &str,
@@ -194,12 +201,13 @@ async fn open(
     let io = network.connect(ADDRESS.into()).await.unwrap();
     let (mut client, connection) = h2::client::handshake(io).await.unwrap();
     spawn(connection);
+
     let head = http::Request::post(format!("http://{ADDRESS}{path}"));
     let head = headers.iter().fold(head, |head, (key, value)| head.header(*key, *value));
     client.send_request(head.body(()).unwrap(), false).unwrap()
 }
 
-/// The body and the status of a response.
+/// Reads a response to the end, and returns its body and status.
 async fn read(response: ResponseFuture) -> (Vec<u8>, Status) {
     read_response(response.await.unwrap()).await
 }
@@ -209,6 +217,7 @@ async fn read_response(response: http::Response<h2::RecvStream>) -> (Vec<u8>, St
     if let Some(status) = Status::from_header_map(&head.headers) {
         return (all, status);
     }
+
     while let Some(data) = body.data().await.transpose().unwrap() {
         body.flow_control().release_capacity(data.len()).unwrap();
         all.extend_from_slice(&data);
@@ -216,10 +225,12 @@ async fn read_response(response: http::Response<h2::RecvStream>) -> (Vec<u8>, St
     (all, Status::from_header_map(&body.trailers().await.unwrap().unwrap()).unwrap())
 }
 
+/// Prepends the gRPC prefix, which consists of the compression flag and the length.
 fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
     [&[flag][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }
 
+/// Encodes `text` as an uncompressed gRPC message.
 fn order(text: &str) -> Vec<u8> {
     framed(0, &text.to_owned().encode_to_vec())
 }

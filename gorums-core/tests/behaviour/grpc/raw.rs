@@ -1,4 +1,4 @@
-//! A client on HTTP/2 itself, which does nothing by itself: it knows of what the server says when it is told to look.
+//! A bare HTTP/2 client with no background task. It reads from the server only while a test drives it.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -12,15 +12,15 @@ use prost::Message;
 
 pub(crate) struct Raw {
     requests: SendRequest<Bytes>,
-    /// Absent once it has ended.
+    /// `None` once the connection has closed.
     connection: Option<Connection<BoxedIo, Bytes>>,
 }
 
-/// What came for a call.
+/// The complete response to a call.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) headers: HeaderMap,
-    /// Nothing came after the headers.
+    /// Whether the response ended with its headers.
     pub(crate) only_headers: bool,
     pub(crate) data: Bytes,
     pub(crate) trailers: Option<HeaderMap>,
@@ -32,7 +32,7 @@ impl Raw {
         Self { requests, connection: Some(connection) }
     }
 
-    /// Makes a call with one message.
+    /// Starts a call that sends a single message.
     pub(crate) fn begin(
         &mut self,
         path: &str,
@@ -44,7 +44,7 @@ impl Raw {
         response
     }
 
-    /// Begins a call whose client may say more. It is given up when both are dropped.
+    /// Starts a call and leaves its request stream open. Dropping both returned values cancels the call.
     pub(crate) fn open(
         &mut self,
         path: &str,
@@ -55,27 +55,30 @@ impl Raw {
         if let Some(timeout) = timeout {
             request = request.header("grpc-timeout", timeout);
         }
+
         let (response, mut sink) = self.requests.send_request(request.body(()).unwrap(), false).unwrap();
         sink.send_data(framed(message), false).unwrap();
         (response, sink)
     }
 
-    /// Waits for the answer.
+    /// Waits for the complete response.
     pub(crate) async fn answer(&mut self, response: ResponseFuture) -> Answer {
         let answer = async {
             let (head, mut body) = response.await.unwrap().into_parts();
             let only_headers = body.is_end_stream();
+
             let mut data = BytesMut::new();
             while let Some(received) = body.data().await {
                 data.extend_from_slice(&received.unwrap());
             }
+
             let trailers = body.trailers().await.unwrap();
             Answer { headers: head.headers, only_headers, data: data.freeze(), trailers }
         };
         self.drive(answer).await
     }
 
-    /// Waits for something, while the connection goes on.
+    /// Awaits `future` while driving the connection.
     pub(crate) async fn drive<T>(&mut self, what: impl Future<Output = T>) -> T {
         let mut what = pin!(what);
         poll_fn(|cx| {
@@ -92,13 +95,13 @@ impl Raw {
     /// Waits until the server has closed the connection.
     pub(crate) async fn closed(&mut self) {
         if let Some(connection) = self.connection.take() {
-            // An error says that it is closed, too.
+            // An error also means that the connection is closed.
             let _ = connection.await;
         }
     }
 }
 
-/// A message behind its prefix.
+/// Encodes a message with its gRPC length prefix.
 pub(crate) fn framed(message: &impl Message) -> Bytes {
     let mut framed = BytesMut::new();
     framed.put_u8(0);

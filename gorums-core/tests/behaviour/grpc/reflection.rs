@@ -1,4 +1,4 @@
-//! The standard reflection service, in both of its versions.
+//! The standard gRPC reflection service, in versions `v1` and `v1alpha`.
 
 use futures_util::stream;
 use gorums_core::{Code, Health, Server, ServerError};
@@ -19,7 +19,7 @@ fn described(package: &str) -> Vec<u8> {
     describe(package, "Storage")
 }
 
-/// A set that describes a service without methods.
+/// Returns an encoded file descriptor set for a service that has no methods.
 fn describe(package: &str, service: &str) -> Vec<u8> {
     let service = prost_types::ServiceDescriptorProto { name: Some(service.into()), ..Default::default() };
     let file = FileDescriptorProto {
@@ -45,6 +45,7 @@ async fn names(channel: &Channel) -> Vec<String> {
     else {
         panic!("no list")
     };
+
     let mut names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
     names.sort();
     names
@@ -66,16 +67,19 @@ async fn what_a_node_offers_is_listed_and_described() {
             "stream.Gorums",
         ];
         assert_eq!(listed, expected);
+
         for symbol in ["stream.Gorums", "stream.Gorums.NodeStream", "stream.Message.payload", "one.Storage"] {
             let found = ask(&channel, MessageRequest::FileContainingSymbol(symbol.into())).await.unwrap();
             let MessageResponse::FileDescriptorResponse(found) = found else { panic!("{symbol}: {found:?}") };
             let file = FileDescriptorProto::decode(&*found.file_descriptor_proto[0]).unwrap();
             assert_eq!(file.package(), symbol.split('.').next().unwrap());
         }
+
         let missing = ask(&channel, MessageRequest::FileContainingSymbol("no.Symbol".into())).await;
         assert_eq!(missing.unwrap_err().code(), Code::NotFound);
     };
     scene.undisturbed(asked).await;
+
     drop(channel);
     scene.finish().await;
 }
@@ -85,13 +89,16 @@ async fn the_older_version_too() {
     use tonic_reflection::pb::v1alpha::ServerReflectionRequest;
     use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient;
     use tonic_reflection::pb::v1alpha::server_reflection_request::MessageRequest;
+
     let scene = Scene::new(|builder| builder.reflection(&[]).unwrap());
     let channel = scene.channel();
+
     let what = MessageRequest::FileContainingSymbol("stream.Gorums".into());
     let request = ServerReflectionRequest { message_request: Some(what), ..Default::default() };
     let mut client = ServerReflectionClient::new(channel.clone());
     let answers = client.server_reflection_info(stream::iter([request])).await.unwrap();
     assert!(answers.into_inner().message().await.unwrap().is_some());
+
     drop((client, channel));
     scene.finish().await;
 }

@@ -1,4 +1,4 @@
-//! A node on a network in memory, with gRPC services, and its clients of both kinds.
+//! A test fixture: a node with gRPC services on an in-memory network, plus gorums and gRPC clients for it.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::grpc::echo::{Echo, Seen};
 use crate::grpc::raw::Raw;
 
 const ADDRESS: &str = "node1:1";
-/// A call over the node stream takes no longer, whatever the gRPC services do.
+/// The longest that a call over the node stream may take, whatever the gRPC services are doing.
 const PROMPT: Duration = Duration::from_millis(100);
-/// Nothing here takes longer.
+/// How long a test may run before it is considered hung.
 const LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Scene {
@@ -27,36 +27,38 @@ pub(crate) struct Scene {
     pub(crate) faults: Faults,
     pub(crate) server: ServerHandle,
     serving: JoinHandle<Result<(), ServerError>>,
-    /// What the service `test.Echo` has seen.
+    /// The events that the `test.Echo` service has recorded.
     pub(crate) seen: Arc<Seen>,
-    /// Another client, which makes calls over the node stream.
+    /// A separate client, which makes calls over the node stream.
     configuration: Configuration,
     tasks_before: usize,
 }
 
 impl Scene {
-    /// A node with a service of gorums, `test.Test`, and one of gRPC, `test.Echo`.
+    /// Starts a node with a gorums service, `test.Test`, and a gRPC service, `test.Echo`.
     pub(crate) fn new(options: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Self {
         Self::start(Box::new(options))
     }
 
-    /// It is not generic, so that it is compiled once.
+    /// Implements `new` without generics, so that the code is compiled only once.
     fn start(options: Box<dyn FnOnce(ServerBuilder) -> ServerBuilder + '_>) -> Self {
         let tasks_before = alive_tasks();
         let (echo, seen) = Echo::new();
         let network = Network::new();
         let listener = network.listen(ADDRESS);
         let faults = listener.faults();
+
         let builder = options(Server::builder().add_service(Test::new(1))).add_grpc_service(echo);
         let bound = builder.with_incoming(listener);
         let server = bound.handle();
         let serving = spawn(bound.serve());
+
         let configuration = Configuration::builder().nodes([ADDRESS]).connector(network.clone());
         let configuration = configuration.connect_lazy().unwrap();
         Self { network, faults, server, serving, seen, configuration, tasks_before }
     }
 
-    /// A client of gRPC, with a connection of its own.
+    /// Returns a tonic channel with its own connection.
     pub(crate) fn channel(&self) -> Channel {
         self.channel_with(|endpoint| endpoint)
     }
@@ -70,12 +72,12 @@ impl Scene {
         options(Endpoint::from_static("http://node1:1")).connect_with_connector_lazy(connector)
     }
 
-    /// A client that looks at what comes only when it is told to.
+    /// Connects a bare HTTP/2 client, which reads only while the test drives it.
     pub(crate) async fn raw(&self) -> Raw {
         Raw::new(self.network.connect(ADDRESS.into()).await.unwrap()).await
     }
 
-    /// While something goes on, calls over the node stream succeed at once.
+    /// Awaits `work` while checking that calls over the node stream keep succeeding promptly.
     pub(crate) async fn undisturbed<T>(&self, what: impl Future<Output = T>) -> T {
         let calls = async {
             loop {
@@ -89,7 +91,7 @@ impl Scene {
         }
     }
 
-    /// A quorum call, which takes no time.
+    /// Makes a quorum call and checks that it completes promptly.
     pub(crate) async fn call(&self) {
         let start = Instant::now();
         self.configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
@@ -103,23 +105,26 @@ impl Scene {
         assert!(outcome.is_some(), "{what}: {:?} {:?}", self.server.stats(), self.seen);
     }
 
-    /// Shuts down, and finds what is left behind. How long it took.
+    /// Shuts down the server, checks for leaks, and returns how long the shutdown took.
     pub(crate) async fn finish(self) -> Duration {
         self.finish_with(async {}).await
     }
 
-    /// Shuts down while something else happens, which also has to come to its end.
+    /// Like `finish`, but also runs `work` to completion, concurrently with the shutdown.
     pub(crate) async fn finish_with(self, what: impl Future<Output = ()>) -> Duration {
         self.configuration.close().await;
+
         let start = Instant::now();
         let shutdown = async {
             self.server.shutdown().await;
             start.elapsed()
         };
         let (took, ()) = tokio::join!(shutdown, what);
+
         self.serving.await.unwrap().unwrap();
         assert_eq!(self.server.stats(), ServerStats::default());
         assert_eq!(self.seen.running(), 0, "handlers are left");
+
         drop((self.configuration, self.network));
         let start = Instant::now();
         while alive_tasks() > self.tasks_before {
@@ -127,6 +132,7 @@ impl Scene {
             assert!(start.elapsed() < Duration::from_secs(1), "{left} tasks are left");
             sleep(Duration::from_millis(1)).await;
         }
+
         took
     }
 }

@@ -1,4 +1,4 @@
-//! What an interceptor can do with a call: the order of the chain, what it sees and what it changes.
+//! The order of the interceptor chain, and what an interceptor can read and change in a call.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,7 +14,7 @@ async fn code(configuration: &Configuration, command: &str) -> Code {
     within(command, call).await.unwrap_err().status().unwrap().code()
 }
 
-/// After `TestServerInterceptorsChain` of Go Gorums.
+/// Based on `TestServerInterceptorsChain` in Go Gorums.
 #[tokio::test]
 async fn the_first_is_the_outermost_whichever_was_added_before_the_service() {
     for service_first in [false, true] {
@@ -30,8 +30,10 @@ async fn the_first_is_the_outermost_whichever_was_added_before_the_service() {
         };
         let mut cluster = gorums_core::testing::Cluster::in_memory(1, server).await;
         let configuration = cluster.configuration();
+
         let reply = configuration.quorum_call(&ECHO, text("client-")).all().await.unwrap();
         assert_eq!(reply.text, "client-i1in-i2in-server-i2out-i1out");
+
         drop(configuration);
         cluster.finish().await;
     }
@@ -53,11 +55,13 @@ async fn a_call_that_is_refused_reaches_no_handler() {
     })
     .await;
     let configuration = cluster.configuration();
+
     let error = configuration.nodes()[0].rpc(&ECHO, text("a foo")).await.unwrap_err();
     assert_eq!(error.status().unwrap().message(), "no foo");
     assert_eq!(configuration.quorum_call(&ECHO, text("bar")).all().await.unwrap().text, "bar");
     assert_eq!(*test.seen.texts.lock().unwrap(), ["bar"]);
     assert_eq!(taken(&inner), ["Echo QuorumCall", "Echo ok 7"]);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -67,7 +71,7 @@ async fn an_interceptor_can_answer_instead_of_the_handler() {
     let (mut cluster, test) = one_server(|server| {
         server.interceptor(async |call: ServerCall, next: Next| match call.message::<Text>()?.text.as_str() {
             "cached" => call.reply(&text("from the cache")),
-            // An error of the handler becomes a reply.
+            // Turn the handler's error into a successful reply.
             "fail" => {
                 let instead = call.reply(&text("not so bad"));
                 next.run(call).await.or(instead)
@@ -79,10 +83,12 @@ async fn an_interceptor_can_answer_instead_of_the_handler() {
     .await;
     let configuration = cluster.configuration();
     let node = &configuration.nodes()[0];
+
     assert_eq!(node.rpc(&ECHO, text("cached")).await.unwrap().text, "from the cache");
     assert_eq!(node.rpc(&ECHO, text("fail")).await.unwrap().text, "not so bad");
     assert_eq!(code(&configuration, "of another type").await, Code::Internal);
     assert_eq!(*test.seen.texts.lock().unwrap(), ["fail"]);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -106,10 +112,12 @@ async fn metadata_that_is_added_is_seen_by_the_handler() {
     .await;
     let configuration = cluster.configuration();
     let node = &configuration.nodes()[0];
+
     assert_eq!(node.rpc(&ECHO, text("meta")).await.unwrap().text, "0");
     let mut metadata = MetadataMap::new();
     metadata.insert_bin("secret-bin", gorums_core::MetadataValue::from_bytes(&[0, 255, 7]));
     assert_eq!(node.rpc(&ECHO, text("meta")).metadata(metadata).await.unwrap().text, "3");
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -124,11 +132,13 @@ async fn what_an_interceptor_sees_of_a_call() {
             assert!(call.context().peer_id().is_none());
             let client = call.context().connection_metadata().get("x-client").unwrap();
             assert_eq!(client, "tester");
+
             assert!(call.is::<Text>() && !call.is::<String>());
             let wrong = call.message::<String>().unwrap_err();
             assert!(wrong.message().ends_with("Text, not a alloc::string::String"), "{wrong}");
             assert_eq!(call.set_message(&String::new()).unwrap_err().code(), Code::Internal);
             assert_eq!(call.payload().len(), 3);
+
             let mut reply = next.run(call).await?;
             assert!(reply.is::<Text>() && !reply.is::<()>());
             assert_eq!(reply.message::<()>().unwrap_err().code(), Code::Internal);
@@ -137,10 +147,12 @@ async fn what_an_interceptor_sees_of_a_call() {
         })
     })
     .await;
+
     let mut metadata = MetadataMap::new();
     metadata.insert("x-client", "tester".parse().unwrap());
     let configuration = cluster.configure(|builder| builder.metadata(metadata)).unwrap();
     configuration.nodes()[0].rpc(&ECHO, text("x")).await.unwrap();
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -164,28 +176,34 @@ async fn panics_and_requests_that_cannot_be_decoded_are_answered() {
     .await;
     let configuration = cluster.configuration();
     let node = &configuration.nodes()[0];
+
     for command in ["panic before", "panic after"] {
         let error = node.rpc(&ECHO, text(command)).await.unwrap_err();
         assert_eq!(error.status().unwrap().message(), "an interceptor of test.Test.Echo panicked");
     }
     taken(&log);
-    // The panic of a handler is a status for the interceptors.
+
+    // Interceptors see a handler's panic as an error status.
     assert_eq!(code(&configuration, "panic").await, Code::Internal);
     assert_eq!(taken(&log), ["Echo QuorumCall", "Echo Internal"]);
+
     let error = node.rpc(&GARBLED, 5).await.unwrap_err();
     assert_eq!(error.status().unwrap().code(), Code::InvalidArgument);
     assert_eq!(taken(&log), ["Echo QuorumCall", "Echo InvalidArgument"]);
-    // So is a message that nobody expects a reply to, as by Go Gorums.
+
+    // An undecodable request to a one-way method also gets an error reply, as in Go Gorums.
     let error = within("answer", node.rpc(&GARBLED_NOTE, 5)).await.unwrap_err();
     assert_eq!(error.status().unwrap().code(), Code::InvalidArgument);
     assert_eq!(taken(&log), ["Note Multicast", "Note InvalidArgument"]);
-    // What no handler gets, no interceptor sees.
+
+    // Interceptors do not run for unknown methods.
     assert_eq!(
         node.rpc(&UNKNOWN, text("x")).await.unwrap_err().status().unwrap().code(),
         Code::Unimplemented
     );
     assert!(taken(&log).is_empty());
     assert_eq!(node.rpc(&ECHO, text("alive")).await.unwrap().text, "alive");
+
     drop(configuration);
     assert!(!cluster.take_panics().is_empty());
     cluster.finish().await;
@@ -202,12 +220,13 @@ async fn a_reply_that_interceptors_made_too_long_is_refused() {
     })
     .await;
     let configuration = cluster.configuration();
+
     assert_eq!(code(&configuration, "x").await, Code::Internal);
     drop(configuration);
     cluster.finish().await;
 }
 
-/// An interceptor is told as a handler is that its caller has gone, and knows the deadline.
+/// Like a handler, an interceptor is notified when the caller cancels the call.
 #[tokio::test(start_paused = true)]
 async fn an_interceptor_hears_of_cancellation() {
     static TOLD: AtomicUsize = AtomicUsize::new(0);
@@ -220,18 +239,21 @@ async fn an_interceptor_hears_of_cancellation() {
     })
     .await;
     let configuration = cluster.configuration();
+
     let call = configuration.quorum_call(&ECHO, number(1)).timeout(std::time::Duration::from_secs(60)).send();
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     assert_eq!(TOLD.load(Ordering::SeqCst), 0);
+
     drop(call);
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     assert_eq!(TOLD.load(Ordering::SeqCst), 1);
     assert!(test.seen.numbers.lock().unwrap().is_empty());
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// A service whose handler replies to one method by calling itself: interceptors see nested calls too.
+/// Returns a service whose handler calls the same method on its caller until the request's number reaches 0.
 fn nested() -> impl Service {
     answering(&ECHO, (), |_, ctx, request| async move {
         ctx.release();
@@ -250,14 +272,16 @@ async fn calls_from_a_handler_to_its_caller_are_intercepted_at_both_ends() {
     let mut cluster = gorums_core::testing::Cluster::over_tcp(1, server).await;
     let callbacks = Methods::new().interceptor(noting(&clients)).add_service(nested());
     let configuration = cluster.configure(|builder| builder.serve_callbacks(callbacks)).unwrap();
+
     let reply = within("nested", configuration.nodes()[0].rpc(&ECHO, number(3))).await.unwrap();
     assert_eq!(reply.text, "bottom");
     assert_eq!(taken(&log), [["Echo QuorumCall"; 4], ["Echo ok 8"; 4]].concat());
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// Requests use the memory of those before them.
+/// Each request reuses the memory of earlier requests, so stale state could leak into it.
 #[tokio::test(start_paused = true)]
 async fn nothing_of_a_request_shows_in_the_next() {
     let (mut cluster, _) = one_server(|server| {
@@ -273,6 +297,7 @@ async fn nothing_of_a_request_shows_in_the_next() {
     })
     .await;
     let node = cluster.configuration().nodes()[0].clone();
+
     let cases = [
         ("meta", Some(("admin", "yes")), Ok("granted")),
         ("meta", Some(("x-trace", "one")), Ok("one")),
@@ -282,6 +307,7 @@ async fn nothing_of_a_request_shows_in_the_next() {
         ("sleep:100", None, Err(Code::Aborted)),
         ("fail", None, Err(Code::FailedPrecondition)),
     ];
+
     for (command, entry, expected) in
         cases.iter().flat_map(|first| cases.iter().flat_map(move |next| [first, next]))
     {
@@ -289,11 +315,13 @@ async fn nothing_of_a_request_shows_in_the_next() {
         if let Some((key, value)) = *entry {
             metadata.insert(key, value.parse().unwrap());
         }
+
         let result = node.rpc(&ECHO, text(command)).metadata(metadata).await;
         let result =
             result.as_ref().map(|reply| &*reply.text).map_err(|error| error.status().unwrap().code());
         assert_eq!(result, *expected, "{command} with {entry:?}");
     }
+
     drop(node);
     cluster.finish().await;
 }

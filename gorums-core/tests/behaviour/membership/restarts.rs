@@ -1,4 +1,5 @@
-//! A change judges a node by whether it answers now, and not by a dial that failed before the node started.
+//! A membership change checks whether a node is reachable now, and ignores dials that failed before the node
+//! started.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -14,15 +15,15 @@ use super::ids;
 use super::world::{address, caller, founders};
 use crate::common::{ECHO, MS, OnConfiguration, SECOND, spawn, text};
 
-/// Longer than a dial may take, so that the members know of a node that does not answer.
+/// Longer than the dial timeout, so that the members notice a node that does not respond.
 const OUTAGE: Duration = Duration::from_secs(60);
 
-/// Nodes 1 to 3 are the first members. They have node 4 among their seeds, so they remember that it was down. Only node 1 makes
-/// changes, so that no other can hide its failure.
+/// A cluster whose initial members are nodes 1 to 3. Their seeds include node 4, so they remember that it was
+/// down. Only node 1 drives changes, so that no other member can mask its failure.
 struct Cluster {
     network: Network,
     settings: Settings,
-    /// The addresses at which a dial gets no answer at all.
+    /// The addresses at which a dial hangs instead of being refused.
     silent: Arc<Mutex<Vec<String>>>,
     is_transfer_broken: Arc<AtomicBool>,
     nodes: Vec<Running>,
@@ -55,12 +56,14 @@ impl Cluster {
             let is_silent = silent.lock().unwrap().iter().any(|silent| **silent == *to);
             if is_silent { Box::pin(std::future::pending()) } else { network.connect(to) }
         };
+
         let mut seeds = Configuration::builder().node_map((1..=4).map(|id| (id, address(id))));
         if let Some(backoff) = self.settings.backoff {
             seeds = seeds.backoff(backoff);
         }
         let seeds = seeds.call_options(CallOptions::new().order_key(self.settings.order_key));
         let seeds = seeds.jitter_seed(id.into()).connector(connector).connect_lazy().unwrap();
+
         let before = self.nodes.iter().position(|node| node.id == id);
         let disk = before.map(|place| self.nodes.remove(place).disk).unwrap_or_default();
         let (members, is_broken) = (Members::new(seeds.clone()), self.is_transfer_broken.clone());
@@ -73,6 +76,7 @@ impl Cluster {
                 if is_broken { Err("no space".to_owned()) } else { reached.map(drop) }
             }
         });
+
         let server = Server::builder().interceptor(move |call: ServerCall, next: Next| async move {
             if id != 1 && call.method() == "gorums.Membership.Change" {
                 return Err(Status::unavailable("ask node 1"));
@@ -83,29 +87,34 @@ impl Cluster {
         self.nodes.push(Running { id, disk, seeds, server: spawn(server).abort_handle() });
     }
 
-    /// Stops these nodes, and lets the others find that out. Their dials are refused, unless the nodes are `silent`.
+    /// Stops the given nodes and waits until the others notice. Dials to the stopped nodes are refused, or
+    /// hang if `silent` is set.
     async fn stop(&self, stopped: &[u32], silent: bool) {
-        // The first calls make the members agree on a cluster id, which ends their back-offs.
+        // Let the members agree on a cluster id first, because doing so resets their backoff.
         let first_caller = caller(&self.network, [1, 2, 3]);
         while first_caller.refresh().await.unwrap().cluster_id().is_none() {
             sleep(SECOND).await;
         }
+
         if silent {
             self.silent.lock().unwrap().extend(stopped.iter().map(|id| address(*id)));
         }
         self.nodes.iter().filter(|node| stopped.contains(&node.id)).for_each(|node| node.server.abort());
         sleep(SECOND).await;
+
         for node in &self.nodes {
             node.seeds.wait_connected().await.unwrap_err();
         }
         sleep(OUTAGE).await;
     }
 
-    /// Asks for a change with a new caller. Returns the members or the error, and how long the change took.
+    /// Requests a change from a new caller. Returns the resulting members or the error, and how long the
+    /// change took.
     async fn change(&self, change: Change, timeout: Duration) -> (Result<Vec<u32>, String>, Duration) {
         let operator = caller(&self.network, [1, 2, 3]);
-        // It may find no majority, but learns the view.
+        // The refresh may fail to reach a majority, but the operator still learns the view.
         let _ = operator.refresh().await;
+
         let start = Instant::now();
         let changed = operator.change(change, timeout).await;
         (changed.map(|view| ids(&view)).map_err(|error| error.to_string()), start.elapsed())
@@ -130,6 +139,7 @@ async fn a_node_that_has_just_started_joins_at_once() {
         {
             let mut cluster = Cluster::new(settings);
             cluster.stop(&[4], false).await;
+
             cluster.start(4, &address(4));
             assert_eq!(cluster.change(change, SECOND).await, (Ok(members), Duration::ZERO), "{settings:?}");
         }
@@ -141,6 +151,7 @@ async fn members_that_have_just_started_count_for_the_old_and_the_next_majority(
     for (settings, stopped) in all_settings().into_iter().flat_map(|all| [(all, &[3][..]), (all, &[2, 3])]) {
         let mut cluster = Cluster::new(settings);
         cluster.stop(stopped, false).await;
+
         cluster.start(3, &address(3));
         let changed = cluster.change(Change::leave(2), SECOND).await;
         assert_eq!(changed, (Ok(vec![1, 3]), Duration::ZERO), "{settings:?} {stopped:?}");
@@ -149,16 +160,19 @@ async fn members_that_have_just_started_count_for_the_old_and_the_next_majority(
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_just_started_counts_for_the_transfer_of_an_interrupted_change() {
-    // Here, the earlier steps of the change make node 1 dial by itself. The calls of another order key learn of that connection a
-    // moment later than the change does, so the transfer may just miss it.
+    // In this test, the earlier steps of the change already make node 1 dial. Calls with another order key
+    // see that connection slightly later than the change does, so the transfer could just miss it.
     for settings in all_settings().into_iter().filter(|settings| settings.order_key == 0) {
         let mut cluster = Cluster::new(settings);
+
         cluster.start(4, &address(4));
         cluster.is_transfer_broken.store(true, SeqCst);
         assert!(cluster.change(join(), SECOND).await.0.unwrap_err().contains("no space"));
         cluster.is_transfer_broken.store(false, SeqCst);
+
         cluster.stop(&[3, 4], false).await;
         cluster.start(4, &address(4));
+
         assert_eq!(
             cluster.change(join(), SECOND).await,
             (Ok(vec![1, 2, 3, 4]), Duration::ZERO),
@@ -172,6 +186,7 @@ async fn the_error_names_another_node_that_has_just_started_at_the_address() {
     let mut cluster = Cluster::new(Settings::default());
     cluster.stop(&[4], false).await;
     cluster.start(5, &address(4));
+
     let error = cluster.change(join(), SECOND).await.0.unwrap_err();
     assert!(error.contains("expected node 4") && error.contains("leads to node 5"), "{error}");
 }
@@ -185,6 +200,7 @@ async fn a_dead_member_delays_no_change_that_can_do_without_it() {
         let mut cluster = Cluster::new(Settings::default());
         cluster.start(4, &address(4));
         cluster.stop(&[3], is_silent).await;
+
         assert_eq!(cluster.change(change, SECOND).await, (Ok(members), Duration::ZERO));
     }
 }
@@ -196,9 +212,11 @@ async fn a_node_that_never_starts_is_refused_in_time_and_holds_up_no_other_call(
     {
         let cluster = Cluster::new(Settings::default());
         cluster.stop(&[4], is_silent).await;
+
         let (changed, took) = cluster.change(join(), timeout).await;
         let error = changed.unwrap_err();
         assert!(error.contains("node 4 (node4:1): no connection") && took <= limit, "{took:?}: {error}");
+
         let start = Instant::now();
         cluster.nodes[0].seeds.only([4]).quorum_call(&ECHO, text("fails fast")).all().await.unwrap_err();
         assert_eq!(start.elapsed(), Duration::ZERO);

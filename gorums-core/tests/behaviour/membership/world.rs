@@ -1,4 +1,4 @@
-//! A cluster in memory whose nodes can join, crash and restart.
+//! An in-memory cluster whose nodes can join, crash and restart.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::common::{ECHO, MS, OnConfiguration, Test, Text, answering, spawn};
 pub(super) const COORDINATE: Method<Text, Text> =
     Method::prost("test.Coordinator.Coordinate", CallType::QuorumCall);
 
-/// Nodes on a network in memory. Nodes 1 to 3 are the first members.
+/// Nodes on an in-memory network. Nodes 1 to 3 are the initial members.
 pub(super) struct World {
     pub(super) network: Network,
     pub(super) first: View,
@@ -35,7 +35,7 @@ impl World {
         world
     }
 
-    /// Starts a node, for the first time or again with its disk.
+    /// Starts a node. If the node has run before, it keeps its storage.
     pub(super) fn run(&mut self, id: u32, address: &str) {
         self.run_with(id, address, &|member| member);
     }
@@ -45,9 +45,11 @@ impl World {
         let first = if id <= 3 { self.first.clone() } else { View::default() };
         let members = self.members();
         let member = options(Member::open(id, members.clone(), disk.clone(), first).unwrap());
+
         let test = Test::new(id.into());
         let services = Server::builder().add_service(test.clone()).add_service(coordinator(members));
         let server = services.add_service(member);
+
         let incoming = self.network.listen(address);
         let link = incoming.faults();
         let running = spawn(server.serve_with_incoming(incoming)).abort_handle();
@@ -63,7 +65,7 @@ impl World {
         self.hosts[&id].running.abort();
     }
 
-    /// A caller that knows the first members by their addresses alone.
+    /// Returns a caller that knows only the addresses of the initial members.
     pub(super) fn members(&self) -> Members {
         self.members_from([3, 1, 2])
     }
@@ -72,7 +74,7 @@ impl World {
         caller(&self.network, seeds)
     }
 
-    /// How often each node has handled a request with this text.
+    /// Returns how many requests with this text each node has handled.
     pub(super) fn handled(&self, text: &str) -> Vec<usize> {
         let times =
             |host: &Host| host.test.seen.texts.lock().unwrap().iter().filter(|seen| *seen == text).count();
@@ -95,13 +97,13 @@ pub(crate) fn founders() -> View {
     View::first([1, 2, 3].map(|id| (id, address(id))))
 }
 
-/// A caller that knows only the addresses of these nodes.
+/// Returns a caller that knows only the addresses of the `seeds` nodes.
 pub(crate) fn caller<const N: usize>(network: &Network, seeds: [u32; N]) -> Members {
     let seeds = Configuration::builder().nodes(seeds.map(address)).jitter_seed(1);
     Members::new(seeds.connector(network.clone()).connect_lazy().unwrap())
 }
 
-/// Calls the members, 300 ms after it was called.
+/// Returns a service whose handler waits 300 ms and then calls the members.
 fn coordinator(members: Members) -> impl Service {
     answering(&COORDINATE, members, |members, ctx, request| async move {
         ctx.release();

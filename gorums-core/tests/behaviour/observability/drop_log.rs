@@ -1,4 +1,4 @@
-//! G6: drops are never silent, and never loud.
+//! G6: dropped requests are always logged, but never flood the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +25,15 @@ async fn one_line_in_each_window_while_dropping_and_none_otherwise() {
         let call = node.unicast(&NOTE, number(1)).timeout(Duration::from_secs(3600));
         call.overflow(Overflow::DropNewest).send().unwrap();
     };
+
+    // The first request fits in the queue.
     drop_one(); // finds room
     sleep(Duration::from_secs(100)).await;
     assert!(log.take_lines(DROPPED).is_empty(), "nothing was dropped");
+
     drop_one();
     assert_eq!(log.take_lines(DROPPED).len(), 1, "at once");
+
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(95) {
         drop_one();
@@ -37,11 +41,13 @@ async fn one_line_in_each_window_while_dropping_and_none_otherwise() {
     }
     let while_dropping = log.take_lines(DROPPED);
     assert_eq!(while_dropping.len(), 3, "{while_dropping:?}");
+
     sleep(Duration::from_secs(300)).await;
     let rest = log.take_lines(DROPPED);
     assert_eq!(rest.len(), 1, "the drops of the last window: {rest:?}");
     let total = node.stats().queue.dropped;
     assert!(rest[0].contains(&format!("total={total}")) && rest[0].contains("node=1"), "{rest:?}");
+
     drop_one();
     assert_eq!(log.take_lines(DROPPED).len(), 1, "dropping again");
     configuration.abort().await;

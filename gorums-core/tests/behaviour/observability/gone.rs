@@ -1,5 +1,5 @@
-//! Metrics of nodes and servers that are gone. Gauges go to 0 when nobody in the process has their labels any more, so that
-//! each of these tests has a name of its own.
+//! Metrics for nodes and servers that no longer exist. A gauge is reset to 0 only when nothing else in the
+//! process uses its labels, so each test uses a unique name.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,12 @@ use super::*;
 use crate::common::spawn;
 use crate::common::{OnNode, Test, Transport, faulty, text};
 
-/// A metric of the first node.
+/// Returns the full name of a metric for node 1.
 fn of_node(metric: &str, configuration: &str) -> String {
     format!("{metric}{{configuration={configuration},node=1,address=node1:1}}")
 }
 
-/// What is gone is neither connected nor published any more, and what comes in its place goes on counting.
+/// A dropped node stops being reported as connected, and its replacement continues the same counters.
 #[tokio::test(start_paused = true)]
 async fn nodes_that_are_gone() {
     let recorder = DebuggingRecorder::new();
@@ -27,6 +27,7 @@ async fn nodes_that_are_gone() {
     let sent = of_node("gorums_node_requests_sent_total", "gone");
     let connected = of_node("gorums_node_connected", "gone");
     let ping = of_node("gorums_node_ping_seconds", "gone");
+
     let mut total = 0.0;
     for _ in 0..2 {
         let configuration = cluster.configure(|builder| builder.metrics("gone", SECOND)).unwrap();
@@ -34,18 +35,22 @@ async fn nodes_that_are_gone() {
             assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
         }
         tokio::time::sleep(SECOND + SECOND / 2).await;
+
         let found = read(&snapshotter);
         total += found[&sent];
         assert_eq!((found[&sent], found[&connected]), (3.0, 1.0), "{found:#?}");
         assert!(found[&ping] > 0.0, "{found:#?}");
-        // Until it was published once more.
+
+        // Reading resets the recorder, so wait until the gauges are published again.
         tokio::time::sleep(SECOND).await;
-        // Not closed: dropped.
+
+        // Drop the configuration without closing it.
         drop(configuration);
         tokio::time::sleep(3 * SECOND).await;
         let found = read(&snapshotter);
         assert_eq!((found[&connected], found[&ping]), (0.0, 0.0), "{found:#?}");
     }
+
     assert_eq!(total, 6.0);
     cluster.finish().await;
 }
@@ -57,17 +62,20 @@ async fn what_was_counted_since_the_last_time_is_published_at_the_end() {
     let _guard = metrics::set_default_local_recorder(&recorder);
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let configuration = cluster.configure(|builder| builder.metrics("rest", 3600 * SECOND)).unwrap();
+
     for _ in 0..3 {
         assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
     }
     drop(configuration);
     tokio::time::sleep(3 * SECOND).await;
+
     let found = read(&snapshotter);
     assert_eq!(found[&of_node("gorums_node_requests_sent_total", "rest")], 3.0, "{found:#?}");
     cluster.finish().await;
 }
 
-/// Its configuration goes on with the other nodes, and never publishes it again. The second node could not be reached.
+/// The configuration continues with node 3 and never publishes the other two again. Node 1 was connected, and
+/// node 2 was unreachable.
 #[tokio::test(start_paused = true)]
 async fn nodes_that_left_every_configuration() {
     let recorder = DebuggingRecorder::new();
@@ -77,8 +85,10 @@ async fn nodes_that_left_every_configuration() {
     cluster.kill(2).await;
     let all = cluster.configure(|builder| builder.metrics("left", SECOND)).unwrap();
     assert!(all.quorum_call(&ECHO, text("x")).all().await.is_err());
+
     let waiting = all.node(2).unwrap().rpc(&ECHO, text("x")).wait_for_ready(true).send();
     tokio::time::sleep(SECOND + SECOND / 2).await;
+
     let gauges = || -> BTreeSet<String> {
         let is_gauge = |name: &str| !name.contains("_total") && !name.contains("latency");
         let of_gone = |name: &str| name.contains("node=1,") || name.contains("node=2,");
@@ -87,32 +97,39 @@ async fn nodes_that_left_every_configuration() {
             .filter(|(name, value)| *value > 0.0 && is_gauge(name) && of_gone(name));
         set.filter_map(|(name, _)| Some(name.split_once('{')?.0.to_owned())).collect()
     };
+
     let measured = gauges();
     for gauge in ["gorums_node_connected", "gorums_node_pending_calls", "gorums_node_ping_seconds"] {
         assert!(measured.contains(gauge), "{measured:?}");
     }
-    // Published once more before the nodes are gone.
+
+    // Let the gauges be published again before removing the nodes.
     tokio::time::sleep(SECOND).await;
     let last = all.only([3]);
     drop((all, waiting));
+
     for _ in 0..5 {
         tokio::time::sleep(SECOND).await;
         assert_eq!(gauges(), BTreeSet::new());
     }
+
     assert!(last.quorum_call(&ECHO, text("x")).all().await.is_ok());
     drop(last);
     cluster.finish().await;
 }
 
-/// An exporter for another version of the facade installs its recorder there, and gets nothing.
+/// This can happen if the exporter uses another version of the `metrics` facade, in which case it receives
+/// nothing.
 #[tokio::test(start_paused = true)]
 async fn metrics_that_nobody_records_are_a_warning_once() {
     let (log, _guard) = Log::capture(tracing::Level::WARN);
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let mut publishing = |name| cluster.configure(|builder| builder.metrics(name, SECOND)).unwrap();
     let both = [publishing("unrecorded"), publishing("unrecorded too")];
+
     tokio::time::sleep(59 * SECOND).await;
     assert_eq!(log.take_lines("recorder"), [""; 0], "it may come yet");
+
     tokio::time::sleep(120 * SECOND).await;
     let warnings = log.take_lines("no recorder is installed");
     assert_eq!(warnings.len(), 1, "{warnings:?}");
@@ -120,6 +137,7 @@ async fn metrics_that_nobody_records_are_a_warning_once() {
     let version = manifest.split("metrics = { version = \"").nth(1).unwrap();
     let version = version.splitn(3, '.').take(2).collect::<Vec<_>>().join(".");
     assert!(warnings[0].contains(&format!("version {version} of the crate `metrics`")), "{warnings:?}");
+
     drop(both);
     cluster.finish().await;
 }
@@ -133,11 +151,13 @@ async fn a_node_that_comes_again_between_two_publications() {
     let both = cluster.configure(|builder| builder.metrics("again", SECOND)).unwrap();
     both.wait_connected().await.unwrap();
     tokio::time::sleep(SECOND + SECOND / 2).await;
+
     let other = both.without([1]);
     drop(both);
     let both = other.extend([(1, "node1:1")]).unwrap();
     both.wait_connected().await.unwrap();
     tokio::time::sleep(SECOND).await;
+
     assert_eq!(read(&snapshotter)[&of_node("gorums_node_connected", "again")], 1.0);
     drop((both, other));
     cluster.finish().await;
@@ -153,21 +173,26 @@ async fn a_configuration_in_the_place_of_another() {
     let first = cluster.configure(|builder| builder.metrics("replaced", SECOND)).unwrap();
     first.wait_connected().await.unwrap();
     tokio::time::sleep(SECOND / 2).await;
+
     let second = cluster.configure(|builder| builder.metrics("replaced", SECOND)).unwrap();
     second.wait_connected().await.unwrap();
-    // The second one is published, and then nothing for nearly a second.
+
+    // Drop the first configuration just after the second has published, so that nothing is republished for
+    // almost a second.
     tokio::time::sleep(SECOND + SECOND / 10).await;
     drop(first);
     tokio::time::sleep(SECOND / 4).await;
     assert_eq!(read(&snapshotter)[&connected], 1.0);
+
     tokio::time::sleep(SECOND).await;
     drop(second);
     tokio::time::sleep(SECOND / 4).await;
     assert_eq!(read(&snapshotter)[&connected], 0.0);
+
     cluster.finish().await;
 }
 
-/// Also one whose future is dropped, which ends it at once.
+/// Dropping a server's future stops it immediately, and must also reset its gauges.
 #[tokio::test(start_paused = true)]
 async fn a_server_that_is_dropped() {
     let recorder = DebuggingRecorder::new();
@@ -178,18 +203,21 @@ async fn a_server_that_is_dropped() {
     let serving = spawn(server.with_incoming(network.listen("node1:1")).serve());
     let nodes = Configuration::builder().nodes(["node1:1"]).connector(network);
     let configuration = nodes.connect().await.unwrap();
+
     let hanging = configuration.quorum_call(&ECHO, text("hang")).send();
     tokio::time::sleep(SECOND + SECOND / 2).await;
     let gauges = ["connections", "streams", "handlers", "named_clients"];
     let gauges = gauges.map(|gauge| format!("gorums_server_{gauge}{{server=dropped}}"));
     let found = read(&snapshotter);
     assert_eq!(gauges.each_ref().map(|gauge| found[gauge]), [1.0; 4], "{found:#?}");
-    // Until it was published once more.
+
+    // Reading resets the recorder, so wait until the gauges are published again.
     tokio::time::sleep(SECOND).await;
     serving.abort();
     assert!(serving.await.is_err());
     let found = read(&snapshotter);
     assert_eq!(gauges.each_ref().map(|gauge| found[gauge]), [0.0; 4], "{found:#?}");
+
     drop(hanging);
     configuration.close().await;
 }

@@ -1,4 +1,4 @@
-//! A node is never left behind silently.
+//! A lagging node is always reported.
 
 use futures_util::StreamExt;
 use gorums_core::NodeState;
@@ -25,15 +25,18 @@ async fn metrics_show_refused_calls_and_the_window() {
     let _recording = metrics::set_default_local_recorder(&recorder);
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let nodes = cluster.configure(|builder| builder.metrics("replicas", SECOND)).unwrap();
+
     let mut calls = Vec::new();
     for _ in 0..3_000 {
         calls.push(spawn(nodes.quorum_call(&ECHO, text("sleep:5")).all()));
         tokio::time::sleep(SECOND / 1_000).await;
     }
+
     let results = futures_util::future::join_all(calls).await.into_iter().map(Result::unwrap);
     let refused = results
         .filter(|result| result.as_ref().is_err_and(gorums_core::QuorumError::is_overloaded))
         .count() as u32;
+
     tokio::time::sleep(2 * SECOND).await;
     let found = read(&recorder.snapshotter());
     let value = |part| found.iter().find(|(key, _)| key.contains(part)).map(|(_, value)| *value);
@@ -63,6 +66,7 @@ async fn lag_shows(key: u8) {
     }
     assert_eq!(states.next().await, Some(NodeState::Lagging));
     assert_eq!(log.take_lines("does not keep up").len(), 1);
+
     tokio::time::sleep(2 * SECOND).await;
     let found = read(&recorder.snapshotter());
     let of_node = |name| {
@@ -75,6 +79,7 @@ async fn lag_shows(key: u8) {
     assert_eq!(states.next().await, Some(NodeState::Connected));
     let lines = log.take_lines("keeps up again");
     assert!(matches!(&lines[..], [line] if line.contains("missed=3")), "{lines:?}");
+
     drop(configuration);
     cluster.finish().await;
 }

@@ -1,4 +1,4 @@
-//! Metrics, as a recorder gets them.
+//! Metrics, as seen by a recorder.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use crate::common::{NOTE, OnNode, Test, Transport, faulty, text};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// The values since the last look, by name and labels, as `name{label=value,..}`; of a histogram, how many there are. The
-/// recorder then has 0 for each, gauges too.
+/// Returns the values recorded since the last read, keyed by `name{label=value,..}`. A histogram's value is
+/// its number of samples. Reading resets every value to 0, including gauges.
 pub(super) fn read(snapshotter: &Snapshotter) -> HashMap<String, f64> {
     let entry = |(key, _, _, value): (metrics_util::CompositeKey, _, _, DebugValue)| {
         let labels: Vec<_> =
@@ -25,6 +25,7 @@ pub(super) fn read(snapshotter: &Snapshotter) -> HashMap<String, f64> {
         };
         (format!("{}{{{}}}", key.key().name(), labels.join(",")), value)
     };
+
     snapshotter.snapshot().into_vec().into_iter().map(entry).collect()
 }
 
@@ -42,6 +43,7 @@ async fn calls_are_counted_by_method_type_and_outcome() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.metrics("replicas", SECOND)).unwrap();
     configuration.wait_connected().await.unwrap();
+
     let call = |what: &str| configuration.quorum_call(&ECHO, text(what));
     assert!(call("x").all().await.is_ok());
     assert!(call("x").all().await.is_ok());
@@ -50,11 +52,13 @@ async fn calls_are_counted_by_method_type_and_outcome() {
     assert_eq!(late.kind(), QuorumErrorKind::DeadlineExceeded);
     drop(call("hang:3").send());
     assert_eq!(call("x").send().into_map().await.len(), 3);
+
     let node = configuration.node(1).unwrap();
     assert!(node.rpc(&ECHO, text("x")).await.is_ok());
     assert!(node.rpc(&ECHO, text("fail")).await.is_err());
     configuration.multicast(&NOTE, text("x")).send().unwrap();
     assert!(configuration.multicast(&NOTE, text("x")).all().await.is_ok());
+
     let found = read(&snapshotter);
     let name = |outcome: &str| {
         format!(
@@ -84,6 +88,7 @@ async fn calls_are_counted_by_method_type_and_outcome() {
             ),
         ],
     );
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -97,11 +102,13 @@ async fn nodes_are_measured_at_the_interval_and_at_the_end() {
     let configuration = cluster.configure(|builder| builder.metrics("replicas", SECOND)).unwrap();
     let addresses: Vec<_> = configuration.iter().map(|node| node.address().to_owned()).collect();
     configuration.wait_connected().await.unwrap();
+
     for _ in 0..5 {
         configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
     }
     let hanging = configuration.node(2).unwrap().rpc(&ECHO, text("hang")).send();
     tokio::time::sleep(SECOND + SECOND / 2).await;
+
     let found = read(&snapshotter);
     let labels = |id: usize| format!("{{configuration=replicas,node={id},address={}}}", addresses[id - 1]);
     for (metric, id, value) in [
@@ -120,9 +127,11 @@ async fn nodes_are_measured_at_the_interval_and_at_the_end() {
         assert_eq!(found.get(&format!("{metric}{}", labels(id))), Some(&value), "{metric} {id}: {found:#?}");
     }
     assert_eq!(found["gorums_client_pending_calls{configuration=replicas}"], 1.0);
+
     drop(hanging);
     configuration.close().await;
     assert_eq!(read(&snapshotter)["gorums_client_pending_calls{configuration=replicas}"], 0.0);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -138,12 +147,14 @@ async fn handlers_are_counted_alike_with_and_without_other_interceptors() {
         };
         let mut cluster = Cluster::in_memory(1, server).await;
         let configuration = cluster.configuration();
+
         configuration.multicast(&NOTE, text("x")).await.unwrap();
-        // No request has the code of the one before it.
+        // Vary the outcomes, to check that no request is counted with the previous request's code.
         for command in ["fail", "x", "panic", "sleep:10", "fail", "long:5000000", "x"] {
             let _ = configuration.quorum_call(&ECHO, text(command)).all().await;
         }
         tokio::time::sleep(SECOND).await;
+
         let counter = |method, code| {
             format!("gorums_server_requests_total{{server=node,method=test.Test.{method},code={code}}}")
         };
@@ -157,6 +168,7 @@ async fn handlers_are_counted_alike_with_and_without_other_interceptors() {
                 ("gorums_server_handler_duration_seconds{server=node,method=test.Test.Echo}", 7.0),
             ],
         );
+
         drop(configuration);
         assert!(!cluster.take_panics().is_empty());
         cluster.finish().await;
@@ -171,10 +183,12 @@ async fn servers_and_handlers_are_measured() {
     let server = |_| Server::builder().metrics("node 1", SECOND).add_service(Test::new(1));
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
+
     assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
     assert!(configuration.quorum_call(&ECHO, text("fail")).all().await.is_err());
     let hanging = configuration.quorum_call(&ECHO, text("hang")).send();
     tokio::time::sleep(SECOND + SECOND / 2).await;
+
     let echo = "server=node 1,method=test.Test.Echo";
     let found = read(&snapshotter);
     assert_all(
@@ -191,11 +205,13 @@ async fn servers_and_handlers_are_measured() {
             ("gorums_server_named_clients{server=node 1}", 1.0),
         ],
     );
+
     drop((hanging, configuration));
     cluster.stop(1).await;
     assert_eq!(read(&snapshotter)["gorums_server_connections{server=node 1}"], 0.0);
     cluster.finish().await;
-    // It can be added to services that no server has, too.
+
+    // The interceptor can also be added on its own, for example to measure client callbacks.
     let _ = Server::builder().interceptor(MeasureHandlers::new("callbacks"));
 }
 
@@ -206,12 +222,14 @@ async fn calls_that_are_given_up_or_for_nobody_are_counted() {
     let _guard = metrics::set_default_local_recorder(&recorder);
     let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
     let configuration = cluster.configure(|builder| builder.metrics("replicas", SECOND)).unwrap();
+
     assert!(configuration.multicast(&NOTE, text("x")).map_request(|_, _| None).all().await.is_ok());
     let mut replies = configuration.quorum_call(&ECHO, text("x")).send();
     while replies.next().await.is_some_and(|_| replies.size() > 1) {}
     drop(replies);
     let call = configuration.quorum_call(&ECHO, text("x"));
     drop(call);
+
     let found = read(&snapshotter);
     let name = |method: &str, kind: &str, outcome: &str| {
         format!(
@@ -221,11 +239,13 @@ async fn calls_that_are_given_up_or_for_nobody_are_counted() {
     assert_eq!(found.get(&name("Note", "multicast", "ok")), Some(&1.0), "{found:#?}");
     assert_eq!(found.get(&name("Echo", "quorum_call", "ended")), Some(&1.0), "{found:#?}");
     assert_eq!(found.get(&name("Echo", "quorum_call", "dropped")), None, "what was never sent is no call");
+
     drop((configuration, nodes));
     cluster.finish().await;
 }
 
-/// What `send` and `queued` say of a one-way call is what is counted, as if it was awaited.
+/// The result of `send` or `queued` is counted as the one-way call's outcome, as if the call had been
+/// awaited.
 #[tokio::test(start_paused = true)]
 async fn one_way_calls_that_enough_nodes_take_are_ok() {
     let recorder = DebuggingRecorder::new();
@@ -234,6 +254,7 @@ async fn one_way_calls_that_enough_nodes_take_are_ok() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.metrics("one-way", SECOND)).unwrap();
     configuration.wait_connected().await.unwrap();
+
     let but_one = || {
         let call = configuration.multicast(&NOTE, text("x"));
         call.map_request(|request: &Text, node| (node.id().get() != 2).then(|| request.clone()))
@@ -246,18 +267,23 @@ async fn one_way_calls_that_enough_nodes_take_are_ok() {
             "gorums_client_calls_total{{configuration=one-way,method=test.Test.Note,type=multicast,outcome={outcome}}}"
         )
     };
+
     let found = read(&snapshotter);
     assert_all(&found, &[(&outcome("ok"), 3.0)]);
     assert_eq!(found.get(&outcome("send_failure")), None);
+
     cluster.stop(3).await;
     while configuration.node(3).unwrap().unicast(&NOTE, text("x")).send().is_ok() {
         tokio::time::sleep(SECOND / 10).await;
     }
     assert_all(&read(&snapshotter), &[(&outcome("send_failure"), 1.0)]);
+
     configuration.multicast(&NOTE, text("x")).majority().await.unwrap();
     assert_all(&read(&snapshotter), &[(&outcome("ok"), 1.0), (&outcome("send_failure"), 0.0)]);
+
     assert!(configuration.multicast(&NOTE, text("x")).send().is_err());
     assert_all(&read(&snapshotter), &[(&outcome("ok"), 0.0), (&outcome("send_failure"), 1.0)]);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -269,6 +295,7 @@ async fn calls_on_members_report_their_outcome() {
     let _guard = metrics::set_default_local_recorder(&recorder);
     let (mut cluster, _) = faulty(Transport::Memory, 2).await;
     let members = Members::new(cluster.configure(|builder| builder.metrics("members", SECOND)).unwrap());
+
     for (request, outcome) in [("x", "ok"), ("fail:2", "incomplete"), ("hang:2", "deadline_exceeded")] {
         let call = members.call(|nodes| nodes.quorum_call(&ECHO, text(request)).timeout(SECOND));
         assert_eq!(call.majority().await.is_ok(), outcome == "ok");
@@ -277,11 +304,12 @@ async fn calls_on_members_report_their_outcome() {
         );
         assert_all(&read(&snapshotter), &[(&name, 1.0)]);
     }
+
     drop(members);
     cluster.finish().await;
 }
 
-/// A call ends when there is nothing more to read, however long its replies are kept.
+/// A call ends once its last reply has been read, even if the reply stream is kept alive.
 #[tokio::test(start_paused = true)]
 async fn calls_end_with_the_last_of_their_replies() {
     let recorder = DebuggingRecorder::new();
@@ -296,20 +324,24 @@ async fn calls_end_with_the_last_of_their_replies() {
             "gorums_client_calls_total{{configuration=read,method=test.Test.Echo,type=quorum_call,outcome={outcome}}}"
         )
     };
+
     while answered.next().await.is_some() {}
     assert_all(&read(&snapshotter), &[(&outcome("ended"), 1.0)]);
+
     assert!(late.next().await.is_some_and(|reply| reply.result.is_ok()));
     assert_eq!(read(&snapshotter).get(&outcome("ended")), Some(&0.0));
     assert!(late.next().await.is_some_and(|reply| reply.result.is_err()));
     assert_all(&read(&snapshotter), &[(&outcome("ended"), 1.0)]);
     assert!(late.next().await.is_none());
     drop((answered, late));
-    // Where a terminal reads the replies, it says how the call has ended.
+
+    // If a terminal reads the replies, the terminal determines the call's outcome.
     let never = |_: &mut ReplySet<Text>| None::<()>;
     assert!(call("x").send().quorum(never).await.is_err());
     assert_eq!(call("x").send().first_n(2).await.len(), 2);
     let found = read(&snapshotter);
     assert_all(&found, &[(&outcome("incomplete"), 1.0), (&outcome("ok"), 1.0), (&outcome("ended"), 0.0)]);
+
     drop(configuration);
     cluster.finish().await;
 }

@@ -1,4 +1,5 @@
-//! With OpenTelemetry, calls and handlers of all processes are one trace. The propagator is the one of the guide.
+//! With OpenTelemetry, calls and handlers in all processes form a single trace. The propagator here is the
+//! one from the guide.
 
 use gorums_core::{
     Configuration, MetadataMap, Next, Propagator, QuorumErrorKind, Reply, ServerCall, TraceHandlers,
@@ -64,7 +65,7 @@ fn propagator() -> OpenTelemetry {
     OpenTelemetry(TraceContextPropagator::new())
 }
 
-/// Exports the spans of gorums, and not those of the HTTP/2 connection under it.
+/// Returns a subscriber that exports gorums spans, but not spans from the underlying HTTP/2 connection.
 fn exporting(provider: &SdkTracerProvider) -> impl tracing::Subscriber + Send + Sync {
     allow_scoped_subscribers();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
@@ -95,22 +96,27 @@ async fn calls_and_handlers_of_all_processes_are_one_trace() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let guard = tracing::subscriber::set_default(exporting(&provider));
+
     let handlers = || Server::builder().interceptor(TraceHandlers::new().propagator(propagator()));
     let (mut cluster, next) = relay(handlers).await;
     let configuration = cluster.configure(|builder| builder.propagator(propagator())).unwrap();
     next.set(configuration.only([2])).unwrap();
+
     let trace = configuration.only([1]).quorum_call(&ECHO, text("x")).all().await.unwrap().text;
     drop((configuration, next));
     cluster.finish().await;
+
     let spans = exporter.get_finished_spans().unwrap();
     let (calls, handlers) = (of_kind(&spans, &SpanKind::Client), of_kind(&spans, &SpanKind::Server));
     assert_eq!((calls.len(), handlers.len()), (2, 2), "{:#?}", names(&spans));
-    // Call, handler, call, handler: each is the child of the one before it.
+
+    // The spans alternate between calls and handlers, and each is a child of the previous one.
     let chain = [&calls[0], &handlers[0], &calls[1], &handlers[1]];
     for pair in chain.windows(2) {
         assert_eq!(pair[1].parent_span_id, pair[0].span_context.span_id(), "{:#?}", names(&spans));
         assert_eq!(pair[1].span_context.trace_id(), pair[0].span_context.trace_id());
     }
+
     assert!(trace.contains(&calls[1].span_context.span_id().to_string()), "{trace}");
     assert!(spans.iter().all(|span| span.name == "test.Test.Echo"), "{:#?}", names(&spans));
     assert_eq!(calls[0].status, Status::Ok);
@@ -128,8 +134,10 @@ async fn a_call_that_fails_is_an_error_that_says_how() {
         .connector(gorums_core::testing::Network::new())
         .connect_lazy()
         .unwrap();
+
     let error = configuration.quorum_call(&ECHO, text("x")).majority().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+
     let spans = exporter.get_finished_spans().unwrap();
     assert_eq!(spans.len(), 1);
     assert!(matches!(spans[0].status, Status::Error { .. }), "{:#?}", names(&spans));
@@ -146,10 +154,12 @@ async fn a_handler_that_fails_is_an_error_and_both_tell_who_has_called() {
     let server = |_| Server::builder().interceptor(TraceHandlers::new()).add_service(Test::new(1));
     let mut cluster = Cluster::over_tcp(1, server).await;
     let configuration = cluster.configuration();
+
     assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
     assert!(configuration.quorum_call(&ECHO, text("fail")).all().await.is_err());
     drop(configuration);
     cluster.finish().await;
+
     let handlers = of_kind(&exporter.get_finished_spans().unwrap(), &SpanKind::Server);
     let found: Vec<_> = handlers.iter().map(|span| &span.status).collect();
     assert!(matches!(found[..], [Status::Ok, Status::Error { .. }]), "{found:#?}");
@@ -172,10 +182,12 @@ async fn spans_have_the_current_names_of_the_conventions_beside_the_old_ones() {
     let server = |_| Server::builder().interceptor(TraceHandlers::new()).add_service(Test::new(1));
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
+
     assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
     assert!(configuration.quorum_call(&ECHO, text("fail")).all().await.is_err());
     drop(configuration);
     cluster.finish().await;
+
     let spans = exporter.get_finished_spans().unwrap();
     for (kind, name, expected) in [
         (SpanKind::Client, "rpc.system", ["gorums", "gorums"]),
@@ -195,13 +207,15 @@ async fn spans_have_the_current_names_of_the_conventions_beside_the_old_ones() {
     }
 }
 
-/// Answers with the `traceparent` that reaches the last node. The first node forwards the request in the way that its text names.
+/// Returns a service that replies with the `traceparent` that reaches the last node. The request's text
+/// selects how the first node forwards it.
 fn instrumented(next: Arc<OnceLock<Configuration>>) -> ServiceFn {
     answering(&ECHO, next, |next, ctx, request| async move {
         let Some(next) = next.get().cloned() else {
             let _span = info_span!("last").entered();
             return Ok(text(ctx.metadata().get("traceparent").map_or("", |value| value.to_str().unwrap())));
         };
+
         let call = async move { next.quorum_call(&ECHO, text("x")).all().await };
         Ok(match request.text.as_str() {
             "directly" => call.await,
@@ -212,7 +226,8 @@ fn instrumented(next: Arc<OnceLock<Configuration>>) -> ServiceFn {
     })
 }
 
-/// Sends a request through two nodes. Returns the exported spans from the last node's up to the root.
+/// Sends a request through two nodes, and returns the chain of exported spans from the last node's span up to
+/// the root.
 async fn ancestry(log: Level, traces: Level, way: &str) -> Vec<String> {
     allow_scoped_subscribers();
     let exporter = InMemorySpanExporter::default();
@@ -273,6 +288,7 @@ fn these_tests_use_the_documented_setup() {
         let item = lines.skip_while(|line| !line.starts_with(start)).take_while(|line| *line != "}");
         item.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).collect()
     };
+
     for start in ["impl Propagator for OpenTelemetry", "async fn join_trace"] {
         let documented = code(include_str!("../../../src/observe/propagator.rs"), start);
         assert!(!documented.is_empty(), "{start}");

@@ -1,4 +1,4 @@
-//! Without any tracing system, the trace context of a request is passed on to the calls of its handler.
+//! A request's trace context is propagated to its handler's calls, even without a tracing system.
 
 use gorums_core::{MetadataMap, MetadataValue, Propagator};
 use tokio::sync::mpsc;
@@ -16,7 +16,7 @@ fn traced() -> MetadataMap {
     metadata
 }
 
-/// A tracing system that knows the trace by itself.
+/// A propagator that always injects the same trace context.
 struct Knows;
 
 impl Propagator for Knows {
@@ -42,9 +42,11 @@ async fn a_trace_goes_on_through_handlers() {
     let (mut cluster, next) = relay(plain).await;
     let configuration = cluster.configuration();
     next.set(configuration.only([2])).unwrap();
+
     let call = || configuration.only([1]).quorum_call(&ECHO, text("x"));
     assert_eq!(call().metadata(traced()).all().await.unwrap().text, PARENT);
     assert_eq!(call().all().await.unwrap().text, "", "a call that is not traced stays so");
+
     drop((configuration, next));
     cluster.finish().await;
 }
@@ -57,7 +59,7 @@ async fn detached_work_keeps_the_trace_after_its_request_has_ended() {
         drop(ctx.detach(60 * SECOND, async move {
             sleep(10 * SECOND).await;
             let sender = state.1.clone();
-            // Node 2 is a straggler, so its function continues in yet another task.
+            // Node 2 is a straggler, so its closure continues in a separate task.
             let each = state.0.each(move |node| {
                 let sender = sender.clone();
                 async move {
@@ -69,8 +71,10 @@ async fn detached_work_keeps_the_trace_after_its_request_has_ended() {
         }));
         Ok(request)
     });
+
     let mut front = Cluster::in_memory(1, servers(plain, &[detaching])).await;
     let configuration = front.configuration();
+
     for (metadata, expected) in [(traced(), PARENT), (MetadataMap::new(), "")] {
         configuration.quorum_call(&ECHO, text("x")).metadata(metadata).timeout(SECOND).all().await.unwrap();
         sleep(60 * SECOND).await;
@@ -87,6 +91,7 @@ async fn calls_on_peers_have_no_propagator() {
         let bound = member.with_incoming(network.listen(format!("a:{id}"))).unwrap();
         bound.add_service(relaying(Arc::default())).serve()
     });
+
     let peers = first.wait_for_peers(|peers| peers.len() == 2).await.unwrap();
     for (nodes, expected) in [(first.configuration(), PARENT), (&peers, "")] {
         assert_eq!(nodes.node(2).unwrap().rpc(&ECHO, text("x")).await.unwrap().text, expected);

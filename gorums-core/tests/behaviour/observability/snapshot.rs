@@ -1,4 +1,4 @@
-//! The snapshot of a configuration.
+//! Configuration snapshots, as returned by `stats`.
 
 use std::time::Duration;
 
@@ -16,16 +16,19 @@ async fn a_snapshot_tells_of_each_node_and_prints_as_a_table() {
     while configuration.node(3).unwrap().state() != NodeState::Unreachable {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+
     let stats = configuration.stats();
     assert_eq!(stats.pending, 0);
     let found: Vec<_> = stats.nodes.iter().map(|node| (node.id.get(), node.state)).collect();
     assert_eq!(found, [(1, NodeState::Connected), (2, NodeState::Connected), (3, NodeState::Unreachable)]);
     assert!(stats.nodes.iter().all(|node| node.stats.queue.sent == 1 && node.stats.ping.is_some()));
+
     let table = stats.to_string();
     let lines: Vec<_> = table.lines().collect();
     assert_eq!(lines.len(), 4, "{table}");
     assert!(lines[2].ends_with("the node answered FailedPrecondition: told to fail"), "{table}");
     assert!(lines[3].starts_with("3     node3:1  unreachable"), "{table}");
+
     drop(configuration);
     cluster.finish().await;
 }

@@ -1,4 +1,4 @@
-//! G5: what an earlier sending of a request may have done is not forgotten, whatever ends the call.
+//! G5: if an earlier attempt may have taken effect, the error is ambiguous, regardless of how the call ends.
 
 use gorums_core::{Backoff, Code, NodeError, NodeErrorKind, Retry, Status};
 use tokio::time::sleep;
@@ -6,7 +6,8 @@ use tokio::time::sleep;
 use super::*;
 use crate::common::{OnConfiguration, OnNode, Transport, faulty, spawn, text};
 
-/// Breaks the connection to node 1 when a request has reached its handler. The request is sent again, and then refused.
+/// Breaks the connection to node 1 once a request has reached its handler, and makes the node reject the
+/// resent request.
 async fn lose_then_refuse(cluster: &Cluster, node: &Flaky, refusal: Status) {
     let before = node.times_asked();
     while node.times_asked() == before {
@@ -16,7 +17,7 @@ async fn lose_then_refuse(cluster: &Cluster, node: &Flaky, refusal: Status) {
     cluster.faults(1).reset();
 }
 
-/// Lets the handlers end whose replies nobody gets.
+/// Releases the handlers whose replies were lost, and then shuts down the cluster.
 async fn finish(cluster: Cluster, nodes: &[Flaky]) {
     nodes[0].gate.notify_waiters();
     cluster.finish().await;
@@ -31,6 +32,7 @@ async fn a_refusal_of_what_was_sent_before_is_ambiguous() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
+
     for code in [Code::NotFound, Code::FailedPrecondition, Code::Aborted, Code::Unavailable] {
         let refusal = || Status::new(code, "no");
         let call = node.rpc(&SAFE, text("then hang")).send();
@@ -38,11 +40,13 @@ async fn a_refusal_of_what_was_sent_before_is_ambiguous() {
         let error = call.await.unwrap_err();
         assert_eq!(error.status().unwrap().code(), code);
         assert!(says_so(&error), "{error}");
-        // The next call has nothing to do with it.
+
+        // The ambiguity does not carry over to the next call.
         nodes[0].fail(1, refusal());
         let error = node.rpc(&SAFE, text("x")).await.unwrap_err();
         assert!(!error.is_ambiguous(), "{error}");
     }
+
     drop((configuration, node));
     finish(cluster, &nodes).await;
 }
@@ -55,44 +59,53 @@ async fn a_quorum_that_was_refused_so_is_ambiguous() {
     for node in &nodes[1..] {
         node.fail(1, Status::not_found("no"));
     }
+
     let call = configuration.quorum_call(&SAFE, text("then hang")).send();
     lose_then_refuse(&cluster, &nodes[0], Status::not_found("no")).await;
     let error = call.majority().await.unwrap_err();
+
     let ambiguous: Vec<_> = error.nodes().iter().map(NodeError::is_ambiguous).collect();
     assert!(error.is_ambiguous() && ambiguous == [true, false, false], "{error}");
+
     drop(configuration);
     finish(cluster, &nodes).await;
 }
 
-/// An interceptor that replaces the error of the last sending knows nothing of the earlier ones.
+/// An interceptor that replaces the last attempt's error is unaware of earlier attempts, so the ambiguity
+/// must be preserved for it.
 #[tokio::test(start_paused = true)]
 async fn an_error_that_becomes_another_one_stays_ambiguous() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
+
     let call = node
         .rpc(&SAFE, text("then hang"))
         .map_reply(|reply, node| reply.or(Err(NodeError::from_status(node, Status::not_found("x")))))
         .send();
     lose_then_refuse(&cluster, &nodes[0], Status::aborted("no")).await;
+
     let error = call.await.unwrap_err();
     assert!(error.status().unwrap().code() == Code::NotFound && says_so(&error), "{error}");
+
     drop((configuration, node));
     finish(cluster, &nodes).await;
 }
 
-/// The deadline comes while a further attempt is put off, or waits for a connection.
+/// The deadline expires while the next attempt is backing off or waiting for a connection.
 #[tokio::test(start_paused = true)]
 async fn a_deadline_between_attempts_forgets_nothing() {
     for stops in [false, true] {
         let (mut cluster, nodes) = flaky(1).await;
         let configuration = cluster.configuration();
         let node = configuration.node(1).unwrap().clone();
-        // Of the longer pause, the jitter leaves more than the deadline.
+
+        // Even after jitter, the longer pause exceeds the deadline.
         let pause = if stops { 100 * MS } else { 24 * 3600 * SECOND };
         let retry = Retry::up_to(9).backoff(Backoff { initial: pause, max: pause });
         let call = node.rpc(&SAFE, text("then hang")).retry(retry).wait_for_ready(true).timeout(2 * SECOND);
         let call = spawn(call.send());
+
         lose_then_refuse(&cluster, &nodes[0], Status::resource_exhausted("busy")).await;
         while nodes[0].times_asked() < 2 {
             sleep(MS).await;
@@ -100,6 +113,7 @@ async fn a_deadline_between_attempts_forgets_nothing() {
         if stops {
             cluster.kill(1).await;
         }
+
         let error = call.await.unwrap().unwrap_err();
         assert_eq!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), stops, "{error}");
         assert!(says_so(&error), "{error}");
@@ -114,10 +128,12 @@ async fn what_was_sent_once_stays_ambiguous() {
     let often = Backoff { initial: 5 * MS, max: 5 * MS };
     let configuration = cluster.configure(|builder| builder.backoff(often)).unwrap();
     let node = &configuration.nodes()[0];
+
     let fails = node.rpc(&SAFE, text("sleep:100000")).send();
     let waits = node.rpc(&SAFE, text("x")).wait_for_ready(true).timeout(1000 * MS).send();
     sleep(100 * MS).await;
     assert_eq!(nodes[0].seen.texts.lock().unwrap().len(), 1);
+
     cluster.kill(1).await;
     let (fails, waits) = (fails.await.unwrap_err(), waits.await.unwrap_err());
     assert!(

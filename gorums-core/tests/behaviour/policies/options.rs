@@ -1,4 +1,4 @@
-//! Options of a call, of a configuration, and of the builder.
+//! Call options that are set on a call, on a configuration, or on the builder.
 
 use gorums_core::{CallOptions, MetadataMap, NodeErrorKind, QuorumErrorKind, Retry, Status};
 use tokio::time::Instant;
@@ -13,6 +13,7 @@ async fn the_nearest_that_says_something_is_what_holds() {
     let configuration = cluster.configure(|builder| builder.call_options(base)).unwrap();
     let hurried = configuration.with_options(CallOptions::new().timeout(2 * SECOND));
     configuration.wait_connected().await.unwrap();
+
     let took = async |call: gorums_core::QuorumCall<Text, Text>| {
         let start = Instant::now();
         let error = call.majority().await.unwrap_err();
@@ -25,13 +26,15 @@ async fn the_nearest_that_says_something_is_what_holds() {
     assert_eq!(took(hurried.quorum_call(&ECHO, text("hang")).timeout(SECOND)).await, 1);
     let both = CallOptions::new().timeout(SECOND);
     assert_eq!(took(hurried.quorum_call(&ECHO, text("hang")).timeout(4 * SECOND).options(both)).await, 1);
-    // Rpcs have those of the builder, and what a configuration does not say is theirs too.
+
+    // RPCs use the builder's options, which also supply any option that a derived configuration does not set.
     for node in &nodes {
         node.fail(1, Status::unavailable("starting"));
     }
     assert!(configuration.node(1).unwrap().rpc(&ECHO, text("x")).await.is_ok());
     assert!(hurried.quorum_call(&ECHO, text("x")).all().await.is_ok());
     assert_eq!(hurried, configuration);
+
     drop((configuration, hurried));
     cluster.finish().await;
 }
@@ -44,6 +47,7 @@ async fn metadata_of_a_configuration_reaches_the_handlers() {
     let configuration = cluster.configuration();
     let of_a = configuration.with_options(CallOptions::new().metadata(tenant.clone()));
     tenant.insert("tenant", "b".parse().unwrap());
+
     assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
     assert!(of_a.quorum_call(&ECHO, text("x")).all().await.is_ok());
     assert!(of_a.quorum_call(&ECHO, text("x")).metadata(tenant).all().await.is_ok());
@@ -57,28 +61,34 @@ async fn a_configuration_may_wait_for_nodes_that_are_down() {
     let (mut cluster, _) = flaky(1).await;
     let patient = CallOptions::new().wait_for_ready(true).timeout(60 * SECOND);
     let configuration = cluster.configuration();
+
     cluster.stop(1).await;
     let error = configuration.wait_connected().await.unwrap_err();
     let known = || configuration.quorum_call(&ECHO, text("x")).all();
     while !matches!(known().await.unwrap_err().nodes()[0].kind(), NodeErrorKind::Unavailable) {}
+
     let call = configuration.with_options(patient).quorum_call(&ECHO, text("x"));
     let call = spawn(async move { call.all().await });
     tokio::time::sleep(SECOND).await;
     cluster.start(1).await;
     assert!(call.await.unwrap().is_ok(), "{error}");
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// A handler whose own deadline has passed answers so. The call's has not, and is not what failed it.
+/// A handler may return `DeadlineExceeded` for a deadline of its own. That does not mean that the call's
+/// deadline has passed.
 #[tokio::test(start_paused = true)]
 async fn the_deadline_of_a_handler_is_not_that_of_the_call() {
     let (mut cluster, nodes) = flaky(3).await;
     let configuration = cluster.configuration();
     nodes[0].fail(1, Status::deadline_exceeded("further down"));
     nodes[1].fail(1, Status::permission_denied("no"));
+
     let error = configuration.quorum_call(&ECHO, text("x")).timeout(60 * SECOND).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete, "{error}");
+
     drop(configuration);
     cluster.finish().await;
 }

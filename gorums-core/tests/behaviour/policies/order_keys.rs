@@ -1,4 +1,4 @@
-//! Calls with different order keys do not wait for one another, and share a connection.
+//! Calls with different order keys share a connection, but do not wait for one another.
 
 use futures_util::FutureExt;
 use gorums_core::testing::Traffic;
@@ -11,14 +11,15 @@ use crate::common::{NOTE, OnConfiguration, OnNode, Test, text};
 const BULK: u8 = 0;
 const VOTES: u8 = 1;
 
-/// Not in the queue, and not in the window of the stream.
+/// A request does not wait for requests with another key, either in the queue or for the stream's window.
 #[tokio::test(start_paused = true)]
 async fn a_key_passes_what_waits_with_another() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configure(|builder| builder.timeout(60 * SECOND)).unwrap();
     let node = configuration.node(1).unwrap();
     node.rpc(&ECHO, text("warm up")).await.unwrap();
-    // The peer takes nothing more, until its window is used up and requests wait in the queue.
+
+    // Block the link, and send until the window is exhausted and requests start to queue.
     cluster.faults(1).set_both(Traffic::Hold);
     let long = "x".repeat(1 << 20);
     let mut calls = Vec::new();
@@ -26,49 +27,57 @@ async fn a_key_passes_what_waits_with_another() {
         calls.push(node.rpc(&ECHO, text(&long)).send());
         tokio::task::yield_now().await;
     }
+
     let bulk = ["a", "b", "c", "d", "e", "f", "g"].map(|name| node.rpc(&ECHO, text(name)).send());
     let votes = ["vote 1", "vote 2"].map(|name| node.rpc(&ECHO, text(name)).order_key(VOTES).send());
     cluster.faults(1).set_both(Traffic::Forward);
     for call in calls.into_iter().chain(votes).chain(bulk) {
         call.await.unwrap();
     }
+
     let asked = nodes[0].asked.lock().unwrap().clone();
     let short: Vec<_> = asked.iter().filter(|text| text.len() < 10).collect();
     let first = short.iter().position(|text| *text == "vote 1").unwrap();
     assert_eq!(short[first..first + 3], ["vote 1", "vote 2", "a"], "{short:?}");
+
     let queue = node.stats().queue;
     assert_eq!((queue.offered, queue.queued), (queue.sent + queue.dropped + queue.failed, 0));
     assert_eq!((node.stats().connections, cluster.faults(1).connections()), (1, 1));
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// Not even if the windows of several keys are full of requests that wait for a handler.
+/// A request is not blocked even if several other keys have filled their windows with requests that are
+/// waiting for a handler.
 #[tokio::test(start_paused = true)]
 async fn a_key_passes_what_fills_the_windows_of_others() {
     let (mut cluster, _) = flaky(1).await;
     let configuration = cluster.configure(|builder| builder.timeout(60 * SECOND)).unwrap();
     let node = configuration.node(1).unwrap();
+
     let send = |name: &str, key| node.rpc(&ECHO, text(name)).order_key(key).send();
     let mut flood = Vec::from([BULK, VOTES].map(|key| send("hang", key)));
     let long = "x".repeat(100_000);
-    // One after the other: a request of which only a part has come takes up no room.
+    // Send gradually, because a partially received request does not count against the window.
     while node.stats().queue.queued < 4 {
         flood.extend([BULK, VOTES].map(|key| send(&long, key)));
         tokio::time::sleep(MS).await;
     }
+
     node.rpc(&ECHO, text("heartbeat")).order_key(2).timeout(SECOND).await.unwrap();
     drop((flood, configuration));
     cluster.finish().await;
 }
 
-/// Each key has as much room as any other, and a limit too.
+/// The queue limit applies to each key separately.
 #[tokio::test(start_paused = true)]
 async fn a_key_has_room_of_its_own() {
     let (mut cluster, _) = flaky(1).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     let node = configuration.node(1).unwrap();
     cluster.faults(1).set_both(Traffic::Hold);
+
     for key in [BULK, VOTES] {
         let send = || node.unicast(&NOTE, text("x")).order_key(key).send();
         send().unwrap();
@@ -76,12 +85,13 @@ async fn a_key_has_room_of_its_own() {
         assert!(matches!(refused.kind(), NodeErrorKind::QueueFull), "{refused}");
     }
     assert_eq!(node.stats().queue.queued, 2);
+
     cluster.faults(1).set_both(Traffic::Forward);
     drop(configuration);
     cluster.finish().await;
 }
 
-/// Over a connection and within a process.
+/// This holds for both remote and local nodes.
 #[tokio::test(start_paused = true)]
 async fn a_handler_holds_up_only_requests_of_its_key() {
     let (mut cluster, _) = flaky(1).await;
@@ -90,11 +100,13 @@ async fn a_handler_holds_up_only_requests_of_its_key() {
         let hanging = configuration.quorum_call(&ECHO, text("hang")).send();
         let votes = configuration.with_options(CallOptions::new().order_key(VOTES));
         votes.quorum_call(&ECHO, text("vote 1")).all().await.unwrap();
+
         let mut behind = configuration.quorum_call(&ECHO, text("behind")).send();
-        // What a call says is stronger than what its configuration says.
+        // A key that is set on the call overrides the configuration's key.
         let ordered = votes.quorum_call(&ECHO, text("behind too")).order_key(BULK).send();
         votes.quorum_call(&ECHO, text("vote 2")).all().await.unwrap();
         assert!(behind.next().now_or_never().is_none());
+
         drop(hanging);
         behind.all().await.unwrap();
         ordered.all().await.unwrap();
@@ -102,27 +114,30 @@ async fn a_handler_holds_up_only_requests_of_its_key() {
     cluster.finish().await;
 }
 
-/// What a call says is stronger than the key of its handle, and that is stronger than what the configuration says.
+/// A call's key overrides the node handle's key, which in turn overrides the configuration's key.
 #[tokio::test(start_paused = true)]
 async fn a_handle_keeps_its_key() {
     let (mut cluster, nodes) = flaky(2).await;
     let votes = CallOptions::new().order_key(VOTES);
     let configuration = cluster.configure(|builder| builder.call_options(votes)).unwrap();
     let hanging = configuration.quorum_call(&ECHO, text("hang")).send();
+
     let node = configuration.node(1).unwrap();
     let other = node.with_order_key(2);
     other.rpc(&ECHO, text("x")).await.unwrap();
     node.with_order_key(BULK).rpc(&ECHO, text("x")).await.unwrap();
     node.with_order_key(VOTES).rpc(&ECHO, text("x")).order_key(BULK).await.unwrap();
-    // The next node is asked with the same key, too.
+
+    // A failover to the next node uses the handle's key too.
     let bulk = configuration.quorum_call(&ECHO, text("hang")).order_key(BULK).send();
     nodes[0].fail(1, Status::unavailable("not now"));
     assert_eq!(other.rpc(&ECHO, text("x")).failover(&configuration).await.unwrap().number, 2);
+
     drop((hanging, bulk, configuration));
     cluster.finish().await;
 }
 
-/// In order, although the streams of both keys end with the connection.
+/// Each key's requests stay in order, even though both streams end with the connection.
 #[tokio::test(start_paused = true)]
 async fn all_keys_are_back_after_a_reconnect() {
     let (mut cluster, nodes) = flaky(1).await;
@@ -131,6 +146,7 @@ async fn all_keys_are_back_after_a_reconnect() {
     let send = |name: &str, key| node.rpc(&SAFE, text(name)).order_key(key).send();
     send("a", BULK).await.unwrap();
     send("1", VOTES).await.unwrap();
+
     for round in 0..5 {
         cluster.faults(1).set_both(Traffic::Hold);
         let calls = ["b", "c", "2", "3"].map(|name| send(name, u8::from(name < "a")));
@@ -141,7 +157,8 @@ async fn all_keys_are_back_after_a_reconnect() {
             call.await.unwrap_or_else(|error| panic!("round {round}: {error}"));
         }
     }
-    // Idempotent requests may run twice, but never in another order.
+
+    // Idempotent requests may run twice, but never out of order.
     let asked = nodes[0].asked.lock().unwrap().clone();
     let of_key = |digits: bool| -> String {
         let of_key = |name: &&String| name.starts_with(|first: char| first.is_ascii_digit()) == digits;
@@ -149,11 +166,12 @@ async fn all_keys_are_back_after_a_reconnect() {
     };
     assert!(of_key(false).starts_with("abc") && of_key(false).replace("bc", "") == "a", "{asked:?}");
     assert!(of_key(true).starts_with("123") && of_key(true).replace("23", "") == "1", "{asked:?}");
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// A node that is down fails calls of every key at once, and is found again with every key.
+/// While a node is down, calls with any key fail immediately. Once it is back, every key reconnects.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_down_is_down_for_every_key() {
     let (mut cluster, _) = flaky(1).await;
@@ -161,23 +179,27 @@ async fn a_node_that_is_down_is_down_for_every_key() {
     let node = configuration.node(1).unwrap();
     let call = |key| node.rpc(&SAFE, text("x")).order_key(key).send();
     call(VOTES).await.unwrap();
+
     cluster.kill(1).await;
     while call(BULK).await.is_ok() || node.stats().queue.failed == 0 {
         tokio::time::sleep(SECOND).await;
     }
+
     for key in [BULK, VOTES, 2] {
         let error = timeout(SECOND, call(key)).await.expect("at once").unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{key}: {error}");
     }
+
     cluster.start(1).await;
     for key in [BULK, VOTES, 2] {
         node.rpc(&SAFE, text("x")).order_key(key).wait_for_ready(true).await.unwrap();
     }
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// Closing lets calls of every key finish.
+/// Closing a configuration lets running calls finish, whatever their key.
 #[tokio::test(start_paused = true)]
 async fn closing_waits_for_every_key() {
     let (mut cluster, nodes) = flaky(1).await;
@@ -187,6 +209,7 @@ async fn closing_waits_for_every_key() {
     while nodes[0].times_asked() < 2 {
         tokio::task::yield_now().await;
     }
+
     let gate = nodes[0].gate.clone();
     let opened = async {
         tokio::time::sleep(100 * MS).await;
@@ -199,11 +222,12 @@ async fn closing_waits_for_every_key() {
     cluster.finish().await;
 }
 
-/// Whatever the key, handlers know who calls.
+/// Handlers can identify the calling member, whichever key it uses.
 #[tokio::test]
 async fn a_member_is_known_by_every_key() {
     let bound = System::local_cluster(2).await.unwrap();
     let systems: Vec<_> = bound.into_iter().map(|bound| bound.add_service(Test::new(0)).serve()).collect();
+
     for key in [BULK, VOTES] {
         let call = systems[0].configuration().quorum_call(&ECHO, text("caller")).order_key(key);
         let replies = call.send().into_map().await;
@@ -212,25 +236,29 @@ async fn a_member_is_known_by_every_key() {
             "{replies:?}"
         );
     }
+
     for system in systems {
         system.stop().await.unwrap();
     }
 }
 
-/// The server decides how many streams a client may have.
+/// Each key needs a stream, and the server limits the number of streams per client.
 #[tokio::test(start_paused = true)]
 async fn a_key_too_many_is_an_error_that_says_so() {
     let server = |_| Server::builder().add_service(Flaky::default()).max_streams(2);
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
+
     for key in [BULK, VOTES] {
         node.rpc(&ECHO, text("x")).order_key(key).await.unwrap();
     }
+
     let error = node.rpc(&ECHO, text("x")).order_key(2).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
     assert!(format!("{error:#}").contains("`max_streams`"), "{error:#}");
     node.rpc(&ECHO, text("x")).order_key(VOTES).await.unwrap();
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -241,12 +269,14 @@ async fn many_keys_too_many_at_once_send_nothing_and_disturb_no_other() {
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
+
     let calls = (0..9).map(|key| node.rpc(&ECHO, text("x")).order_key(key));
     let errors: Vec<_> =
         futures_util::future::join_all(calls).await.into_iter().filter_map(Result::err).collect();
     assert_eq!(errors.len(), 7);
     assert!(errors.iter().all(|error| !error.is_ambiguous()), "{errors:?}");
     assert_eq!(node.stats().connections, 1);
+
     drop(configuration);
     cluster.finish().await;
 }

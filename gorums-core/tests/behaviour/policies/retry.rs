@@ -1,4 +1,4 @@
-//! Nodes that fail transiently are asked again, where that is safe.
+//! Calls retry nodes that fail transiently, provided that it is safe to do so.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -13,7 +13,7 @@ use crate::common::{OnConfiguration, OnNode, spawn, text};
 
 type Terminal = fn(QuorumCall<Text, Text>) -> BoxFuture<'static, bool>;
 
-/// Every way to wait for two replies of three.
+/// Every way to wait for two of three replies.
 const TERMINALS: [(&str, Terminal); 6] = [
     ("majority", |call| async { call.majority().await.is_ok() }.boxed()),
     ("sent, majority", |call| async { call.send().majority().await.is_ok() }.boxed()),
@@ -34,6 +34,7 @@ async fn a_transient_failure_is_made_good_whatever_waits_for_the_call() {
         for node in &nodes[1..] {
             node.fail(2, Status::unavailable("starting"));
         }
+
         let call = || configuration.quorum_call(&ECHO, text("x"));
         assert!(!terminal(call()).await, "{name}: two of three have failed");
         assert!(terminal(call().retry(Retry::up_to(2))).await, "{name}: their third time is a success");
@@ -41,6 +42,7 @@ async fn a_transient_failure_is_made_good_whatever_waits_for_the_call() {
         let times = asked(&nodes[1..]);
         assert!(times.contains(&3) && times.iter().all(|&times| times <= 3), "{name}: {times:?}");
         assert_eq!(configuration.pending(), 0, "{name}");
+
         drop(configuration);
         cluster.finish().await;
     }
@@ -51,42 +53,50 @@ async fn an_rpc_is_retried_until_its_attempts_are_used_up() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
+
     nodes[0].fail(3, Status::unavailable("starting"));
     let error = node.rpc(&ECHO, text("x")).retry(Retry::up_to(3)).await.unwrap_err();
     assert_eq!(error.status().unwrap().message(), "starting");
     assert_eq!(nodes[0].times_asked(), 3);
+
     nodes[0].fail(2, Status::unavailable("starting"));
     assert!(node.rpc(&ECHO, text("x")).retry(Retry::up_to(3)).await.is_ok());
     assert_eq!(nodes[0].times_asked(), 6);
-    // One attempt is what there is without any retry.
+
+    // A limit of one attempt means no retries.
     nodes[0].fail(1, Status::unavailable("starting"));
     assert!(node.rpc(&ECHO, text("x")).retry(Retry::up_to(1)).await.is_err());
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// G5: what may have taken effect is repeated only if the method is idempotent.
+/// G5: a request that may have taken effect is retried only if its method is idempotent.
 #[tokio::test(start_paused = true)]
 async fn what_may_have_run_is_asked_again_only_if_that_is_safe() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
+
     let call = spawn(node.rpc(&ECHO, text("hang")).retry(Retry::up_to(5)).send());
     while nodes[0].times_asked() == 0 {
         tokio::task::yield_now().await;
     }
+
     cluster.faults(1).reset();
     let error = call.await.unwrap().unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
     assert!(error.is_transient() && error.is_ambiguous());
     assert_eq!(nodes[0].times_asked(), 1);
-    // A node that does not know is asked again for a method that bears it, and not for another one.
+
+    // An ambiguous status from the handler is likewise retried only for an idempotent method.
     for (method, times) in [(&ECHO, 1), (&SAFE, 2)] {
         let before = nodes[0].times_asked();
         nodes[0].fail(1, Status::deadline_exceeded("the node behind me is slow"));
         let result = node.rpc(method, text("x")).retry(Retry::up_to(2)).await;
         assert_eq!((result.is_ok(), nodes[0].times_asked() - before), (times == 2, times), "{method:?}");
     }
+
     drop((configuration, node));
     cluster.finish().await;
 }
@@ -98,10 +108,12 @@ async fn what_will_fail_again_is_not_asked_again() {
     for node in &nodes {
         node.fail(1, Status::invalid_argument("never"));
     }
+
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::up_to(5));
     let error = call.majority().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
     assert_eq!(asked(&nodes), [1, 1, 1]);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -113,6 +125,7 @@ async fn each_node_gets_its_own_request_again() {
     for node in &nodes {
         node.fail(1, Status::unavailable("starting"));
     }
+
     let call = configuration
         .quorum_call(&ECHO, text("share"))
         .retry(Retry::up_to(2))
@@ -126,10 +139,12 @@ async fn each_node_gets_its_own_request_again() {
                 metadata.insert("tenant", "two".parse().unwrap());
             }
         });
+
     assert!(call.threshold(2).await.is_ok());
     assert_eq!(*nodes[0].asked.lock().unwrap(), ["share", "share"]);
     assert_eq!(*nodes[1].asked.lock().unwrap(), ["another share of two", "another share of two"]);
     assert_eq!(nodes[2].times_asked(), 0);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -139,6 +154,7 @@ async fn a_node_of_this_process_is_asked_again() {
     let own = Flaky { id: 1, ..Flaky::default() };
     own.fail(2, Status::unavailable("starting"));
     let configuration = Configuration::builder().local_node(1, own.clone()).connect_lazy().unwrap();
+
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::up_to(3));
     assert_eq!(call.all().await.unwrap().number, 1);
     assert_eq!(own.times_asked(), 3);
@@ -152,6 +168,7 @@ async fn the_waits_are_those_of_the_back_off() {
     configuration.wait_connected().await.unwrap();
     let backoff = Backoff { initial: 100 * MS, max: 200 * MS };
     nodes[0].fail(9, Status::unavailable("starting"));
+
     let mut longest = Duration::ZERO;
     for _ in 0..20 {
         nodes[0].fail(9, Status::unavailable("starting"));
@@ -160,44 +177,52 @@ async fn the_waits_are_those_of_the_back_off() {
         assert!(call.all().await.is_err());
         longest = longest.max(start.elapsed());
     }
-    // Up to 100, 200 and 200 ms, evenly drawn; timers round up to a millisecond.
+
+    // The three delays are drawn uniformly, up to 100, 200 and 200 ms. Timers round up to the next
+    // millisecond.
     assert!(longest <= 505 * MS && longest > 250 * MS, "{longest:?}");
     drop(configuration);
     cluster.finish().await;
 }
 
-/// G5: what an earlier attempt may have done is not forgotten, whatever the last one says.
+/// G5: if an earlier attempt may have taken effect, the error is ambiguous regardless of how the last attempt
+/// failed.
 #[tokio::test(start_paused = true)]
 async fn an_error_stays_ambiguous() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
     node.rpc(&SAFE, text("warm up")).await.unwrap();
+
     let call = spawn(node.rpc(&SAFE, text("hang")).retry(Retry::up_to(3)).send());
     while nodes[0].times_asked() == 1 {
         tokio::task::yield_now().await;
     }
+
     cluster.kill(1).await;
     let error = call.await.unwrap().unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
     assert!(error.is_ambiguous() && error.to_string().contains("an earlier attempt may have"), "{error}");
+
     drop((configuration, node));
     cluster.finish().await;
 }
 
-/// G5: a node that has answered is not asked again by what the connection remembers.
+/// G5: after a reconnect, only the unanswered attempt is resent.
 #[tokio::test(start_paused = true)]
 async fn answered_attempts_are_not_sent_again_after_a_reconnect() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
+
     nodes[0].fail(3, Status::resource_exhausted("busy"));
     let slow = Backoff { initial: 10 * MS, max: 10 * MS };
     let call = spawn(node.rpc(&SAFE, text("then hang")).retry(Retry::up_to(5).backoff(slow)).send());
     while nodes[0].times_asked() < 4 {
         tokio::time::sleep(MS).await;
     }
-    // The fourth attempt is out, and the connection breaks.
+
+    // Break the connection while the fourth attempt is in flight.
     cluster.faults(1).reset();
     while nodes[0].times_asked() < 5 {
         tokio::time::sleep(MS).await;
@@ -205,8 +230,10 @@ async fn answered_attempts_are_not_sent_again_after_a_reconnect() {
     tokio::time::sleep(MS).await;
     nodes[0].gate.notify_waiters();
     assert!(call.await.unwrap().is_ok());
+
     tokio::time::sleep(SECOND).await;
     assert_eq!(nodes[0].times_asked(), 5, "three failures, one that was lost, and one that was sent for it");
+
     drop((configuration, node));
     cluster.finish().await;
 }
@@ -217,6 +244,7 @@ async fn the_caller_may_pick_the_errors() {
     let configuration = cluster.configuration();
     let busy =
         |error: &NodeError| error.status().is_some_and(|status| status.code() == Code::ResourceExhausted);
+
     for (status, times) in [(Status::resource_exhausted("busy"), 2), (Status::unavailable("starting"), 1)] {
         let before = nodes[0].times_asked();
         nodes[0].fail(1, status);
@@ -224,6 +252,7 @@ async fn the_caller_may_pick_the_errors() {
         assert_eq!(call.all().await.is_ok(), times == 2);
         assert_eq!(nodes[0].times_asked() - before, times);
     }
+
     drop(configuration);
     cluster.finish().await;
 }

@@ -1,4 +1,5 @@
-//! When a server with the default settings closes the connection of a gRPC client, and when it must not.
+//! Tests when a server with default settings closes a gRPC client's connection, and when it must keep it
+//! open.
 
 use futures_util::future::join_all;
 use gorums_core::testing::{Direction, Traffic};
@@ -14,8 +15,10 @@ async fn a_reply_is_not_cut_while_its_bytes_keep_moving() {
         for idle in [5 * SECOND, HOUR] {
             let world = World::start(false, &|server| server.idle_timeout(idle));
             world.faults.set(Direction::ToClient, Traffic::Limit(rate));
+
             let reply = world.call(ONE, &"x".repeat(len)).await.map(|replies| replies[0].len());
             assert_eq!(reply.map_err(|status| status.code()), Ok(len), "{rate} bytes a second, {idle:?}");
+
             sleep(8 * SECOND).await;
             assert_eq!(world.server.stats().connections, usize::from(idle == HOUR), "{len} at {rate}");
         }
@@ -28,6 +31,7 @@ async fn a_silent_client_is_closed_once_its_replies_would_have_arrived() {
         let world = World::start(false, &|server| server.idle_timeout(HOUR));
         world.call(ONE, "x").await.unwrap();
         sleep(SECOND).await;
+
         world.faults.set(Direction::ToClient, Traffic::StopReading);
         timeout(limit, world.call(ONE, &"x".repeat(len))).await.unwrap_err();
         assert_eq!(world.server.stats().connections, 0, "{len}");
@@ -41,20 +45,25 @@ async fn calls_that_are_refused_before_their_requests_arrive_do_not_end_their_co
     let io = world.network.connect(ADDRESS.into()).await.unwrap();
     let (mut client, connection) = h2::client::handshake(io).await.unwrap();
     spawn(connection);
+
     for _ in 0..3 {
+        // The server rejects each call on its headers, before the request body arrives.
         world.faults.set(Direction::ToClient, Traffic::Hold);
         let head = || http::Request::post(format!("http://{ADDRESS}{ONE}")).body(()).unwrap();
         let mut calls: Vec<_> = (0..500).map(|_| client.send_request(head(), false).unwrap()).collect();
         sleep(SECOND / 10).await;
+
         for (_, requests) in &mut calls {
             requests.send_data(order("x").into(), true).unwrap();
         }
         sleep(SECOND / 10).await;
         world.faults.set(Direction::ToClient, Traffic::Forward);
+
         for (response, _) in calls {
             assert_eq!(read(response).await.1.code(), Code::Unauthenticated);
         }
     }
+
     sleep(SECOND).await;
     assert_eq!(world.server.stats().connections, 1);
 }
@@ -62,6 +71,7 @@ async fn calls_that_are_refused_before_their_requests_arrive_do_not_end_their_co
 #[tokio::test(start_paused = true)]
 async fn calls_that_time_out_while_the_server_stalls_do_not_end_their_connection() {
     let world = World::start(false, &|server| server);
+
     let stall = async {
         sleep(SECOND).await;
         world.faults.set(Direction::ToServer, Traffic::Hold);
@@ -78,9 +88,10 @@ async fn a_flood_of_resets_or_of_surplus_streams_ends_its_connection() {
     let frame = |kind, flags, stream: u32, payload: &[u8]| {
         [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()
     };
-    // A POST to `/`, from the static table of HPACK.
+    // A POST request to `/`, encoded with HPACK's static table.
     let headers = |stream| frame(1, 4, stream, &[0x83, 0x86, 0x84]);
     let reset = |stream| frame(3, 0, stream, &8_u32.to_be_bytes());
+
     for (is_like_tonic, resets) in [(false, false), (false, true), (true, false), (true, true)] {
         let world = World::start(false, &|server| {
             if is_like_tonic { server.plain_grpc_like_tonic() } else { server }.max_streams(8)
@@ -88,11 +99,13 @@ async fn a_flood_of_resets_or_of_surplus_streams_ends_its_connection() {
         let flood = (0..3_000).map(|index| 2 * index + 1).flat_map(|stream| {
             if resets { [headers(stream), reset(stream)].concat() } else { headers(stream) }
         });
+
         let mut io = world.network.connect(ADDRESS.into()).await.unwrap();
         io.write_all(&[PREFACE, &frame(4, 0, 0, &[])].concat()).await.unwrap();
         sleep(SECOND / 10).await;
         assert_eq!(world.server.stats().connections, 1);
-        // Fails if the server has closed the connection already.
+
+        // The write fails if the server has already closed the connection.
         let _ = io.write_all(&flood.collect::<Vec<_>>()).await;
         let closed = timeout(SECOND, copy(&mut io, &mut sink())).await;
         assert!(closed.is_ok(), "like tonic: {is_like_tonic}, resets: {resets}");

@@ -1,4 +1,4 @@
-//! Long responses: how fast they flow, and how they end if the server cuts them short.
+//! Long responses: their throughput, and how they end when the server cuts them short.
 
 use gorums_core::{Next, PeerId, ServerCall};
 use tokio::time::Instant;
@@ -6,23 +6,25 @@ use tokio::time::Instant;
 use super::*;
 use crate::common::{MIB, MS};
 
-/// The length on the wire of the reply to the orders "long" and "flood".
+/// The encoded length of one reply to the "long" or "flood" command.
 const REPLY: usize = 100_009;
 
-/// Makes a call on a connection whose client grants this window.
+/// Makes a call on a new connection with the given stream window, and returns the response body.
 async fn download(world: &World, path: &str, text: &str, window: usize, timeout: &str) -> h2::RecvStream {
     let io = world.network.connect(ADDRESS.into()).await.unwrap();
     let mut builder = h2::client::Builder::new();
     builder.initial_window_size(window as u32).initial_connection_window_size(16 << 20);
     let (mut client, connection) = builder.handshake::<_, Bytes>(io).await.unwrap();
     spawn(connection);
+
     let head = http::Request::post(format!("http://{ADDRESS}{path}")).header("grpc-timeout", timeout);
     let (response, mut requests) = client.send_request(head.body(()).unwrap(), false).unwrap();
     requests.send_data(order(text).into(), true).unwrap();
     response.await.unwrap().into_body()
 }
 
-/// The length of the rest of a body, and the code in its trailers or the reason of its reset.
+/// Reads the rest of a body. Returns its length, along with the status code from the trailers or the reason
+/// for the reset.
 async fn read_rest(mut body: h2::RecvStream) -> (usize, Result<Code, Option<h2::Reason>>) {
     let mut len = 0;
     while let Some(data) = body.data().await {
@@ -34,6 +36,7 @@ async fn read_rest(mut body: h2::RecvStream) -> (usize, Result<Code, Option<h2::
             Err(error) => return (len, Err(error.reason())),
         }
     }
+
     let trailers = body.trailers().await.unwrap().unwrap();
     (len, Ok(Status::from_header_map(&trailers).unwrap().code()))
 }
@@ -52,14 +55,18 @@ async fn a_deadline_never_puts_trailers_behind_half_a_message() {
         sleep(2 * SECOND).await;
         assert_eq!(read_rest(body).await, expected, "{path} with a window of {window}");
     }
-    // The server does not keep the rest for a client that never reads.
+
+    // If the client never reads, the server discards the rest of the message and resets the stream.
     let body = download(&world, ONE, "long", 30_000, "1S").await;
     sleep(4 * SECOND).await;
     assert_eq!(read_rest(body).await.1, Err(Some(h2::Reason::CANCEL)));
-    // Within the prefix of a long message, the server does not have the rest at hand.
+
+    // If the window ends inside a long message's prefix, the rest is not available, so the server resets the
+    // stream.
     let body = download(&world, MANY, "flood", REPLY + 3, "1S").await;
     sleep(2 * SECOND).await;
     assert_eq!(read_rest(body).await.1, Err(Some(h2::Reason::CANCEL)));
+
     world.assert_idle().await;
 }
 
@@ -74,8 +81,10 @@ async fn a_ban_resets_a_stream_whose_message_is_half_sent() {
     let world = World::start(false, &|server| server.interceptor(note_sender.clone()));
     let body = download(&world, ONE, "long", 30_000, "1H").await;
     sleep(SECOND).await;
+
     world.server.ban(sender.lock().unwrap().unwrap(), 60 * SECOND);
     sleep(10 * MS).await;
+
     assert_eq!(read_rest(body).await.1, Err(Some(h2::Reason::CANCEL)));
 }
 
@@ -84,11 +93,14 @@ async fn small_buffers_do_not_slow_down_a_download_over_a_long_link() {
     let world = World::start(false, &ServerBuilder::plain_grpc_like_tonic);
     world.faults.set_link(80 * MS, 1_000_000_000);
     let mut body = download(&world, MANY, "flood", 8 * MIB, "1H").await;
+
     let (start, mut len) = (Instant::now(), 0);
     while len < 8 * MIB {
         len += body.data().await.unwrap().unwrap().len();
     }
-    // The link needs 67 ms for one window. A server that waited for the client would need another round trip.
+
+    // Transferring one window takes 67 ms. If the server waited for the client, it would take another round
+    // trip.
     assert!(start.elapsed() < 80 * MS, "{:?}", start.elapsed());
 }
 
@@ -96,6 +108,7 @@ async fn small_buffers_do_not_slow_down_a_download_over_a_long_link() {
 async fn under_the_strict_rules_a_deadline_spares_the_replies_that_wait_for_a_slow_link() {
     let world = World::start(false, &|server| server);
     world.faults.set_link(MS, 2_000_000);
+
     let (len, code) = read_rest(download(&world, MANY, "flood", 15 * REPLY, "1S").await).await;
     assert!(len >= 15 * REPLY && code == Ok(Code::DeadlineExceeded), "{len}, {code:?}");
 }

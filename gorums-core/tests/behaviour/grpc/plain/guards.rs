@@ -1,4 +1,4 @@
-//! A plain call passes the same checks and limits as any other.
+//! Plain gRPC calls are subject to the same checks and limits as any other call.
 
 use gorums_core::membership::{Member, Members, Memory, View};
 use gorums_core::{Configuration, ConnectRequest, Health, MembersOnly, Next, NodeId, PeerLimits, ServerCall};
@@ -32,6 +32,7 @@ async fn hooks_and_interceptors_guard_every_method() {
         call.metadata().get("role").ok_or_else(|| Status::permission_denied("no role"))?;
         next.run(call).await
     };
+
     for world in World::both(|server| server.on_connect(hook).interceptor(interceptor)) {
         assert_eq!(world.code("/plain.Desk/Unknown", &[], order("x")).await, Code::Unauthenticated);
         for path in PATHS {
@@ -52,6 +53,7 @@ async fn only_a_certificate_makes_a_member() {
             },
         )
     };
+
     for world in World::both(guarded) {
         for path in PATHS {
             assert_eq!(
@@ -60,6 +62,7 @@ async fn only_a_certificate_makes_a_member() {
             );
         }
     }
+
     let network = Network::new();
     let verified = network.listen(ADDRESS).map_ok(|connection| connection.verified_as(NodeId::new(2)));
     spawn(guarded(Server::builder().plain_grpc(true)).serve_with_incoming(verified));
@@ -74,19 +77,23 @@ async fn a_member_hides_its_own_methods_and_fences_other_epochs() {
             Configuration::builder().connector(Network::new()).nodes([ADDRESS]).connect_lazy().unwrap();
         Member::open(id, Members::new(seeds), Memory::default(), View::first([(1, ADDRESS)])).unwrap()
     };
+
     for outsider in World::both(|server| server.add_service(member(2))) {
         assert_eq!(outsider.code(ONE, &[], order("no member")).await, Code::Unavailable);
         assert!(outsider.take_log().is_empty());
     }
+
     for world in World::both(|server| server.add_service(member(1))) {
         assert_eq!(world.code(ONE, &[], order("no epoch")).await, Code::Ok);
         assert_eq!(world.take_log(), ["no epoch"]);
+
         for method in ["View", "Learn", "Vote", "Change", "Name"] {
             assert_eq!(
                 world.code(&format!("/gorums.Membership/{method}"), &[], order("")).await,
                 Code::Unimplemented
             );
         }
+
         assert_eq!(world.code(ONE, &[("gorums-epoch", "0")], order("old")).await, Code::FailedPrecondition);
         assert_eq!(world.code(ONE, &[("gorums-epoch", "1")], order("new")).await, Code::Ok);
         assert_eq!(world.take_log(), ["new"]);
@@ -111,6 +118,7 @@ async fn the_limits_of_a_peer_apply() {
         world.call(ONE, "x").await.unwrap();
         assert_eq!(world.call(ONE, "x").await.unwrap_err().code(), Code::ResourceExhausted);
     }
+
     for path in [ONE, JOIN] {
         for world in World::both(|server| server.peer_limits(PeerLimits::new().bytes_per_second(1_000))) {
             let start = Instant::now();
@@ -118,6 +126,7 @@ async fn the_limits_of_a_peer_apply() {
             assert_eq!(start.elapsed().as_secs(), 3, "{path}: the bytes of one second are free");
         }
     }
+
     for world in World::both(|server| server.max_peer_memory(100_000)) {
         assert_eq!(world.call(ONE, &"x".repeat(60_000)).await.unwrap_err().code(), Code::ResourceExhausted);
         world.call(ONE, &"x".repeat(40_000)).await.unwrap();
@@ -134,6 +143,7 @@ async fn metrics_count_the_calls() {
             world.call(ONE, "x").await.unwrap();
         }
         sleep(2 * SECOND).await;
+
         let mut found = recorder.snapshotter().snapshot().into_vec();
         found.retain(|(key, ..)| key.key().labels().any(|label| label.value() == "plain.Desk.One"));
         assert!(found.iter().any(|(.., value)| *value == DebugValue::Counter(3)), "{found:?}");

@@ -1,4 +1,4 @@
-//! Bad input gets the status that gRPC's `statuscodes.md` and `compression.md` specify.
+//! Invalid input is rejected with the status that gRPC's `statuscodes.md` and `compression.md` specify.
 
 use std::io::Read;
 
@@ -41,6 +41,7 @@ async fn bad_input_is_refused_with_its_code() {
         (Some(("grpc-timeout", "soon")), order("x"), Code::Internal),
         (Some(("content-type", "application/grpc+json")), order("x"), Code::Unimplemented),
     ];
+
     for world in World::both(|server| server.max_message_size(LIMIT)) {
         for path in PATHS {
             for (header, body, code) in &cases {
@@ -49,20 +50,26 @@ async fn bad_input_is_refused_with_its_code() {
                 assert_eq!(status.metadata().get("grpc-accept-encoding").unwrap(), "gzip,identity");
             }
         }
+
+        // These methods take exactly one request.
         for path in [ONE, NOTE, MANY] {
             for count in [0, 2] {
                 assert_eq!(world.code(path, &[], order("x").repeat(count)).await, Code::Unimplemented);
             }
         }
+
         for path in
             ["/", "/plain.Desk", "/plain.Desk/", "/plain.Desk/one", "/plain.Desk/One/", "/plain.Desk/Cbor"]
         {
             assert_eq!(world.code(path, &[], order("x")).await, Code::Unimplemented, "{path}");
         }
         assert!(world.take_log().iter().all(|event| event == "broken"));
+
         for body in [order(&longest), gzipped(&longest)] {
             assert_eq!(world.code(NOTE, &[SENDS_GZIP], body).await, Code::Ok);
         }
+
+        // The size limit also applies to replies.
         for path in [ONE, MANY, JOIN] {
             assert_eq!(world.code(path, &[], order("long")).await, Code::ResourceExhausted);
         }
@@ -97,6 +104,7 @@ async fn a_reply_is_compressed_only_if_the_client_accepts_that() {
             choice.inspect(|choice| call.context().grpc().unwrap().compress_replies(*choice));
             next.run(call)
         };
+
         for world in World::both(|server| server.interceptor(choose)) {
             for path in [ONE, MANY] {
                 let (body, _) = read(world.send(path, headers, order("x")).await).await;
@@ -123,6 +131,7 @@ async fn metadata_of_the_user_cannot_break_a_response() {
             grpc.add_headers(metadata.clone()).and(grpc.add_trailers(metadata))?;
             next.run(call).await
         };
+
         for world in World::both(|server| server.interceptor(add)) {
             assert_eq!(world.code(ONE, &[], order("x")).await, code, "{key}");
         }

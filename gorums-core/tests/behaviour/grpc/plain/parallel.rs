@@ -1,4 +1,4 @@
-//! Plain calls of `parallel` methods.
+//! Plain gRPC calls to `parallel` methods.
 
 use gorums_core::{Requests, Updates};
 
@@ -6,7 +6,7 @@ use super::*;
 
 #[gorums_macros::service(package = "plain", crate = "::gorums_core")]
 trait Pool {
-    /// Returns how many handlers run in tasks of their own, at its first line.
+    /// Returns the number of handlers that are running in their own tasks when this handler starts.
     #[rpc(parallel)]
     async fn one(&self, _number: u32) -> Result<u32, Status>;
 
@@ -35,11 +35,13 @@ impl Pool for Observer {
 async fn handlers_start_in_tasks_of_their_own_in_both_modes() {
     let modes: [fn(ServerBuilder) -> ServerBuilder; 2] =
         [|server| server, ServerBuilder::plain_grpc_like_tonic];
+
     for mode in modes {
         let observer = Observer::default();
         let world =
             World::start(false, &|server| mode(server.add_service(PoolServer::new(observer.clone()))));
         *observer.0.lock().unwrap() = Some(world.server.clone());
+
         for (method, requests, replies) in
             [("One", vec![0_u32], vec![1]), ("Many", vec![7], vec![7, 8]), ("Sum", vec![1, 2, 3], vec![6])]
         {

@@ -24,8 +24,11 @@ async fn a_deadline_ends_the_call_but_not_its_handler() {
             let start = Instant::now();
             let code = world.code(path, &[("grpc-timeout", "2S")], order("sleep")).await;
             assert_eq!((code, start.elapsed().as_secs()), (Code::DeadlineExceeded, 2), "{path}");
+
             sleep(9 * SECOND).await;
             assert_eq!(world.take_log(), ["sleep", "woke"], "{path}");
+
+            // If the deadline has already passed, the handler never starts.
             assert_eq!(world.code(path, &[("grpc-timeout", "0n")], order("x")).await, Code::DeadlineExceeded);
             assert!(world.take_log().is_empty(), "{path}");
         }
@@ -53,6 +56,7 @@ async fn an_upload_that_is_reset_does_not_look_complete() {
             let (_response, mut requests) = world.open(JOIN, &[]).await;
             requests.send_data(order("half").into(), false).unwrap();
             sleep(SECOND).await;
+
             requests.send_reset(reason);
             world.assert_idle().await;
             assert_eq!(world.take_log(), ["broken"], "{reason:?}");
@@ -65,8 +69,10 @@ async fn a_stream_waits_for_its_reader_until_its_deadline() {
     for world in World::both(|server| server.max_peer_memory(64 << 20)) {
         let response = world.send(MANY, &[("grpc-timeout", "2S")], order("flood")).await;
         sleep(SECOND).await;
+
         let (sent, memory) = (world.take_log().len(), world.server.stats().peer_memory);
         assert!(sent < 40 && memory > (sent - 3) * 100_000, "{sent} replies count as {memory} bytes");
+
         sleep(2 * SECOND).await;
         assert_eq!(world.server.stats().handlers, 0);
         assert_eq!(read(response).await.1.code(), Code::DeadlineExceeded);
@@ -80,6 +86,7 @@ async fn a_silent_stream_begins_at_once_and_fails_at_a_shutdown() {
         let request = Request::new(futures_util::stream::iter(["wait".to_owned()]));
         let mut replies =
             timeout(SECOND, tonic_client::open(&world.channel, MANY, request)).await.unwrap().unwrap();
+
         world.server.shutdown().await;
         assert_eq!(replies.message().await.unwrap_err().code(), Code::Unavailable);
         assert_eq!(world.call(ONE, "late").await.unwrap_err().code(), Code::Unavailable);
@@ -90,7 +97,8 @@ async fn a_silent_stream_begins_at_once_and_fails_at_a_shutdown() {
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_gives_handlers_the_drain_timeout() {
     for (drain, succeeds) in [(20 * SECOND, true), (SECOND, false)] {
-        // No ping may fall on the end of the connection: in memory, its answer would fail before the replies are read.
+        // No ping may coincide with the connection closing. On the in-memory network, writing its
+        // acknowledgement would fail before the replies are read.
         for world in World::both(|server| server.drain_timeout(drain).keepalive(4 * SECOND, SECOND)) {
             let shutdown = async {
                 sleep(SECOND).await;
@@ -121,9 +129,11 @@ async fn a_ban_ends_running_calls_and_refuses_new_ones() {
             *seen.lock().unwrap() = call.context().sender();
             next.run(call)
         };
+
         for world in World::both(|server| server.interceptor(note_sender.clone())) {
             let response = world.send(path, &[], order("wait")).await;
             sleep(SECOND).await;
+
             world.server.ban(sender.lock().unwrap().unwrap(), 60 * SECOND);
             assert_eq!(read(response).await.1.code(), Code::Cancelled, "{path}");
             assert_eq!(world.code(path, &[], order("x")).await, Code::PermissionDenied, "{path}");

@@ -1,5 +1,5 @@
-//! The law of `plain_grpc_like_tonic`: a client that plays the same script against a tonic server and a gorums server sees the
-//! same. `GORUMS_SEEDS=1000` draws more scripts.
+//! Differential tests for `plain_grpc_like_tonic`: a client that runs the same script against a tonic server
+//! and a gorums server must observe the same results. Set `GORUMS_SEEDS=1000` to generate more scripts.
 
 mod script;
 mod services;
@@ -18,9 +18,9 @@ use self::services::{Actor, check_token};
 use super::*;
 use crate::common::Text;
 
-/// With some delay, a client's own deadline passes before that of the server, as on any real network.
+/// The network delay, which makes the client's deadline expire before the server's, as on a real network.
 const DELAY: Duration = Duration::from_millis(1);
-/// No call of a script takes this long.
+/// A call that takes this long is considered hung.
 const HANG: Duration = Duration::from_secs(1_000);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -29,14 +29,14 @@ enum Twin {
     Gorums,
 }
 
-/// What a client sees of a call. Long values are [abridged](abridge).
+/// The result of a call, as observed by the client. Long values are [abridged](abridge).
 #[derive(Debug, Default, PartialEq)]
 struct Seen {
-    /// Absent if the call fails without a response.
+    /// `None` if the call failed without a response.
     headers: Option<Vec<String>>,
-    /// The number and the length of each.
+    /// The number and text length of each reply.
     replies: Vec<(u64, usize)>,
-    /// Absent if the client has cancelled the call.
+    /// `None` if the client cancelled the call.
     code: Option<Code>,
     message: String,
     details: String,
@@ -50,7 +50,7 @@ fn a_client_sees_the_same_from_tonic_and_from_gorums() {
     }
 }
 
-/// Few seeds would miss some of these.
+/// A run with only a few seeds would miss some of these regressions.
 #[test]
 fn the_differences_that_were_once_found_stay_mended() {
     let differing: Vec<_> = (script::once_different().into_iter())
@@ -65,6 +65,7 @@ fn assert_same(name: &str, script: &[Round]) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(play(twin, script))
     });
+
     for ((round, tonic), gorums) in script.iter().zip(of_tonic).zip(of_gorums) {
         for (call, (tonic, gorums)) in round.calls.iter().zip(tonic.0.iter().zip(&gorums.0)) {
             let round = Round { calls: Vec::new(), ..round.clone() };
@@ -74,7 +75,8 @@ fn assert_same(name: &str, script: &[Round]) {
     }
 }
 
-/// The rows of the guide's table of differences that depend on the input. Each has the code of tonic, and that of gorums.
+/// Checks the input-dependent rows in the guide's table of differences. Each case lists the status codes from
+/// tonic and from gorums.
 #[tokio::test(start_paused = true)]
 async fn the_intended_differences_are_those_of_the_guide() {
     let [quick, slow, panicking] = [(0, false), (9, false), (0, true)].map(|(seconds, panics)| Call {
@@ -86,12 +88,13 @@ async fn the_intended_differences_are_those_of_the_guide() {
     let cases = [
         (None, request(0, 5 << 20), &[Code::OutOfRange][..], Code::ResourceExhausted),
         (None, Vec::new(), &[Code::Internal][..], Code::Unimplemented),
-        // This depends on the version of tonic, which `.ci/newest` updates.
+        // The result depends on the tonic version, which `.ci/newest` updates.
         (None, request(0, 1).repeat(2), &[Code::Ok, Code::Internal][..], Code::Unimplemented),
         (Some(("grpc-timeout", "soon")), request(0, 1), &[Code::Ok][..], Code::Internal),
         (Some(("grpc-timeout", "1S")), request(1, 1), &[Code::Cancelled][..], Code::DeadlineExceeded),
         (None, request(2, 1), &[Code::Cancelled][..], Code::Internal),
     ];
+
     for twin in [Twin::Tonic, Twin::Gorums] {
         let actor = Actor::new(vec![quick.clone(), slow.clone(), panicking.clone()]);
         let (network, _) = start(twin, &actor, CancellationToken::new());
@@ -99,6 +102,7 @@ async fn the_intended_differences_are_those_of_the_guide() {
             let headers = [header.as_slice(), &[("token", "1")]].concat();
             let (response, mut requests) = open(&network, Kind::Unary.path(), &headers).await;
             requests.send_data(body.clone().into(), true).unwrap();
+
             let code = match response.await {
                 Ok(response) => read_response(response).await.1.code(),
                 Err(reset) => Status::from_error(reset.into()).code(),
@@ -113,6 +117,7 @@ fn start(twin: Twin, actor: &Actor, stop: CancellationToken) -> (Network, Faults
     let network = Network::new();
     let listener = network.listen(ADDRESS);
     let (faults, connections, stop) = (listener.faults(), relayed(listener), stop.cancelled_owned());
+
     if twin == Twin::Tonic {
         let server = tonic::transport::Server::builder().add_service(actor.clone());
         spawn(server.serve_with_incoming_shutdown(connections, stop));
@@ -126,23 +131,27 @@ fn start(twin: Twin, actor: &Actor, stop: CancellationToken) -> (Network, Faults
     (network, faults)
 }
 
-/// For each round, what the client has seen, and how many handlers still run.
+/// Runs a script. For each round, returns what the client observed and how many handlers are still running.
 async fn play(twin: Twin, script: &[Round]) -> Vec<(Vec<Seen>, usize)> {
     let actor = Actor::new(script.iter().flat_map(|round| round.calls.clone()).collect());
     let stop = CancellationToken::new();
     let (network, faults) = start(twin, &actor, stop.clone());
+
     let (channel, mut numbers, mut all) = (tonic_client::channel(network, ADDRESS), 0.., Vec::new());
+
     for round in script {
         let [to_server, to_client] = [round.request_rate, round.reply_rate]
             .map(|rate| rate.map_or(Traffic::Delay(DELAY), Traffic::Limit));
         faults.set(Direction::ToServer, to_server);
-        // A client that does other work reads nothing, and so answers no pings.
+
+        // Simulate a busy client, which reads nothing and therefore does not answer pings.
         let freeze = async |length| {
             faults.set(Direction::ToClient, Traffic::Hold);
             sleep(length).await;
             faults.set(Direction::ToClient, to_client);
         };
         freeze(round.pause_before).await;
+
         let events = async {
             sleep(SECOND / 4).await;
             if round.shuts_down {
@@ -152,10 +161,12 @@ async fn play(twin: Twin, script: &[Round]) -> Vec<(Vec<Seen>, usize)> {
                 freeze(round.pause_within).await;
             }
         };
+
         let calls =
             round.calls.iter().zip(&mut numbers).map(|(call, number)| observe(&channel, call, number));
         let (seen, ()) = tokio::join!(join_all(calls), events);
-        // Long enough for the rest of a cancelled call to leave a slow link.
+
+        // Give the remaining data from any cancelled call time to drain from a slow link.
         faults.set(Direction::ToServer, Traffic::Delay(DELAY));
         faults.set(Direction::ToClient, Traffic::Delay(DELAY));
         sleep(SECOND / 5).await;
@@ -177,7 +188,7 @@ async fn observe(channel: &Channel, call: &Call, number: u64) -> Seen {
     seen
 }
 
-/// Returns the trailers.
+/// Makes the call, records its headers and replies in `seen`, and returns its trailers.
 async fn perform(
     channel: &Channel,
     call: &Call,
@@ -191,15 +202,18 @@ async fn perform(
         }
         Text { text: "q".repeat(len), number }
     });
+
     let mut request = Request::new(requests);
     if call.has_token {
         request.metadata_mut().insert("token", 1.into());
     }
     call.deadline.inspect(|deadline| request.set_timeout(*deadline));
+
     let mut client = tonic::client::Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
     client.ready().await.unwrap();
     let codec = ProstCodec::<Text, Text>::default();
     let response = client.streaming(request, call.kind.path().parse().unwrap(), codec).await?;
+
     seen.headers = Some(entries(response.metadata()));
     let mut replies = response.into_inner();
     while let Some(reply) = replies.message().await? {
@@ -208,7 +222,7 @@ async fn perform(
     Ok(replies.trailers().await?.unwrap_or_default())
 }
 
-/// Leaves out the headers that the guide lists as different.
+/// Formats the metadata for comparison, omitting the headers that the guide lists as different.
 fn entries(metadata: &MetadataMap) -> Vec<String> {
     let is_compared = |key: &str| !["date", "content-length", "grpc-accept-encoding"].contains(&key);
     let mut entries: Vec<_> = metadata.as_ref().iter().filter(|(key, _)| is_compared(key.as_str())).collect();
@@ -216,7 +230,7 @@ fn entries(metadata: &MetadataMap) -> Vec<String> {
     entries.iter().map(|(key, value)| format!("{key}: {}", abridge(value.as_bytes()))).collect()
 }
 
-/// The start of a value, its length and a checksum.
+/// Summarizes a value as its first 60 bytes, its length and a checksum.
 fn abridge(value: &[u8]) -> String {
     let sum = value.iter().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(*byte)));
     format!("{} ({} bytes, {sum:x})", value[..value.len().min(60)].escape_ascii(), value.len())

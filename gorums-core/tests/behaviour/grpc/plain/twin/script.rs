@@ -1,4 +1,5 @@
-//! Scripts for the twins. Handlers act at whole seconds, and all other events lie between them, so no outcome depends on a tie.
+//! Scripts to run against both servers. Handlers act only on whole seconds and all other events happen in
+//! between, so no outcome depends on the order of simultaneous events.
 
 use std::time::Duration;
 
@@ -11,19 +12,19 @@ use tonic::metadata::MetadataValue;
 
 use crate::grpc::plain::SECOND;
 
-/// More than the limit of either server for requests.
+/// A message size that exceeds both servers' request limits.
 const HUGE: usize = 5 << 20;
 
-/// Calls that start together. The next round starts when they have ended.
+/// A group of calls that start together. The next round starts once they have all ended.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Round {
     pub(super) calls: Vec<Call>,
     pub(super) pause_before: Duration,
     pub(super) pause_within: Duration,
-    /// The bytes per second of a slow link.
+    /// The link's bandwidth in bytes per second, if it is limited.
     pub(super) request_rate: Option<u32>,
     pub(super) reply_rate: Option<u32>,
-    /// The server is told to shut down just after the calls have started.
+    /// Whether the server starts shutting down just after the calls have started.
     pub(super) shuts_down: bool,
 }
 
@@ -31,7 +32,7 @@ pub(super) struct Round {
 pub(super) enum Kind {
     Unary,
     Stream,
-    /// The handler returns at once, and a task of its own sends the replies.
+    /// The handler returns immediately, and a spawned task sends the replies.
     SpawnedStream,
     Upload,
 }
@@ -46,7 +47,7 @@ impl Kind {
     }
 }
 
-/// What the client and the handler of a call do.
+/// Describes how the client and the handler behave during one call.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) kind: Kind,
@@ -54,15 +55,15 @@ pub(super) struct Call {
     pub(super) requests: u64,
     pub(super) request_len: usize,
     pub(super) request_gap: Duration,
-    /// The handler of an upload answers after this many requests, if it gets them.
+    /// An upload handler replies after reading this many requests, or when the upload ends.
     pub(super) requests_read: usize,
-    /// The time before each reply, and before a failure.
+    /// The delay before each reply or failure.
     pub(super) work: Duration,
-    /// The replies of a stream.
+    /// The number of replies in a streaming call.
     pub(super) replies: u64,
     pub(super) reply_len: usize,
     pub(super) header_len: usize,
-    /// It follows the replies of a stream, and replaces any other reply.
+    /// The error to return, either after a stream's replies or instead of a single reply.
     pub(super) failure: Option<Failure>,
     pub(super) panics: bool,
     pub(super) deadline: Option<Duration>,
@@ -96,7 +97,7 @@ pub(super) struct Failure {
     text: &'static str,
     text_repeats: usize,
     details_len: usize,
-    /// Whether the details are an encoded `google.rpc.Status`, as is the convention.
+    /// Whether the details follow the convention of holding an encoded `google.rpc.Status`.
     has_typed_details: bool,
     metadata_len: usize,
 }
@@ -123,7 +124,8 @@ impl Failure {
     }
 }
 
-/// A value of this length, and with it a repeated key and a binary one. Empty for 0.
+/// Returns metadata with a value of length `len`, a repeated key and a binary key, or an empty map if `len`
+/// is 0.
 pub(super) fn metadata(len: usize) -> MetadataMap {
     let mut metadata = MetadataMap::new();
     if len > 0 {
@@ -160,7 +162,9 @@ impl Dice {
             let pause_within = self.one_of(&[0, 0, 2, 20, 100]) * SECOND;
             return Round { calls: self.calls(), pause_before, pause_within, ..Round::default() };
         }
-        // The servers share a slow link among calls in different ways, so the only timers here are those that no transfer meets.
+
+        // The two servers divide a slow link among calls differently, so these rounds avoid timers that could
+        // interrupt a transfer.
         let (rate, len) = (Some(self.one_of(&[8_000, 25_000, 125_000])), self.one_of(&[100_000, 900_000]));
         let call = Call { cancel_after: None, deadline: None, work: Duration::ZERO, ..self.call() };
         let call = Call { request_len: 0, reply_len: 0, request_gap: Duration::ZERO, ..call };
@@ -168,6 +172,7 @@ impl Dice {
             let calls = vec![Call { request_len: len, ..call }];
             return Round { calls, pause_before, request_rate: rate, ..Round::default() };
         }
+
         let calls = vec![Call { reply_len: len, deadline: self.chance(0.5).then_some(4 * SECOND), ..call }];
         Round { calls, pause_before, reply_rate: rate, ..Round::default() }
     }
@@ -182,6 +187,7 @@ impl Dice {
             self.chance(0.25).then(|| self.one_of(&[0, 1, 3]) * SECOND + Duration::from_millis(millis))
         };
         let (deadline, cancel_after) = (timer(500), timer(750));
+
         Call {
             kind,
             deadline,
@@ -195,13 +201,14 @@ impl Dice {
             replies: self.one_of(&[0, 1, 4]),
             reply_len: if self.chance(0.02) { HUGE } else { self.one_of(&[0, 10, 20_000, 300_000]) },
             header_len: self.one_of(&[0, 0, 10, 10_000]),
-            // A task cannot end its stream with an error, as `Updates` sends only replies.
+            // A spawned task cannot end its stream with an error, because `Updates` can only send replies.
             failure: (kind != Kind::SpawnedStream && self.chance(0.3)).then(|| self.failure()),
             panics: false,
         }
     }
 
-    /// At most one part is long, because tonic's client takes 16 KiB of trailers.
+    /// Generates a failure with at most one long field, because tonic's client accepts only 16 KiB of
+    /// trailers.
     fn failure(&mut self) -> Failure {
         let short = Failure {
             code: Code::from_i32(self.0.random_range(1..=16)),
@@ -221,7 +228,7 @@ impl Dice {
     }
 }
 
-/// A short script for each difference that the law has found.
+/// Returns a short regression script for each difference that the random tests have found.
 pub(super) fn once_different() -> Vec<(&'static str, Vec<Round>)> {
     let round = |call| Round { calls: vec![call], ..Round::default() };
     let unary = Call::default;
@@ -230,6 +237,7 @@ pub(super) fn once_different() -> Vec<(&'static str, Vec<Round>)> {
     let watch = Call { work: 100 * SECOND, cancel_after: Some(SECOND), ..stream() };
     let slow = |call| vec![Round { reply_rate: Some(25_000), ..round(call) }];
     let deadline = Some(SECOND * 3 / 2);
+
     vec![
         ("an idle client", vec![round(unary()), Round { pause_before: 60 * SECOND, ..round(unary()) }]),
         (

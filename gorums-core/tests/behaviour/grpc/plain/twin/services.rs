@@ -1,4 +1,4 @@
-//! One service that acts out a script, written for tonic and for gorums as a user of each would.
+//! A service that follows a script, implemented idiomatically for both tonic and gorums.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::common::{Text, spawn};
 
 type Replies = BoxStream<'static, Result<Text, Status>>;
 
-/// A request has the number of its call.
+/// The scripted service. Each request carries the index of its call in `calls`.
 #[derive(Clone)]
 pub(super) struct Actor {
     calls: Arc<[Call]>,
@@ -48,18 +48,20 @@ impl Actor {
     }
 
     async fn work(&self, call: &Call) {
-        // Nobody drops a spawned task, and the servers tell it at different times that its caller has gone.
+        // Spawned tasks are not counted: they are never dropped, and the two servers notify them of a
+        // cancellation at different times.
         let _running = (call.kind != Kind::SpawnedStream).then(|| self.running.token());
         if !call.work.is_zero() {
             sleep(call.work).await;
         }
     }
 
-    /// Reads the requests of a unary call or an upload, and replies with their number.
+    /// Reads the requests of a unary call or an upload, and replies with how many it read.
     async fn answer(&self, requests: BoxStream<'_, Result<Text, Status>>) -> Result<(Call, Text), Status> {
         let (first, rest) = requests.into_future().await;
         let call = self.call(&first.ok_or_else(|| Status::invalid_argument("no request"))??);
         let rest: Vec<_> = rest.take(call.requests_read - 1).try_collect().await?;
+
         self.work(&call).await;
         if call.panics {
             std::panic::resume_unwind(Box::new("told to panic"));
@@ -68,15 +70,17 @@ impl Actor {
         call.failure.map_or(Ok((call, reply)), |failure| Err(failure.status()))
     }
 
-    /// The replies of a stream, or the error with which it fails at once.
+    /// Returns the replies for a streaming call, or an error if the call fails immediately.
     fn replies(&self, request: &Text) -> Result<(Call, Replies), Status> {
         let call = self.call(request);
         if let Some(failure) = call.failure.filter(|_| call.replies == 0 && call.work.is_zero()) {
             return Err(failure.status());
         }
+
         let len = call.reply_len;
         let replies = (0..call.replies).map(move |number| Ok(Text { text: "r".repeat(len), number }));
         let items = stream::iter(replies.chain(call.failure.map(|failure| Err(failure.status()))));
+
         let (actor, of_items) = (self.clone(), call.clone());
         let items = items.then(move |item| {
             let (actor, call) = (actor.clone(), of_items.clone());
@@ -98,6 +102,7 @@ impl Service for Actor {
         static STREAM: Method<Text, Text> = Method::prost("twin.Actor.Stream", CallType::StreamingQuorumCall);
         static UPLOAD: UploadMethod<Text, Text> =
             UploadMethod::with_codec::<Prost>("twin.Actor.Upload", CallType::Upload);
+
         let actor = &Arc::new(self);
         methods.two_way(&UNARY, actor, async |actor, ctx, request| {
             add_headers(&ctx, actor.answer(once(request)).await?)
@@ -131,7 +136,7 @@ impl NamedService for Actor {
     const NAME: &'static str = "twin.Actor";
 }
 
-/// As tonic generates it, inside an interceptor that checks the token.
+/// Mirrors tonic's generated code, wrapped in an interceptor that checks the token.
 impl tower_service::Service<http::Request<Body>> for Actor {
     type Response = http::Response<Body>;
     type Error = Infallible;
@@ -143,10 +148,12 @@ impl tower_service::Service<http::Request<Body>> for Actor {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let (actor, mut grpc) = (self.clone(), Grpc::new(ProstCodec::<Text, Text>::default()));
+
         Box::pin(async move {
             if let Err(status) = check_token(request.headers()) {
                 return Ok(status.into_http());
             }
+
             let (actor, path) = (&actor, request.uri().path());
             Ok(if path == Kind::Unary.path() {
                 let unary = |request: Request<Text>| actor.answer(once(request.into_inner())).map(respond);
@@ -174,6 +181,7 @@ fn spawn_if_told((call, mut replies): (Call, Replies)) -> (Call, impl Stream<Ite
     if call.kind != Kind::SpawnedStream {
         return (call, replies);
     }
+
     let (sender, mut receiver) = mpsc::channel(1);
     spawn(async move {
         while let Some(reply) = replies.next().await
