@@ -19,10 +19,10 @@ const CALLS: usize = 48;
 /// More calls than fit in a Tokio worker's local run queue.
 const MANY_CALLS: usize = 400;
 /// The number of finished replies that may still be in flight when another handler starts computing.
-const REPLIES_ON_THEIR_WAY: usize = 8;
+const REPLIES_IN_FLIGHT: usize = 8;
 /// Enough relays to exceed [`TIMEOUT`] if each of them slept for 50 ms in turn.
 const RELAYS: usize = 600;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[gorums_macros::service(crate = "::gorums_core")]
 trait Ledger {
@@ -72,7 +72,7 @@ impl Node {
         let needed = (self.computed.fetch_add(1, SeqCst) + 1).saturating_sub(lead as usize);
 
         let (answered, changed) = &self.answered;
-        let waited = changed.wait_timeout_while(answered.lock().unwrap(), PATIENCE, |count| *count < needed);
+        let waited = changed.wait_timeout_while(answered.lock().unwrap(), TIMEOUT, |count| *count < needed);
         if waited.unwrap().1.timed_out() {
             // Unblock the other handlers, so that they do not all wait for the timeout.
             self.record_answer(MANY_CALLS);
@@ -133,13 +133,11 @@ impl Ledger for Node {
         let (finished, changed) = &self.answered;
         let is_late = tokio::task::block_in_place(|| {
             self.held_baton.lock().unwrap().take();
-            changed
-                .wait_timeout_while(finished.lock().unwrap(), PATIENCE, |count| *count < RELAYS)
-                .unwrap()
-                .1
-                .timed_out()
+            let waited =
+                changed.wait_timeout_while(finished.lock().unwrap(), TIMEOUT, |count| *count < RELAYS);
+            waited.unwrap().1.timed_out()
         });
-        if is_late { Err(Status::aborted("the other handlers have slept")) } else { Ok(()) }
+        if is_late { Err(Status::aborted("the other handlers slept")) } else { Ok(()) }
     }
 }
 
@@ -163,7 +161,7 @@ impl Setup {
     }
 
     async fn connect(&self) -> gorums_core::Node {
-        let builder = Configuration::builder().nodes([self.address]).timeout(3 * PATIENCE);
+        let builder = Configuration::builder().nodes([self.address]).timeout(3 * TIMEOUT);
         builder.connect().await.unwrap().nodes()[0].clone()
     }
 
@@ -171,10 +169,10 @@ impl Setup {
     /// parked.
     async fn settled(&self, handlers: usize) {
         let metrics = self.server.as_ref().unwrap().metrics();
-        let sleeps = |worker| metrics.worker_park_unpark_count(worker) % 2 == 1;
+        let is_parked = |worker| metrics.worker_park_unpark_count(worker) % 2 == 1;
         let is_settled =
-            || self.node.started.load(SeqCst) == handlers && (0..metrics.num_workers()).all(sleeps);
-        soon("all handlers wait", PATIENCE, is_settled).await;
+            || self.node.started.load(SeqCst) == handlers && (0..metrics.num_workers()).all(is_parked);
+        soon("all handlers are waiting", TIMEOUT, is_settled).await;
     }
 }
 
@@ -185,13 +183,13 @@ impl Drop for Setup {
 }
 
 #[tokio::test]
-async fn replies_leave_while_other_handlers_of_their_client_compute() {
+async fn replies_are_sent_while_other_handlers_for_the_same_client_compute() {
     for watches in [0, 16] {
         let setup = Setup::new(2).await;
         let client = setup.connect().await;
 
         let _watches: Vec<_> = (0..watches).map(|_| client.watch().send()).collect();
-        let calls: Vec<_> = (0..CALLS).map(|_| client.verify(REPLIES_ON_THEIR_WAY as u64).send()).collect();
+        let calls: Vec<_> = (0..CALLS).map(|_| client.verify(REPLIES_IN_FLIGHT as u64).send()).collect();
         setup.settled(CALLS + watches).await;
 
         let node = setup.node.clone();
@@ -209,13 +207,13 @@ async fn replies_leave_while_other_handlers_of_their_client_compute() {
 }
 
 #[tokio::test]
-async fn replies_leave_although_their_writer_stands_behind_the_handlers_in_the_run_queue() {
+async fn replies_are_sent_when_the_writer_is_behind_handlers_in_the_run_queue() {
     for (threads, calls) in [(1, CALLS), (2, CALLS), (1, MANY_CALLS), (2, MANY_CALLS)] {
         let setup = Setup::new(threads).await;
         let client = setup.connect().await;
 
         let call = async |_| {
-            let result = client.verify_with_actor(REPLIES_ON_THEIR_WAY as u64).await;
+            let result = client.verify_with_actor(REPLIES_IN_FLIGHT as u64).await;
             setup.node.record_answer(1);
             result
         };
@@ -229,17 +227,18 @@ async fn replies_leave_although_their_writer_stands_behind_the_handlers_in_the_r
 }
 
 #[tokio::test]
-async fn open_watches_and_long_polls_keep_no_reply_behind_the_handlers_of_other_clients() {
+async fn open_watches_and_long_polls_do_not_delay_replies_behind_busy_handlers() {
     for is_long_poll in [false, true] {
         let setup = Setup::new(2).await;
-        let (client, other) = (setup.connect().await, setup.connect().await);
+        let client = setup.connect().await;
+        let other = setup.connect().await;
 
         let (long_polls, watches) = if is_long_poll { (16, 0) } else { (0, 16) };
         let _long_polls: Vec<_> = (0..long_polls).map(|_| client.long_poll().send()).collect();
         let _watches: Vec<_> = (0..watches).map(|_| client.watch().send()).collect();
         let busy: Vec<_> = (0..CALLS).map(|_| other.verify(0).send()).collect();
         let commit = client.commit().send();
-        setup.settled(CALLS + 17).await;
+        setup.settled(CALLS + long_polls + watches + 1).await;
 
         setup.node.may_commit.notify_one();
         commit.await.unwrap();
@@ -251,7 +250,7 @@ async fn open_watches_and_long_polls_keep_no_reply_behind_the_handlers_of_other_
 }
 
 #[tokio::test]
-async fn handlers_do_not_sleep_for_a_writer_that_a_handler_blocks() {
+async fn handlers_do_not_wait_for_a_writer_that_another_handler_blocks() {
     let setup = Setup::new(2).await;
     let client = setup.connect().await;
     *setup.node.held_baton.lock().unwrap() = setup.node.baton.clone().try_lock_owned().ok();

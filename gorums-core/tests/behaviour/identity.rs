@@ -34,7 +34,8 @@ impl Names {
     }
 
     fn client(&self) -> ConfigurationBuilder {
-        let (aliases, network) = (self.aliases.clone(), self.network.from("client"));
+        let aliases = self.aliases.clone();
+        let network = self.network.from("client");
         let connect = move |name: Arc<str>| {
             network.connect(aliases.lock().unwrap().get(&*name).map_or(name, |at| (*at).into()))
         };
@@ -51,7 +52,7 @@ fn handled(service: &Test) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_addresses_of_one_server_are_no_majority() {
+async fn two_addresses_for_one_server_do_not_form_a_majority() {
     for key in [0, 1] {
         let names = Names::default();
         let (service, _) = names.serve("a", 1, Server::builder());
@@ -73,7 +74,7 @@ async fn two_addresses_of_one_server_are_no_majority() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_moves_during_a_call_counts_once() {
+async fn server_that_changes_address_during_a_call_counts_once() {
     for restarts in [false, true] {
         let names = Names::default();
         names.serve("x", 1, member(1));
@@ -96,7 +97,7 @@ async fn a_server_that_moves_during_a_call_counts_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_server_handles_nothing_and_the_error_names_both() {
+async fn wrong_server_handles_no_requests_and_error_names_both_identities() {
     let names = Names::default();
     let (service, _) = names.serve("x", 3, member(3).cluster_id(B));
 
@@ -110,13 +111,12 @@ async fn a_wrong_server_handles_nothing_and_the_error_names_both() {
             let error = nodes.nodes()[0].unicast(&NOTE, text("x")).order_key(key).await.err();
             let error =
                 error.unwrap_or(nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(key).await.unwrap_err());
-            assert!(matches!(error.kind(), NodeErrorKind::Unavailable) && !error.is_ambiguous());
+            assert!(matches!(error.kind(), NodeErrorKind::Unavailable));
+            assert!(!error.is_ambiguous());
 
             let error = format!("{error:#}");
-            assert!(
-                error.contains(&expected) && error.contains(&format!("to node 3 of cluster {B}")),
-                "{error}"
-            );
+            assert!(error.contains(&expected), "{error}");
+            assert!(error.contains(&format!("to node 3 of cluster {B}")), "{error}");
         }
     }
 
@@ -124,7 +124,7 @@ async fn a_wrong_server_handles_nothing_and_the_error_names_both() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn positions_and_labels_are_no_claims() {
+async fn positional_ids_and_labels_are_not_checked_against_the_server() {
     let names = Names::default();
     names.serve("x", 3, member(3).cluster_id(B));
 
@@ -133,12 +133,13 @@ async fn positions_and_labels_are_no_claims() {
     {
         let nodes = client.connect().await.unwrap();
         let server = nodes.nodes()[0].with_order_key(1).identity().unwrap();
-        assert_eq!((server.node_id(), server.cluster_id()), (NodeId::new(3), Some(B)));
+        assert_eq!(server.node_id(), NodeId::new(3));
+        assert_eq!(server.cluster_id(), Some(B));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_answer_does_not_choose_the_cluster() {
+async fn first_reply_does_not_determine_the_cluster() {
     let names = Names::default();
     names.serve("b", 9, member(3).cluster_id(B));
     let nodes = names.client().nodes(["a1", "a2", "b"]).timeout(30 * SECOND).connect_lazy().unwrap();
@@ -157,7 +158,7 @@ async fn the_first_answer_does_not_choose_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ids_that_are_learned_later_apply_to_open_streams() {
+async fn cluster_ids_set_later_apply_to_open_streams() {
     for (server_first, cluster) in [(true, A), (false, A), (true, B), (false, B)] {
         let names = Names::default();
         let (service, server) = names.serve("x", 1, member(1));

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 /// The events that interceptors have recorded.
 type Log = Arc<Mutex<Vec<String>>>;
 
-fn taken(log: &Log) -> Vec<String> {
+fn take_log(log: &Log) -> Vec<String> {
     std::mem::take(&mut *log.lock().unwrap())
 }
 
@@ -26,7 +26,7 @@ async fn one_server(
 }
 
 /// Returns an interceptor that logs each call and its outcome.
-fn noting(log: &Log) -> impl gorums_core::Interceptor + use<> {
+fn logging(log: &Log) -> impl gorums_core::Interceptor + use<> {
     let log = log.clone();
     move |call: ServerCall, next: Next| {
         let log = log.clone();

@@ -12,7 +12,7 @@ fn write(configuration: &Configuration, number: u64) -> QuorumCall<Text, Text> {
 }
 
 /// Starts three nodes and blocks all traffic to the last one until it is lagging.
-async fn with_one_that_lags() -> (Cluster, Configuration) {
+async fn with_lagging_node() -> (Cluster, Configuration) {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     write(&configuration, 0).all().await.unwrap();
@@ -28,37 +28,39 @@ async fn with_one_that_lags() -> (Cluster, Configuration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_lags_is_asked_when_another_one_is_skipped_or_fails() {
-    let (cluster, configuration) = with_one_that_lags().await;
+async fn lagging_node_is_used_when_another_is_skipped_or_fails() {
+    let (cluster, configuration) = with_lagging_node().await;
     cluster.faults(3).set_both(Traffic::Forward);
 
-    let but_one = |request: &Text, node: &Node| (node.id() != 1).then(|| request.clone());
-    configuration.quorum_call(&ECHO, text("x")).map_request(but_one).majority().await.unwrap();
-    let fails_at_one = || configuration.quorum_call(&ECHO, text("fail:1")).majority();
-    // The first call finds out.
-    let _ = fails_at_one().await;
+    let skip_node1 = |request: &Text, node: &Node| (node.id() != 1).then(|| request.clone());
+    configuration.quorum_call(&ECHO, text("x")).map_request(skip_node1).majority().await.unwrap();
+
+    // The first call discovers that node 1 is failing, so the second one also uses node 3.
+    let fail_on_node1 = || configuration.quorum_call(&ECHO, text("fail:1")).majority();
+    let _ = fail_on_node1().await;
     assert_eq!(configuration.node(3).unwrap().state(), NodeState::Lagging);
-    fails_at_one().await.unwrap();
+    fail_on_node1().await.unwrap();
 
     drop(configuration);
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_straggler_that_lags_fails_at_once() {
-    let (cluster, configuration) = with_one_that_lags().await;
+async fn lagging_straggler_fails_immediately() {
+    let (cluster, configuration) = with_lagging_node().await;
 
     let call = configuration.quorum_call(&ECHO, text("hang:2")).first();
     let (_, mut stragglers) = call.with_stragglers().await.unwrap();
-    let missed = stragglers.next().now_or_never().expect("it does not wait for node 2").unwrap();
-    assert!(matches!(missed.result.unwrap_err().kind(), NodeErrorKind::Lagging) && missed.node == 3);
+    let missed = stragglers.next().now_or_never().expect("should not wait for node 2").unwrap();
+    assert!(matches!(missed.result.unwrap_err().kind(), NodeErrorKind::Lagging));
+    assert_eq!(missed.node, 3);
 
     drop((stragglers, configuration));
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn stragglers_that_are_dropped_still_get_the_request() {
+async fn dropped_stragglers_still_receive_the_request() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     write(&configuration, 0).all().await.unwrap();
@@ -68,7 +70,7 @@ async fn stragglers_that_are_dropped_still_get_the_request() {
         drop(write(&configuration, number).majority().with_stragglers().await.unwrap());
     }
 
-    assert!(configuration.node(3).unwrap().stats().queue.queued > 0, "some are not sent yet");
+    assert!(configuration.node(3).unwrap().stats().queue.queued > 0, "some requests should still be queued");
 
     cluster.faults(3).set_both(Traffic::Forward);
     write(&configuration, 100).all().await.unwrap();
@@ -81,7 +83,7 @@ async fn stragglers_that_are_dropped_still_get_the_request() {
 /// Two of the three nodes are always reachable, but one of them is still lagging when another stops
 /// responding.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_lags_is_asked_when_another_one_is_silent() {
+async fn lagging_node_is_used_when_another_stops_responding() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     write(&configuration, 0).all().await.unwrap();
@@ -104,7 +106,7 @@ async fn a_node_that_lags_is_asked_when_another_one_is_silent() {
     assert!(start.elapsed() < 100 * MS, "{:?}", start.elapsed());
 
     cluster.faults(2).set_both(Traffic::Forward);
-    soon("an ordinary node again", 10 * SECOND, || state() == NodeState::Connected).await;
+    soon("node 3 catches up", 10 * SECOND, || state() == NodeState::Connected).await;
     write(&configuration, 1_001).all().await.unwrap();
     for node in nodes {
         assert!(node.seen.numbers.lock().unwrap().is_sorted(), "node {}", node.id);
@@ -115,7 +117,7 @@ async fn a_node_that_lags_is_asked_when_another_one_is_silent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn closing_does_not_wait_for_a_node_that_lags() {
+async fn close_does_not_wait_for_a_lagging_node() {
     let (mut cluster, _nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     configuration.wait_connected().await.unwrap();
@@ -128,7 +130,7 @@ async fn closing_does_not_wait_for_a_node_that_lags() {
         }
         cluster.faults(3).set_both(Traffic::Forward);
         if caught_up {
-            soon("an ordinary node again", 10 * SECOND, || !lags()).await;
+            soon("node 3 catches up", 10 * SECOND, || !lags()).await;
         }
     }
 
@@ -141,7 +143,7 @@ async fn closing_does_not_wait_for_a_node_that_lags() {
 /// G5: the error lists a node that received the request but has not replied, even though the call fails
 /// regardless of its reply.
 #[tokio::test(start_paused = true)]
-async fn a_call_that_fails_names_the_node_that_is_still_at_work() {
+async fn failed_call_lists_the_node_that_has_not_replied() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     write(&configuration, 0).all().await.unwrap();
@@ -167,7 +169,7 @@ async fn a_call_that_fails_names_the_node_that_is_still_at_work() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lag_with_any_order_key_shows_in_the_state_of_the_node() {
+async fn node_state_reflects_lag_on_any_order_key() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     write(&configuration, 0).order_key(1).all().await.unwrap();

@@ -9,16 +9,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
 use crate::common::{ECHO, OnNode, Test, spawn, text};
 
 /// The frame type of an HTTP/2 `DATA` frame.
+const DATA_FRAME: u8 = 0;
+/// The frame type of a lean frame.
+const LEAN_FRAME: u8 = 0xf6;
 
 /// Echoes enough data to exceed the windows of two order keys, and returns the types of the large frames that
 /// the server sent.
 async fn frames_with_replies(server: gorums_core::ServerBuilder) -> BTreeSet<u8> {
-    let ((client, near), (far, accepted)) = (duplex(64 << 10), duplex(64 << 10));
+    let (client, near) = duplex(64 << 10);
+    let (far, accepted) = duplex(64 << 10);
     let incoming = futures_util::stream::iter([Ok(accepted)]);
     spawn(server.add_service(Test::new(1)).serve_with_incoming(incoming));
 
     // Relay traffic in both directions, and record the frame types from the server.
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (split(near), split(far));
+    let (mut from_client, mut to_client) = split(near);
+    let (mut from_server, mut to_server) = split(far);
     spawn(async move { copy(&mut from_client, &mut to_server).await });
     let mut kinds = BTreeSet::new();
     let listen = async {
@@ -35,21 +40,22 @@ async fn frames_with_replies(server: gorums_core::ServerBuilder) -> BTreeSet<u8>
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
 
-    let (node, long) = (configuration.node(1).unwrap(), "x".repeat(1 << 20));
+    let node = configuration.node(1).unwrap();
+    let long = "x".repeat(1 << 20);
     let calls = (0..12).map(|call| node.rpc(&ECHO, text(&long)).order_key(call % 2));
     tokio::select! {
-        () = listen => panic!("the server has closed"),
+        () = listen => panic!("the server closed the connection"),
         replies = futures_util::future::try_join_all(calls) => drop(replies.unwrap()),
     }
     kinds
 }
 
 #[tokio::test(start_paused = true)]
-async fn replies_come_in_lean_frames_by_default() {
-    assert_eq!(frames_with_replies(Server::builder()).await, [0xf6].into());
+async fn replies_use_lean_frames_by_default() {
+    assert_eq!(frames_with_replies(Server::builder()).await, [LEAN_FRAME].into());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_can_keep_to_plain_http2() {
-    assert_eq!(frames_with_replies(Server::builder().lean_frames(false)).await, [0].into());
+async fn server_can_disable_lean_frames() {
+    assert_eq!(frames_with_replies(Server::builder().lean_frames(false)).await, [DATA_FRAME].into());
 }

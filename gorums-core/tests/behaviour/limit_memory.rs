@@ -58,7 +58,7 @@ async fn large_requests_stay_within_max_concurrent_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn so_do_those_to_the_own_node() {
+async fn large_local_requests_stay_within_max_concurrent_requests() {
     const BLOCK_LEN: usize = 1 << 20;
     let methods = Methods::from(DiskServer::new(())).max_concurrent_handlers("limit.Disk.Write", 4);
     let nodes = Configuration::builder().local_node(1, methods).connect_lazy().unwrap();
@@ -72,7 +72,7 @@ async fn so_do_those_to_the_own_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_request_that_waits_does_not_keep_its_receive_buffer() {
+async fn small_waiting_request_does_not_retain_its_receive_buffer() {
     let server = |_| {
         Server::builder().add_service(DiskServer::new(())).max_concurrent_handlers("limit.Disk.Inspect", 1)
     };

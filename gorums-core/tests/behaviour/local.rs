@@ -63,23 +63,24 @@ impl Local for () {
 }
 
 /// Returns a configuration with a local node and a remote node that run the same service.
-async fn here_and_elsewhere() -> Configuration {
+async fn local_and_remote() -> Configuration {
     let (address, _) = spawn_tcp(Server::builder().add_service(LocalServer::new(()))).await;
     Configuration::builder().local_node(1, LocalServer::new(())).node(2, address).connect().await.unwrap()
 }
 
 #[tokio::test]
-async fn calls_to_the_own_node_are_not_encoded() {
-    let configuration = here_and_elsewhere().await;
-    let (here, elsewhere) = (&configuration.nodes()[0], &configuration.nodes()[1]);
+async fn local_calls_are_not_encoded() {
+    let configuration = local_and_remote().await;
+    let local = &configuration.nodes()[0];
+    let remote = &configuration.nodes()[1];
     let text = || Counted("text".to_owned());
 
     for _ in 0..3 {
-        assert_eq!(here.echo(text()).await.unwrap(), text());
+        assert_eq!(local.echo(text()).await.unwrap(), text());
     }
     assert_eq!(ENCODED.load(SeqCst), 0);
 
-    elsewhere.echo(text()).await.unwrap();
+    remote.echo(text()).await.unwrap();
     assert_eq!(ENCODED.swap(0, SeqCst), 2, "a request and a reply");
 
     let mut note = MetadataMap::new();
@@ -97,14 +98,14 @@ async fn calls_to_the_own_node_are_not_encoded() {
             assert_eq!(reply.0, format!("text {written} true"), "node {node}");
         }
     }
-    assert_eq!(ENCODED.load(SeqCst), 4, "two requests for the other node, and its two replies");
+    assert_eq!(ENCODED.load(SeqCst), 4, "two requests to the remote node, and its two replies");
 
     // Errors and size limits work as they do for a remote node.
-    let refused = here.echo(Counted("refuse".to_owned())).await.unwrap_err();
+    let refused = local.echo(Counted("refuse".to_owned())).await.unwrap_err();
     assert!(matches!(refused.kind(), NodeErrorKind::Status(status) if status.code() == Code::Aborted));
 
     let long = Counted("x".repeat(5 << 20));
-    for node in [here, elsewhere] {
+    for node in [local, remote] {
         let too_long = node.echo(long.clone()).await.unwrap_err();
         assert!(
             matches!(too_long.kind(), NodeErrorKind::Status(status) if status.code() == Code::OutOfRange)
@@ -112,19 +113,19 @@ async fn calls_to_the_own_node_are_not_encoded() {
     }
 
     // A separately generated client can use its own message types.
-    assert_eq!(here.rpc(&OTHER_ECHO, "text".to_owned()).await.unwrap(), "text");
+    assert_eq!(local.rpc(&OTHER_ECHO, "text".to_owned()).await.unwrap(), "text");
 }
 
 #[tokio::test]
-async fn a_local_handler_hears_that_its_caller_has_gone() {
+async fn local_handler_is_notified_of_cancellation() {
     let test = Test::new(1);
     let configuration = Configuration::builder().local_node(1_u32, test.clone()).connect_lazy().unwrap();
 
     let call = configuration.nodes()[0].rpc(&ECHO, text("hang")).timeout(Duration::from_secs(3600)).send();
-    eventually("seen", || test.seen.texts.lock().unwrap().len() == 1).await;
+    eventually("the handler starts", || test.seen.texts.lock().unwrap().len() == 1).await;
 
     drop(call);
-    eventually("the handler is told", || test.seen.cancelled.load(SeqCst) == 1).await;
+    eventually("the handler is cancelled", || test.seen.cancelled.load(SeqCst) == 1).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use crate::common::{ECHO, OnNode, Test, spawn, text};
 const CALLS: usize = 500;
 
 #[tokio::test(start_paused = true)]
-async fn callers_run_between_portions_and_no_reply_is_lost_with_the_connection() {
+async fn callers_run_between_batches_and_received_replies_survive_a_reset() {
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Test::new(1))).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
@@ -19,7 +19,8 @@ async fn callers_run_between_portions_and_no_reply_is_lost_with_the_connection()
     let faults = cluster.faults(1).clone();
     faults.set(Direction::ToClient, Traffic::Hold);
     let callers = (0..CALLS).map(|_| {
-        let (node, faults) = (configuration.nodes()[0].clone(), faults.clone());
+        let node = configuration.nodes()[0].clone();
+        let faults = faults.clone();
         spawn(async move {
             node.rpc(&ECHO, text("x")).await.unwrap();
             // All the replies arrived together, so resetting the connection must not lose any.

@@ -24,9 +24,10 @@ fn ids(view: &View) -> Vec<u32> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_go_on_while_members_are_replaced() {
+async fn calls_continue_while_members_are_replaced() {
     let mut world = World::start();
-    let (caller, operator) = (world.members(), world.members());
+    let caller = world.members();
+    let operator = world.members();
 
     assert_eq!(caller.view().epoch(), 0);
     caller.call(|nodes| nodes.quorum_call(&ECHO, text("a"))).majority().await.unwrap();
@@ -38,12 +39,14 @@ async fn calls_go_on_while_members_are_replaced() {
 
     world.join(4);
     let view = operator.change(Change::replace(2, 4, address(4)), SECOND).await.unwrap();
-    assert_eq!((view.epoch(), ids(&view), view.is_changing()), (3, vec![1, 3, 4], false));
+    assert_eq!(view.epoch(), 3);
+    assert_eq!(ids(&view), [1, 3, 4]);
+    assert!(!view.is_changing());
 
     world.crash(2);
     caller.call(|nodes| nodes.quorum_call(&ECHO, text("b"))).majority().await.unwrap();
     assert_eq!(views.next().await.unwrap(), view);
-    assert_eq!(caller.configuration().node(1), Some(&first), "its connection stays");
+    assert_eq!(caller.configuration().node(1), Some(&first), "node 1 should keep its connection");
     assert_eq!(operator.refresh().await.unwrap(), view);
 }
 
@@ -64,7 +67,7 @@ async fn balanced_calls_are_spread_over_the_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_of_another_epoch_are_not_handled() {
+async fn requests_from_another_epoch_are_not_handled() {
     let world = World::start();
     let members = world.members();
     members.refresh().await.unwrap();
@@ -74,18 +77,21 @@ async fn requests_of_another_epoch_are_not_handled() {
     let error = old.quorum_call(&ECHO, text("old")).all().await.unwrap_err();
 
     let refused = error.nodes().iter().filter(|error| error.node() != 2);
-    assert!(refused.clone().count() > 0 && refused.clone().all(|error| !error.is_ambiguous()), "{error}");
+    assert!(refused.clone().count() > 0, "{error}");
+    assert!(refused.clone().all(|error| !error.is_ambiguous()), "{error}");
     let handled = world.handled("old");
-    assert_eq!((handled[0], handled[2]), (0, 0));
+    assert_eq!(handled[0], 0);
+    assert_eq!(handled[2], 0);
 }
 
 /// Node 3 missed the change, so it handles the request in the old view. The other nodes reject the request at
 /// first, and the call then continues with four members.
 #[tokio::test(start_paused = true)]
-async fn a_reply_counts_after_the_members_have_changed() {
+async fn reply_from_the_old_view_still_counts_after_a_change() {
     for (method, times) in [(&ECHO, 1), (&SAFE, 2)] {
         let mut world = World::start();
-        let (caller, operator) = (world.members(), world.members());
+        let caller = world.members();
+        let operator = world.members();
         caller.refresh().await.unwrap();
 
         world.crash(3);
@@ -97,15 +103,16 @@ async fn a_reply_counts_after_the_members_have_changed() {
         let call = caller.call(|nodes| nodes.quorum_call(method, text("once")));
         let all = call.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap();
         assert_eq!(all.len(), 4);
-        assert_eq!(world.handled("once"), [1, 1, times, 1], "an idempotent call starts anew");
+        assert_eq!(world.handled("once"), [1, 1, times, 1], "only an idempotent call should start over");
     }
 }
 
 /// The stragglers include both the node that had already failed and the node that replied late.
 #[tokio::test(start_paused = true)]
-async fn stragglers_are_told_after_the_result() {
+async fn stragglers_are_reported_after_the_result() {
     let mut world = World::start();
-    let (join, members) = (world.join(4), world.members());
+    let join = world.join(4);
+    let members = world.members();
     members.change(join, SECOND).await.unwrap();
     world.crash(1);
 
@@ -114,7 +121,8 @@ async fn stragglers_are_told_after_the_result() {
     let (replies, stragglers) = call.decide_with_stragglers(rule).await.unwrap();
 
     let late: Vec<_> = stragglers.collect().await;
-    assert_eq!((replies.len(), late.len()), (2, 2));
+    assert_eq!(replies.len(), 2);
+    assert_eq!(late.len(), 2);
     let failed: Vec<_> =
         late.iter().filter(|reply| reply.result.is_err()).map(|reply| reply.node.get()).collect();
     assert_eq!(failed, [1]);
@@ -123,9 +131,10 @@ async fn stragglers_are_told_after_the_result() {
 /// Without this wait, a request that started in the old view could still count there after the data had been
 /// copied.
 #[tokio::test(start_paused = true)]
-async fn a_change_waits_for_requests_that_are_being_handled() {
+async fn change_waits_for_running_requests() {
     let world = World::start();
-    let (caller, operator) = (world.members(), world.members());
+    let caller = world.members();
+    let operator = world.members();
     caller.refresh().await.unwrap();
 
     let start = Instant::now();
@@ -138,7 +147,7 @@ async fn a_change_waits_for_requests_that_are_being_handled() {
 }
 
 /// Gives the member a transfer function that needs a reply from every node.
-fn asks_all(member: Member) -> Member {
+fn transfer_from_all(member: Member) -> Member {
     member.transfer(async |members: Members| {
         let all = members.call(|nodes| nodes.quorum_call(&SAFE, text("copy")));
         all.decide(|view| gather(view.quorums(Quorum::All))).await.map(drop)
@@ -147,9 +156,10 @@ fn asks_all(member: Member) -> Member {
 
 /// Node 3 is still handling a write that counts in the old view when the other nodes move to the new one.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_finds_what_is_still_written_in_an_older_view() {
-    let mut world = World::start_with(asks_all);
-    let (caller, operator) = (world.members(), world.members());
+async fn transfer_waits_for_writes_still_running_in_the_old_view() {
+    let mut world = World::start_with(transfer_from_all);
+    let caller = world.members();
+    let operator = world.members();
     caller.refresh().await.unwrap();
 
     let start = Instant::now();
@@ -165,10 +175,11 @@ async fn a_transfer_finds_what_is_still_written_in_an_older_view() {
 /// This could deadlock, because the transfer waits for the handler while the handler's call needs the same
 /// node.
 #[tokio::test(start_paused = true)]
-async fn a_handler_can_call_the_members_during_a_transfer() {
-    let world = World::start_with(asks_all);
-    // Node 1 makes the change.
-    let (caller, operator) = (world.members(), world.members_from([1]));
+async fn handler_can_call_the_members_during_a_transfer() {
+    let world = World::start_with(transfer_from_all);
+    // Only node 1 is a seed for the operator, so node 1 drives the change.
+    let caller = world.members();
+    let operator = world.members_from([1]);
     caller.refresh().await.unwrap();
 
     let coordinated = caller.configuration().only([1]).quorum_call(&COORDINATE, text("nested")).send();
@@ -179,7 +190,7 @@ async fn a_handler_can_call_the_members_during_a_transfer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_teach_nodes_that_are_behind() {
+async fn callers_send_the_new_view_to_outdated_nodes() {
     let mut world = World::start();
     let members = world.members();
 
@@ -203,7 +214,7 @@ async fn callers_teach_nodes_that_are_behind() {
 /// Not every caller sends view updates. The calls in this test do not, so the node has to fetch the view
 /// itself.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_behind_asks_the_others() {
+async fn outdated_node_fetches_the_view_from_other_members() {
     let mut world = World::start();
     let members = world.members();
 
@@ -243,15 +254,15 @@ impl QuorumRule<Text> for AnyFailure {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_of_another_epoch_is_not_answered() {
+async fn wrong_epoch_rejection_is_not_passed_to_the_rule() {
     let world = World::start();
-    let call = world.members_from([1]);
-    let call = call.call(|nodes| nodes.quorum_call(&ECHO, text("a"))).decide(|_| AnyFailure);
-    assert!(call.await.is_err(), "every node has succeeded");
+    let members = world.members_from([1]);
+    let call = members.call(|nodes| nodes.quorum_call(&ECHO, text("a"))).decide(|_| AnyFailure);
+    assert!(call.await.is_err(), "the rule should see only successes");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_is_requested_again_waits_for_its_transfer() {
+async fn repeated_change_waits_for_the_running_transfer() {
     let transfers = Arc::new(AtomicUsize::new(0));
     let counts = transfers.clone();
     let mut world = World::start_with(move |member| {
@@ -277,7 +288,7 @@ async fn a_change_that_is_requested_again_waits_for_its_transfer() {
 }
 
 /// Returns the call options that make a call keep waiting for a node that is down.
-fn patient_options() -> [CallOptions; 2] {
+fn waiting_options() -> [CallOptions; 2] {
     [CallOptions::new().retry(Retry::until_deadline()), CallOptions::new().wait_for_ready(true)]
 }
 
@@ -289,9 +300,9 @@ async fn operator_with(world: &World, options: CallOptions) -> Members {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_is_down_does_not_hold_up_a_change() {
+async fn crashed_member_does_not_block_a_change() {
     for (options, down) in
-        patient_options().into_iter().flat_map(|options| [1, 2, 3].map(|id| (options.clone(), id)))
+        waiting_options().into_iter().flat_map(|options| [1, 2, 3].map(|id| (options.clone(), id)))
     {
         let mut world = World::start();
         let operator = operator_with(&world, options).await;
@@ -305,7 +316,7 @@ async fn a_member_that_is_down_does_not_hold_up_a_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_answers_but_never_begins_does_not_hold_up_a_change() {
+async fn member_that_never_starts_the_change_does_not_block_it() {
     for stuck in 1..=3 {
         let mut world = World::start();
         world.crash(stuck);
@@ -329,30 +340,34 @@ async fn a_member_that_answers_but_never_begins_does_not_hold_up_a_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_patient_change_waits_for_members_until_its_timeout() {
-    for options in patient_options() {
+async fn retrying_change_waits_for_members_until_its_timeout() {
+    for options in waiting_options() {
         let mut world = World::start();
-        let (operator, join) = (operator_with(&world, options).await, world.join(4));
+        let operator = operator_with(&world, options).await;
+        let join = world.join(4);
         (1..=3).for_each(|id| world.crash(id));
         sleep(SECOND).await;
 
         let start = Instant::now();
         let error = operator.change(join.clone(), 3 * SECOND).await.unwrap_err();
-        assert_eq!((start.elapsed(), error.kind()), (3 * SECOND, QuorumErrorKind::DeadlineExceeded));
-        assert!(error.nodes().len() == 3 && !error.is_ambiguous(), "{error:#}");
+        assert_eq!(start.elapsed(), 3 * SECOND);
+        assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+        assert_eq!(error.nodes().len(), 3, "{error:#}");
+        assert!(!error.is_ambiguous(), "{error:#}");
 
         let restart = async {
             sleep(SECOND).await;
             (2..=3).for_each(|id| world.run(id, &address(id)));
         };
-        assert_eq!(ids(&tokio::join!(operator.change(join, 60 * SECOND), restart).0.unwrap()), [1, 2, 3, 4]);
+        let (changed, ()) = tokio::join!(operator.change(join, 60 * SECOND), restart);
+        assert_eq!(ids(&changed.unwrap()), [1, 2, 3, 4]);
     }
 }
 
 /// Starting late would be unsafe, because another caller may have made and reverted the same change in the
 /// meantime.
 #[tokio::test(start_paused = true)]
-async fn a_change_does_not_begin_after_its_caller_has_gone() {
+async fn change_does_not_start_after_its_caller_gives_up() {
     let mut world = World::start();
     let members = world.members();
     let join = world.join(4);
@@ -366,7 +381,7 @@ async fn a_change_does_not_begin_after_its_caller_has_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_changes_at_once_one_comes_first() {
+async fn concurrent_changes_are_serialized() {
     let mut world = World::start();
     (4..=7).for_each(|id| drop(world.join(id)));
     let operators = [world.members(), world.members()];
@@ -384,13 +399,15 @@ async fn of_two_changes_at_once_one_comes_first() {
 
     // Two joins do not conflict, so both succeed.
     let (first, second) = both([6, 7].map(|id| Change::join(id, address(id)))).await;
-    assert!(first.is_ok() && second.is_ok(), "{first:?} {second:?}");
+    assert!(first.is_ok(), "{first:?} {second:?}");
+    assert!(second.is_ok(), "{first:?} {second:?}");
     let members = ids(&operators[0].refresh().await.unwrap());
-    assert!(members.len() == 5 && members.ends_with(&[6, 7]), "{members:?}");
+    assert_eq!(members.len(), 5, "{members:?}");
+    assert!(members.ends_with(&[6, 7]), "{members:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn anybody_can_finish_a_change_or_take_it_back() {
+async fn interrupted_change_can_be_finished_or_reverted() {
     let broken = Arc::new(AtomicBool::new(true));
     let is_broken = broken.clone();
     let mut world = World::start_with(move |member| {
@@ -407,13 +424,16 @@ async fn anybody_can_finish_a_change_or_take_it_back() {
     assert!(error.to_string().contains("no space"), "{error}");
 
     let view = members.refresh().await.unwrap();
-    assert!(view.is_changing() && view.next_members().count() == 4, "{view:?}");
+    assert!(view.is_changing(), "{view:?}");
+    assert_eq!(view.next_members().count(), 4, "{view:?}");
     members.call(|nodes| nodes.quorum_call(&ECHO, text("goes on"))).majority().await.unwrap();
 
     // The change can be reverted even though the joining node has crashed.
     world.crash(4);
     let view = members.change(Change::leave(4), SECOND).await.unwrap();
-    assert_eq!((view.epoch(), ids(&view), view.is_changing()), (3, vec![1, 2, 3], false));
+    assert_eq!(view.epoch(), 3);
+    assert_eq!(ids(&view), [1, 2, 3]);
+    assert!(!view.is_changing());
 
     // Another member can finish an interrupted change after node 1 crashes.
     let join = world.join(5);
@@ -421,11 +441,12 @@ async fn anybody_can_finish_a_change_or_take_it_back() {
     broken.store(false, SeqCst);
     world.crash(1);
     let view = members.change(join, SECOND).await.unwrap();
-    assert_eq!((ids(&view), view.is_changing()), (vec![1, 2, 3, 5], false));
+    assert_eq!(ids(&view), [1, 2, 3, 5]);
+    assert!(!view.is_changing());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_was_taken_back_does_not_begin_again() {
+async fn reverted_change_does_not_restart() {
     let slow = |_| async {
         sleep(SECOND).await;
         Ok::<_, String>(())
@@ -434,11 +455,11 @@ async fn a_change_that_was_taken_back_does_not_begin_again() {
     let operators = [world.members(), world.members()];
     let join = world.join(4);
 
-    let takes_back = async {
+    let revert = async {
         sleep(SECOND / 2).await;
         operators[1].change(Change::leave(4), 9 * SECOND).await
     };
-    let (joined, left) = tokio::join!(operators[0].change(join, 9 * SECOND), takes_back);
+    let (joined, left) = tokio::join!(operators[0].change(join, 9 * SECOND), revert);
 
     let error = joined.unwrap_err().to_string();
     assert!(error.contains("taken back"), "{error}");
@@ -466,7 +487,7 @@ async fn use_last_ballot(members: &Configuration, epoch: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_member_without_a_ballot_blocks_no_change() {
+async fn one_member_with_exhausted_ballots_does_not_block_a_change() {
     for stuck in 1..=3 {
         let world = World::start();
         let operator = world.members();
@@ -474,41 +495,46 @@ async fn one_member_without_a_ballot_blocks_no_change() {
         use_last_ballot(&operator.configuration().only([stuck]), epoch).await;
 
         let view = operator.change(Change::leave(stuck), 10 * SECOND).await.unwrap();
-        assert!(ids(&view).len() == 2 && !ids(&view).contains(&stuck), "{view:?}");
+        assert_eq!(ids(&view).len(), 2, "{view:?}");
+        assert!(!ids(&view).contains(&stuck), "{view:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_says_that_no_ballot_is_left() {
+async fn change_fails_when_ballots_are_exhausted() {
     let world = World::start();
     let operator = world.members();
     let epoch = operator.refresh().await.unwrap().epoch();
     use_last_ballot(&operator.configuration(), epoch).await;
 
     let error = operator.change(Change::leave(3), 10 * SECOND).await.unwrap_err();
-    assert!(error.to_string().contains("the highest possible ballot") && !error.is_transient(), "{error}");
+    assert!(error.to_string().contains("the highest possible ballot"), "{error}");
+    assert!(!error.is_transient(), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_change_follows_the_last_epoch() {
-    // Only a faulty peer or a damaged disk can bring such a view. The epoch is its first field.
-    let (mut last, mut field) = (founders(), Vec::new());
+async fn change_fails_when_epochs_are_exhausted() {
+    // Overwrite the epoch, which is the view's first field. Only a faulty peer or a corrupt disk could
+    // produce this view.
+    let mut last = founders();
+    let mut field = Vec::new();
     prost::encoding::uint64::encode(1, &u64::MAX, &mut field);
     prost::Message::merge(&mut last, &field[..]).unwrap();
 
-    let world = World::found(last, |member| member);
+    let world = World::with_first_view(last, |member| member);
     let members = world.members();
 
     let error = members.change(Change::leave(3), 10 * SECOND).await.unwrap_err();
-    assert!(error.to_string().contains("the highest possible epoch") && !error.is_transient(), "{error}");
-    assert_eq!(
-        members.refresh().await.map(|view| (view.epoch(), ids(&view))).unwrap(),
-        (u64::MAX, vec![1, 2, 3])
-    );
+    assert!(error.to_string().contains("the highest possible epoch"), "{error}");
+    assert!(!error.is_transient(), "{error}");
+
+    let view = members.refresh().await.unwrap();
+    assert_eq!(view.epoch(), u64::MAX);
+    assert_eq!(ids(&view), [1, 2, 3]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_whose_quorums_would_not_meet_are_refused() {
+async fn rejects_change_that_breaks_quorum_intersection() {
     let mut world = World::start_with(|member| member.quorums(Quorum::Threshold(2)));
     let members = world.members();
     let join = world.join(4);
@@ -524,7 +550,7 @@ async fn members_whose_quorums_would_not_meet_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_have_to_meet_writes_but_writes_need_not_meet() {
+async fn read_quorums_must_intersect_write_quorums_but_writes_may_be_disjoint() {
     let quorums = |member: Member| member.read_write_quorums(Quorum::Threshold(3), Quorum::Threshold(2));
     let mut world = World::start_with(quorums);
     let members = world.members();
@@ -538,7 +564,7 @@ async fn reads_have_to_meet_writes_but_writes_need_not_meet() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_does_not_answer_cannot_join() {
+async fn unreachable_node_cannot_join() {
     let world = World::start();
     let members = world.members();
     for (address, reason) in
@@ -551,23 +577,25 @@ async fn a_node_that_does_not_answer_cannot_join() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_can_move_to_a_new_address() {
+async fn member_can_move_to_a_new_address() {
     let mut world = World::start();
-    let (caller, operator) = (world.members(), world.members());
+    let caller = world.members();
+    let operator = world.members();
     caller.refresh().await.unwrap();
 
     world.crash(2);
     world.run(2, "elsewhere:1");
 
     let view = operator.change(Change::join(2, "elsewhere:1"), SECOND).await.unwrap();
-    assert_eq!((view.epoch(), ids(&view)), (2, vec![1, 2, 3]));
+    assert_eq!(view.epoch(), 2);
+    assert_eq!(ids(&view), [1, 2, 3]);
 
     let all = caller.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
     assert_eq!(all.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap().len(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_can_take_the_address_of_one_that_has_gone() {
+async fn replacement_node_can_reuse_the_old_address() {
     let mut world = World::start();
     let members = world.members();
     world.crash(2);
@@ -582,7 +610,7 @@ async fn a_node_can_take_the_address_of_one_that_has_gone() {
 
 /// The new node lacks the old member's stored data, which other nodes rely on.
 #[tokio::test(start_paused = true)]
-async fn a_node_does_not_answer_for_the_member_that_had_its_address() {
+async fn node_cannot_reply_for_the_member_that_had_its_address() {
     let mut world = World::start();
     let members = world.members();
     world.crash(2);
@@ -593,25 +621,28 @@ async fn a_node_does_not_answer_for_the_member_that_had_its_address() {
 
     let call = members.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
     let error = call.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap_err().to_string();
-    assert!(error.contains("expected node 2") && error.contains("leads to node 5"), "{error}");
+    assert!(error.contains("expected node 2"), "{error}");
+    assert!(error.contains("leads to node 5"), "{error}");
 }
 
 /// A member's new address must lead to the same node, because the system depends on that node's data.
 #[tokio::test(start_paused = true)]
-async fn a_member_cannot_move_to_another_node() {
+async fn member_cannot_move_to_the_address_of_another_node() {
     let mut world = World::start();
     let members = world.members();
     world.join(4);
 
     let error = members.change(Change::join(2, address(4)), SECOND).await.unwrap_err().to_string();
-    assert!(error.contains("expected node 2") && error.contains("leads to node 4"), "{error}");
+    assert!(error.contains("expected node 2"), "{error}");
+    assert!(error.contains("leads to node 4"), "{error}");
     assert_eq!(members.refresh().await.unwrap(), founders());
 }
 
 /// If the foreign node could join, its view would have the highest epoch, and every member would adopt it.
 #[tokio::test(start_paused = true)]
-async fn a_node_of_another_system_cannot_join() {
-    let (mut world, mut other) = (World::start(), World::start());
+async fn node_from_another_system_cannot_join() {
+    let mut world = World::start();
+    let mut other = World::start();
     other.members().change(Change::leave(3), SECOND).await.unwrap();
     other.crash(1);
     world.hosts.insert(4, other.hosts.remove(&1).unwrap());
@@ -620,15 +651,13 @@ async fn a_node_of_another_system_cannot_join() {
     let join = world.join(4);
 
     let error = members.change(join, SECOND).await.unwrap_err().to_string();
-    assert!(
-        error.contains("expected node 4 of cluster") && error.contains("leads to node 4 of cluster"),
-        "{error}"
-    );
+    assert!(error.contains("expected node 4 of cluster"), "{error}");
+    assert!(error.contains("leads to node 4 of cluster"), "{error}");
     assert_eq!(members.refresh().await.unwrap(), founders());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_knows_that_it_was_one() {
+async fn initial_member_restores_the_first_view_from_storage() {
     let mut world = World::start();
     world.first = View::default();
     world.crash(1);
@@ -642,7 +671,7 @@ async fn a_founder_knows_that_it_was_one() {
 
 /// A node with empty storage has lost its promises and its data, which other nodes rely on.
 #[tokio::test(start_paused = true)]
-async fn a_node_without_its_storage_does_not_come_back() {
+async fn node_that_lost_its_storage_cannot_rejoin() {
     let mut world = World::start();
     let members = world.members();
     let join = world.join(4);
@@ -662,8 +691,8 @@ async fn a_node_without_its_storage_does_not_come_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_answers_before_there_are_members() {
-    let members = World::found(View::default(), |member| member).members();
+async fn calls_fail_before_the_system_has_members() {
+    let members = World::with_first_view(View::default(), |member| member).members();
     let error = members.call(|nodes| nodes.quorum_call(&ECHO, text("a"))).majority().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
     assert!(error.to_string().contains("not a member of a system yet"), "{error}");
@@ -674,7 +703,7 @@ async fn nobody_answers_before_there_are_members() {
 
 /// Each member is both a server and a caller, and calls itself through its local node.
 #[tokio::test(start_paused = true)]
-async fn a_symmetric_system_grows() {
+async fn symmetric_system_can_grow_and_shrink() {
     let network = Network::new();
     let mut systems = Vec::new();
     for id in 1..=4 {
@@ -699,7 +728,7 @@ async fn a_symmetric_system_grows() {
             "{system:?}"
         );
     }
-    assert_eq!(systems[3].1.configuration().node(4), Some(&own), "called within the process");
+    assert_eq!(systems[3].1.configuration().node(4), Some(&own), "node 4 should still be the local node");
 
     for (system, _) in &systems {
         system.server().wait_for_peers(|peers| peers.len() == 4).await.unwrap();
@@ -717,18 +746,18 @@ async fn a_symmetric_system_grows() {
 }
 
 #[test]
-fn a_file_keeps_what_was_saved_last() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let path = folder.join("state");
+fn file_storage_loads_the_last_saved_state() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let path = directory.join("state");
     assert_eq!(File::new(&path).load().unwrap(), None);
 
     for state in [&b"a longer state"[..], b"state"] {
         File::new(&path).save(state).unwrap();
         // A partial file left by an interrupted save is ignored.
-        std::fs::write(folder.join("state.new"), b"sta").unwrap();
+        std::fs::write(directory.join("state.new"), b"sta").unwrap();
         assert_eq!(File::new(&path).load().unwrap().as_deref(), Some(state));
     }
 
-    assert!(File::new(folder.join("nowhere/state")).save(b"").is_err());
+    assert!(File::new(directory.join("nowhere/state")).save(b"").is_err());
 }

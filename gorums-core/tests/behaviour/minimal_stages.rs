@@ -19,14 +19,15 @@ fn ids() -> impl Iterator<Item = NodeId> {
 
 /// Checks which of 12 nodes a staged quorum call and a staged `each` contact, when the highest ids are
 /// preferred.
-async fn asks(rule: impl QuorumRule<Text> + Clone, request: &str, expected: &[u64]) {
+async fn assert_contacts(rule: impl QuorumRule<Text> + Clone, request: &str, expected: &[u64]) {
     for is_each in [false, true] {
         let (mut cluster, services) = faulty(Transport::Memory, 12).await;
         let nodes = cluster.configuration().sorted_by(|node| Reverse(node.id()));
         // Give the first node a latency sample, which would put it last if nodes were ordered by latency.
         nodes.nodes()[0].rpc(&ECHO, text("warm")).await.unwrap();
 
-        let (stage, start) = (Stage::after(DELAY).in_order(), Instant::now());
+        let stage = Stage::after(DELAY).in_order();
+        let start = Instant::now();
         if is_each {
             nodes
                 .each(|node| node.rpc(&ECHO, text(request)))
@@ -48,20 +49,24 @@ async fn asks(rule: impl QuorumRule<Text> + Clone, request: &str, expected: &[u6
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_zones_take_two_nodes_and_a_failed_one_is_replaced_from_a_zone_that_helps() {
+async fn zone_rule_contacts_two_nodes_and_replaces_a_failed_one_from_a_needed_zone() {
     let two_zones = gather(Zones::new(ids().map(|id| (id, (id.get() - 1) / 4))).spread(2, 2));
-    asks(two_zones.clone(), "x", &[8, 12]).await;
-    asks(two_zones.clone(), "fail:8", &[7, 8, 12]).await;
-    asks(two_zones.and(threshold(3)).map(drop), "x", &[8, 11, 12]).await;
+    assert_contacts(two_zones.clone(), "x", &[8, 12]).await;
+    assert_contacts(two_zones.clone(), "fail:8", &[7, 8, 12]).await;
+    assert_contacts(two_zones.and(threshold(3)).map(drop), "x", &[8, 11, 12]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_rule_names_its_quorum() {
+async fn every_rule_contacts_a_minimal_quorum() {
     let same = |reply: &Text| reply.text.clone();
     let stakes = Weighted::new(ids().map(|id| (id, if id == 10 { 50 } else { 1 }))).needing(51);
-    asks(agreement_by(stakes, same), "x", &[10, 12]).await;
-    asks(matching_by(2, same).or(majority()), "x", &[11, 12]).await;
-    asks(per_set([0, 6].map(|from| (ids().skip(from).take(3), majority()))), "fail:3", &[1, 2, 3, 8, 9])
-        .await;
-    asks(threshold(11), "hang:12", &(1..=12).collect::<Vec<_>>()).await;
+    assert_contacts(agreement_by(stakes, same), "x", &[10, 12]).await;
+    assert_contacts(matching_by(2, same).or(majority()), "x", &[11, 12]).await;
+    assert_contacts(
+        per_set([0, 6].map(|from| (ids().skip(from).take(3), majority()))),
+        "fail:3",
+        &[1, 2, 3, 8, 9],
+    )
+    .await;
+    assert_contacts(threshold(11), "hang:12", &(1..=12).collect::<Vec<_>>()).await;
 }

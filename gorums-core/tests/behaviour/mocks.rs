@@ -38,8 +38,9 @@ fn nodes(size: u32) -> MockNodes<TestMock> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn they_answer_unimplemented_until_they_are_told() {
-    let (start, nodes) = (Instant::now(), nodes(3));
+async fn unconfigured_mock_returns_unimplemented() {
+    let start = Instant::now();
+    let nodes = nodes(3);
 
     let error = nodes.configuration().quorum_call(&ECHO, text("x")).all().await.unwrap_err();
     let status = error.nodes().iter().find_map(|error| error.status()).unwrap();
@@ -54,7 +55,7 @@ async fn they_answer_unimplemented_until_they_are_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn they_answer_as_they_are_told() {
+async fn mock_returns_the_configured_replies() {
     let nodes = nodes(3);
     let configuration = nodes.configuration();
     nodes[0].echo.replies(number(1));
@@ -66,7 +67,8 @@ async fn they_answer_as_they_are_told() {
         let replies = configuration.quorum_call(&ECHO, number(round)).send();
         let mut results: Vec<_> = replies
             .map(|reply| {
-                (reply.node.get(), reply.result.map_err(|e| e.status().map(Status::code)).map(|r| r.number))
+                let result = reply.result.map_err(|error| error.status().map(Status::code));
+                (reply.node.get(), result.map(|message| message.number))
             })
             .collect()
             .await;
@@ -90,9 +92,10 @@ async fn they_answer_as_they_are_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_method_that_hangs_holds_nothing_else_up() {
+async fn hung_request_does_not_block_later_requests() {
     let nodes = nodes(3);
-    let (start, configuration) = (Instant::now(), nodes.configuration());
+    let start = Instant::now();
+    let configuration = nodes.configuration();
     nodes[0].echo.replies(number(1));
     nodes[1].echo.hangs();
     let held = nodes[2].echo.hold();
@@ -112,7 +115,7 @@ async fn a_method_that_hangs_holds_nothing_else_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replies_come_in_the_order_in_which_they_are_released() {
+async fn held_replies_arrive_in_release_order() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let nodes = nodes(3);
         let configuration = nodes.configuration();
@@ -134,18 +137,18 @@ async fn replies_come_in_the_order_in_which_they_are_released() {
                 }
             }
 
-            let come: Vec<_> = replies.map(|reply| reply.result.unwrap().number as usize).collect().await;
+            let arrived: Vec<_> = replies.map(|reply| reply.result.unwrap().number as usize).collect().await;
             if released_before {
-                assert_eq!(come, order);
+                assert_eq!(arrived, order);
             } else {
-                assert_eq!(come.len(), 3);
+                assert_eq!(arrived.len(), 3);
             }
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_whose_hold_is_dropped_fails() {
+async fn dropping_a_hold_fails_its_request() {
     let nodes = nodes(1);
     drop(nodes[0].echo.hold());
     let error = nodes.configuration().nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
@@ -153,19 +156,19 @@ async fn a_request_whose_hold_is_dropped_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_given_up_is_over_for_the_mock_as_well() {
+async fn held_request_observes_cancellation() {
     let nodes = nodes(1);
     let mut held = nodes[0].echo.hold();
     let call = nodes.configuration().nodes()[0].rpc(&ECHO, text("x")).send();
     assert_eq!(held.request().await, text("x"));
 
     drop(call);
-    crate::common::within("the end of the call at the node", held.given_up()).await;
+    crate::common::within("the mock sees the cancellation", held.given_up()).await;
     held.release(Ok(number(1)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_way_calls_are_remembered_and_can_be_waited_for() {
+async fn one_way_calls_are_recorded_and_can_be_awaited() {
     let nodes = nodes(3);
     let (sender, mut done) = tokio::sync::mpsc::unbounded_channel();
     nodes[1].note.does(move |note| sender.send(note.number).unwrap());
@@ -183,7 +186,7 @@ async fn one_way_calls_are_remembered_and_can_be_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_reply_as_they_are_told() {
+async fn streaming_mock_returns_the_configured_replies() {
     let nodes = nodes(3);
     let configuration = nodes.configuration();
     nodes[0].count.replies([number(1), number(2)]);
@@ -192,19 +195,19 @@ async fn streams_reply_as_they_are_told() {
     nodes[2].count.fails(Status::data_loss("second"));
 
     let mut updates = configuration.streaming_call(&COUNT, number(9)).send();
-    let mut come = Vec::new();
+    let mut arrived = Vec::new();
     for _ in 0..3 {
-        come.push(updates.next().await.unwrap());
+        arrived.push(updates.next().await.unwrap());
     }
 
-    let of = |node, come: &[gorums_core::NodeReply<Text>]| -> Vec<_> {
-        let of_node = come.iter().filter(|reply| reply.node.get() == node);
-        of_node
+    let results_from = |node, arrived: &[gorums_core::NodeReply<Text>]| -> Vec<_> {
+        let from_node = arrived.iter().filter(|reply| reply.node.get() == node);
+        from_node
             .map(|reply| reply.result.as_ref().map(|r| r.number).map_err(|e| e.status().unwrap().code()))
             .collect()
     };
-    assert_eq!(of(1, &come), [Ok(1), Ok(2)]);
-    assert_eq!(of(2, &come), [Err(Code::Aborted)]);
+    assert_eq!(results_from(1, &arrived), [Ok(1), Ok(2)]);
+    assert_eq!(results_from(2, &arrived), [Err(Code::Aborted)]);
 
     held.send(number(30));
     assert_eq!(updates.next().await.unwrap().result.unwrap(), number(30));
@@ -214,9 +217,9 @@ async fn streams_reply_as_they_are_told() {
     assert!(updates.next().await.is_none());
 
     let again: Vec<_> = configuration.streaming_call(&COUNT, number(9)).send().collect().await;
-    assert_eq!(of(1, &again), [Ok(1), Ok(2)]);
-    assert_eq!(of(2, &again), [Ok(9)]);
-    assert_eq!(of(3, &again), [Err(Code::DataLoss)]);
+    assert_eq!(results_from(1, &again), [Ok(1), Ok(2)]);
+    assert_eq!(results_from(2, &again), [Ok(9)]);
+    assert_eq!(results_from(3, &again), [Err(Code::DataLoss)]);
 
     // A hung stream never ends, whereas dropping or failing a hold ends the stream with an error.
     nodes[0].count.hangs();
@@ -227,15 +230,15 @@ async fn streams_reply_as_they_are_told() {
 
     let call = configuration.streaming_call(&COUNT, number(9)).timeout(Duration::from_secs(1));
     let last: Vec<_> = call.send().collect().await;
-    assert_eq!(of(2, &last), [Err(Code::Cancelled)]);
-    assert_eq!(of(3, &last), [Ok(1), Err(Code::OutOfRange)]);
+    assert_eq!(results_from(2, &last), [Err(Code::Cancelled)]);
+    assert_eq!(results_from(3, &last), [Ok(1), Err(Code::OutOfRange)]);
     let hung = last.iter().find(|reply| reply.node.get() == 1).unwrap().result.as_ref().unwrap_err();
     assert!(matches!(hung.kind(), NodeErrorKind::DeadlineExceeded), "{hung}");
     assert_eq!(nodes[0].count.requests(), vec![number(9); 3]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_stopped_is_unavailable_until_it_is_started() {
+async fn stopped_node_is_unavailable_until_restarted() {
     let nodes = nodes(3);
     let configuration = nodes.configuration();
     let other = nodes.configure(|builder| builder.timeout(Duration::from_secs(1))).unwrap();
@@ -251,9 +254,9 @@ async fn a_node_that_is_stopped_is_unavailable_until_it_is_started() {
         nodes.stop(2).await;
         for configuration in [&configuration, &other] {
             let error = configuration.quorum_call(&ECHO, text("x")).all().await.unwrap_err();
-            let of_node = error.nodes().iter().find(|error| error.node() == 2).unwrap();
-            assert!(matches!(of_node.kind(), NodeErrorKind::Unavailable), "{of_node}");
-            assert!(!of_node.is_ambiguous());
+            let node_error = error.nodes().iter().find(|error| error.node() == 2).unwrap();
+            assert!(matches!(node_error.kind(), NodeErrorKind::Unavailable), "{node_error}");
+            assert!(!node_error.is_ambiguous());
             configuration.quorum_call(&ECHO, text("x")).majority().await.unwrap();
         }
 
@@ -274,7 +277,7 @@ async fn a_node_that_is_stopped_is_unavailable_until_it_is_started() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_in_flight_when_a_node_stopped_is_lost() {
+async fn stopping_a_node_fails_its_in_flight_calls() {
     let nodes = nodes(1);
     let mut held = nodes[0].echo.hold();
     let call = nodes.configuration().nodes()[0].rpc(&ECHO, text("x")).send();
@@ -287,7 +290,7 @@ async fn what_was_in_flight_when_a_node_stopped_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn links_have_faults() {
+async fn faults_can_be_injected_into_mock_links() {
     let nodes = nodes(1);
     nodes[0].echo.replies(number(1));
     nodes.faults(1).set_both(Traffic::Hold);
@@ -299,7 +302,7 @@ async fn links_have_faults() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_starts_while_its_link_is_faulty() {
+async fn node_can_start_while_its_link_is_faulty() {
     let nodes = nodes(1);
     nodes[0].echo.replies(number(1));
     let node = nodes.configuration().nodes()[0].clone();
@@ -308,7 +311,7 @@ async fn a_node_starts_while_its_link_is_faulty() {
             node.rpc(&ECHO, text("x")).await.unwrap();
             nodes.faults(1).set(direction, traffic);
             nodes.stop(1).await;
-            crate::common::within("the start", nodes.start(1)).await;
+            crate::common::within("the node starts", nodes.start(1)).await;
             nodes.faults(1).set_both(Traffic::Forward);
             nodes.configuration().wait_connected().await.unwrap();
         }
@@ -317,7 +320,7 @@ async fn a_node_starts_while_its_link_is_faulty() {
 
 /// Dropping `MockNodes` stops the nodes, even if a handler is still hung.
 #[tokio::test(start_paused = true)]
-async fn dropping_them_ends_them() {
+async fn dropping_mock_nodes_stops_their_tasks() {
     let before = tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let nodes = nodes(3);
     nodes[0].echo.hangs();
@@ -325,7 +328,7 @@ async fn dropping_them_ends_them() {
     nodes[0].echo.received(1).await;
 
     drop((nodes, call));
-    crate::common::eventually("the end of all tasks", || {
+    crate::common::eventually("all tasks end", || {
         tokio::runtime::Handle::current().metrics().num_alive_tasks() == before
     })
     .await;
@@ -340,7 +343,7 @@ async fn panic_of(future: impl Future<Output = ()> + Send + 'static) -> String {
 /// These panics would otherwise go unnoticed: a one-way call has no reply, and a quorum tolerates one failed
 /// node.
 #[tokio::test(start_paused = true)]
-async fn an_assertion_that_fails_in_a_mock_fails_the_test() {
+async fn failed_assertion_in_a_mock_fails_the_test() {
     let one_way = async {
         let nodes = nodes(3);
         nodes[1].note.does(|note| assert_eq!(note.number, 1, "wrong note"));
@@ -365,7 +368,7 @@ async fn an_assertion_that_fails_in_a_mock_fails_the_test() {
 
 /// If `received` returned earlier, a test could end before an assertion in the closure fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_has_been_received_when_its_closure_has_run() {
+async fn received_waits_until_the_closure_has_finished() {
     let nodes = nodes(1);
     let (starts, mut started) = tokio::sync::mpsc::unbounded_channel();
     let (ends, end) = std::sync::mpsc::channel();
@@ -377,7 +380,7 @@ async fn a_request_has_been_received_when_its_closure_has_run() {
     nodes.configuration().multicast(&NOTE, number(1)).send().unwrap();
     started.recv().await.unwrap();
     assert_eq!(nodes[0].note.calls(), 1);
-    assert!(nodes[0].note.received(1).now_or_never().is_none(), "the closure still runs");
+    assert!(nodes[0].note.received(1).now_or_never().is_none(), "the closure is still running");
 
     ends.send(()).unwrap();
     nodes[0].note.received(1).await;
@@ -385,7 +388,7 @@ async fn a_request_has_been_received_when_its_closure_has_run() {
 
 /// When a wait times out, the panic message lists the requests that did arrive, by method and node.
 #[tokio::test(start_paused = true)]
-async fn waiting_in_vain_tells_what_has_come() {
+async fn wait_timeout_lists_the_received_requests() {
     let nodes = nodes(2);
     let note = nodes[1].note.clone();
     let text_of = |what: &str| format!("waited 60s for {what} of test.Test.");
@@ -403,14 +406,14 @@ async fn waiting_in_vain_tells_what_has_come() {
     nodes.configuration().nodes()[1].unicast(&NOTE, number(7)).await.unwrap();
     note.received(1).await;
 
-    let came = "and only these have come:
+    let listing = "and only these have come:
 - test.Test.Echo at node 1 got 4, lately [Text { text: \"\", number: 2 }, Text { text: \"\", number: 3 }, \
                 Text { text: \"\", number: 4 }]
 - test.Test.Note at node 2 got 1: [Text { text: \"\", number: 7 }]";
     let waits = async move { note.received(2).await };
-    assert_eq!(panic_of(waits).await, text_of("2 requests") + "Note at node 2, " + came);
+    assert_eq!(panic_of(waits).await, text_of("2 requests") + "Note at node 2, " + listing);
 
     let mut held = nodes[1].echo.hold();
     let waits = async move { drop(held.request().await) };
-    assert_eq!(panic_of(waits).await, text_of("the held request") + "Echo at node 2, " + came);
+    assert_eq!(panic_of(waits).await, text_of("the held request") + "Echo at node 2, " + listing);
 }

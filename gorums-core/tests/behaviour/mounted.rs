@@ -69,7 +69,7 @@ fn bind() -> (TcpIncoming, SocketAddr) {
 }
 
 #[tokio::test]
-async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
+async fn members_are_identified_by_certificates_that_the_host_verified() {
     let ca = Ca::new("ca");
     let issued = |id: u32| ca.issue(&["127.0.0.1", &format!("gorums://node/{id}")]);
     let listeners = [bind(), bind()];
@@ -92,8 +92,8 @@ async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
 
     let second = systems[0].configuration().node(2).unwrap();
     for key in [0, 1] {
-        let told = within("a member", second.rpc(&WHO, ()).order_key(key)).await.unwrap();
-        assert_eq!(told, r#"Some(127.0.0.1) Some("gorums://node/1") None"#);
+        let reply = within("a member", second.rpc(&WHO, ()).order_key(key)).await.unwrap();
+        assert_eq!(reply, r#"Some(127.0.0.1) Some("gorums://node/1") None"#);
     }
 
     let stranger = Configuration::builder().node(2, addresses[1]).tls(ca.client_named(&["app"]));
@@ -112,7 +112,7 @@ async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn layers_of_the_host_admit_clients_and_describe_them() {
+async fn host_layers_can_authenticate_clients_and_attach_extensions() {
     let certificate = Ca::new("ca").issue(&["laptop"]).certificate;
     let der = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
     let layer = move |mut request: tonic::Request<()>| {
@@ -131,20 +131,21 @@ async fn layers_of_the_host_admit_clients_and_describe_them() {
 
     let (client, _stop, _) = in_memory(transport::Server::builder().add_service(service.clone()));
     let error = client.connect_lazy().unwrap().quorum_call(&WHO, ()).all().await.unwrap_err();
-    assert!(format!("{error:#}").contains("no token") && !error.is_ambiguous(), "{error:#}");
+    assert!(format!("{error:#}").contains("no token"), "{error:#}");
+    assert!(!error.is_ambiguous(), "{error:#}");
 
     let (client, _stop, _) = in_memory(transport::Server::builder().add_service(service));
     let mut metadata = gorums_core::MetadataMap::new();
     metadata.insert("token", 1.into());
     let nodes = client.metadata(metadata).connect().await.unwrap();
-    let told = nodes.quorum_call(&WHO, ()).all().await.unwrap();
-    assert_eq!(told, r#"Some(127.0.0.7) Some("laptop") Some("ada")"#);
+    let reply = nodes.quorum_call(&WHO, ()).all().await.unwrap();
+    assert_eq!(reply, r#"Some(127.0.0.7) Some("laptop") Some("ada")"#);
 }
 
 /// The client cannot treat a ping reply as acceptance: tonic answers pings automatically, and its settings
 /// resemble a Go node's.
 #[tokio::test(start_paused = true)]
-async fn a_client_is_not_connected_before_it_is_admitted() {
+async fn client_is_not_connected_until_it_is_admitted() {
     let server = Server::builder().on_connect(async |_| {
         sleep(SECOND).await;
         Err(Status::permission_denied("not you"))
@@ -155,7 +156,7 @@ async fn a_client_is_not_connected_before_it_is_admitted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_graceful_shutdown_of_the_host_alone_finishes_calls_and_ends_the_server() {
+async fn graceful_host_shutdown_finishes_calls_and_stops_the_server() {
     let mounted = Server::builder().add_service(Test::new(1)).mount().unwrap();
     let handle = mounted.handle();
     let (client, stop, serving) = in_memory(host(mounted));
@@ -175,16 +176,17 @@ async fn a_graceful_shutdown_of_the_host_alone_finishes_calls_and_ends_the_serve
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_its_shutdown_a_server_refuses_streams_although_its_host_goes_on() {
+async fn stopped_server_rejects_streams_while_its_host_keeps_running() {
     let mounted = Server::builder().add_service(Test::new(1)).mount().unwrap();
     mounted.handle().shutdown().await;
     let (client, _stop, _) = in_memory(host(mounted));
     let error = client.connect_lazy().unwrap().quorum_call(&ECHO, text("x")).all().await.unwrap_err();
-    assert!(format!("{error:#}").contains("shuts down") && !error.is_ambiguous(), "{error:#}");
+    assert!(format!("{error:#}").contains("shuts down"), "{error:#}");
+    assert!(!error.is_ambiguous(), "{error:#}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_busy_handler_stops_its_sender_and_learns_when_that_is_gone() {
+async fn busy_handler_applies_backpressure_and_is_cancelled_on_disconnect() {
     let test = Test::new(1);
     let (client, _stop, _) = in_memory(host(Server::builder().add_service(test.clone()).mount().unwrap()));
     let nodes = client.connect().await.unwrap();
@@ -210,7 +212,7 @@ async fn a_busy_handler_stops_its_sender_and_learns_when_that_is_gone() {
 /// The response must not advertise a window: version 0.1.1 clients that serve callbacks would reserve 1 MiB
 /// of it, which is all that tonic grants.
 #[tokio::test(start_paused = true)]
-async fn the_response_promises_no_window_and_other_requests_are_turned_away() {
+async fn response_advertises_no_window_and_non_grpc_requests_are_rejected() {
     let mounted = Server::builder().mount().unwrap();
     let ask = async |method: &str, kind: &str| {
         let request =
@@ -225,7 +227,7 @@ async fn the_response_promises_no_window_and_other_requests_are_turned_away() {
 }
 
 #[test]
-fn what_a_mounted_server_would_ignore_is_refused() {
+fn mount_rejects_settings_that_it_would_ignore() {
     let refusal = |server: ServerBuilder| server.mount().unwrap_err().to_string();
     assert!(refusal(Server::builder().tls(Ca::new("ca").mutual(&["a"]))).ends_with("set up TLS on the host"));
     assert!(refusal(Server::builder().health(&Health::new())).ends_with("add these to the host"));

@@ -78,7 +78,8 @@ struct World {
 /// Starts a client, an outer node that it calls, and an inner node that the outer node calls.
 async fn world() -> World {
     let (mut inner, tests) = faulty(Transport::Memory, 1).await;
-    let (errors, ended) = (Arc::<Mutex<Vec<_>>>::default(), Arc::<Notify>::default());
+    let errors = Arc::<Mutex<Vec<_>>>::default();
+    let ended = Arc::<Notify>::default();
     let forwarder =
         Forwarder { inner: connect(&mut inner).await, errors: errors.clone(), ended: ended.clone() };
     let mut outer = cluster_of(&[OuterServer::new(forwarder)]).await;
@@ -88,7 +89,7 @@ async fn world() -> World {
 
 /// G8: the inner node receives the outer caller's remaining time, even if the handler sets a longer timeout.
 #[tokio::test(start_paused = true)]
-async fn the_deadline_is_inherited() {
+async fn nested_call_inherits_the_deadline() {
     let world = world().await;
     let started = Instant::now();
 
@@ -110,7 +111,7 @@ async fn the_deadline_is_inherited() {
 
 /// G8: when the outer call is cancelled, the inner call ends and its handler is notified.
 #[tokio::test(start_paused = true)]
-async fn cancellation_is_inherited() {
+async fn nested_call_inherits_cancellation() {
     let world = world().await;
     for command in ["hang", "release,hang", "never"] {
         let calls_before = world.test.seen.texts.lock().unwrap().len();
@@ -118,7 +119,8 @@ async fn cancellation_is_inherited() {
         let call = world.client.call(text(command)).timeout(50 * SECOND).send();
 
         let seen = || {
-            let (texts, numbers) = (&world.test.seen.texts, &world.test.seen.numbers);
+            let texts = &world.test.seen.texts;
+            let numbers = &world.test.seen.numbers;
             texts.lock().unwrap().len() > calls_before || numbers.lock().unwrap().len() > numbers_before
         };
         while !seen() {
@@ -141,7 +143,7 @@ async fn cancellation_is_inherited() {
 /// G5: if a handler's nested call is lost, the handler's error is marked as ambiguous regardless of its code,
 /// and a non-idempotent call is not retried.
 #[tokio::test(start_paused = true)]
-async fn doubt_is_passed_on() {
+async fn ambiguity_propagates_to_the_outer_caller() {
     let mut world = world().await;
     let call = world.client.call(text("release,hang")).retry(Retry::up_to(3));
     let call = spawn(call.timeout(50 * SECOND).all().into_future());
@@ -152,13 +154,15 @@ async fn doubt_is_passed_on() {
     world.inner.stop(1).await;
     let error = call.await.unwrap().unwrap_err();
     assert_eq!(error.nodes()[0].status().unwrap().code(), Code::Unavailable, "{error}");
-    assert!(error.is_transient() && error.is_ambiguous(), "{error}");
-    assert_eq!(world.errors.lock().unwrap().len(), 1, "it was asked again");
+    assert!(error.is_transient(), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
+    assert_eq!(world.errors.lock().unwrap().len(), 1, "the call should not be retried");
 
     // A nested request that was never sent had no effect, so the outer call is retried.
     let call = world.client.call(text("x")).retry(Retry::up_to(3));
     let error = call.timeout(50 * SECOND).all().await.unwrap_err();
-    assert!(error.is_transient() && !error.is_ambiguous(), "{error}");
+    assert!(error.is_transient(), "{error}");
+    assert!(!error.is_ambiguous(), "{error}");
     assert_eq!(world.errors.lock().unwrap().len(), 1 + 3);
     world.finish().await;
 }
@@ -166,7 +170,7 @@ async fn doubt_is_passed_on() {
 /// No caller waits for a one-way handler or for detached work, so their nested calls use only their own
 /// deadlines.
 #[tokio::test(start_paused = true)]
-async fn what_nobody_waits_for_inherits_nothing() {
+async fn one_way_handlers_and_detached_work_do_not_inherit_the_deadline() {
     let world = world().await;
     world.client.note(text("x")).timeout(SECOND).all().await.unwrap();
     world.ended.notified().await;
@@ -210,7 +214,7 @@ fn ping_pong(release: bool) -> impl Service {
 }
 
 /// Returns a service that forwards each request back to its caller.
-fn asks_back() -> impl Service {
+fn calls_back() -> impl Service {
     answering(&ECHO, (), |_, ctx, request| async move {
         let caller = ctx.caller().ok_or_else(|| Status::internal("no caller"))?;
         Ok(caller.rpc(&ECHO, request).await?)
@@ -218,11 +222,11 @@ fn asks_back() -> impl Service {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_waits_for_its_own_stream_learns_how_to_release_it() {
+async fn callback_cycle_times_out_unless_the_handler_releases_its_turn() {
     for release in [true, false] {
         let mut cluster =
             Cluster::in_memory(1, move |_| Server::builder().add_service(ping_pong(release))).await;
-        let client = cluster.configure(|builder| builder.serve_callbacks(asks_back())).unwrap();
+        let client = cluster.configure(|builder| builder.serve_callbacks(calls_back())).unwrap();
         let node = client.node(1).unwrap();
 
         let started = Instant::now();
@@ -268,7 +272,7 @@ fn calls_itself(state: Arc<CallsItself>) -> impl Service {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_local_handler_that_calls_itself_learns_how_to_release() {
+async fn local_self_call_without_release_fails_with_a_hint() {
     for release in [true, false] {
         let error = Arc::<Mutex<String>>::default();
         let service = CallsItself {
@@ -288,11 +292,11 @@ async fn a_local_handler_that_calls_itself_learns_how_to_release() {
             assert_eq!(result.unwrap().text, "x");
         } else {
             assert_eq!(result.unwrap_err().kind(), QuorumErrorKind::Incomplete);
-            assert!(started.elapsed() < SECOND, "at once");
+            assert!(started.elapsed() < SECOND, "the call should fail immediately");
             let error = error.lock().unwrap().clone();
             assert!(error.contains("call `ctx.release()` first"), "{error}");
             assert!(error.contains("the handler of test.Test.Echo waits"), "{error}");
-            assert_eq!(service.depth.load(SeqCst), 1, "withdrawn");
+            assert_eq!(service.depth.load(SeqCst), 1, "the nested request should be withdrawn");
             configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
         }
 
@@ -327,7 +331,7 @@ impl Writer {
 /// G5: a successful write is still delivered to every node, including one that is temporarily down, even
 /// after the outer caller has cancelled.
 #[tokio::test(start_paused = true)]
-async fn a_write_that_has_succeeded_outlives_the_caller() {
+async fn successful_nested_write_outlives_the_outer_call() {
     for with_grace in [false, true] {
         let (mut inner, tests) = faulty(Transport::Memory, 3).await;
         let nodes = connect(&mut inner).await;
@@ -348,8 +352,8 @@ async fn a_write_that_has_succeeded_outlives_the_caller() {
         drop(call);
         tokio::time::sleep(SECOND).await;
         inner.start(3).await;
-        assert_eq!(within("the end", ended.recv()).await.unwrap(), "Ok(\"x\")");
-        eventually("the third node", || *tests[2].seen.texts.lock().unwrap() == ["x"]).await;
+        assert_eq!(within("the handler ends", ended.recv()).await.unwrap(), "Ok(\"x\")");
+        eventually("node 3 receives the write", || *tests[2].seen.texts.lock().unwrap() == ["x"]).await;
 
         drop(client);
         outer.finish().await;
@@ -374,7 +378,7 @@ fn calls_others(others: Configuration, own: Arc<std::sync::OnceLock<Configuratio
 
 /// A call is reported as a deadlock only if it waits for the turn that its own handler holds.
 #[tokio::test(start_paused = true)]
-async fn a_local_handler_that_keeps_its_turn_may_call_others() {
+async fn local_handler_can_call_other_nodes_without_releasing_its_turn() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let known = Arc::new(std::sync::OnceLock::new());
     let service = calls_others(cluster.configuration(), known.clone());

@@ -6,7 +6,7 @@ use gorums_core::testing::{Cluster, Traffic};
 use gorums_core::{NodeId, NodeState};
 
 #[tokio::test(start_paused = true)]
-async fn whoever_watches_hears_that_a_node_is_unreachable_and_that_it_is_back() {
+async fn state_stream_reports_outage_and_recovery() {
     let (mut cluster, _) = faulty(Transport::Memory, 2).await;
     let configuration = cluster.configuration();
     let node = configuration.node(2).unwrap();
@@ -25,7 +25,11 @@ async fn whoever_watches_hears_that_a_node_is_unreachable_and_that_it_is_back() 
     assert!(why.contains("node2:1"), "{why}");
 
     cluster.start(2).await;
-    assert_eq!(next().await, Some(NodeState::Connected), "once for the outage, however many dials failed");
+    assert_eq!(
+        next().await,
+        Some(NodeState::Connected),
+        "an outage is reported once, however many dials fail"
+    );
     assert!(node.connect_error().is_none());
 
     cluster.finish().await;
@@ -34,7 +38,7 @@ async fn whoever_watches_hears_that_a_node_is_unreachable_and_that_it_is_back() 
 }
 
 /// Collects node ids from the stream until it has been idle for a minute, and returns them sorted.
-async fn heard(connections: &mut (impl Stream<Item = NodeId> + Unpin)) -> Vec<u32> {
+async fn collect_ids(connections: &mut (impl Stream<Item = NodeId> + Unpin)) -> Vec<u32> {
     let mut nodes = Vec::new();
     while let Ok(Some(node)) = tokio::time::timeout(60 * SECOND, connections.next()).await {
         nodes.push(node.get());
@@ -44,29 +48,33 @@ async fn heard(connections: &mut (impl Stream<Item = NodeId> + Unpin)) -> Vec<u3
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_new_connection_is_heard_of_even_by_a_slow_reader() {
+async fn new_connections_are_reported_even_to_a_slow_reader() {
     let (mut cluster, _) = faulty(Transport::Memory, 2).await;
     let configuration = cluster.configuration();
     let mut connections = configuration.new_connections();
 
-    assert_eq!(heard(&mut connections).await, [0; 0], "the stream dials nobody");
+    assert_eq!(collect_ids(&mut connections).await, [0; 0], "watching should not trigger a dial");
     configuration.wait_connected().await.unwrap();
-    assert_eq!(heard(&mut connections).await, [1, 2]);
-    assert_eq!(heard(&mut configuration.new_connections()).await, [1, 2], "a late reader");
+    assert_eq!(collect_ids(&mut connections).await, [1, 2]);
+    assert_eq!(
+        collect_ids(&mut configuration.new_connections()).await,
+        [1, 2],
+        "a late reader should see existing connections"
+    );
 
     cluster.kill(2).await;
-    assert_eq!(heard(&mut connections).await, [0; 0], "failed dials are no connections");
+    assert_eq!(collect_ids(&mut connections).await, [0; 0], "failed dials should not be reported");
     cluster.start(2).await;
-    assert_eq!(heard(&mut connections).await, [2]);
+    assert_eq!(collect_ids(&mut connections).await, [2]);
 
     for _ in 0..2 {
         cluster.faults(1).reset();
         tokio::time::sleep(10 * SECOND).await;
     }
-    assert_eq!(heard(&mut connections).await, [1], "it was connected before, and is connected now");
+    assert_eq!(collect_ids(&mut connections).await, [1], "missed reconnects should be reported once");
 
     configuration.node(2).unwrap().rpc(&ECHO, text("hello")).order_key(3).await.unwrap();
-    assert_eq!(heard(&mut connections).await, [2], "the stream of another order key");
+    assert_eq!(collect_ids(&mut connections).await, [2], "a stream for another order key should be reported");
 
     drop(configuration);
     cluster.finish().await;
@@ -74,11 +82,11 @@ async fn each_new_connection_is_heard_of_even_by_a_slow_reader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_hears_of_connections_to_the_others_only() {
+async fn new_connections_exclude_the_local_node() {
     let test = crate::common::Test::new(1);
     let cluster = Cluster::of_systems(3, move |bound| bound.add_service(test.clone())).await;
     let mut connections = cluster.system(2).configuration().new_connections();
-    assert_eq!(heard(&mut connections).await, [1, 3]);
+    assert_eq!(collect_ids(&mut connections).await, [1, 3]);
     cluster.finish().await;
     assert_eq!(within("the end", connections.next()).await, None);
 }
@@ -89,7 +97,7 @@ async fn one_node() -> Cluster {
 
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "1 calls in flight")]
-async fn a_call_in_flight_is_found() {
+async fn finish_detects_a_call_in_flight() {
     let mut cluster = one_node().await;
     let configuration = cluster.configuration();
     let call = configuration.quorum_call(&ECHO, text("hang")).send();
@@ -99,7 +107,7 @@ async fn a_call_in_flight_is_found() {
 
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "1 handlers of node 1")]
-async fn a_handler_that_does_not_end_is_found() {
+async fn finish_detects_a_leaked_handler() {
     let mut cluster = one_node().await;
     let configuration = cluster.configuration();
     let call = configuration.quorum_call(&ECHO, text("sleep:60000")).timeout(SECOND).all();
@@ -109,14 +117,14 @@ async fn a_handler_that_does_not_end_is_found() {
 
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "1 tasks of the runtime")]
-async fn a_task_that_does_not_end_is_found() {
+async fn finish_detects_a_leaked_task() {
     let cluster = one_node().await;
     spawn(std::future::pending::<()>());
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_leave_nothing_behind() {
+async fn faults_do_not_cause_leaks() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.timeout(SECOND)).unwrap();
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();

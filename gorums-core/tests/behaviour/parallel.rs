@@ -112,14 +112,14 @@ impl Worker for Recorder {
 }
 
 /// A single node and a connection to it.
-struct Scene {
+struct Fixture {
     cluster: Cluster,
     node: Node,
     recorder: Arc<Recorder>,
     _configuration: Configuration,
 }
 
-impl Scene {
+impl Fixture {
     async fn start(options: fn(ServerBuilder) -> ServerBuilder) -> Self {
         let recorder = Recorder::new();
         let shared = recorder.clone();
@@ -131,9 +131,9 @@ impl Scene {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn handlers_of_one_sender_overlap_although_they_never_await() {
-    let plain = Scene::start(|server| server).await;
-    let measured = Scene::start(|server| server.metrics("parallel", MINUTE)).await;
+async fn handlers_for_one_sender_run_in_parallel_without_awaiting() {
+    let plain = Fixture::start(|server| server).await;
+    let measured = Fixture::start(|server| server.metrics("parallel", MINUTE)).await;
     let own = Configuration::builder().local_node(1, WorkerServer::from_arc(Recorder::new()));
     let own = own.connect_lazy().unwrap();
 
@@ -147,7 +147,7 @@ async fn handlers_of_one_sender_overlap_although_they_never_await() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_call_types_and_their_interceptors_leave_the_task_of_the_stream() {
+async fn handlers_and_interceptors_of_all_call_types_run_outside_the_stream_task() {
     let recorder = Recorder::new();
     let intercepted = recorder.clone();
     let methods = Methods::from(WorkerServer::from_arc(recorder.clone())).interceptor(
@@ -161,7 +161,7 @@ async fn all_call_types_and_their_interceptors_leave_the_task_of_the_stream() {
 
     // `hold` is not parallel, so it starts in the stream's task.
     node.hold(0).await.unwrap();
-    let (_, task_of_stream) = recorder.starts.lock().unwrap().split_off(0)[0];
+    let (_, stream_task) = recorder.starts.lock().unwrap().split_off(0)[0];
 
     node.compute(0).await.unwrap();
     node.note().await.unwrap();
@@ -169,12 +169,13 @@ async fn all_call_types_and_their_interceptors_leave_the_task_of_the_stream() {
     assert_eq!(node.count(stream::iter([1, 2, 3])).await.unwrap(), 3);
 
     let starts = recorder.starts.lock().unwrap();
-    assert!(starts.len() == 8 && starts.iter().all(|(_, task)| *task != task_of_stream), "{starts:?}");
+    assert_eq!(starts.len(), 8, "{starts:?}");
+    assert!(starts.iter().all(|(_, task)| *task != stream_task), "{starts:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_waits_for_its_turn_and_holds_up_no_later_one() {
-    let Scene { node, recorder, .. } = &Scene::start(|server| server).await;
+async fn parallel_request_waits_for_its_turn_but_does_not_block_later_requests() {
+    let Fixture { node, recorder, .. } = &Fixture::start(|server| server).await;
     let _calls = (node.hold(2).send(), node.wait().send(), node.compute(0).send());
     sleep(SECOND).await;
     assert_eq!(recorder.take_events(), ["hold"]);
@@ -183,13 +184,13 @@ async fn a_request_waits_for_its_turn_and_holds_up_no_later_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_limits_on_handlers_apply() {
+async fn request_and_handler_concurrency_limits_both_apply() {
     let limits: [fn(ServerBuilder) -> ServerBuilder; 2] = [
         |server| server.max_concurrent_requests(2),
         |server| server.max_concurrent_handlers("parallel.Worker.Wait", 2),
     ];
     for limit in limits {
-        let Scene { node, recorder, .. } = &Scene::start(limit).await;
+        let Fixture { node, recorder, .. } = &Fixture::start(limit).await;
         let mut calls: Vec<_> = (0..4).map(|_| node.wait().send()).collect();
         sleep(SECOND).await;
         assert_eq!(recorder.take_events(), ["wait", "wait"]);
@@ -201,9 +202,10 @@ async fn both_limits_on_handlers_apply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_expires_while_it_waits_for_a_thread_is_not_handled() {
-    let Scene { node, recorder, .. } = &Scene::start(|server| server).await;
-    let (long, late) = (node.compute(2).send(), node.wait().timeout(SECOND).send());
+async fn request_that_expires_while_waiting_for_a_thread_is_not_handled() {
+    let Fixture { node, recorder, .. } = &Fixture::start(|server| server).await;
+    let long = node.compute(2).send();
+    let late = node.wait().timeout(SECOND).send();
 
     long.await.unwrap();
     late.await.unwrap_err();
@@ -212,8 +214,8 @@ async fn a_request_that_expires_while_it_waits_for_a_thread_is_not_handled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_cancelled_while_it_waits_for_a_thread_is_not_handled() {
-    let Scene { cluster, node, recorder, .. } = &Scene::start(|server| server).await;
+async fn request_cancelled_while_waiting_for_a_thread_is_not_handled() {
+    let Fixture { cluster, node, recorder, .. } = &Fixture::start(|server| server).await;
     // Hold the traffic, so that the request and its cancellation arrive together.
     cluster.faults(1).set_both(Traffic::Hold);
     timeout(SECOND, node.wait()).await.unwrap_err();

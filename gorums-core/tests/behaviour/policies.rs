@@ -22,7 +22,7 @@ struct Flaky {
     failures: Arc<AtomicU32>,
     status: Arc<Mutex<Option<Status>>>,
     /// The text of each request received.
-    asked: Arc<Mutex<Vec<String>>>,
+    requests: Arc<Mutex<Vec<String>>>,
     /// Delays the reply to a successful `then hang` request until it is notified.
     gate: Arc<Notify>,
 }
@@ -33,12 +33,12 @@ impl Flaky {
         *self.status.lock().unwrap() = Some(status);
     }
 
-    fn times_asked(&self) -> usize {
-        self.asked.lock().unwrap().len()
+    fn request_count(&self) -> usize {
+        self.requests.lock().unwrap().len()
     }
 
     fn answer(&self, request: &Text) -> Result<Text, Status> {
-        self.asked.lock().unwrap().push(request.text.clone());
+        self.requests.lock().unwrap().push(request.text.clone());
         let fails =
             self.failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         match fails {
@@ -56,7 +56,7 @@ impl Service for Flaky {
         for method in [&ECHO, &SAFE] {
             methods.two_way(method, &inner, |inner, ctx, request: Text| async move {
                 if request.text == "hang" {
-                    inner.asked.lock().unwrap().push(request.text);
+                    inner.requests.lock().unwrap().push(request.text);
                     ctx.cancelled().await;
                     return Err(Status::cancelled("gone"));
                 }
@@ -83,6 +83,6 @@ async fn flaky(size: u32) -> (Cluster, Vec<Flaky>) {
     (cluster_of(&nodes).await, nodes)
 }
 
-fn asked(nodes: &[Flaky]) -> Vec<usize> {
-    nodes.iter().map(Flaky::times_asked).collect()
+fn request_counts(nodes: &[Flaky]) -> Vec<usize> {
+    nodes.iter().map(Flaky::request_count).collect()
 }

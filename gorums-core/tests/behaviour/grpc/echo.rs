@@ -69,8 +69,8 @@ impl Echo {
         let _running = self.0.enter();
         self.0.peers.lock().unwrap().extend(request.extensions().get::<GrpcPeer>().cloned());
 
-        let said = request.into_inner();
-        match said.text.as_str() {
+        let message = request.into_inner();
+        match message.text.as_str() {
             "fail" => {
                 let mut status = Status::failed_precondition("told to fail");
                 status.metadata_mut().insert("why", "because".parse().unwrap());
@@ -78,16 +78,18 @@ impl Echo {
             }
             "panic" => panic!("told to panic"),
             "hang" => pending().await,
-            _ => Ok(Response::new(said)),
+            _ => Ok(Response::new(message)),
         }
     }
 
     /// Streams as many replies as the request's `number` specifies.
     fn count(self, request: Request<Text>) -> Response<Replies> {
-        let (running, said) = (self.0.enter(), request.into_inner());
-        let replies = stream::iter(1..=said.number).map(move |number| {
+        let running = self.0.enter();
+        let message = request.into_inner();
+
+        let replies = stream::iter(1..=message.number).map(move |number| {
             running.0.sent.fetch_add(1, SeqCst);
-            Ok(Text { text: said.text.clone(), number })
+            Ok(Text { text: message.text.clone(), number })
         });
         Response::new(replies.boxed())
     }
@@ -96,24 +98,25 @@ impl Echo {
     /// detached task.
     fn chat(self, request: Request<Streaming<Text>>) -> Response<Replies> {
         let running = self.0.enter();
-        let said = request.into_inner();
-        let replies = stream::unfold((said, running), async |(mut said, running)| {
-            let reply = match said.next().await? {
+        let requests = request.into_inner();
+
+        let replies = stream::unfold((requests, running), async |(mut requests, running)| {
+            let reply = match requests.next().await? {
                 Ok(text) if text.text == "fail" => Err(Status::aborted("told to fail")),
                 Ok(text) if text.text == "panic" => panic!("told to panic"),
                 Ok(text) if text.text == "hang" => pending().await,
                 Ok(text) if text.text == "detach" => {
                     let seen = running.0.clone();
                     spawn(async move {
-                        let end = said.next().await;
+                        let end = requests.next().await;
                         *seen.detached.lock().unwrap() =
                             end.and_then(Result::err).map(|status| status.code());
                     });
                     return pending().await;
                 }
-                said => said,
+                other => other,
             };
-            Some((reply, (said, running)))
+            Some((reply, (requests, running)))
         });
         Response::new(replies.boxed())
     }
@@ -156,8 +159,8 @@ impl tower_service::Service<http::Request<Body>> for Echo {
 }
 
 /// Makes a unary call.
-pub(crate) async fn unary(channel: Channel, path: &'static str, said: Text) -> Result<Text, Status> {
-    unary_with(channel, path, said.into_request()).await
+pub(crate) async fn unary(channel: Channel, path: &'static str, message: Text) -> Result<Text, Status> {
+    unary_with(channel, path, message.into_request()).await
 }
 
 pub(crate) async fn unary_with(
@@ -170,25 +173,25 @@ pub(crate) async fn unary_with(
     client.unary(request, PathAndQuery::from_static(path), codec).await.map(Response::into_inner)
 }
 
-pub(crate) async fn count(channel: Channel, said: Text) -> Result<Streaming<Text>, Status> {
+pub(crate) async fn count(channel: Channel, message: Text) -> Result<Streaming<Text>, Status> {
     let mut client = client(channel).await;
     let codec = ProstCodec::<Text, Text>::default();
     let path = PathAndQuery::from_static("/test.Echo/Count");
-    client.server_streaming(said.into_request(), path, codec).await.map(Response::into_inner)
+    client.server_streaming(message.into_request(), path, codec).await.map(Response::into_inner)
 }
 
 pub(crate) async fn chat<M: prost::Message + Default + 'static>(
     channel: Channel,
     path: &'static str,
-    said: impl IntoStreamingRequest<Message = M>,
+    requests: impl IntoStreamingRequest<Message = M>,
 ) -> Result<Streaming<M>, Status> {
     let mut client = client(channel).await;
     let codec = ProstCodec::<M, M>::default();
     let path = PathAndQuery::from_static(path);
 
     // Box the stream, so that tonic's client is compiled only once per message type.
-    let said = said.into_streaming_request().map(StreamExt::boxed);
-    client.streaming(said, path, codec).await.map(Response::into_inner)
+    let requests = requests.into_streaming_request().map(StreamExt::boxed);
+    client.streaming(requests, path, codec).await.map(Response::into_inner)
 }
 
 async fn client(channel: Channel) -> Client<Channel> {
@@ -199,8 +202,8 @@ async fn client(channel: Channel) -> Client<Channel> {
 
 /// Opens a `Chat` call, and returns its request sender and its reply stream.
 pub(crate) async fn talk(channel: &Channel) -> (mpsc::Sender<Text>, Streaming<Text>) {
-    let (say, said) = mpsc::channel(1);
-    let said = stream::unfold(said, async |mut said| Some((said.recv().await?, said)));
-    let replies = chat(channel.clone(), "/test.Echo/Chat", Request::new(said.boxed())).await.unwrap();
-    (say, replies)
+    let (sender, receiver) = mpsc::channel(1);
+    let requests = stream::unfold(receiver, async |mut receiver| Some((receiver.recv().await?, receiver)));
+    let replies = chat(channel.clone(), "/test.Echo/Chat", Request::new(requests.boxed())).await.unwrap();
+    (sender, replies)
 }

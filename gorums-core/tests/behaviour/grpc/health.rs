@@ -13,7 +13,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use crate::grpc::scene::Scene;
+use crate::grpc::scene::Fixture;
 
 async fn check(channel: &Channel, service: &str) -> Result<ServingStatus, Code> {
     let request = HealthCheckRequest { service: service.into() };
@@ -32,11 +32,11 @@ async fn next(watched: &mut Streaming<HealthCheckResponse>) -> Option<ServingSta
 }
 
 #[tokio::test(start_paused = true)]
-async fn everything_serves_until_it_is_told_otherwise() {
+async fn check_reports_serving_until_the_status_is_changed() {
     let health = Health::new();
     health.set_not_serving("test.Echo");
-    let scene = Scene::new(|builder| builder.health(&health));
-    let channel = scene.channel();
+    let fixture = Fixture::new(|builder| builder.health(&health));
+    let channel = fixture.channel();
 
     let checks = async {
         for service in ["", "test.Test", "grpc.health.v1.Health"] {
@@ -45,7 +45,7 @@ async fn everything_serves_until_it_is_told_otherwise() {
         assert_eq!(
             check(&channel, "test.Echo").await,
             Ok(ServingStatus::NotServing),
-            "told before it served"
+            "a status set before the server started should apply"
         );
         for unknown in ["test", "test.Test.Echo", "test.Nobody", "."] {
             assert_eq!(check(&channel, unknown).await, Err(Code::NotFound), "{unknown}");
@@ -55,29 +55,33 @@ async fn everything_serves_until_it_is_told_otherwise() {
         health.set_serving("test.Echo");
         assert_eq!(check(&channel, "test.Test").await, Ok(ServingStatus::NotServing));
         assert_eq!(check(&channel, "test.Echo").await, Ok(ServingStatus::Serving));
-        assert_eq!(check(&channel, Health::SERVER).await, Ok(ServingStatus::Serving), "as it was");
+        assert_eq!(check(&channel, Health::SERVER).await, Ok(ServingStatus::Serving), "should be unchanged");
 
         health.set_not_serving(Health::SERVER);
         assert_eq!(check(&channel, Health::SERVER).await, Ok(ServingStatus::NotServing));
     };
     // The server handles calls regardless of the health status that it reports.
-    scene.undisturbed(checks).await;
+    fixture.undisturbed(checks).await;
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_who_watch_are_told_each_change() {
+async fn watchers_receive_every_status_change() {
     let health = Health::new();
-    let scene = Scene::new(|builder| builder.health(&health));
-    let channel = scene.channel();
+    let fixture = Fixture::new(|builder| builder.health(&health));
+    let channel = fixture.channel();
 
     let watches = async {
         let mut test = watch(&channel, "test.Test").await;
         let mut later = watch(&channel, "a.shard").await;
         assert_eq!(next(&mut test).await, Some(ServingStatus::Serving));
-        assert_eq!(next(&mut later).await, Some(ServingStatus::ServiceUnknown), "it may come");
+        assert_eq!(
+            next(&mut later).await,
+            Some(ServingStatus::ServiceUnknown),
+            "the service may be added later"
+        );
 
         health.set_serving("test.Test");
         health.set_not_serving("test.Test");
@@ -89,21 +93,21 @@ async fn those_who_watch_are_told_each_change() {
         health.set_serving("test.Test");
         assert_eq!(next(&mut test).await, Some(ServingStatus::Serving));
     };
-    scene.undisturbed(watches).await;
-    scene.eventually("the end of both", |stats, _| stats.grpc_calls == 0).await;
+    fixture.undisturbed(watches).await;
+    fixture.eventually("both watches end", |stats, _| stats.grpc_calls == 0).await;
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 /// Watchers are notified when the server shuts down, and do not delay the shutdown.
 #[tokio::test(start_paused = true)]
-async fn shutdown_is_told_and_not_held_up() {
+async fn shutdown_notifies_watchers_without_waiting_for_them() {
     let health = Health::new();
     health.set_not_serving("test.Echo");
     let drain = Duration::from_secs(30);
-    let scene = Scene::new(|builder| builder.health(&health).drain_timeout(drain));
-    let channel = scene.channel();
+    let fixture = Fixture::new(|builder| builder.health(&health).drain_timeout(drain));
+    let channel = fixture.channel();
 
     let mut watched = Vec::new();
     for service in ["", "test.Test", "a.shard", "test.Echo"] {
@@ -116,7 +120,7 @@ async fn shutdown_is_told_and_not_held_up() {
     }
 
     let start = Instant::now();
-    let told = async {
+    let notifications = async {
         for (service, before, mut watch) in watched {
             if before == ServingStatus::Serving {
                 assert_eq!(next(&mut watch).await, Some(ServingStatus::NotServing), "{service:?}");
@@ -129,32 +133,33 @@ async fn shutdown_is_told_and_not_held_up() {
         health.set_serving(Health::SERVER);
         drop((channel, unread));
     };
-    let took = scene.finish_with(told).await;
+    let took = fixture.finish_with(notifications).await;
     assert!(took < Duration::from_millis(100), "{took:?}");
 }
 
 /// A health check that arrives while the server is draining gets `NOT_SERVING`.
 #[tokio::test(start_paused = true)]
-async fn a_server_that_drains_does_not_serve() {
+async fn draining_server_reports_not_serving() {
     let health = Health::new();
-    let scene = Scene::new(|builder| builder.health(&health));
-    let mut client = scene.raw().await;
-    let mut checked = async |meanwhile: Option<&Scene>| {
-        if let Some(scene) = meanwhile {
-            // The server stops, and the client does not know it yet.
-            scene.faults.set(Direction::ToClient, Traffic::Delay(Duration::from_millis(50)));
-            assert!(scene.server.shutdown().now_or_never().is_none());
+    let fixture = Fixture::new(|builder| builder.health(&health));
+    let mut client = fixture.raw().await;
+
+    let mut check_status = async |to_shut_down: Option<&Fixture>| {
+        if let Some(fixture) = to_shut_down {
+            // Start the shutdown, but delay the GOAWAY so that the client can still make a call.
+            fixture.faults.set(Direction::ToClient, Traffic::Delay(Duration::from_millis(50)));
+            assert!(fixture.server.shutdown().now_or_never().is_none());
             client.drive(tokio::time::sleep(Duration::from_millis(10))).await;
         }
 
-        let begun = client.begin("/grpc.health.v1.Health/Check", &HealthCheckRequest::default(), None);
-        let answer = client.answer(begun).await;
+        let response = client.begin("/grpc.health.v1.Health/Check", &HealthCheckRequest::default(), None);
+        let answer = client.answer(response).await;
         HealthCheckResponse::decode(&answer.data[5..]).unwrap().status()
     };
 
-    assert_eq!(checked(None).await, ServingStatus::Serving);
-    assert_eq!(checked(Some(&scene)).await, ServingStatus::NotServing);
+    assert_eq!(check_status(None).await, ServingStatus::Serving);
+    assert_eq!(check_status(Some(&fixture)).await, ServingStatus::NotServing);
 
     drop(client);
-    scene.finish().await;
+    fixture.finish().await;
 }

@@ -11,7 +11,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::common::{Text, text};
 use crate::grpc::echo::{unary, unary_with};
-use crate::grpc::scene::Scene;
+use crate::grpc::scene::Fixture;
 
 const UNARY: &str = "/test.Echo/Unary";
 
@@ -35,49 +35,55 @@ fn with_mood(mood: &'static str) -> tonic::Request<Text> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hook_is_asked_about_each_call() {
-    let scene = Scene::new(|builder| builder.on_connect(hook).health(&Health::new()));
-    let channel = scene.channel();
+async fn hook_runs_for_every_grpc_call() {
+    let fixture = Fixture::new(|builder| builder.on_connect(hook).health(&Health::new()));
+    let channel = fixture.channel();
 
     let calls = async {
         let status = unary(channel.clone(), UNARY, text("x")).await.unwrap_err();
-        assert_eq!((status.code(), status.message()), (Code::Unauthenticated, "no good mood"));
-        assert_eq!(scene.seen.peers.lock().unwrap().len(), 0, "handled before the hook had decided");
+        assert_eq!(status.code(), Code::Unauthenticated);
+        assert_eq!(status.message(), "no good mood");
+        assert_eq!(fixture.seen.peers.lock().unwrap().len(), 0, "the handler ran before the hook decided");
 
         unary_with(channel.clone(), UNARY, with_mood("good")).await.unwrap();
         HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await.unwrap();
 
         let start = Instant::now();
         let status = unary_with(channel.clone(), UNARY, with_mood("stuck")).await.unwrap_err();
-        assert_eq!((status.code(), start.elapsed().as_secs()), (Code::Unavailable, 5));
-        let given_up = unary_with(channel.clone(), UNARY, with_mood("stuck"));
-        tokio::time::timeout(Duration::from_secs(1), given_up).await.unwrap_err();
+        assert_eq!(status.code(), Code::Unavailable);
+        assert_eq!(start.elapsed().as_secs(), 5);
+
+        let abandoned = unary_with(channel.clone(), UNARY, with_mood("stuck"));
+        tokio::time::timeout(Duration::from_secs(1), abandoned).await.unwrap_err();
     };
-    scene.undisturbed(calls).await;
-    scene.eventually("the end of all hooks", |stats, _| stats.grpc_calls == 0).await;
+    fixture.undisturbed(calls).await;
+    fixture.eventually("all hooks end", |stats, _| stats.grpc_calls == 0).await;
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 /// The hook can see which member the client claims to be.
 #[tokio::test(start_paused = true)]
-async fn a_hook_is_told_of_the_claim() {
+async fn hook_sees_the_claimed_node_id() {
     let claims = Arc::new(Mutex::new(Vec::new()));
-    let told = claims.clone();
-    let scene = Scene::new(|builder| {
+    let recorded = claims.clone();
+    let fixture = Fixture::new(|builder| {
         builder.on_connect(move |client| {
-            told.lock().unwrap().push((client.claimed_id().map(NodeId::get), client.grpc_path().is_some()));
+            recorded
+                .lock()
+                .unwrap()
+                .push((client.claimed_id().map(NodeId::get), client.grpc_path().is_some()));
             async { Ok(()) }
         })
     });
 
-    let channel = scene.channel();
+    let channel = fixture.channel();
     let mut request = text("x").into_request();
     request.metadata_mut().insert("gorums-node-id", "7".parse().unwrap());
     unary_with(channel.clone(), UNARY, request).await.unwrap();
     assert_eq!(*claims.lock().unwrap(), [(Some(7), true)]);
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }

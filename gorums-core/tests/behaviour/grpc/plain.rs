@@ -47,9 +47,9 @@ impl Desk {
         self.0.lock().unwrap().push(event.to_owned());
     }
 
-    async fn obey(&self, ctx: &ServerContext, order: String) -> Result<String, Status> {
-        self.log(&order);
-        match &*order {
+    async fn execute(&self, ctx: &ServerContext, command: String) -> Result<String, Status> {
+        self.log(&command);
+        match &*command {
             "sleep" => {
                 sleep(10 * SECOND).await;
                 self.log("woke");
@@ -63,7 +63,7 @@ impl Desk {
             "panic" => std::panic::resume_unwind(Box::new("told to panic")),
             _ => {}
         }
-        Ok(order)
+        Ok(command)
     }
 }
 
@@ -81,27 +81,27 @@ impl Service for Desk {
 
         let desk = &Arc::new(self);
         for method in [&ONE, &CBOR, &SHADOWED] {
-            methods.two_way(method, desk, async |desk, ctx, order| desk.obey(&ctx, order).await);
+            methods.two_way(method, desk, async |desk, ctx, command| desk.execute(&ctx, command).await);
         }
-        methods.one_way(&NOTE, desk, async |desk, ctx, order| drop(desk.obey(&ctx, order).await));
-        methods.streaming(&MANY, desk, async |desk, ctx, order, mut updates| {
-            let replies = match &*order {
+        methods.one_way(&NOTE, desk, async |desk, ctx, command| drop(desk.execute(&ctx, command).await));
+        methods.streaming(&MANY, desk, async |desk, ctx, command, mut updates| {
+            let replies = match &*command {
                 "flood" => 1_000,
                 "alternate" => 3,
                 _ => 1,
             };
             for index in 0..replies {
-                if order == "alternate" {
+                if command == "alternate" {
                     ctx.grpc().unwrap().compress_replies(index % 2 == 0);
                 }
-                let Ok(reply) = desk.obey(&ctx, order.clone()).await else { break };
+                let Ok(reply) = desk.execute(&ctx, command.clone()).await else { break };
                 updates.send(reply).await?;
             }
             Ok(())
         });
         methods.upload(&JOIN, desk, async |desk, ctx, chunks| {
-            let order: Result<String, _> = chunks.into_stream().try_collect().await;
-            desk.obey(&ctx, order.inspect_err(|_| desk.log("broken"))?).await
+            let command: Result<String, _> = chunks.into_stream().try_collect().await;
+            desk.execute(&ctx, command.inspect_err(|_| desk.log("broken"))?).await
         });
     }
 }
@@ -124,7 +124,8 @@ impl World {
     /// entire server.
     fn start(is_mounted: bool, options: &dyn Fn(ServerBuilder) -> ServerBuilder) -> Self {
         eprintln!("mounted: {is_mounted}");
-        let (network, desk) = (Network::new(), Desk::default());
+        let network = Network::new();
+        let desk = Desk::default();
 
         let builder = options(Server::builder().add_service(desk.clone()).plain_grpc(true));
         let listener = network.listen(ADDRESS);
@@ -145,8 +146,8 @@ impl World {
         Self { channel: tonic_client::channel(network.clone(), ADDRESS), network, faults, desk, server }
     }
 
-    async fn call(&self, path: &str, order: &str) -> Result<Vec<String>, Status> {
-        tonic_client::call(&self.channel, path, Request::new(vec![order.to_owned()])).await
+    async fn call(&self, path: &str, command: &str) -> Result<Vec<String>, Status> {
+        tonic_client::call(&self.channel, path, Request::new(vec![command.to_owned()])).await
     }
 
     async fn open(&self, path: &str, headers: &[(&str, &str)]) -> (ResponseFuture, SendStream<Bytes>) {
@@ -160,7 +161,9 @@ impl World {
     }
 
     async fn code(&self, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Code {
-        read(self.send(path, headers, body).await).await.1.code()
+        let response = self.send(path, headers, body).await;
+        let (_, status) = read(response).await;
+        status.code()
     }
 
     fn take_log(&self) -> Vec<String> {
@@ -170,7 +173,9 @@ impl World {
     async fn assert_idle(&self) {
         sleep(SECOND).await;
         let stats = self.server.stats();
-        assert_eq!((stats.handlers, stats.grpc_calls, stats.peer_memory), (0, 0, 0));
+        assert_eq!(stats.handlers, 0);
+        assert_eq!(stats.grpc_calls, 0);
+        assert_eq!(stats.peer_memory, 0);
     }
 }
 
@@ -186,7 +191,8 @@ fn relayed(listener: Listener) -> impl Stream<Item = std::io::Result<DuplexStrea
 
     listener.map_ok(|connection| {
         let (near, far) = duplex(64 << 10);
-        let ((from_client, to_client), (from_server, to_server)) = (split(connection.into_io()), split(far));
+        let (from_client, to_client) = split(connection.into_io());
+        let (from_server, to_server) = split(far);
         spawn(join(pass_on(from_client, to_server), pass_on(from_server, to_client)));
         near
     })
@@ -213,7 +219,8 @@ async fn read(response: ResponseFuture) -> (Vec<u8>, Status) {
 }
 
 async fn read_response(response: http::Response<h2::RecvStream>) -> (Vec<u8>, Status) {
-    let ((head, mut body), mut all) = (response.into_parts(), Vec::new());
+    let (head, mut body) = response.into_parts();
+    let mut all = Vec::new();
     if let Some(status) = Status::from_header_map(&head.headers) {
         return (all, status);
     }
@@ -231,6 +238,6 @@ fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes `text` as an uncompressed gRPC message.
-fn order(text: &str) -> Vec<u8> {
+fn command(text: &str) -> Vec<u8> {
     framed(0, &text.to_owned().encode_to_vec())
 }

@@ -79,15 +79,15 @@ impl Raw {
     }
 
     /// Awaits `future` while driving the connection.
-    pub(crate) async fn drive<T>(&mut self, what: impl Future<Output = T>) -> T {
-        let mut what = pin!(what);
+    pub(crate) async fn drive<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
         poll_fn(|cx| {
             if let Some(connection) = &mut self.connection
                 && Pin::new(connection).poll(cx).is_ready()
             {
                 self.connection = None;
             }
-            what.as_mut().poll(cx)
+            future.as_mut().poll(cx)
         })
         .await
     }

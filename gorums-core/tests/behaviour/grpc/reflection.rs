@@ -13,9 +13,9 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 use tracing::Level;
 
-use crate::grpc::scene::Scene;
+use crate::grpc::scene::Fixture;
 
-fn described(package: &str) -> Vec<u8> {
+fn describe_storage(package: &str) -> Vec<u8> {
     describe(package, "Storage")
 }
 
@@ -43,7 +43,7 @@ async fn names(channel: &Channel) -> Vec<String> {
     let MessageResponse::ListServicesResponse(list) =
         ask(channel, MessageRequest::ListServices(String::new())).await.unwrap()
     else {
-        panic!("no list")
+        panic!("expected a list of services")
     };
 
     let mut names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
@@ -52,12 +52,14 @@ async fn names(channel: &Channel) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_node_offers_is_listed_and_described() {
-    let (one, other) = (described("one"), described("other"));
+async fn lists_and_describes_services() {
+    let one = describe_storage("one");
+    let other = describe_storage("other");
     let both: [&[u8]; 2] = [&one, &other];
-    let scene = Scene::new(|builder| builder.reflection(&both).unwrap().health(&Health::new()));
-    let channel = scene.channel();
-    let asked = async {
+    let fixture = Fixture::new(|builder| builder.reflection(&both).unwrap().health(&Health::new()));
+    let channel = fixture.channel();
+
+    let queries = async {
         let listed = names(&channel).await;
         let expected = [
             "grpc.health.v1.Health",
@@ -78,20 +80,20 @@ async fn what_a_node_offers_is_listed_and_described() {
         let missing = ask(&channel, MessageRequest::FileContainingSymbol("no.Symbol".into())).await;
         assert_eq!(missing.unwrap_err().code(), Code::NotFound);
     };
-    scene.undisturbed(asked).await;
+    fixture.undisturbed(queries).await;
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_older_version_too() {
+async fn supports_v1alpha() {
     use tonic_reflection::pb::v1alpha::ServerReflectionRequest;
     use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient;
     use tonic_reflection::pb::v1alpha::server_reflection_request::MessageRequest;
 
-    let scene = Scene::new(|builder| builder.reflection(&[]).unwrap());
-    let channel = scene.channel();
+    let fixture = Fixture::new(|builder| builder.reflection(&[]).unwrap());
+    let channel = fixture.channel();
 
     let what = MessageRequest::FileContainingSymbol("stream.Gorums".into());
     let request = ServerReflectionRequest { message_request: Some(what), ..Default::default() };
@@ -100,24 +102,25 @@ async fn the_older_version_too() {
     assert!(answers.into_inner().message().await.unwrap().is_some());
 
     drop((client, channel));
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_without_descriptors_is_warned_of() {
+async fn warns_about_service_without_descriptors() {
     let (log, _guard) = Log::capture(Level::WARN);
     for (service, warnings) in [("Storage", 1), ("Test", 0)] {
-        let scene = Scene::new(|builder| builder.reflection(&[&describe("test", service)]).unwrap());
+        let fixture = Fixture::new(|builder| builder.reflection(&[&describe("test", service)]).unwrap());
         let lines = log.take_lines("reflection");
         assert_eq!(lines.len(), warnings, "{lines:?}");
-        assert!(lines.iter().all(|line| line.contains("test.Test") && line.contains(".proto")), "{lines:?}");
-        scene.finish().await;
+        assert!(lines.iter().all(|line| line.contains("test.Test")), "{lines:?}");
+        assert!(lines.iter().all(|line| line.contains(".proto")), "{lines:?}");
+        fixture.finish().await;
     }
 }
 
 #[test]
-fn what_is_no_set_is_an_error() {
-    let error = Server::builder().reflection(&[&described("one"), b"\x0a\xffnot a set"]).unwrap_err();
+fn rejects_invalid_descriptor_set() {
+    let error = Server::builder().reflection(&[&describe_storage("one"), b"\x0a\xffnot a set"]).unwrap_err();
     assert!(matches!(error, ServerError::BadDescriptors { .. }));
     assert!(
         error.to_string().starts_with("the file descriptor set for reflection cannot be read: "),

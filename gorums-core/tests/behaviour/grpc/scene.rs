@@ -22,7 +22,7 @@ const PROMPT: Duration = Duration::from_millis(100);
 /// How long a test may run before it is considered hung.
 const LIMIT: Duration = Duration::from_secs(30);
 
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     network: Network,
     pub(crate) faults: Faults,
     pub(crate) server: ServerHandle,
@@ -34,7 +34,7 @@ pub(crate) struct Scene {
     tasks_before: usize,
 }
 
-impl Scene {
+impl Fixture {
     /// Starts a node with a gorums service, `test.Test`, and a gRPC service, `test.Echo`.
     pub(crate) fn new(options: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Self {
         Self::start(Box::new(options))
@@ -78,7 +78,7 @@ impl Scene {
     }
 
     /// Awaits `work` while checking that calls over the node stream keep succeeding promptly.
-    pub(crate) async fn undisturbed<T>(&self, what: impl Future<Output = T>) -> T {
+    pub(crate) async fn undisturbed<T>(&self, work: impl Future<Output = T>) -> T {
         let calls = async {
             loop {
                 self.call().await;
@@ -86,7 +86,7 @@ impl Scene {
             }
         };
         tokio::select! {
-            result = timeout(LIMIT, what) => result.expect("hangs"),
+            result = timeout(LIMIT, work) => result.expect("the test hung"),
             () = calls => unreachable!(),
         }
     }
@@ -95,7 +95,7 @@ impl Scene {
     pub(crate) async fn call(&self) {
         let start = Instant::now();
         self.configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
-        assert!(start.elapsed() < PROMPT, "disturbed for {:?}", start.elapsed());
+        assert!(start.elapsed() < PROMPT, "the call was delayed by {:?}", start.elapsed());
     }
 
     /// Waits up to a second for a condition on the server's state.
@@ -111,7 +111,7 @@ impl Scene {
     }
 
     /// Like `finish`, but also runs `work` to completion, concurrently with the shutdown.
-    pub(crate) async fn finish_with(self, what: impl Future<Output = ()>) -> Duration {
+    pub(crate) async fn finish_with(self, work: impl Future<Output = ()>) -> Duration {
         self.configuration.close().await;
 
         let start = Instant::now();
@@ -119,17 +119,17 @@ impl Scene {
             self.server.shutdown().await;
             start.elapsed()
         };
-        let (took, ()) = tokio::join!(shutdown, what);
+        let (took, ()) = tokio::join!(shutdown, work);
 
         self.serving.await.unwrap().unwrap();
         assert_eq!(self.server.stats(), ServerStats::default());
-        assert_eq!(self.seen.running(), 0, "handlers are left");
+        assert_eq!(self.seen.running(), 0, "handlers are still running");
 
         drop((self.configuration, self.network));
         let start = Instant::now();
         while alive_tasks() > self.tasks_before {
             let left = alive_tasks() - self.tasks_before;
-            assert!(start.elapsed() < Duration::from_secs(1), "{left} tasks are left");
+            assert!(start.elapsed() < Duration::from_secs(1), "{left} tasks leaked");
             sleep(Duration::from_millis(1)).await;
         }
 

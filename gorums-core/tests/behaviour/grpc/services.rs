@@ -5,7 +5,7 @@ use gorums_core::{Code, Status};
 
 use crate::common::{Text, text};
 use crate::grpc::echo::{chat, count, talk, unary};
-use crate::grpc::scene::Scene;
+use crate::grpc::scene::Fixture;
 
 const UNARY: &str = "/test.Echo/Unary";
 const CHAT: &str = "/test.Echo/Chat";
@@ -13,147 +13,160 @@ const CHAT: &str = "/test.Echo/Chat";
 const LARGE: usize = 9 << 20;
 
 #[tokio::test(start_paused = true)]
-async fn every_kind_of_call_while_the_node_stream_goes_on() {
-    let scene = Scene::new(|builder| builder);
-    let channel = scene.channel();
+async fn serves_all_call_types_alongside_the_node_stream() {
+    let fixture = Fixture::new(|builder| builder);
+    let channel = fixture.channel();
 
     let calls = async {
         assert_eq!(unary(channel.clone(), UNARY, text("hello")).await.unwrap(), text("hello"));
 
-        let said = Text { text: "again".into(), number: 1_000 };
-        let replies = count(channel.clone(), said).await.unwrap();
+        let message = Text { text: "again".into(), number: 1_000 };
+        let replies = count(channel.clone(), message).await.unwrap();
         let numbers: Vec<_> = replies.map_ok(|reply| reply.number).try_collect().await.unwrap();
         assert_eq!(numbers, (1..=1_000).collect::<Vec<_>>());
 
-        let (say, mut replies) = talk(&channel).await;
+        let (sender, mut replies) = talk(&channel).await;
         for number in 0..100 {
-            let said = Text { text: "turn".into(), number };
-            say.send(said.clone()).await.unwrap();
-            assert_eq!(replies.next().await.unwrap().unwrap(), said);
+            let message = Text { text: "turn".into(), number };
+            sender.send(message.clone()).await.unwrap();
+            assert_eq!(replies.next().await.unwrap().unwrap(), message);
         }
-        drop(say);
+        drop(sender);
         assert!(replies.next().await.is_none());
     };
-    scene.undisturbed(calls).await;
-    let peers = std::mem::take(&mut *scene.seen.peers.lock().unwrap());
-    assert_eq!(peers.len(), 1, "a handler learns who calls");
-    assert!(peers[0].peer_addr().is_none() && peers[0].peer_certificates().is_none());
+    fixture.undisturbed(calls).await;
+
+    let peers = std::mem::take(&mut *fixture.seen.peers.lock().unwrap());
+    assert_eq!(peers.len(), 1, "the handler should see its peer");
+    assert!(peers[0].peer_addr().is_none());
+    assert!(peers[0].peer_certificates().is_none());
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_of_many_windows_both_ways() {
-    let scene = Scene::new(|builder| builder);
-    let (channel, large) = (scene.channel(), Text { text: "x".repeat(LARGE), number: 7 });
+async fn transfers_messages_larger_than_the_window_in_both_directions() {
+    let fixture = Fixture::new(|builder| builder);
+    let channel = fixture.channel();
+    let large = Text { text: "x".repeat(LARGE), number: 7 };
 
     let calls = async {
         let reply = unary(channel.clone(), UNARY, large.clone()).await.unwrap();
         assert!(reply == large);
 
-        let said = stream::iter(vec![large.clone(); 3]);
-        let replies: Vec<_> = chat(channel.clone(), CHAT, said).await.unwrap().try_collect().await.unwrap();
+        let requests = stream::iter(vec![large.clone(); 3]);
+        let replies: Vec<_> =
+            chat(channel.clone(), CHAT, requests).await.unwrap().try_collect().await.unwrap();
         assert!(replies == vec![large.clone(); 3]);
     };
-    scene.undisturbed(calls).await;
+    fixture.undisturbed(calls).await;
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn errors_come_as_they_are() {
-    let scene = Scene::new(|builder| builder);
-    let mut client = scene.raw().await;
-    let begun = client.begin(UNARY, &text("fail"), None);
-    let answer = client.answer(begun).await;
-    assert!(answer.only_headers && answer.data.is_empty() && answer.trailers.is_none(), "{answer:?}");
+async fn handler_errors_reach_the_client_unchanged() {
+    let fixture = Fixture::new(|builder| builder);
+
+    let mut client = fixture.raw().await;
+    let response = client.begin(UNARY, &text("fail"), None);
+    let answer = client.answer(response).await;
+    assert!(answer.only_headers, "{answer:?}");
+    assert!(answer.data.is_empty(), "{answer:?}");
+    assert!(answer.trailers.is_none(), "{answer:?}");
     assert_eq!(answer.headers.get("grpc-status").unwrap(), "9");
     drop(client);
 
-    let channel = scene.channel();
+    let channel = fixture.channel();
     let calls = async {
         let status = unary(channel.clone(), UNARY, text("fail")).await.unwrap_err();
-        assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, "told to fail"));
+        assert_eq!(status.code(), Code::FailedPrecondition);
+        assert_eq!(status.message(), "told to fail");
         assert_eq!(status.metadata().get("why").unwrap(), "because");
 
-        let said = stream::iter([text("one"), text("fail")]);
-        let mut replies = chat(channel.clone(), CHAT, said).await.unwrap();
+        let requests = stream::iter([text("one"), text("fail")]);
+        let mut replies = chat(channel.clone(), CHAT, requests).await.unwrap();
         assert_eq!(replies.next().await.unwrap().unwrap(), text("one"));
         let status = replies.next().await.unwrap().unwrap_err();
-        assert_eq!((status.code(), status.message()), (Code::Aborted, "told to fail"));
+        assert_eq!(status.code(), Code::Aborted);
+        assert_eq!(status.message(), "told to fail");
     };
-    scene.undisturbed(calls).await;
+    fixture.undisturbed(calls).await;
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_panics_harms_only_its_call() {
-    let scene = Scene::new(|builder| builder);
-    let channel = scene.channel();
+async fn handler_panic_fails_only_its_own_call() {
+    let fixture = Fixture::new(|builder| builder);
+    let channel = fixture.channel();
 
     let calls = async {
         let status = unary(channel.clone(), UNARY, text("panic")).await.unwrap_err();
-        assert_eq!((status.code(), status.message()), (Code::Internal, "the handler panicked"));
-        let (say, mut replies) = talk(&channel).await;
-        say.send(text("one")).await.unwrap();
+        assert_eq!(status.code(), Code::Internal);
+        assert_eq!(status.message(), "the handler panicked");
+
+        let (sender, mut replies) = talk(&channel).await;
+        sender.send(text("one")).await.unwrap();
         assert_eq!(replies.next().await.unwrap().unwrap(), text("one"));
-        say.send(text("panic")).await.unwrap();
+        sender.send(text("panic")).await.unwrap();
         assert_eq!(replies.next().await.unwrap().unwrap_err().code(), Code::Internal);
 
         assert_eq!(unary(channel.clone(), UNARY, text("after")).await.unwrap(), text("after"));
     };
-    scene.undisturbed(calls).await;
+    fixture.undisturbed(calls).await;
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_there_is_unimplemented() {
-    let scene = Scene::new(|builder| builder);
-    let channel = scene.channel();
+async fn unknown_paths_return_unimplemented() {
+    let fixture = Fixture::new(|builder| builder);
+    let channel = fixture.channel();
 
     // The error message explains that gorums methods are called over the node stream.
     for path in ["/test.Nobody/Unary", "/test.Test/Echo", "/stream.Gorums/Other", "/test.Echo", "/"] {
         let status = unary(channel.clone(), path, text("x")).await.unwrap_err();
         assert_eq!(status.code(), Code::Unimplemented, "{path}");
-        let told = format!(
+        let expected = format!(
             "no gRPC service for {path} here; methods of gorums services are called over the stream \
              /stream.Gorums/NodeStream"
         );
-        assert_eq!(status.message(), told);
+        assert_eq!(status.message(), expected);
     }
 
     let status = unary(channel.clone(), "/test.Echo/Nothing", text("x")).await.unwrap_err();
-    assert_eq!((status.code(), status.message()), (Code::Unimplemented, "no such method of test.Echo"));
+    assert_eq!(status.code(), Code::Unimplemented);
+    assert_eq!(status.message(), "no such method of test.Echo");
 
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_ends_the_call_at_the_server() {
-    let scene = Scene::new(|builder| builder);
-    // Which has no clock of its own, as that of tonic.
-    let mut client = scene.raw().await;
+async fn server_enforces_the_deadline() {
+    let fixture = Fixture::new(|builder| builder);
+    // Unlike tonic's client, the raw client does not enforce the deadline itself.
+    let mut client = fixture.raw().await;
 
     let start = tokio::time::Instant::now();
-    let begun = client.begin(UNARY, &text("hang"), Some("3S"));
-    let answer = scene.undisturbed(client.answer(begun)).await;
+    let response = client.begin(UNARY, &text("hang"), Some("3S"));
+    let answer = fixture.undisturbed(client.answer(response)).await;
     let status = Status::from_header_map(&answer.headers).unwrap();
-    assert_eq!(
-        (status.code(), status.message()),
-        (Code::DeadlineExceeded, "the deadline has passed at the server")
-    );
-    assert_eq!((start.elapsed().as_secs(), scene.seen.running()), (3, 0));
-    let begun = client.begin(UNARY, &text("x"), Some("no timeout"));
-    let answer = client.answer(begun).await;
+    assert_eq!(status.code(), Code::DeadlineExceeded);
+    assert_eq!(status.message(), "the deadline has passed at the server");
+    assert_eq!(start.elapsed().as_secs(), 3);
+    assert_eq!(fixture.seen.running(), 0);
+
+    // A malformed timeout is ignored.
+    let response = client.begin(UNARY, &text("x"), Some("no timeout"));
+    let answer = client.answer(response).await;
     assert_eq!(Status::from_header_map(&answer.trailers.unwrap()).unwrap().code(), Code::Ok);
 
     drop(client);
-    scene.finish().await;
+    fixture.finish().await;
 }

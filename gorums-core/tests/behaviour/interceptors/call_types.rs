@@ -7,13 +7,13 @@ use gorums_core::{Code, Configuration, Methods, Next, Reply, Server, ServerCall,
 use crate::common::{
     COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, Text, eventually, number, text, within,
 };
-use crate::interceptors::{Log, noting, one_server, taken};
+use crate::interceptors::{Log, logging, one_server, take_log};
 
 fn intercepted(log: &Log) -> Methods {
-    Methods::new().interceptor(noting(log)).interceptor(refuse)
+    Methods::new().interceptor(logging(log)).interceptor(reject)
 }
 
-async fn refuse(call: ServerCall, next: Next) -> Result<Reply, Status> {
+async fn reject(call: ServerCall, next: Next) -> Result<Reply, Status> {
     match call.message::<Text>()?.text.as_str() {
         "refuse" => Err(Status::permission_denied("refused")),
         _ => next.run(call).await,
@@ -25,13 +25,13 @@ async fn call_everything(configuration: &Configuration, log: &Log, test: &Test) 
     let node = &configuration.nodes()[0];
     let echo = within("rpc", node.rpc(&ECHO, text("x"))).await.unwrap();
     assert_eq!(echo.text, "x");
-    assert_eq!(taken(log), ["Echo QuorumCall", "Echo ok 5"]);
+    assert_eq!(take_log(log), ["Echo QuorumCall", "Echo ok 5"]);
 
     assert!(node.rpc(&ECHO, text("refuse")).await.is_err());
-    assert_eq!(taken(log), ["Echo QuorumCall", "Echo PermissionDenied"]);
+    assert_eq!(take_log(log), ["Echo QuorumCall", "Echo PermissionDenied"]);
 
     within("quorum call", configuration.quorum_call(&ECHO, text("fail")).all()).await.unwrap_err();
-    assert_eq!(taken(log), ["Echo QuorumCall", "Echo FailedPrecondition"]);
+    assert_eq!(take_log(log), ["Echo QuorumCall", "Echo FailedPrecondition"]);
 
     // For a one-way call, interceptors see the outcome, but no reply is sent.
     let seen = |number| test.seen.numbers.lock().unwrap().contains(&number);
@@ -41,18 +41,20 @@ async fn call_everything(configuration: &Configuration, log: &Log, test: &Test) 
     within("refused", refused.all()).await.unwrap();
     within("panics", configuration.multicast(&NOTE, text("panic")).all()).await.unwrap();
     eventually("handled", || log.lock().unwrap().len() == 8).await;
-    assert!(seen(71) && seen(72) && !seen(73));
+    assert!(seen(71));
+    assert!(seen(72));
+    assert!(!seen(73));
 
     let ends = ["ok 0", "ok 0", "PermissionDenied", "Internal"];
     let expected: Vec<_> =
         ends.iter().flat_map(|end| ["Note Multicast".to_owned(), format!("Note {end}")]).collect();
-    assert_eq!(taken(log), expected);
+    assert_eq!(take_log(log), expected);
 
     // For a streaming call, interceptors see only the final result, not the updates.
     let replies: Vec<_> = configuration.streaming_call(&COUNT, number(5)).send().collect().await;
     assert_eq!(replies.len(), 5);
     assert!(replies.into_iter().zip(1..).all(|(reply, n)| reply.result.unwrap().number == n));
-    assert_eq!(taken(log), ["Count StreamingQuorumCall", "Count ok 0"]);
+    assert_eq!(take_log(log), ["Count StreamingQuorumCall", "Count ok 0"]);
 
     let request = |text: &str| Text { text: text.into(), number: 2 };
     let failed: Vec<_> = configuration.streaming_call(&COUNT, request("fail")).send().collect().await;
@@ -64,20 +66,22 @@ async fn call_everything(configuration: &Configuration, log: &Log, test: &Test) 
     let refused: Vec<_> = configuration.streaming_call(&COUNT, request("refuse")).send().collect().await;
     assert_eq!(refused.iter().map(code).collect::<Vec<_>>(), [Some(Code::PermissionDenied)]);
     assert_eq!(
-        taken(log)[1..],
+        take_log(log)[1..],
         ["Count Aborted", "Count StreamingQuorumCall", "Count PermissionDenied"].map(str::to_owned)
     );
     assert_eq!(configuration.pending(), 0);
 }
 
 #[tokio::test]
-async fn over_the_network() {
-    let (log, test) = (Log::default(), Test::new(1));
+async fn intercepts_all_call_types_over_the_network() {
+    let log = Log::default();
+    let test = Test::new(1);
 
     for memory in [false, true] {
-        let (log_of_server, service) = (log.clone(), test.clone());
+        let server_log = log.clone();
+        let service = test.clone();
         let server = move |_| {
-            let server = Server::builder().interceptor(noting(&log_of_server)).interceptor(refuse);
+            let server = Server::builder().interceptor(logging(&server_log)).interceptor(reject);
             server.add_service(service.clone())
         };
         let mut cluster =
@@ -94,8 +98,9 @@ async fn over_the_network() {
 }
 
 #[tokio::test]
-async fn on_the_own_node() {
-    let (log, test) = (Log::default(), Test::new(1));
+async fn intercepts_all_call_types_on_the_local_node() {
+    let log = Log::default();
+    let test = Test::new(1);
     let services = intercepted(&log).add_service(test.clone());
     let configuration = Configuration::builder().local_node(1, services).connect_lazy().unwrap();
 
@@ -104,8 +109,9 @@ async fn on_the_own_node() {
 }
 
 #[tokio::test]
-async fn of_calls_back_to_a_client() {
-    let (log, test) = (Log::default(), Test::new(1));
+async fn intercepts_all_call_types_in_client_callbacks() {
+    let log = Log::default();
+    let test = Test::new(1);
     let (mut cluster, _) = one_server(|server| server).await;
     let services = intercepted(&log).add_service(test.clone());
     let configuration = cluster.configure(|builder| builder.serve_callbacks(services)).unwrap();
@@ -122,7 +128,7 @@ async fn of_calls_back_to_a_client() {
 
 /// An interceptor can change how a streaming call ends, or end it before the handler starts.
 #[tokio::test]
-async fn the_end_of_a_streaming_call_can_be_changed() {
+async fn interceptor_can_change_the_result_of_a_streaming_call() {
     let (mut cluster, test) = one_server(|server| {
         server.interceptor(async |call: ServerCall, next: Next| {
             let request: Text = call.message()?;

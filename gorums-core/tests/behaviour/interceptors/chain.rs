@@ -7,7 +7,7 @@ use gorums_core::{
 };
 
 use crate::common::{ECHO, OnConfiguration, OnNode, Test, Text, UNKNOWN, answering, number, text, within};
-use crate::interceptors::{Appends, Log, noting, one_server, taken};
+use crate::interceptors::{Appends, Log, logging, one_server, take_log};
 
 async fn code(configuration: &Configuration, command: &str) -> Code {
     let call = configuration.nodes()[0].rpc(&ECHO, text(command));
@@ -16,7 +16,7 @@ async fn code(configuration: &Configuration, command: &str) -> Code {
 
 /// Based on `TestServerInterceptorsChain` in Go Gorums.
 #[tokio::test]
-async fn the_first_is_the_outermost_whichever_was_added_before_the_service() {
+async fn first_interceptor_is_outermost_regardless_of_when_the_service_is_added() {
     for service_first in [false, true] {
         let server = move |_| {
             let intercepted =
@@ -40,7 +40,7 @@ async fn the_first_is_the_outermost_whichever_was_added_before_the_service() {
 }
 
 #[tokio::test]
-async fn a_call_that_is_refused_reaches_no_handler() {
+async fn rejected_call_does_not_reach_the_handler() {
     let inner = Log::default();
     let log = inner.clone();
     let (mut cluster, test) = one_server(move |server| {
@@ -51,7 +51,7 @@ async fn a_call_that_is_refused_reaches_no_handler() {
                 }
                 next.run(call).await
             })
-            .interceptor(noting(&log))
+            .interceptor(logging(&log))
     })
     .await;
     let configuration = cluster.configuration();
@@ -60,14 +60,14 @@ async fn a_call_that_is_refused_reaches_no_handler() {
     assert_eq!(error.status().unwrap().message(), "no foo");
     assert_eq!(configuration.quorum_call(&ECHO, text("bar")).all().await.unwrap().text, "bar");
     assert_eq!(*test.seen.texts.lock().unwrap(), ["bar"]);
-    assert_eq!(taken(&inner), ["Echo QuorumCall", "Echo ok 7"]);
+    assert_eq!(take_log(&inner), ["Echo QuorumCall", "Echo ok 7"]);
 
     drop(configuration);
     cluster.finish().await;
 }
 
 #[tokio::test]
-async fn an_interceptor_can_answer_instead_of_the_handler() {
+async fn interceptor_can_reply_instead_of_the_handler() {
     let (mut cluster, test) = one_server(|server| {
         server.interceptor(async |call: ServerCall, next: Next| match call.message::<Text>()?.text.as_str() {
             "cached" => call.reply(&text("from the cache")),
@@ -94,7 +94,7 @@ async fn an_interceptor_can_answer_instead_of_the_handler() {
 }
 
 #[tokio::test]
-async fn metadata_that_is_added_is_seen_by_the_handler() {
+async fn handler_sees_metadata_added_by_an_interceptor() {
     let (mut cluster, _) = one_server(|server| {
         server
             .interceptor(async |mut call: ServerCall, next: Next| {
@@ -123,7 +123,7 @@ async fn metadata_that_is_added_is_seen_by_the_handler() {
 }
 
 #[tokio::test]
-async fn what_an_interceptor_sees_of_a_call() {
+async fn interceptor_can_inspect_the_call_and_reply() {
     let (mut cluster, _) = one_server(|server| {
         server.interceptor(async |mut call: ServerCall, next: Next| {
             assert_eq!(call.method(), "test.Test.Echo");
@@ -133,14 +133,16 @@ async fn what_an_interceptor_sees_of_a_call() {
             let client = call.context().connection_metadata().get("x-client").unwrap();
             assert_eq!(client, "tester");
 
-            assert!(call.is::<Text>() && !call.is::<String>());
+            assert!(call.is::<Text>());
+            assert!(!call.is::<String>());
             let wrong = call.message::<String>().unwrap_err();
             assert!(wrong.message().ends_with("Text, not a alloc::string::String"), "{wrong}");
             assert_eq!(call.set_message(&String::new()).unwrap_err().code(), Code::Internal);
             assert_eq!(call.payload().len(), 3);
 
             let mut reply = next.run(call).await?;
-            assert!(reply.is::<Text>() && !reply.is::<()>());
+            assert!(reply.is::<Text>());
+            assert!(!reply.is::<()>());
             assert_eq!(reply.message::<()>().unwrap_err().code(), Code::Internal);
             assert_eq!(reply.set_message(&()).unwrap_err().code(), Code::Internal);
             Ok(reply)
@@ -161,11 +163,11 @@ const GARBLED: Method<u64, Text> = Method::prost("test.Test.Echo", gorums_core::
 const GARBLED_NOTE: Method<u64, Text> = Method::prost("test.Test.Note", gorums_core::CallType::Rpc);
 
 #[tokio::test]
-async fn panics_and_requests_that_cannot_be_decoded_are_answered() {
+async fn panics_and_undecodable_requests_return_errors() {
     let log = Log::default();
     let outer = log.clone();
     let (mut cluster, _) = one_server(move |server| {
-        server.interceptor(noting(&outer)).interceptor(async |call: ServerCall, next: Next| {
+        server.interceptor(logging(&outer)).interceptor(async |call: ServerCall, next: Next| {
             let command = call.message::<Text>().unwrap_or_default().text;
             assert_ne!(command, "panic before", "told to panic");
             let result = next.run(call).await;
@@ -181,27 +183,27 @@ async fn panics_and_requests_that_cannot_be_decoded_are_answered() {
         let error = node.rpc(&ECHO, text(command)).await.unwrap_err();
         assert_eq!(error.status().unwrap().message(), "an interceptor of test.Test.Echo panicked");
     }
-    taken(&log);
+    take_log(&log);
 
     // Interceptors see a handler's panic as an error status.
     assert_eq!(code(&configuration, "panic").await, Code::Internal);
-    assert_eq!(taken(&log), ["Echo QuorumCall", "Echo Internal"]);
+    assert_eq!(take_log(&log), ["Echo QuorumCall", "Echo Internal"]);
 
     let error = node.rpc(&GARBLED, 5).await.unwrap_err();
     assert_eq!(error.status().unwrap().code(), Code::InvalidArgument);
-    assert_eq!(taken(&log), ["Echo QuorumCall", "Echo InvalidArgument"]);
+    assert_eq!(take_log(&log), ["Echo QuorumCall", "Echo InvalidArgument"]);
 
     // An undecodable request to a one-way method also gets an error reply, as in Go Gorums.
     let error = within("answer", node.rpc(&GARBLED_NOTE, 5)).await.unwrap_err();
     assert_eq!(error.status().unwrap().code(), Code::InvalidArgument);
-    assert_eq!(taken(&log), ["Note Multicast", "Note InvalidArgument"]);
+    assert_eq!(take_log(&log), ["Note Multicast", "Note InvalidArgument"]);
 
     // Interceptors do not run for unknown methods.
     assert_eq!(
         node.rpc(&UNKNOWN, text("x")).await.unwrap_err().status().unwrap().code(),
         Code::Unimplemented
     );
-    assert!(taken(&log).is_empty());
+    assert!(take_log(&log).is_empty());
     assert_eq!(node.rpc(&ECHO, text("alive")).await.unwrap().text, "alive");
 
     drop(configuration);
@@ -210,7 +212,7 @@ async fn panics_and_requests_that_cannot_be_decoded_are_answered() {
 }
 
 #[tokio::test]
-async fn a_reply_that_interceptors_made_too_long_is_refused() {
+async fn rejects_reply_that_an_interceptor_made_too_long() {
     let (mut cluster, _) = one_server(|server| {
         server.max_message_size(1 << 10).interceptor(async |call: ServerCall, next: Next| {
             let mut reply = next.run(call).await?;
@@ -228,12 +230,12 @@ async fn a_reply_that_interceptors_made_too_long_is_refused() {
 
 /// Like a handler, an interceptor is notified when the caller cancels the call.
 #[tokio::test(start_paused = true)]
-async fn an_interceptor_hears_of_cancellation() {
-    static TOLD: AtomicUsize = AtomicUsize::new(0);
+async fn interceptor_is_notified_of_cancellation() {
+    static CANCELLED: AtomicUsize = AtomicUsize::new(0);
     let (mut cluster, test) = one_server(|server| {
         server.interceptor(async |call: ServerCall, _: Next| {
             call.context().cancelled().await;
-            TOLD.fetch_add(1, Ordering::SeqCst);
+            CANCELLED.fetch_add(1, Ordering::SeqCst);
             Err(Status::cancelled("nobody waits"))
         })
     })
@@ -242,11 +244,11 @@ async fn an_interceptor_hears_of_cancellation() {
 
     let call = configuration.quorum_call(&ECHO, number(1)).timeout(std::time::Duration::from_secs(60)).send();
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    assert_eq!(TOLD.load(Ordering::SeqCst), 0);
+    assert_eq!(CANCELLED.load(Ordering::SeqCst), 0);
 
     drop(call);
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    assert_eq!(TOLD.load(Ordering::SeqCst), 1);
+    assert_eq!(CANCELLED.load(Ordering::SeqCst), 1);
     assert!(test.seen.numbers.lock().unwrap().is_empty());
 
     drop(configuration);
@@ -265,17 +267,18 @@ fn nested() -> impl Service {
 }
 
 #[tokio::test]
-async fn calls_from_a_handler_to_its_caller_are_intercepted_at_both_ends() {
+async fn nested_callbacks_are_intercepted_at_both_ends() {
     let log = Log::default();
-    let (servers, clients) = (log.clone(), log.clone());
-    let server = move |_| Server::builder().interceptor(noting(&servers)).add_service(nested());
+    let server_log = log.clone();
+    let client_log = log.clone();
+    let server = move |_| Server::builder().interceptor(logging(&server_log)).add_service(nested());
     let mut cluster = gorums_core::testing::Cluster::over_tcp(1, server).await;
-    let callbacks = Methods::new().interceptor(noting(&clients)).add_service(nested());
+    let callbacks = Methods::new().interceptor(logging(&client_log)).add_service(nested());
     let configuration = cluster.configure(|builder| builder.serve_callbacks(callbacks)).unwrap();
 
     let reply = within("nested", configuration.nodes()[0].rpc(&ECHO, number(3))).await.unwrap();
     assert_eq!(reply.text, "bottom");
-    assert_eq!(taken(&log), [["Echo QuorumCall"; 4], ["Echo ok 8"; 4]].concat());
+    assert_eq!(take_log(&log), [["Echo QuorumCall"; 4], ["Echo ok 8"; 4]].concat());
 
     drop(configuration);
     cluster.finish().await;
@@ -283,7 +286,7 @@ async fn calls_from_a_handler_to_its_caller_are_intercepted_at_both_ends() {
 
 /// Each request reuses the memory of earlier requests, so stale state could leak into it.
 #[tokio::test(start_paused = true)]
-async fn nothing_of_a_request_shows_in_the_next() {
+async fn request_state_does_not_leak_into_the_next_request() {
     let (mut cluster, _) = one_server(|server| {
         server.max_concurrent_handlers(ECHO.name(), 1).interceptor(
             async |mut call: ServerCall, next: Next| {

@@ -17,7 +17,7 @@ async fn finish(mut cluster: gorums_core::testing::Cluster, configurations: Vec<
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_waits_keeps_the_order_of_its_sender_and_holds_up_no_other() {
+async fn slow_interceptor_preserves_sender_order_and_does_not_delay_other_senders() {
     let (mut cluster, test) = one_server(|server| {
         server.interceptor(async |call: ServerCall, next: Next| {
             let Text { number, text } = call.message()?;
@@ -29,7 +29,8 @@ async fn one_that_waits_keeps_the_order_of_its_sender_and_holds_up_no_other() {
         })
     })
     .await;
-    let (slow, other) = (cluster.configuration(), cluster.configuration());
+    let slow = cluster.configuration();
+    let other = cluster.configuration();
     slow.wait_connected().await.unwrap();
     other.wait_connected().await.unwrap();
 
@@ -46,7 +47,11 @@ async fn one_that_waits_keeps_the_order_of_its_sender_and_holds_up_no_other() {
         call.all().await.unwrap();
     }
     slow.nodes()[0].rpc(&ECHO, number(11)).await.unwrap();
-    assert!(start.elapsed() >= Duration::from_millis(900), "in turn: {:?}", start.elapsed());
+    assert!(
+        start.elapsed() >= Duration::from_millis(900),
+        "the requests should run in turn: {:?}",
+        start.elapsed()
+    );
 
     let mut seen = test.seen.numbers.lock().unwrap().clone();
     assert_eq!(seen.remove(0), 99);
@@ -55,7 +60,7 @@ async fn one_that_waits_keeps_the_order_of_its_sender_and_holds_up_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_releases_lets_the_next_request_start() {
+async fn releasing_the_turn_lets_the_next_request_start() {
     let (mut cluster, _) = one_server(|server| {
         server.interceptor(async |call: ServerCall, next: Next| {
             call.context().release();
@@ -78,16 +83,17 @@ async fn one_that_releases_lets_the_next_request_start() {
 
 /// Unless it is released earlier, the turn lasts until the whole chain returns, not just the handler.
 #[tokio::test(start_paused = true)]
-async fn what_comes_after_the_handler_is_in_turn_too() {
+async fn interceptor_holds_the_turn_after_the_handler_returns() {
     for releases in [false, true] {
-        let go_on = Arc::new(Notify::new());
-        let waiting = go_on.clone();
+        let resume = Arc::new(Notify::new());
+        let waiting = resume.clone();
         let (mut cluster, test) = one_server(move |server| {
             let waiting = waiting.clone();
             server.interceptor(move |call: ServerCall, next: Next| {
                 let waiting = waiting.clone();
                 async move {
-                    let (turn, first) = (call.turn(), call.message::<Text>()?.number == 1);
+                    let turn = call.turn();
+                    let first = call.message::<Text>()?.number == 1;
                     let result = next.run(call).await;
                     if first && releases {
                         turn.release();
@@ -108,7 +114,7 @@ async fn what_comes_after_the_handler_is_in_turn_too() {
         let started: &[u64] = if releases { &[1, 2] } else { &[1] };
         assert_eq!(*test.seen.numbers.lock().unwrap(), started);
 
-        go_on.notify_one();
+        resume.notify_one();
         first.all().await.unwrap();
         second.all().await.unwrap();
         finish(cluster, vec![configuration]).await;

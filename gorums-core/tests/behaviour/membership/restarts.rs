@@ -44,14 +44,20 @@ struct Running {
 
 impl Cluster {
     fn new(settings: Settings) -> Self {
-        let (network, silent, is_transfer_broken) = Default::default();
-        let mut cluster = Self { network, settings, silent, is_transfer_broken, nodes: Vec::new() };
+        let mut cluster = Self {
+            network: Network::default(),
+            settings,
+            silent: Arc::default(),
+            is_transfer_broken: Arc::default(),
+            nodes: Vec::new(),
+        };
         (1..=3).for_each(|id| cluster.start(id, &address(id)));
         cluster
     }
 
     fn start(&mut self, id: u32, at: &str) {
-        let (network, silent) = (self.network.clone(), self.silent.clone());
+        let network = self.network.clone();
+        let silent = self.silent.clone();
         let connector = move |to: Arc<str>| {
             let is_silent = silent.lock().unwrap().iter().any(|silent| **silent == *to);
             if is_silent { Box::pin(std::future::pending()) } else { network.connect(to) }
@@ -66,7 +72,8 @@ impl Cluster {
 
         let before = self.nodes.iter().position(|node| node.id == id);
         let disk = before.map(|place| self.nodes.remove(place).disk).unwrap_or_default();
-        let (members, is_broken) = (Members::new(seeds.clone()), self.is_transfer_broken.clone());
+        let members = Members::new(seeds.clone());
+        let is_broken = self.is_transfer_broken.clone();
         let first = if id <= 3 { founders() } else { View::default() };
         let member = Member::open(id, members, disk.clone(), first).unwrap();
         let member = member.transfer(move |members| {
@@ -132,7 +139,7 @@ fn join() -> Change {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_just_started_joins_at_once() {
+async fn newly_started_node_joins_immediately() {
     for settings in all_settings() {
         for (change, members) in
             [(join(), vec![1, 2, 3, 4]), (Change::replace(2, 4, address(4)), vec![1, 3, 4])]
@@ -147,7 +154,7 @@ async fn a_node_that_has_just_started_joins_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_have_just_started_count_for_the_old_and_the_next_majority() {
+async fn restarted_members_count_towards_the_old_and_new_majorities() {
     for (settings, stopped) in all_settings().into_iter().flat_map(|all| [(all, &[3][..]), (all, &[2, 3])]) {
         let mut cluster = Cluster::new(settings);
         cluster.stop(stopped, false).await;
@@ -159,7 +166,7 @@ async fn members_that_have_just_started_count_for_the_old_and_the_next_majority(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_just_started_counts_for_the_transfer_of_an_interrupted_change() {
+async fn restarted_node_counts_in_the_transfer_of_an_interrupted_change() {
     // In this test, the earlier steps of the change already make node 1 dial. Calls with another order key
     // see that connection slightly later than the change does, so the transfer could just miss it.
     for settings in all_settings().into_iter().filter(|settings| settings.order_key == 0) {
@@ -182,20 +189,21 @@ async fn a_node_that_has_just_started_counts_for_the_transfer_of_an_interrupted_
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_error_names_another_node_that_has_just_started_at_the_address() {
+async fn error_names_a_different_node_that_just_started_at_the_address() {
     let mut cluster = Cluster::new(Settings::default());
     cluster.stop(&[4], false).await;
     cluster.start(5, &address(4));
 
     let error = cluster.change(join(), SECOND).await.0.unwrap_err();
-    assert!(error.contains("expected node 4") && error.contains("leads to node 5"), "{error}");
+    assert!(error.contains("expected node 4"), "{error}");
+    assert!(error.contains("leads to node 5"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_member_delays_no_change_that_can_do_without_it() {
+async fn dead_member_does_not_delay_a_change_that_does_not_need_it() {
     let changes = [(join(), vec![1, 2, 3, 4]), (Change::leave(3), vec![1, 2])];
     for (is_silent, (change, members)) in
-        [false, true].into_iter().flat_map(|is| changes.clone().map(|c| (is, c)))
+        [false, true].into_iter().flat_map(|is_silent| changes.clone().map(|case| (is_silent, case)))
     {
         let mut cluster = Cluster::new(Settings::default());
         cluster.start(4, &address(4));
@@ -206,7 +214,7 @@ async fn a_dead_member_delays_no_change_that_can_do_without_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_never_starts_is_refused_in_time_and_holds_up_no_other_call() {
+async fn join_of_a_node_that_never_starts_fails_promptly_without_delaying_calls() {
     for (is_silent, timeout, limit) in
         [(false, OUTAGE, Duration::ZERO), (true, OUTAGE, SECOND), (true, 400 * MS, 100 * MS)]
     {
@@ -215,7 +223,8 @@ async fn a_node_that_never_starts_is_refused_in_time_and_holds_up_no_other_call(
 
         let (changed, took) = cluster.change(join(), timeout).await;
         let error = changed.unwrap_err();
-        assert!(error.contains("node 4 (node4:1): no connection") && took <= limit, "{took:?}: {error}");
+        assert!(error.contains("node 4 (node4:1): no connection"), "{took:?}: {error}");
+        assert!(took <= limit, "{took:?}: {error}");
 
         let start = Instant::now();
         cluster.nodes[0].seeds.only([4]).quorum_call(&ECHO, text("fails fast")).all().await.unwrap_err();

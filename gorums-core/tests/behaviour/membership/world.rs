@@ -26,10 +26,10 @@ impl World {
     }
 
     pub(super) fn start_with(options: impl Fn(Member) -> Member) -> Self {
-        Self::found(founders(), options)
+        Self::with_first_view(founders(), options)
     }
 
-    pub(super) fn found(first: View, options: impl Fn(Member) -> Member) -> Self {
+    pub(super) fn with_first_view(first: View, options: impl Fn(Member) -> Member) -> Self {
         let mut world = Self { network: Network::new(), first, hosts: BTreeMap::new() };
         (1..=3).for_each(|id| world.run_with(id, &address(id), &options));
         world

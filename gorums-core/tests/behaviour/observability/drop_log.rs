@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 const DROPPED: &str = "queue full, dropped";
 
 #[tokio::test(start_paused = true)]
-async fn one_line_in_each_window_while_dropping_and_none_otherwise() {
+async fn drops_are_logged_once_per_window_and_only_while_dropping() {
     let (log, _guard) = Log::capture(tracing::Level::INFO);
     let configuration = Configuration::builder()
         .nodes(["10.0.0.1:1"])
@@ -27,12 +27,12 @@ async fn one_line_in_each_window_while_dropping_and_none_otherwise() {
     };
 
     // The first request fits in the queue.
-    drop_one(); // finds room
+    drop_one();
     sleep(Duration::from_secs(100)).await;
     assert!(log.take_lines(DROPPED).is_empty(), "nothing was dropped");
 
     drop_one();
-    assert_eq!(log.take_lines(DROPPED).len(), 1, "at once");
+    assert_eq!(log.take_lines(DROPPED).len(), 1, "the first drop should be logged immediately");
 
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(95) {
@@ -44,11 +44,12 @@ async fn one_line_in_each_window_while_dropping_and_none_otherwise() {
 
     sleep(Duration::from_secs(300)).await;
     let rest = log.take_lines(DROPPED);
-    assert_eq!(rest.len(), 1, "the drops of the last window: {rest:?}");
+    assert_eq!(rest.len(), 1, "the last window's drops should be logged: {rest:?}");
     let total = node.stats().queue.dropped;
-    assert!(rest[0].contains(&format!("total={total}")) && rest[0].contains("node=1"), "{rest:?}");
+    assert!(rest[0].contains(&format!("total={total}")), "{rest:?}");
+    assert!(rest[0].contains("node=1"), "{rest:?}");
 
     drop_one();
-    assert_eq!(log.take_lines(DROPPED).len(), 1, "dropping again");
+    assert_eq!(log.take_lines(DROPPED).len(), 1, "a new drop should be logged immediately");
     configuration.abort().await;
 }

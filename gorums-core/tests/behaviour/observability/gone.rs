@@ -13,20 +13,20 @@ use crate::common::spawn;
 use crate::common::{OnNode, Test, Transport, faulty, text};
 
 /// Returns the full name of a metric for node 1.
-fn of_node(metric: &str, configuration: &str) -> String {
+fn node_metric(metric: &str, configuration: &str) -> String {
     format!("{metric}{{configuration={configuration},node=1,address=node1:1}}")
 }
 
 /// A dropped node stops being reported as connected, and its replacement continues the same counters.
 #[tokio::test(start_paused = true)]
-async fn nodes_that_are_gone() {
+async fn dropping_a_configuration_resets_its_gauges() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
-    let sent = of_node("gorums_node_requests_sent_total", "gone");
-    let connected = of_node("gorums_node_connected", "gone");
-    let ping = of_node("gorums_node_ping_seconds", "gone");
+    let sent = node_metric("gorums_node_requests_sent_total", "gone");
+    let connected = node_metric("gorums_node_connected", "gone");
+    let ping = node_metric("gorums_node_ping_seconds", "gone");
 
     let mut total = 0.0;
     for _ in 0..2 {
@@ -38,7 +38,8 @@ async fn nodes_that_are_gone() {
 
         let found = read(&snapshotter);
         total += found[&sent];
-        assert_eq!((found[&sent], found[&connected]), (3.0, 1.0), "{found:#?}");
+        assert_eq!(found[&sent], 3.0, "{found:#?}");
+        assert_eq!(found[&connected], 1.0, "{found:#?}");
         assert!(found[&ping] > 0.0, "{found:#?}");
 
         // Reading resets the recorder, so wait until the gauges are published again.
@@ -48,7 +49,8 @@ async fn nodes_that_are_gone() {
         drop(configuration);
         tokio::time::sleep(3 * SECOND).await;
         let found = read(&snapshotter);
-        assert_eq!((found[&connected], found[&ping]), (0.0, 0.0), "{found:#?}");
+        assert_eq!(found[&connected], 0.0, "{found:#?}");
+        assert_eq!(found[&ping], 0.0, "{found:#?}");
     }
 
     assert_eq!(total, 6.0);
@@ -56,7 +58,7 @@ async fn nodes_that_are_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_counted_since_the_last_time_is_published_at_the_end() {
+async fn remaining_counts_are_published_on_drop() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);
@@ -70,14 +72,14 @@ async fn what_was_counted_since_the_last_time_is_published_at_the_end() {
     tokio::time::sleep(3 * SECOND).await;
 
     let found = read(&snapshotter);
-    assert_eq!(found[&of_node("gorums_node_requests_sent_total", "rest")], 3.0, "{found:#?}");
+    assert_eq!(found[&node_metric("gorums_node_requests_sent_total", "rest")], 3.0, "{found:#?}");
     cluster.finish().await;
 }
 
 /// The configuration continues with node 3 and never publishes the other two again. Node 1 was connected, and
 /// node 2 was unreachable.
 #[tokio::test(start_paused = true)]
-async fn nodes_that_left_every_configuration() {
+async fn gauges_are_reset_for_nodes_removed_from_every_configuration() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);
@@ -91,10 +93,10 @@ async fn nodes_that_left_every_configuration() {
 
     let gauges = || -> BTreeSet<String> {
         let is_gauge = |name: &str| !name.contains("_total") && !name.contains("latency");
-        let of_gone = |name: &str| name.contains("node=1,") || name.contains("node=2,");
+        let is_removed = |name: &str| name.contains("node=1,") || name.contains("node=2,");
         let set = read(&snapshotter)
             .into_iter()
-            .filter(|(name, value)| *value > 0.0 && is_gauge(name) && of_gone(name));
+            .filter(|(name, value)| *value > 0.0 && is_gauge(name) && is_removed(name));
         set.filter_map(|(name, _)| Some(name.split_once('{')?.0.to_owned())).collect()
     };
 
@@ -121,14 +123,14 @@ async fn nodes_that_left_every_configuration() {
 /// This can happen if the exporter uses another version of the `metrics` facade, in which case it receives
 /// nothing.
 #[tokio::test(start_paused = true)]
-async fn metrics_that_nobody_records_are_a_warning_once() {
+async fn warns_once_if_no_recorder_is_installed() {
     let (log, _guard) = Log::capture(tracing::Level::WARN);
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let mut publishing = |name| cluster.configure(|builder| builder.metrics(name, SECOND)).unwrap();
     let both = [publishing("unrecorded"), publishing("unrecorded too")];
 
     tokio::time::sleep(59 * SECOND).await;
-    assert_eq!(log.take_lines("recorder"), [""; 0], "it may come yet");
+    assert_eq!(log.take_lines("recorder"), [""; 0], "a recorder may still be installed");
 
     tokio::time::sleep(120 * SECOND).await;
     let warnings = log.take_lines("no recorder is installed");
@@ -143,7 +145,7 @@ async fn metrics_that_nobody_records_are_a_warning_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_comes_again_between_two_publications() {
+async fn node_readded_between_publications_is_reported_as_connected() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);
@@ -158,18 +160,18 @@ async fn a_node_that_comes_again_between_two_publications() {
     both.wait_connected().await.unwrap();
     tokio::time::sleep(SECOND).await;
 
-    assert_eq!(read(&snapshotter)[&of_node("gorums_node_connected", "again")], 1.0);
+    assert_eq!(read(&snapshotter)[&node_metric("gorums_node_connected", "again")], 1.0);
     drop((both, other));
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_configuration_in_the_place_of_another() {
+async fn gauges_are_kept_while_another_configuration_uses_the_same_name() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
-    let connected = of_node("gorums_node_connected", "replaced");
+    let connected = node_metric("gorums_node_connected", "replaced");
     let first = cluster.configure(|builder| builder.metrics("replaced", SECOND)).unwrap();
     first.wait_connected().await.unwrap();
     tokio::time::sleep(SECOND / 2).await;
@@ -194,7 +196,7 @@ async fn a_configuration_in_the_place_of_another() {
 
 /// Dropping a server's future stops it immediately, and must also reset its gauges.
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_dropped() {
+async fn dropping_a_server_resets_its_gauges() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);

@@ -10,17 +10,17 @@ use super::measured::{SECOND, read};
 use crate::common::{ECHO, OnConfiguration, Transport, faulty, spawn, text};
 
 #[tokio::test(start_paused = true)]
-async fn states_metrics_and_the_log_show_a_node_that_lags() {
-    lag_shows(0).await;
+async fn lag_is_reported_in_states_metrics_and_logs() {
+    assert_lag_is_reported(0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn lag_on_another_order_key_shows_too() {
-    lag_shows(1).await;
+async fn lag_on_another_order_key_is_reported() {
+    assert_lag_is_reported(1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn metrics_show_refused_calls_and_the_window() {
+async fn metrics_report_rejected_calls_and_window_size() {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
@@ -48,7 +48,7 @@ async fn metrics_show_refused_calls_and_the_window() {
     assert_eq!(value("gorums_node_window_bytes"), Some((4 << 20).into()));
 }
 
-async fn lag_shows(key: u8) {
+async fn assert_lag_is_reported(key: u8) {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let (log, _logging) = Log::capture(tracing::Level::INFO);
@@ -69,11 +69,11 @@ async fn lag_shows(key: u8) {
 
     tokio::time::sleep(2 * SECOND).await;
     let found = read(&recorder.snapshotter());
-    let of_node = |name| {
+    let node_metric = |name| {
         found.iter().find(|(key, _)| key.starts_with(name) && key.contains("node=3")).map(|(_, value)| *value)
     };
-    assert_eq!(of_node("gorums_node_lagging"), Some(1.0));
-    assert_eq!(of_node("gorums_node_requests_missed_total"), Some(3.0));
+    assert_eq!(node_metric("gorums_node_lagging"), Some(1.0));
+    assert_eq!(node_metric("gorums_node_requests_missed_total"), Some(3.0));
 
     cluster.faults(3).set_both(Traffic::Forward);
     assert_eq!(states.next().await, Some(NodeState::Connected));

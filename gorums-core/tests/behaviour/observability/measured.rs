@@ -94,7 +94,7 @@ async fn calls_are_counted_by_method_type_and_outcome() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_are_measured_at_the_interval_and_at_the_end() {
+async fn node_metrics_are_published_periodically_and_on_close() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);
@@ -137,7 +137,7 @@ async fn nodes_are_measured_at_the_interval_and_at_the_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handlers_are_counted_alike_with_and_without_other_interceptors() {
+async fn handler_metrics_are_the_same_with_and_without_other_interceptors() {
     for is_alone in [true, false] {
         let recorder = DebuggingRecorder::new();
         let _guard = metrics::set_default_local_recorder(&recorder);
@@ -216,7 +216,7 @@ async fn servers_and_handlers_are_measured() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_are_given_up_or_for_nobody_are_counted() {
+async fn abandoned_calls_and_calls_without_targets_are_counted() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);
@@ -238,7 +238,11 @@ async fn calls_that_are_given_up_or_for_nobody_are_counted() {
     };
     assert_eq!(found.get(&name("Note", "multicast", "ok")), Some(&1.0), "{found:#?}");
     assert_eq!(found.get(&name("Echo", "quorum_call", "ended")), Some(&1.0), "{found:#?}");
-    assert_eq!(found.get(&name("Echo", "quorum_call", "dropped")), None, "what was never sent is no call");
+    assert_eq!(
+        found.get(&name("Echo", "quorum_call", "dropped")),
+        None,
+        "a call that was never sent should not be counted"
+    );
 
     drop((configuration, nodes));
     cluster.finish().await;
@@ -247,7 +251,7 @@ async fn calls_that_are_given_up_or_for_nobody_are_counted() {
 /// The result of `send` or `queued` is counted as the one-way call's outcome, as if the call had been
 /// awaited.
 #[tokio::test(start_paused = true)]
-async fn one_way_calls_that_enough_nodes_take_are_ok() {
+async fn one_way_call_counts_as_ok_if_enough_nodes_accept_it() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);
@@ -255,13 +259,13 @@ async fn one_way_calls_that_enough_nodes_take_are_ok() {
     let configuration = cluster.configure(|builder| builder.metrics("one-way", SECOND)).unwrap();
     configuration.wait_connected().await.unwrap();
 
-    let but_one = || {
+    let skip_node2 = || {
         let call = configuration.multicast(&NOTE, text("x"));
         call.map_request(|request: &Text, node| (node.id().get() != 2).then(|| request.clone()))
     };
-    but_one().send().unwrap();
-    but_one().queued().await.unwrap();
-    but_one().all().await.unwrap();
+    skip_node2().send().unwrap();
+    skip_node2().queued().await.unwrap();
+    skip_node2().all().await.unwrap();
     let outcome = |outcome: &str| {
         format!(
             "gorums_client_calls_total{{configuration=one-way,method=test.Test.Note,type=multicast,outcome={outcome}}}"
@@ -311,14 +315,15 @@ async fn calls_on_members_report_their_outcome() {
 
 /// A call ends once its last reply has been read, even if the reply stream is kept alive.
 #[tokio::test(start_paused = true)]
-async fn calls_end_with_the_last_of_their_replies() {
+async fn call_is_counted_when_its_last_reply_is_read() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _guard = metrics::set_default_local_recorder(&recorder);
     let (mut cluster, _) = faulty(Transport::Memory, 2).await;
     let configuration = cluster.configure(|builder| builder.metrics("read", SECOND)).unwrap();
     let call = |what: &str| configuration.quorum_call(&ECHO, text(what)).timeout(SECOND);
-    let (mut answered, mut late) = (call("x").send(), call("hang:2").send());
+    let mut answered = call("x").send();
+    let mut late = call("hang:2").send();
     let outcome = |outcome: &str| {
         format!(
             "gorums_client_calls_total{{configuration=read,method=test.Test.Echo,type=quorum_call,outcome={outcome}}}"

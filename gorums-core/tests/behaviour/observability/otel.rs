@@ -73,7 +73,7 @@ fn exporting(provider: &SdkTracerProvider) -> impl tracing::Subscriber + Send + 
 }
 
 fn names(spans: &[SpanData]) -> Vec<String> {
-    let shown = |span: &SpanData| {
+    let describe = |span: &SpanData| {
         format!(
             "{:?} {} {} of {}",
             span.span_kind,
@@ -82,7 +82,7 @@ fn names(spans: &[SpanData]) -> Vec<String> {
             span.parent_span_id
         )
     };
-    spans.iter().map(shown).collect()
+    spans.iter().map(describe).collect()
 }
 
 fn of_kind(spans: &[SpanData], kind: &SpanKind) -> Vec<SpanData> {
@@ -92,7 +92,7 @@ fn of_kind(spans: &[SpanData], kind: &SpanKind) -> Vec<SpanData> {
 }
 
 #[tokio::test]
-async fn calls_and_handlers_of_all_processes_are_one_trace() {
+async fn calls_and_handlers_across_processes_form_one_trace() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let guard = tracing::subscriber::set_default(exporting(&provider));
@@ -107,8 +107,10 @@ async fn calls_and_handlers_of_all_processes_are_one_trace() {
     cluster.finish().await;
 
     let spans = exporter.get_finished_spans().unwrap();
-    let (calls, handlers) = (of_kind(&spans, &SpanKind::Client), of_kind(&spans, &SpanKind::Server));
-    assert_eq!((calls.len(), handlers.len()), (2, 2), "{:#?}", names(&spans));
+    let calls = of_kind(&spans, &SpanKind::Client);
+    let handlers = of_kind(&spans, &SpanKind::Server);
+    assert_eq!(calls.len(), 2, "{:#?}", names(&spans));
+    assert_eq!(handlers.len(), 2, "{:#?}", names(&spans));
 
     // The spans alternate between calls and handlers, and each is a child of the previous one.
     let chain = [&calls[0], &handlers[0], &calls[1], &handlers[1]];
@@ -125,7 +127,7 @@ async fn calls_and_handlers_of_all_processes_are_one_trace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_fails_is_an_error_that_says_how() {
+async fn failed_call_span_has_error_status_and_outcome() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let _guard = tracing::subscriber::set_default(exporting(&provider));
@@ -147,7 +149,7 @@ async fn a_call_that_fails_is_an_error_that_says_how() {
 }
 
 #[tokio::test]
-async fn a_handler_that_fails_is_an_error_and_both_tell_who_has_called() {
+async fn handler_spans_record_status_and_peer_address() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let guard = tracing::subscriber::set_default(exporting(&provider));
@@ -175,7 +177,7 @@ async fn a_handler_that_fails_is_an_error_and_both_tell_who_has_called() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn spans_have_the_current_names_of_the_conventions_beside_the_old_ones() {
+async fn spans_have_both_current_and_legacy_semantic_convention_attributes() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let _guard = tracing::subscriber::set_default(exporting(&provider));
@@ -266,7 +268,7 @@ async fn ancestry(log: Level, traces: Level, way: &str) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_trace_stays_connected_at_any_level_of_the_two_layers() {
+async fn trace_stays_connected_for_all_log_and_trace_levels() {
     const LEVELS: [Level; 2] = [Level::INFO, Level::DEBUG];
     for (log, traces) in LEVELS.into_iter().flat_map(|log| LEVELS.map(|traces| (log, traces))) {
         for way in ["directly", "in a span", "detached", "detached in a span"] {
@@ -282,7 +284,7 @@ async fn a_trace_stays_connected_at_any_level_of_the_two_layers() {
 }
 
 #[test]
-fn these_tests_use_the_documented_setup() {
+fn test_setup_matches_the_documented_example() {
     let code = |file: &'static str, start| -> Vec<_> {
         let lines = file.lines().map(|line| line.trim_start_matches("/// "));
         let item = lines.skip_while(|line| !line.starts_with(start)).take_while(|line| *line != "}");

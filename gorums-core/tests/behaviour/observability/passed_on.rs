@@ -17,9 +17,9 @@ fn traced() -> MetadataMap {
 }
 
 /// A propagator that always injects the same trace context.
-struct Knows;
+struct FixedTrace;
 
-impl Propagator for Knows {
+impl Propagator for FixedTrace {
     fn inject(&self, _: &tracing::Span, metadata: &mut MetadataMap) {
         metadata.insert("traceparent", MetadataValue::from_static(PARENT));
     }
@@ -28,9 +28,9 @@ impl Propagator for Knows {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_propagator_is_asked_although_nobody_takes_spans() {
+async fn propagator_runs_without_a_span_subscriber() {
     let (mut cluster, next) = relay(plain).await;
-    let configuration = cluster.configure(|builder| builder.propagator(Knows)).unwrap();
+    let configuration = cluster.configure(|builder| builder.propagator(FixedTrace)).unwrap();
     let call = configuration.only([2]).quorum_call(&ECHO, text("x"));
     assert_eq!(call.all().await.unwrap().text, PARENT);
     drop((configuration, next));
@@ -38,14 +38,14 @@ async fn a_propagator_is_asked_although_nobody_takes_spans() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_trace_goes_on_through_handlers() {
+async fn trace_context_propagates_through_handlers() {
     let (mut cluster, next) = relay(plain).await;
     let configuration = cluster.configuration();
     next.set(configuration.only([2])).unwrap();
 
     let call = || configuration.only([1]).quorum_call(&ECHO, text("x"));
     assert_eq!(call().metadata(traced()).all().await.unwrap().text, PARENT);
-    assert_eq!(call().all().await.unwrap().text, "", "a call that is not traced stays so");
+    assert_eq!(call().all().await.unwrap().text, "", "an untraced call should stay untraced");
 
     drop((configuration, next));
     cluster.finish().await;
@@ -83,10 +83,10 @@ async fn detached_work_keeps_the_trace_after_its_request_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_on_peers_have_no_propagator() {
+async fn calls_on_inbound_peers_do_not_use_the_propagator() {
     let network = gorums_core::testing::Network::new();
     let [first, _second] = [1, 2].map(|id: u32| {
-        let dialler = Configuration::builder().connector(network.clone()).propagator(Knows);
+        let dialler = Configuration::builder().connector(network.clone()).propagator(FixedTrace);
         let member = gorums_core::System::builder().nodes(["a:1", "a:2"]).own(id).configuration(dialler);
         let bound = member.with_incoming(network.listen(format!("a:{id}"))).unwrap();
         bound.add_service(relaying(Arc::default())).serve()

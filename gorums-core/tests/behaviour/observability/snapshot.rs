@@ -8,7 +8,7 @@ use super::*;
 use crate::common::{Transport, faulty, text};
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_tells_of_each_node_and_prints_as_a_table() {
+async fn snapshot_describes_each_node_and_displays_as_a_table() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     assert!(configuration.quorum_call(&ECHO, text("fail:2")).all().await.is_err());
@@ -21,7 +21,8 @@ async fn a_snapshot_tells_of_each_node_and_prints_as_a_table() {
     assert_eq!(stats.pending, 0);
     let found: Vec<_> = stats.nodes.iter().map(|node| (node.id.get(), node.state)).collect();
     assert_eq!(found, [(1, NodeState::Connected), (2, NodeState::Connected), (3, NodeState::Unreachable)]);
-    assert!(stats.nodes.iter().all(|node| node.stats.queue.sent == 1 && node.stats.ping.is_some()));
+    assert!(stats.nodes.iter().all(|node| node.stats.queue.sent == 1));
+    assert!(stats.nodes.iter().all(|node| node.stats.ping.is_some()));
 
     let table = stats.to_string();
     let lines: Vec<_> = table.lines().collect();

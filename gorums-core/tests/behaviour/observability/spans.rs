@@ -7,7 +7,7 @@ use super::*;
 use crate::common::{MS, NOTE, OnNode, Transport, faulty, text};
 
 #[tokio::test(start_paused = true)]
-async fn a_quorum_call_is_one_span_with_an_event_for_each_node() {
+async fn quorum_call_has_one_span_with_an_event_per_node() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
@@ -18,7 +18,8 @@ async fn a_quorum_call_is_one_span_with_an_event_for_each_node() {
     let span = r#"call{otel.name="test.Test.Echo" otel.kind="client" rpc.system="gorums" rpc.service="test.Test" rpc.method="Echo" type="quorum_call" nodes=3}"#;
     assert!(lines.iter().all(|line| line.contains(span)), "{lines:#?}");
     let failed: Vec<_> = lines.iter().filter(|line| line.contains("failed node=2")).collect();
-    assert!(failed.len() == 1 && failed[0].contains("told to fail"), "{lines:#?}");
+    assert_eq!(failed.len(), 1, "{lines:#?}");
+    assert!(failed[0].contains("told to fail"), "{lines:#?}");
 
     // A one-way call that fails to queue is logged too, even though it is not awaited.
     cluster.stop(1).await;

@@ -8,9 +8,9 @@ use crate::common::{OnConfiguration, OnNode, Transport, faulty, spawn, text};
 
 /// Breaks the connection to node 1 once a request has reached its handler, and makes the node reject the
 /// resent request.
-async fn lose_then_refuse(cluster: &Cluster, node: &Flaky, refusal: Status) {
-    let before = node.times_asked();
-    while node.times_asked() == before {
+async fn lose_then_reject(cluster: &Cluster, node: &Flaky, refusal: Status) {
+    let before = node.request_count();
+    while node.request_count() == before {
         sleep(MS).await;
     }
     node.fail(1, refusal);
@@ -23,12 +23,12 @@ async fn finish(cluster: Cluster, nodes: &[Flaky]) {
     cluster.finish().await;
 }
 
-fn says_so(error: &NodeError) -> bool {
+fn reports_earlier_attempt(error: &NodeError) -> bool {
     error.is_ambiguous() && error.to_string().contains("an earlier attempt may have taken effect")
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_of_what_was_sent_before_is_ambiguous() {
+async fn rejection_of_a_resent_request_is_ambiguous() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
@@ -36,10 +36,10 @@ async fn a_refusal_of_what_was_sent_before_is_ambiguous() {
     for code in [Code::NotFound, Code::FailedPrecondition, Code::Aborted, Code::Unavailable] {
         let refusal = || Status::new(code, "no");
         let call = node.rpc(&SAFE, text("then hang")).send();
-        lose_then_refuse(&cluster, &nodes[0], refusal()).await;
+        lose_then_reject(&cluster, &nodes[0], refusal()).await;
         let error = call.await.unwrap_err();
         assert_eq!(error.status().unwrap().code(), code);
-        assert!(says_so(&error), "{error}");
+        assert!(reports_earlier_attempt(&error), "{error}");
 
         // The ambiguity does not carry over to the next call.
         nodes[0].fail(1, refusal());
@@ -52,7 +52,7 @@ async fn a_refusal_of_what_was_sent_before_is_ambiguous() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quorum_that_was_refused_so_is_ambiguous() {
+async fn quorum_error_with_a_rejected_resend_is_ambiguous() {
     let (mut cluster, nodes) = flaky(3).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
@@ -61,11 +61,12 @@ async fn a_quorum_that_was_refused_so_is_ambiguous() {
     }
 
     let call = configuration.quorum_call(&SAFE, text("then hang")).send();
-    lose_then_refuse(&cluster, &nodes[0], Status::not_found("no")).await;
+    lose_then_reject(&cluster, &nodes[0], Status::not_found("no")).await;
     let error = call.majority().await.unwrap_err();
 
     let ambiguous: Vec<_> = error.nodes().iter().map(NodeError::is_ambiguous).collect();
-    assert!(error.is_ambiguous() && ambiguous == [true, false, false], "{error}");
+    assert!(error.is_ambiguous(), "{error}");
+    assert_eq!(ambiguous, [true, false, false], "{error}");
 
     drop(configuration);
     finish(cluster, &nodes).await;
@@ -74,7 +75,7 @@ async fn a_quorum_that_was_refused_so_is_ambiguous() {
 /// An interceptor that replaces the last attempt's error is unaware of earlier attempts, so the ambiguity
 /// must be preserved for it.
 #[tokio::test(start_paused = true)]
-async fn an_error_that_becomes_another_one_stays_ambiguous() {
+async fn mapped_error_stays_ambiguous() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
@@ -83,10 +84,11 @@ async fn an_error_that_becomes_another_one_stays_ambiguous() {
         .rpc(&SAFE, text("then hang"))
         .map_reply(|reply, node| reply.or(Err(NodeError::from_status(node, Status::not_found("x")))))
         .send();
-    lose_then_refuse(&cluster, &nodes[0], Status::aborted("no")).await;
+    lose_then_reject(&cluster, &nodes[0], Status::aborted("no")).await;
 
     let error = call.await.unwrap_err();
-    assert!(error.status().unwrap().code() == Code::NotFound && says_so(&error), "{error}");
+    assert_eq!(error.status().unwrap().code(), Code::NotFound, "{error}");
+    assert!(reports_earlier_attempt(&error), "{error}");
 
     drop((configuration, node));
     finish(cluster, &nodes).await;
@@ -94,7 +96,7 @@ async fn an_error_that_becomes_another_one_stays_ambiguous() {
 
 /// The deadline expires while the next attempt is backing off or waiting for a connection.
 #[tokio::test(start_paused = true)]
-async fn a_deadline_between_attempts_forgets_nothing() {
+async fn deadline_between_attempts_preserves_ambiguity() {
     for stops in [false, true] {
         let (mut cluster, nodes) = flaky(1).await;
         let configuration = cluster.configuration();
@@ -106,8 +108,8 @@ async fn a_deadline_between_attempts_forgets_nothing() {
         let call = node.rpc(&SAFE, text("then hang")).retry(retry).wait_for_ready(true).timeout(2 * SECOND);
         let call = spawn(call.send());
 
-        lose_then_refuse(&cluster, &nodes[0], Status::resource_exhausted("busy")).await;
-        while nodes[0].times_asked() < 2 {
+        lose_then_reject(&cluster, &nodes[0], Status::resource_exhausted("busy")).await;
+        while nodes[0].request_count() < 2 {
             sleep(MS).await;
         }
         if stops {
@@ -116,14 +118,14 @@ async fn a_deadline_between_attempts_forgets_nothing() {
 
         let error = call.await.unwrap().unwrap_err();
         assert_eq!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), stops, "{error}");
-        assert!(says_so(&error), "{error}");
+        assert!(reports_earlier_attempt(&error), "{error}");
         drop((configuration, node));
         finish(cluster, &nodes).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_sent_once_stays_ambiguous() {
+async fn sent_request_stays_ambiguous_when_the_node_dies() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
     let often = Backoff { initial: 5 * MS, max: 5 * MS };
     let configuration = cluster.configure(|builder| builder.backoff(often)).unwrap();
@@ -135,11 +137,8 @@ async fn what_was_sent_once_stays_ambiguous() {
     assert_eq!(nodes[0].seen.texts.lock().unwrap().len(), 1);
 
     cluster.kill(1).await;
-    let (fails, waits) = (fails.await.unwrap_err(), waits.await.unwrap_err());
-    assert!(
-        fails.is_ambiguous() && waits.is_ambiguous(),
-        "its handler ran, but: {fails:?} ambiguous={} / {waits:?} ambiguous={}",
-        fails.is_ambiguous(),
-        waits.is_ambiguous()
-    );
+    let fails = fails.await.unwrap_err();
+    let waits = waits.await.unwrap_err();
+    assert!(fails.is_ambiguous(), "the request was sent, but the error is not ambiguous: {fails:?}");
+    assert!(waits.is_ambiguous(), "the request was sent, but the error is not ambiguous: {waits:?}");
 }

@@ -7,7 +7,7 @@ use super::*;
 use crate::common::{OnConfiguration, OnNode, spawn, text};
 
 #[tokio::test(start_paused = true)]
-async fn the_nearest_that_says_something_is_what_holds() {
+async fn most_specific_option_takes_precedence() {
     let (mut cluster, nodes) = flaky(3).await;
     let base = CallOptions::new().timeout(3 * SECOND).retry(Retry::up_to(2));
     let configuration = cluster.configure(|builder| builder.call_options(base)).unwrap();
@@ -40,24 +40,25 @@ async fn the_nearest_that_says_something_is_what_holds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn metadata_of_a_configuration_reaches_the_handlers() {
+async fn configuration_metadata_reaches_the_handlers() {
     let (mut cluster, nodes) = flaky(1).await;
     let mut tenant = MetadataMap::new();
     tenant.insert("tenant", "a".parse().unwrap());
     let configuration = cluster.configuration();
-    let of_a = configuration.with_options(CallOptions::new().metadata(tenant.clone()));
+    let with_tenant = configuration.with_options(CallOptions::new().metadata(tenant.clone()));
     tenant.insert("tenant", "b".parse().unwrap());
 
     assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
-    assert!(of_a.quorum_call(&ECHO, text("x")).all().await.is_ok());
-    assert!(of_a.quorum_call(&ECHO, text("x")).metadata(tenant).all().await.is_ok());
-    assert_eq!(*nodes[0].asked.lock().unwrap(), ["x", "x of a", "x of b"]);
-    drop((configuration, of_a));
+    assert!(with_tenant.quorum_call(&ECHO, text("x")).all().await.is_ok());
+    assert!(with_tenant.quorum_call(&ECHO, text("x")).metadata(tenant).all().await.is_ok());
+    assert_eq!(*nodes[0].requests.lock().unwrap(), ["x", "x of a", "x of b"]);
+
+    drop((configuration, with_tenant));
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_configuration_may_wait_for_nodes_that_are_down() {
+async fn configuration_can_wait_for_nodes_that_are_down() {
     let (mut cluster, _) = flaky(1).await;
     let patient = CallOptions::new().wait_for_ready(true).timeout(60 * SECOND);
     let configuration = cluster.configuration();
@@ -80,7 +81,7 @@ async fn a_configuration_may_wait_for_nodes_that_are_down() {
 /// A handler may return `DeadlineExceeded` for a deadline of its own. That does not mean that the call's
 /// deadline has passed.
 #[tokio::test(start_paused = true)]
-async fn the_deadline_of_a_handler_is_not_that_of_the_call() {
+async fn handler_deadline_error_is_not_reported_as_the_call_deadline() {
     let (mut cluster, nodes) = flaky(3).await;
     let configuration = cluster.configuration();
     nodes[0].fail(1, Status::deadline_exceeded("further down"));

@@ -13,7 +13,7 @@ const VOTES: u8 = 1;
 
 /// A request does not wait for requests with another key, either in the queue or for the stream's window.
 #[tokio::test(start_paused = true)]
-async fn a_key_passes_what_waits_with_another() {
+async fn request_overtakes_queued_requests_with_another_key() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configure(|builder| builder.timeout(60 * SECOND)).unwrap();
     let node = configuration.node(1).unwrap();
@@ -35,14 +35,16 @@ async fn a_key_passes_what_waits_with_another() {
         call.await.unwrap();
     }
 
-    let asked = nodes[0].asked.lock().unwrap().clone();
-    let short: Vec<_> = asked.iter().filter(|text| text.len() < 10).collect();
+    let requests = nodes[0].requests.lock().unwrap().clone();
+    let short: Vec<_> = requests.iter().filter(|text| text.len() < 10).collect();
     let first = short.iter().position(|text| *text == "vote 1").unwrap();
     assert_eq!(short[first..first + 3], ["vote 1", "vote 2", "a"], "{short:?}");
 
     let queue = node.stats().queue;
-    assert_eq!((queue.offered, queue.queued), (queue.sent + queue.dropped + queue.failed, 0));
-    assert_eq!((node.stats().connections, cluster.faults(1).connections()), (1, 1));
+    assert_eq!(queue.offered, queue.sent + queue.dropped + queue.failed);
+    assert_eq!(queue.queued, 0);
+    assert_eq!(node.stats().connections, 1);
+    assert_eq!(cluster.faults(1).connections(), 1);
 
     drop(configuration);
     cluster.finish().await;
@@ -51,7 +53,7 @@ async fn a_key_passes_what_waits_with_another() {
 /// A request is not blocked even if several other keys have filled their windows with requests that are
 /// waiting for a handler.
 #[tokio::test(start_paused = true)]
-async fn a_key_passes_what_fills_the_windows_of_others() {
+async fn full_windows_do_not_block_other_keys() {
     let (mut cluster, _) = flaky(1).await;
     let configuration = cluster.configure(|builder| builder.timeout(60 * SECOND)).unwrap();
     let node = configuration.node(1).unwrap();
@@ -72,7 +74,7 @@ async fn a_key_passes_what_fills_the_windows_of_others() {
 
 /// The queue limit applies to each key separately.
 #[tokio::test(start_paused = true)]
-async fn a_key_has_room_of_its_own() {
+async fn each_key_has_its_own_queue_limit() {
     let (mut cluster, _) = flaky(1).await;
     let configuration = cluster.configure(|builder| builder.queue_limit(1)).unwrap();
     let node = configuration.node(1).unwrap();
@@ -93,7 +95,7 @@ async fn a_key_has_room_of_its_own() {
 
 /// This holds for both remote and local nodes.
 #[tokio::test(start_paused = true)]
-async fn a_handler_holds_up_only_requests_of_its_key() {
+async fn handler_blocks_only_requests_with_the_same_key() {
     let (mut cluster, _) = flaky(1).await;
     let local = Configuration::builder().local_node(1, Flaky::default()).connect_lazy().unwrap();
     for configuration in [cluster.configuration(), local] {
@@ -116,7 +118,7 @@ async fn a_handler_holds_up_only_requests_of_its_key() {
 
 /// A call's key overrides the node handle's key, which in turn overrides the configuration's key.
 #[tokio::test(start_paused = true)]
-async fn a_handle_keeps_its_key() {
+async fn node_handle_keeps_its_order_key() {
     let (mut cluster, nodes) = flaky(2).await;
     let votes = CallOptions::new().order_key(VOTES);
     let configuration = cluster.configure(|builder| builder.call_options(votes)).unwrap();
@@ -139,7 +141,7 @@ async fn a_handle_keeps_its_key() {
 
 /// Each key's requests stay in order, even though both streams end with the connection.
 #[tokio::test(start_paused = true)]
-async fn all_keys_are_back_after_a_reconnect() {
+async fn all_keys_resume_in_order_after_a_reconnect() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
@@ -149,7 +151,7 @@ async fn all_keys_are_back_after_a_reconnect() {
 
     for round in 0..5 {
         cluster.faults(1).set_both(Traffic::Hold);
-        let calls = ["b", "c", "2", "3"].map(|name| send(name, u8::from(name < "a")));
+        let calls = [("b", BULK), ("c", BULK), ("2", VOTES), ("3", VOTES)].map(|(name, key)| send(name, key));
         tokio::task::yield_now().await;
         cluster.faults(1).reset();
         cluster.faults(1).set_both(Traffic::Forward);
@@ -159,13 +161,17 @@ async fn all_keys_are_back_after_a_reconnect() {
     }
 
     // Idempotent requests may run twice, but never out of order.
-    let asked = nodes[0].asked.lock().unwrap().clone();
-    let of_key = |digits: bool| -> String {
-        let of_key = |name: &&String| name.starts_with(|first: char| first.is_ascii_digit()) == digits;
-        asked.iter().filter(of_key).map(String::as_str).collect()
+    let requests = nodes[0].requests.lock().unwrap().clone();
+    let received = |digits: bool| -> String {
+        let has_key = |name: &&String| name.starts_with(|first: char| first.is_ascii_digit()) == digits;
+        requests.iter().filter(has_key).map(String::as_str).collect()
     };
-    assert!(of_key(false).starts_with("abc") && of_key(false).replace("bc", "") == "a", "{asked:?}");
-    assert!(of_key(true).starts_with("123") && of_key(true).replace("23", "") == "1", "{asked:?}");
+    let bulk = received(false);
+    assert!(bulk.starts_with("abc"), "{requests:?}");
+    assert_eq!(bulk.replace("bc", ""), "a", "{requests:?}");
+    let votes = received(true);
+    assert!(votes.starts_with("123"), "{requests:?}");
+    assert_eq!(votes.replace("23", ""), "1", "{requests:?}");
 
     drop(configuration);
     cluster.finish().await;
@@ -173,7 +179,7 @@ async fn all_keys_are_back_after_a_reconnect() {
 
 /// While a node is down, calls with any key fail immediately. Once it is back, every key reconnects.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_down_is_down_for_every_key() {
+async fn node_outage_and_recovery_apply_to_every_key() {
     let (mut cluster, _) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
@@ -186,7 +192,7 @@ async fn a_node_that_is_down_is_down_for_every_key() {
     }
 
     for key in [BULK, VOTES, 2] {
-        let error = timeout(SECOND, call(key)).await.expect("at once").unwrap_err();
+        let error = timeout(SECOND, call(key)).await.expect("the call should fail immediately").unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{key}: {error}");
     }
 
@@ -206,7 +212,7 @@ async fn closing_waits_for_every_key() {
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
     let calls = [BULK, VOTES].map(|key| node.rpc(&ECHO, text("then hang")).order_key(key).send());
-    while nodes[0].times_asked() < 2 {
+    while nodes[0].request_count() < 2 {
         tokio::task::yield_now().await;
     }
 
@@ -224,7 +230,7 @@ async fn closing_waits_for_every_key() {
 
 /// Handlers can identify the calling member, whichever key it uses.
 #[tokio::test]
-async fn a_member_is_known_by_every_key() {
+async fn member_is_identified_on_every_key() {
     let bound = System::local_cluster(2).await.unwrap();
     let systems: Vec<_> = bound.into_iter().map(|bound| bound.add_service(Test::new(0)).serve()).collect();
 
@@ -244,7 +250,7 @@ async fn a_member_is_known_by_every_key() {
 
 /// Each key needs a stream, and the server limits the number of streams per client.
 #[tokio::test(start_paused = true)]
-async fn a_key_too_many_is_an_error_that_says_so() {
+async fn rejects_too_many_order_keys() {
     let server = |_| Server::builder().add_service(Flaky::default()).max_streams(2);
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
@@ -264,7 +270,7 @@ async fn a_key_too_many_is_an_error_that_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_keys_too_many_at_once_send_nothing_and_disturb_no_other() {
+async fn concurrent_excess_keys_fail_unsent_without_affecting_others() {
     let server = |_| Server::builder().add_service(Flaky::default()).max_streams(2);
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();

@@ -27,7 +27,7 @@ const TERMINALS: [(&str, Terminal); 6] = [
 ];
 
 #[tokio::test(start_paused = true)]
-async fn a_transient_failure_is_made_good_whatever_waits_for_the_call() {
+async fn transient_failure_is_retried_with_every_terminal() {
     for (name, terminal) in TERMINALS {
         let (mut cluster, nodes) = flaky(3).await;
         let configuration = cluster.configuration();
@@ -36,11 +36,13 @@ async fn a_transient_failure_is_made_good_whatever_waits_for_the_call() {
         }
 
         let call = || configuration.quorum_call(&ECHO, text("x"));
-        assert!(!terminal(call()).await, "{name}: two of three have failed");
-        assert!(terminal(call().retry(Retry::up_to(2))).await, "{name}: their third time is a success");
-        assert_eq!(nodes[0].times_asked(), 2, "{name}: who has replied is not asked again");
-        let times = asked(&nodes[1..]);
-        assert!(times.contains(&3) && times.iter().all(|&times| times <= 3), "{name}: {times:?}");
+        assert!(!terminal(call()).await, "{name}: two of the three nodes should fail");
+        assert!(terminal(call().retry(Retry::up_to(2))).await, "{name}: the third request should succeed");
+
+        assert_eq!(nodes[0].request_count(), 2, "{name}: a node that replied should not be retried");
+        let times = request_counts(&nodes[1..]);
+        assert!(times.contains(&3), "{name}: {times:?}");
+        assert!(times.iter().all(|&times| times <= 3), "{name}: {times:?}");
         assert_eq!(configuration.pending(), 0, "{name}");
 
         drop(configuration);
@@ -49,7 +51,7 @@ async fn a_transient_failure_is_made_good_whatever_waits_for_the_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_rpc_is_retried_until_its_attempts_are_used_up() {
+async fn rpc_is_retried_until_its_attempts_are_exhausted() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
@@ -57,11 +59,11 @@ async fn an_rpc_is_retried_until_its_attempts_are_used_up() {
     nodes[0].fail(3, Status::unavailable("starting"));
     let error = node.rpc(&ECHO, text("x")).retry(Retry::up_to(3)).await.unwrap_err();
     assert_eq!(error.status().unwrap().message(), "starting");
-    assert_eq!(nodes[0].times_asked(), 3);
+    assert_eq!(nodes[0].request_count(), 3);
 
     nodes[0].fail(2, Status::unavailable("starting"));
     assert!(node.rpc(&ECHO, text("x")).retry(Retry::up_to(3)).await.is_ok());
-    assert_eq!(nodes[0].times_asked(), 6);
+    assert_eq!(nodes[0].request_count(), 6);
 
     // A limit of one attempt means no retries.
     nodes[0].fail(1, Status::unavailable("starting"));
@@ -73,28 +75,30 @@ async fn an_rpc_is_retried_until_its_attempts_are_used_up() {
 
 /// G5: a request that may have taken effect is retried only if its method is idempotent.
 #[tokio::test(start_paused = true)]
-async fn what_may_have_run_is_asked_again_only_if_that_is_safe() {
+async fn ambiguous_failure_is_retried_only_for_idempotent_methods() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
 
     let call = spawn(node.rpc(&ECHO, text("hang")).retry(Retry::up_to(5)).send());
-    while nodes[0].times_asked() == 0 {
+    while nodes[0].request_count() == 0 {
         tokio::task::yield_now().await;
     }
 
     cluster.faults(1).reset();
     let error = call.await.unwrap().unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
-    assert!(error.is_transient() && error.is_ambiguous());
-    assert_eq!(nodes[0].times_asked(), 1);
+    assert!(error.is_transient());
+    assert!(error.is_ambiguous());
+    assert_eq!(nodes[0].request_count(), 1);
 
     // An ambiguous status from the handler is likewise retried only for an idempotent method.
     for (method, times) in [(&ECHO, 1), (&SAFE, 2)] {
-        let before = nodes[0].times_asked();
+        let before = nodes[0].request_count();
         nodes[0].fail(1, Status::deadline_exceeded("the node behind me is slow"));
         let result = node.rpc(method, text("x")).retry(Retry::up_to(2)).await;
-        assert_eq!((result.is_ok(), nodes[0].times_asked() - before), (times == 2, times), "{method:?}");
+        assert_eq!(result.is_ok(), times == 2, "{method:?}");
+        assert_eq!(nodes[0].request_count() - before, times, "{method:?}");
     }
 
     drop((configuration, node));
@@ -102,7 +106,7 @@ async fn what_may_have_run_is_asked_again_only_if_that_is_safe() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_will_fail_again_is_not_asked_again() {
+async fn permanent_failure_is_not_retried() {
     let (mut cluster, nodes) = flaky(3).await;
     let configuration = cluster.configuration();
     for node in &nodes {
@@ -112,14 +116,14 @@ async fn what_will_fail_again_is_not_asked_again() {
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::up_to(5));
     let error = call.majority().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
-    assert_eq!(asked(&nodes), [1, 1, 1]);
+    assert_eq!(request_counts(&nodes), [1, 1, 1]);
 
     drop(configuration);
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_node_gets_its_own_request_again() {
+async fn retry_resends_the_per_node_request_and_metadata() {
     let (mut cluster, nodes) = flaky(3).await;
     let configuration = cluster.configuration();
     for node in &nodes {
@@ -141,28 +145,28 @@ async fn each_node_gets_its_own_request_again() {
         });
 
     assert!(call.threshold(2).await.is_ok());
-    assert_eq!(*nodes[0].asked.lock().unwrap(), ["share", "share"]);
-    assert_eq!(*nodes[1].asked.lock().unwrap(), ["another share of two", "another share of two"]);
-    assert_eq!(nodes[2].times_asked(), 0);
+    assert_eq!(*nodes[0].requests.lock().unwrap(), ["share", "share"]);
+    assert_eq!(*nodes[1].requests.lock().unwrap(), ["another share of two", "another share of two"]);
+    assert_eq!(nodes[2].request_count(), 0);
 
     drop(configuration);
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_of_this_process_is_asked_again() {
+async fn local_node_is_retried() {
     let own = Flaky { id: 1, ..Flaky::default() };
     own.fail(2, Status::unavailable("starting"));
     let configuration = Configuration::builder().local_node(1, own.clone()).connect_lazy().unwrap();
 
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::up_to(3));
     assert_eq!(call.all().await.unwrap().number, 1);
-    assert_eq!(own.times_asked(), 3);
+    assert_eq!(own.request_count(), 3);
     configuration.close().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_waits_are_those_of_the_back_off() {
+async fn retry_delays_follow_the_backoff() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
@@ -188,21 +192,22 @@ async fn the_waits_are_those_of_the_back_off() {
 /// G5: if an earlier attempt may have taken effect, the error is ambiguous regardless of how the last attempt
 /// failed.
 #[tokio::test(start_paused = true)]
-async fn an_error_stays_ambiguous() {
+async fn error_stays_ambiguous_across_retries() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
     node.rpc(&SAFE, text("warm up")).await.unwrap();
 
     let call = spawn(node.rpc(&SAFE, text("hang")).retry(Retry::up_to(3)).send());
-    while nodes[0].times_asked() == 1 {
+    while nodes[0].request_count() == 1 {
         tokio::task::yield_now().await;
     }
 
     cluster.kill(1).await;
     let error = call.await.unwrap().unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
-    assert!(error.is_ambiguous() && error.to_string().contains("an earlier attempt may have"), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
+    assert!(error.to_string().contains("an earlier attempt may have"), "{error}");
 
     drop((configuration, node));
     cluster.finish().await;
@@ -210,7 +215,7 @@ async fn an_error_stays_ambiguous() {
 
 /// G5: after a reconnect, only the unanswered attempt is resent.
 #[tokio::test(start_paused = true)]
-async fn answered_attempts_are_not_sent_again_after_a_reconnect() {
+async fn answered_attempts_are_not_resent_after_a_reconnect() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap().clone();
@@ -218,13 +223,13 @@ async fn answered_attempts_are_not_sent_again_after_a_reconnect() {
     nodes[0].fail(3, Status::resource_exhausted("busy"));
     let slow = Backoff { initial: 10 * MS, max: 10 * MS };
     let call = spawn(node.rpc(&SAFE, text("then hang")).retry(Retry::up_to(5).backoff(slow)).send());
-    while nodes[0].times_asked() < 4 {
+    while nodes[0].request_count() < 4 {
         tokio::time::sleep(MS).await;
     }
 
     // Break the connection while the fourth attempt is in flight.
     cluster.faults(1).reset();
-    while nodes[0].times_asked() < 5 {
+    while nodes[0].request_count() < 5 {
         tokio::time::sleep(MS).await;
     }
     tokio::time::sleep(MS).await;
@@ -232,25 +237,25 @@ async fn answered_attempts_are_not_sent_again_after_a_reconnect() {
     assert!(call.await.unwrap().is_ok());
 
     tokio::time::sleep(SECOND).await;
-    assert_eq!(nodes[0].times_asked(), 5, "three failures, one that was lost, and one that was sent for it");
+    assert_eq!(nodes[0].request_count(), 5, "expected three failures, one lost attempt and one resend");
 
     drop((configuration, node));
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_caller_may_pick_the_errors() {
+async fn caller_can_choose_which_errors_to_retry() {
     let (mut cluster, nodes) = flaky(1).await;
     let configuration = cluster.configuration();
     let busy =
         |error: &NodeError| error.status().is_some_and(|status| status.code() == Code::ResourceExhausted);
 
     for (status, times) in [(Status::resource_exhausted("busy"), 2), (Status::unavailable("starting"), 1)] {
-        let before = nodes[0].times_asked();
+        let before = nodes[0].request_count();
         nodes[0].fail(1, status);
         let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::up_to(2).only(busy));
         assert_eq!(call.all().await.is_ok(), times == 2);
-        assert_eq!(nodes[0].times_asked() - before, times);
+        assert_eq!(nodes[0].request_count() - before, times);
     }
 
     drop(configuration);

@@ -13,7 +13,7 @@ const SLOW: Backoff = Backoff { initial: Duration::from_secs(60), max: Duration:
 
 /// G3: the call ends at its deadline, and reports the last error from each node.
 #[tokio::test(start_paused = true)]
-async fn the_deadline_ends_the_call_with_the_last_words_of_each_node() {
+async fn deadline_ends_retries_with_the_last_error_from_each_node() {
     let (mut cluster, nodes) = flaky(3).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
@@ -24,7 +24,8 @@ async fn the_deadline_ends_the_call_with_the_last_words_of_each_node() {
     let start = Instant::now();
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::up_to(100).backoff(SLOW));
     let error = call.timeout(SECOND).majority().await.unwrap_err();
-    assert_eq!((error.kind(), error.replies()), (QuorumErrorKind::DeadlineExceeded, 1));
+    assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+    assert_eq!(error.replies(), 1);
     let last: Vec<_> = error.nodes().iter().map(|error| error.status().unwrap().message()).collect();
     assert_eq!(last, ["no leader", "no leader"]);
     assert_eq!(start.elapsed().as_secs(), 1);
@@ -42,7 +43,7 @@ async fn the_deadline_ends_the_call_with_the_last_words_of_each_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_dropped_asks_nobody_any_more() {
+async fn dropped_call_stops_retrying() {
     let (mut cluster, nodes) = flaky(3).await;
     let configuration = cluster.configuration();
     for node in &nodes {
@@ -53,10 +54,10 @@ async fn a_call_that_is_dropped_asks_nobody_any_more() {
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::up_to(u32::MAX).backoff(quick)).all();
     assert!(tokio::time::timeout(SECOND, call).await.is_err());
 
-    let times = asked(&nodes);
+    let times = request_counts(&nodes);
     assert!(times.iter().all(|&times| times > 20), "{times:?}");
     sleep(SECOND).await;
-    assert_eq!(asked(&nodes), times);
+    assert_eq!(request_counts(&nodes), times);
     assert_eq!(configuration.pending(), 0);
 
     drop(configuration);
@@ -65,7 +66,7 @@ async fn a_call_that_is_dropped_asks_nobody_any_more() {
 
 /// Once the other nodes form a quorum, the call is decided and its retries are cancelled.
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_decided_asks_nobody_any_more() {
+async fn decided_call_stops_retrying() {
     let (mut cluster, nodes) = flaky(3).await;
     let configuration = cluster.configuration();
     nodes[2].fail(u32::MAX, Status::unavailable("no leader"));
@@ -75,7 +76,7 @@ async fn a_call_that_is_decided_asks_nobody_any_more() {
     assert!(call.majority().await.is_ok());
 
     sleep(SECOND).await;
-    assert!(nodes[2].times_asked() <= 1);
+    assert!(nodes[2].request_count() <= 1);
     assert_eq!(configuration.pending(), 0);
 
     drop(configuration);
@@ -84,7 +85,7 @@ async fn a_call_that_is_decided_asks_nobody_any_more() {
 
 /// Retries keep trying a node that is down, and reach it once it has restarted.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_comes_back_in_time_makes_the_quorum() {
+async fn node_that_recovers_before_the_deadline_completes_the_quorum() {
     let (mut cluster, nodes) = flaky(3).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
@@ -103,7 +104,7 @@ async fn a_node_that_comes_back_in_time_makes_the_quorum() {
     sleep(SECOND).await;
     cluster.start(3).await;
     assert!(call.await.unwrap().is_ok());
-    assert_eq!(nodes[2].times_asked(), 1);
+    assert_eq!(nodes[2].request_count(), 1);
 
     drop(configuration);
     cluster.finish().await;
@@ -111,7 +112,7 @@ async fn a_node_that_comes_back_in_time_makes_the_quorum() {
 
 /// G3: a zero backoff must not cause a busy loop that misses the deadline.
 #[tokio::test(start_paused = true)]
-async fn a_retry_without_a_pause_ends_at_the_deadline() {
+async fn retry_with_zero_backoff_ends_at_the_deadline() {
     let (mut cluster, _) = flaky(2).await;
     let configuration = cluster.configuration();
     cluster.stop(1).await;
@@ -119,18 +120,19 @@ async fn a_retry_without_a_pause_ends_at_the_deadline() {
     assert!(configuration.wait_connected().await.is_err());
     sleep(SECOND).await;
 
-    let at_once = Backoff { initial: Duration::ZERO, max: Duration::ZERO };
+    let no_backoff = Backoff { initial: Duration::ZERO, max: Duration::ZERO };
     let start = Instant::now();
-    let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::until_deadline().backoff(at_once));
+    let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::until_deadline().backoff(no_backoff));
     let error = call.timeout(SECOND).all().await.unwrap_err();
-    assert_eq!((error.kind(), start.elapsed().as_secs()), (QuorumErrorKind::DeadlineExceeded, 1));
+    assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+    assert_eq!(start.elapsed().as_secs(), 1);
 
     drop(configuration);
     cluster.finish().await;
 }
 
 /// Closes the configuration, and checks that the call ends immediately.
-async fn closing_ends(call: JoinHandle<Result<Text, QuorumError>>, configuration: Configuration) {
+async fn assert_close_ends_call(call: JoinHandle<Result<Text, QuorumError>>, configuration: Configuration) {
     let start = Instant::now();
     configuration.close().await;
     let error = call.await.unwrap().unwrap_err();
@@ -139,7 +141,7 @@ async fn closing_ends(call: JoinHandle<Result<Text, QuorumError>>, configuration
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_configuration_that_is_closed_ends_the_waits() {
+async fn close_interrupts_the_retry_backoff() {
     let (mut cluster, nodes) = flaky(2).await;
     let configuration = cluster.configuration();
     for node in &nodes {
@@ -148,19 +150,19 @@ async fn a_configuration_that_is_closed_ends_the_waits() {
 
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::until_deadline().backoff(SLOW));
     let call = spawn(call.timeout(3600 * SECOND).all().into_future());
-    while asked(&nodes) != [1, 1] {
+    while request_counts(&nodes) != [1, 1] {
         tokio::task::yield_now().await;
     }
     sleep(MS).await;
 
-    closing_ends(call, configuration).await;
+    assert_close_ends_call(call, configuration).await;
     cluster.finish().await;
 }
 
 /// Each attempt on a node that is down fails immediately, so there is never a pending request for `close` to
 /// fail.
 #[tokio::test(start_paused = true)]
-async fn a_configuration_whose_nodes_are_down_can_be_closed_while_a_call_waits_to_ask_them() {
+async fn close_interrupts_the_retry_backoff_for_a_node_that_is_down() {
     let (mut cluster, _) = flaky(2).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
@@ -172,6 +174,6 @@ async fn a_configuration_whose_nodes_are_down_can_be_closed_while_a_call_waits_t
     // The node is being redialled in the meantime, and the dialling task sees the close only after the call
     // does.
     sleep(5 * SECOND).await;
-    closing_ends(call, configuration).await;
+    assert_close_ends_call(call, configuration).await;
     cluster.finish().await;
 }

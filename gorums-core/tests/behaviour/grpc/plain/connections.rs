@@ -10,14 +10,14 @@ use super::*;
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_is_not_cut_while_its_bytes_keep_moving() {
+async fn slow_reply_is_not_interrupted_while_it_makes_progress() {
     for (len, rate) in [(2_000_000, 125_000), (900_000, 25_000), (200_000, 5_000), (50_000, 5_000)] {
         for idle in [5 * SECOND, HOUR] {
             let world = World::start(false, &|server| server.idle_timeout(idle));
             world.faults.set(Direction::ToClient, Traffic::Limit(rate));
 
             let reply = world.call(ONE, &"x".repeat(len)).await.map(|replies| replies[0].len());
-            assert_eq!(reply.map_err(|status| status.code()), Ok(len), "{rate} bytes a second, {idle:?}");
+            assert_eq!(reply.map_err(|status| status.code()), Ok(len), "{rate} bytes per second, {idle:?}");
 
             sleep(8 * SECOND).await;
             assert_eq!(world.server.stats().connections, usize::from(idle == HOUR), "{len} at {rate}");
@@ -26,7 +26,7 @@ async fn a_reply_is_not_cut_while_its_bytes_keep_moving() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_client_is_closed_once_its_replies_would_have_arrived() {
+async fn unresponsive_client_is_disconnected_after_the_expected_transfer_time() {
     for (len, limit) in [(1, 14 * SECOND), (3_000_000, 300 * SECOND)] {
         let world = World::start(false, &|server| server.idle_timeout(HOUR));
         world.call(ONE, "x").await.unwrap();
@@ -39,7 +39,7 @@ async fn a_silent_client_is_closed_once_its_replies_would_have_arrived() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_are_refused_before_their_requests_arrive_do_not_end_their_connection() {
+async fn early_rejections_do_not_close_the_connection() {
     let world =
         World::start(false, &|server| server.on_connect(async |_| Err(Status::unauthenticated("no"))));
     let io = world.network.connect(ADDRESS.into()).await.unwrap();
@@ -54,7 +54,7 @@ async fn calls_that_are_refused_before_their_requests_arrive_do_not_end_their_co
         sleep(SECOND / 10).await;
 
         for (_, requests) in &mut calls {
-            requests.send_data(order("x").into(), true).unwrap();
+            requests.send_data(command("x").into(), true).unwrap();
         }
         sleep(SECOND / 10).await;
         world.faults.set(Direction::ToClient, Traffic::Forward);
@@ -69,7 +69,7 @@ async fn calls_that_are_refused_before_their_requests_arrive_do_not_end_their_co
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_time_out_while_the_server_stalls_do_not_end_their_connection() {
+async fn timeouts_during_a_server_stall_do_not_close_the_connection() {
     let world = World::start(false, &|server| server);
 
     let stall = async {
@@ -79,11 +79,12 @@ async fn calls_that_time_out_while_the_server_stalls_do_not_end_their_connection
         sleep(SECOND).await;
         world.faults.set(Direction::ToServer, Traffic::Forward);
     };
-    tokio::join!(world.call(ONE, "sleep"), stall).0.unwrap();
+    let (result, ()) = tokio::join!(world.call(ONE, "sleep"), stall);
+    result.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flood_of_resets_or_of_surplus_streams_ends_its_connection() {
+async fn flood_of_resets_or_excess_streams_closes_the_connection() {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let frame = |kind, flags, stream: u32, payload: &[u8]| {
         [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()

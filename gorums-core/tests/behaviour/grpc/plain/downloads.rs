@@ -19,7 +19,7 @@ async fn download(world: &World, path: &str, text: &str, window: usize, timeout:
 
     let head = http::Request::post(format!("http://{ADDRESS}{path}")).header("grpc-timeout", timeout);
     let (response, mut requests) = client.send_request(head.body(()).unwrap(), false).unwrap();
-    requests.send_data(order(text).into(), true).unwrap();
+    requests.send_data(command(text).into(), true).unwrap();
     response.await.unwrap().into_body()
 }
 
@@ -42,7 +42,7 @@ async fn read_rest(mut body: h2::RecvStream) -> (usize, Result<Code, Option<h2::
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_never_puts_trailers_behind_half_a_message() {
+async fn deadline_never_sends_trailers_after_a_partial_message() {
     let world = World::start(false, &|server| server);
     for (path, text, window, expected) in [
         (ONE, "long", 30_000, (REPLY, Ok(Code::DeadlineExceeded))),
@@ -71,7 +71,7 @@ async fn a_deadline_never_puts_trailers_behind_half_a_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ban_resets_a_stream_whose_message_is_half_sent() {
+async fn ban_resets_a_stream_with_a_partially_sent_message() {
     let sender = Arc::new(Mutex::new(None::<PeerId>));
     let seen = sender.clone();
     let note_sender = move |call: ServerCall, next: Next| {
@@ -89,12 +89,13 @@ async fn a_ban_resets_a_stream_whose_message_is_half_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_buffers_do_not_slow_down_a_download_over_a_long_link() {
+async fn small_buffers_do_not_slow_downloads_on_a_high_latency_link() {
     let world = World::start(false, &ServerBuilder::plain_grpc_like_tonic);
     world.faults.set_link(80 * MS, 1_000_000_000);
     let mut body = download(&world, MANY, "flood", 8 * MIB, "1H").await;
 
-    let (start, mut len) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut len = 0;
     while len < 8 * MIB {
         len += body.data().await.unwrap().unwrap().len();
     }
@@ -105,10 +106,12 @@ async fn small_buffers_do_not_slow_down_a_download_over_a_long_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn under_the_strict_rules_a_deadline_spares_the_replies_that_wait_for_a_slow_link() {
+async fn deadline_does_not_discard_replies_buffered_for_a_slow_link_by_default() {
     let world = World::start(false, &|server| server);
     world.faults.set_link(MS, 2_000_000);
 
-    let (len, code) = read_rest(download(&world, MANY, "flood", 15 * REPLY, "1S").await).await;
-    assert!(len >= 15 * REPLY && code == Ok(Code::DeadlineExceeded), "{len}, {code:?}");
+    let body = download(&world, MANY, "flood", 15 * REPLY, "1S").await;
+    let (len, code) = read_rest(body).await;
+    assert!(len >= 15 * REPLY, "{len}, {code:?}");
+    assert_eq!(code, Ok(Code::DeadlineExceeded), "{len}, {code:?}");
 }

@@ -8,17 +8,17 @@ use tokio::time::{Instant, timeout};
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn it_is_off_by_default() {
+async fn plain_grpc_is_disabled_by_default() {
     for world in World::both(|_| Server::builder().add_service(Desk::default())) {
         assert_eq!(world.call(ONE, "x").await.unwrap_err().code(), Code::Unimplemented);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grpc_service_of_the_same_name_wins() {
+async fn grpc_service_with_the_same_name_takes_precedence() {
     let world = World::start(false, &|server| server.health(&Health::new()));
-    assert_eq!(world.code("/grpc.health.v1.Health/Check", &[], order("x")).await, Code::NotFound);
-    assert_eq!(world.code("/grpc.health.v1/Health.Check", &[], order("x")).await, Code::Unimplemented);
+    assert_eq!(world.code("/grpc.health.v1.Health/Check", &[], command("x")).await, Code::NotFound);
+    assert_eq!(world.code("/grpc.health.v1/Health.Check", &[], command("x")).await, Code::Unimplemented);
     assert!(world.take_log().is_empty());
 }
 
@@ -34,18 +34,18 @@ async fn hooks_and_interceptors_guard_every_method() {
     };
 
     for world in World::both(|server| server.on_connect(hook).interceptor(interceptor)) {
-        assert_eq!(world.code("/plain.Desk/Unknown", &[], order("x")).await, Code::Unauthenticated);
+        assert_eq!(world.code("/plain.Desk/Unknown", &[], command("x")).await, Code::Unauthenticated);
         for path in PATHS {
-            assert_eq!(world.code(path, &[("role", "1")], order("a")).await, Code::Unauthenticated);
-            assert_eq!(world.code(path, &[("token", "1")], order("b")).await, Code::PermissionDenied);
-            assert_eq!(world.code(path, &[("token", "1"), ("role", "1")], order("c")).await, Code::Ok);
+            assert_eq!(world.code(path, &[("role", "1")], command("a")).await, Code::Unauthenticated);
+            assert_eq!(world.code(path, &[("token", "1")], command("b")).await, Code::PermissionDenied);
+            assert_eq!(world.code(path, &[("token", "1"), ("role", "1")], command("c")).await, Code::Ok);
             assert_eq!(world.take_log(), ["c"], "{path}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_certificate_makes_a_member() {
+async fn members_only_requires_a_verified_identity() {
     let guarded = |server: ServerBuilder| {
         server.membership(1, [1, 2]).unwrap().add_service(MembersOnly(Desk::default())).on_connect(
             async |client| {
@@ -57,7 +57,7 @@ async fn only_a_certificate_makes_a_member() {
     for world in World::both(guarded) {
         for path in PATHS {
             assert_eq!(
-                world.code(path, &[("gorums-node-id", "2")], order("x")).await,
+                world.code(path, &[("gorums-node-id", "2")], command("x")).await,
                 Code::PermissionDenied
             );
         }
@@ -71,7 +71,7 @@ async fn only_a_certificate_makes_a_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_hides_its_own_methods_and_fences_other_epochs() {
+async fn member_hides_membership_methods_and_fences_other_epochs() {
     let member = |id: u32| {
         let seeds =
             Configuration::builder().connector(Network::new()).nodes([ADDRESS]).connect_lazy().unwrap();
@@ -79,33 +79,33 @@ async fn a_member_hides_its_own_methods_and_fences_other_epochs() {
     };
 
     for outsider in World::both(|server| server.add_service(member(2))) {
-        assert_eq!(outsider.code(ONE, &[], order("no member")).await, Code::Unavailable);
+        assert_eq!(outsider.code(ONE, &[], command("no member")).await, Code::Unavailable);
         assert!(outsider.take_log().is_empty());
     }
 
     for world in World::both(|server| server.add_service(member(1))) {
-        assert_eq!(world.code(ONE, &[], order("no epoch")).await, Code::Ok);
+        assert_eq!(world.code(ONE, &[], command("no epoch")).await, Code::Ok);
         assert_eq!(world.take_log(), ["no epoch"]);
 
         for method in ["View", "Learn", "Vote", "Change", "Name"] {
             assert_eq!(
-                world.code(&format!("/gorums.Membership/{method}"), &[], order("")).await,
+                world.code(&format!("/gorums.Membership/{method}"), &[], command("")).await,
                 Code::Unimplemented
             );
         }
 
-        assert_eq!(world.code(ONE, &[("gorums-epoch", "0")], order("old")).await, Code::FailedPrecondition);
-        assert_eq!(world.code(ONE, &[("gorums-epoch", "1")], order("new")).await, Code::Ok);
+        assert_eq!(world.code(ONE, &[("gorums-epoch", "0")], command("old")).await, Code::FailedPrecondition);
+        assert_eq!(world.code(ONE, &[("gorums-epoch", "1")], command("new")).await, Code::Ok);
         assert_eq!(world.take_log(), ["new"]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_keeps_its_place_after_its_call_is_cancelled() {
-    let of_method = World::both(|server| server.max_concurrent_handlers("plain.Desk.One", 1));
-    for world in World::both(|server| server.max_concurrent_requests(1)).chain(of_method) {
-        for order in ["sleep", "given up"] {
-            timeout(SECOND, world.call(ONE, order)).await.unwrap_err();
+async fn handler_keeps_its_concurrency_slot_after_cancellation() {
+    let per_method = World::both(|server| server.max_concurrent_handlers("plain.Desk.One", 1));
+    for world in World::both(|server| server.max_concurrent_requests(1)).chain(per_method) {
+        for command in ["sleep", "given up"] {
+            timeout(SECOND, world.call(ONE, command)).await.unwrap_err();
         }
         world.call(ONE, "next").await.unwrap();
         assert_eq!(world.take_log(), ["sleep", "woke", "next"]);
@@ -113,7 +113,7 @@ async fn a_handler_keeps_its_place_after_its_call_is_cancelled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_limits_of_a_peer_apply() {
+async fn peer_limits_apply_to_plain_calls() {
     for world in World::both(|server| server.peer_limits(PeerLimits::new().requests_per_second(1))) {
         world.call(ONE, "x").await.unwrap();
         assert_eq!(world.call(ONE, "x").await.unwrap_err().code(), Code::ResourceExhausted);
@@ -123,7 +123,11 @@ async fn the_limits_of_a_peer_apply() {
         for world in World::both(|server| server.peer_limits(PeerLimits::new().bytes_per_second(1_000))) {
             let start = Instant::now();
             world.call(path, &"x".repeat(4_500)).await.unwrap();
-            assert_eq!(start.elapsed().as_secs(), 3, "{path}: the bytes of one second are free");
+            assert_eq!(
+                start.elapsed().as_secs(),
+                3,
+                "{path}: one second's worth of bytes is allowed as a burst"
+            );
         }
     }
 
@@ -135,7 +139,7 @@ async fn the_limits_of_a_peer_apply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn metrics_count_the_calls() {
+async fn metrics_count_plain_calls() {
     let recorder = DebuggingRecorder::new();
     let _guard = metrics::set_default_local_recorder(&recorder);
     for world in World::both(|server| server.metrics("desk", SECOND)) {

@@ -38,26 +38,26 @@ async fn explicit_settings_win_in_either_order() {
         assert_eq!(world.call(ONE, "long").await.unwrap_err().code(), Code::ResourceExhausted);
         assert_eq!(world.take_log(), ["sleep", "woke", "long"]);
         sleep(3 * SECOND).await;
-        assert_eq!(world.server.stats().connections, 0, "idle");
+        assert_eq!(world.server.stats().connections, 0, "the idle connection should be closed");
 
-        let _watch = world.send(MANY, &[], order("wait")).await;
+        let _watch = world.send(MANY, &[], command("wait")).await;
         sleep(SECOND).await;
         world.faults.set(Direction::ToClient, Traffic::Hold);
         sleep(22 * SECOND).await;
-        assert_eq!(world.server.stats().connections, 0, "silent");
+        assert_eq!(world.server.stats().connections, 0, "the silent connection should be closed");
         world.faults.set(Direction::ToClient, Traffic::Forward);
 
-        let _watch = world.send(MANY, &[], order("wait")).await;
+        let _watch = world.send(MANY, &[], command("wait")).await;
         sleep(SECOND).await;
         timeout(2 * SECOND, world.server.shutdown()).await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn gorums_clients_keep_their_timers_and_their_handlers() {
+async fn does_not_affect_timeouts_or_handlers_for_gorums_clients() {
     let world = World::start(false, &ServerBuilder::plain_grpc_like_tonic);
     let client = gorums_client(&world);
-    let call = |order: &str| client.quorum_call(&ONE_METHOD, order.to_owned());
+    let call = |command: &str| client.quorum_call(&ONE_METHOD, command.to_owned());
 
     call("sleep").timeout(SECOND).all().await.unwrap_err();
     sleep(10 * SECOND).await;
@@ -70,12 +70,12 @@ async fn gorums_clients_keep_their_timers_and_their_handlers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_waits_for_grpc_calls_for_longer_but_not_for_ever() {
-    for (order, expected) in [("x", 1), ("sleep", 9), ("wait", 30)] {
+async fn shutdown_gives_grpc_calls_a_longer_but_bounded_drain() {
+    for (command, expected) in [("x", 1), ("sleep", 9), ("wait", 30)] {
         let world = World::start(false, &ServerBuilder::plain_grpc_like_tonic);
         let client = gorums_client(&world);
 
-        let of_gorums = async {
+        let gorums_call = async {
             client.quorum_call(&ONE_METHOD, "sleep".to_owned()).no_timeout().all().await.unwrap_err();
         };
         let shutdown = async {
@@ -85,9 +85,11 @@ async fn a_shutdown_waits_for_grpc_calls_for_longer_but_not_for_ever() {
             start.elapsed().as_secs()
         };
 
-        let (of_gorums, of_grpc, took) =
-            tokio::join!(timeout(3 * SECOND, of_gorums), world.call(MANY, order), shutdown);
-        assert_eq!((of_gorums.is_ok(), of_grpc.is_ok(), took), (true, order != "wait", expected));
+        let (gorums_result, grpc_result, took) =
+            tokio::join!(timeout(3 * SECOND, gorums_call), world.call(MANY, command), shutdown);
+        assert!(gorums_result.is_ok(), "{command}");
+        assert_eq!(grpc_result.is_ok(), command != "wait", "{command}");
+        assert_eq!(took, expected, "{command}");
         assert_eq!(world.server.stats(), gorums_core::ServerStats::default());
     }
 }
@@ -95,7 +97,7 @@ async fn a_shutdown_waits_for_grpc_calls_for_longer_but_not_for_ever() {
 #[gorums_macros::service(package = "plain", crate = "::gorums_core")]
 trait Feed {
     #[rpc(stream)]
-    async fn list(&self, _order: String, mut updates: Updates<String>) -> Result<(), Status> {
+    async fn list(&self, _command: String, mut updates: Updates<String>) -> Result<(), Status> {
         spawn(async move {
             for _ in 0..2 {
                 sleep(SECOND).await;
@@ -109,7 +111,7 @@ trait Feed {
 impl Feed for Desk {}
 
 #[tokio::test(start_paused = true)]
-async fn a_send_after_the_end_of_a_stream_is_warned_of_once() {
+async fn warns_once_about_sending_after_the_stream_has_ended() {
     let (log, _guard) = Log::capture(Level::WARN);
     for (is_like_tonic, replies, warnings) in [(false, 0, 1), (true, 2, 0)] {
         let world = World::start(false, &|server| {

@@ -32,7 +32,7 @@ impl Pool for Observer {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handlers_start_in_tasks_of_their_own_in_both_modes() {
+async fn parallel_handlers_start_in_their_own_tasks_in_both_modes() {
     let modes: [fn(ServerBuilder) -> ServerBuilder; 2] =
         [|server| server, ServerBuilder::plain_grpc_like_tonic];
 

@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout};
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn calls_take_no_turns_and_end_with_their_handlers() {
+async fn calls_run_concurrently_and_end_with_their_handlers() {
     for world in World::both(|server| server) {
         let start = Instant::now();
         let calls =
@@ -18,18 +18,22 @@ async fn calls_take_no_turns_and_end_with_their_handlers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_ends_the_call_but_not_its_handler() {
+async fn deadline_ends_the_call_but_not_its_handler() {
     for world in World::both(|server| server) {
         for path in PATHS {
             let start = Instant::now();
-            let code = world.code(path, &[("grpc-timeout", "2S")], order("sleep")).await;
-            assert_eq!((code, start.elapsed().as_secs()), (Code::DeadlineExceeded, 2), "{path}");
+            let code = world.code(path, &[("grpc-timeout", "2S")], command("sleep")).await;
+            assert_eq!(code, Code::DeadlineExceeded, "{path}");
+            assert_eq!(start.elapsed().as_secs(), 2, "{path}");
 
             sleep(9 * SECOND).await;
             assert_eq!(world.take_log(), ["sleep", "woke"], "{path}");
 
             // If the deadline has already passed, the handler never starts.
-            assert_eq!(world.code(path, &[("grpc-timeout", "0n")], order("x")).await, Code::DeadlineExceeded);
+            assert_eq!(
+                world.code(path, &[("grpc-timeout", "0n")], command("x")).await,
+                Code::DeadlineExceeded
+            );
             assert!(world.take_log().is_empty(), "{path}");
         }
         world.assert_idle().await;
@@ -37,11 +41,11 @@ async fn a_deadline_ends_the_call_but_not_its_handler() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cancelled_handler_is_told_and_dropped_on_request() {
+async fn abandoned_handler_is_notified_and_dropped_if_configured() {
     for world in World::both(|server| server.drop_abandoned_handlers(true)) {
         for path in [ONE, MANY, JOIN] {
-            for order in ["wait", "sleep"] {
-                timeout(SECOND, world.call(path, order)).await.unwrap_err();
+            for command in ["wait", "sleep"] {
+                timeout(SECOND, world.call(path, command)).await.unwrap_err();
                 world.assert_idle().await;
             }
             assert_eq!(world.take_log(), ["wait", "cancelled", "sleep"], "{path}");
@@ -50,11 +54,11 @@ async fn a_cancelled_handler_is_told_and_dropped_on_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_that_is_reset_does_not_look_complete() {
+async fn reset_upload_is_not_treated_as_complete() {
     for world in World::both(|server| server) {
         for reason in [h2::Reason::CANCEL, h2::Reason::INTERNAL_ERROR, h2::Reason::NO_ERROR] {
             let (_response, mut requests) = world.open(JOIN, &[]).await;
-            requests.send_data(order("half").into(), false).unwrap();
+            requests.send_data(command("half").into(), false).unwrap();
             sleep(SECOND).await;
 
             requests.send_reset(reason);
@@ -65,13 +69,15 @@ async fn an_upload_that_is_reset_does_not_look_complete() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_waits_for_its_reader_until_its_deadline() {
+async fn stream_waits_for_a_slow_reader_until_the_deadline() {
     for world in World::both(|server| server.max_peer_memory(64 << 20)) {
-        let response = world.send(MANY, &[("grpc-timeout", "2S")], order("flood")).await;
+        let response = world.send(MANY, &[("grpc-timeout", "2S")], command("flood")).await;
         sleep(SECOND).await;
 
-        let (sent, memory) = (world.take_log().len(), world.server.stats().peer_memory);
-        assert!(sent < 40 && memory > (sent - 3) * 100_000, "{sent} replies count as {memory} bytes");
+        let sent = world.take_log().len();
+        let memory = world.server.stats().peer_memory;
+        assert!(sent < 40, "{sent} replies count as {memory} bytes");
+        assert!(memory > (sent - 3) * 100_000, "{sent} replies count as {memory} bytes");
 
         sleep(2 * SECOND).await;
         assert_eq!(world.server.stats().handlers, 0);
@@ -81,7 +87,7 @@ async fn a_stream_waits_for_its_reader_until_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_stream_begins_at_once_and_fails_at_a_shutdown() {
+async fn silent_stream_opens_immediately_and_fails_on_shutdown() {
     for world in World::both(|server| server) {
         let request = Request::new(futures_util::stream::iter(["wait".to_owned()]));
         let mut replies =
@@ -95,7 +101,7 @@ async fn a_silent_stream_begins_at_once_and_fails_at_a_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_gives_handlers_the_drain_timeout() {
+async fn shutdown_waits_for_handlers_until_the_drain_timeout() {
     for (drain, succeeds) in [(20 * SECOND, true), (SECOND, false)] {
         // No ping may coincide with the connection closing. On the in-memory network, writing its
         // acknowledgement would fail before the replies are read.
@@ -111,7 +117,7 @@ async fn a_shutdown_gives_handlers_the_drain_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_fails_only_its_call() {
+async fn panic_fails_only_its_own_call() {
     for world in World::both(|server| server) {
         for path in PATHS {
             assert_eq!(world.call(path, "panic").await.unwrap_err().code(), Code::Internal, "{path}");
@@ -121,7 +127,7 @@ async fn a_panic_fails_only_its_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ban_ends_running_calls_and_refuses_new_ones() {
+async fn ban_cancels_running_calls_and_rejects_new_ones() {
     for path in PATHS {
         let sender = Arc::new(Mutex::new(None::<PeerId>));
         let seen = sender.clone();
@@ -131,12 +137,12 @@ async fn a_ban_ends_running_calls_and_refuses_new_ones() {
         };
 
         for world in World::both(|server| server.interceptor(note_sender.clone())) {
-            let response = world.send(path, &[], order("wait")).await;
+            let response = world.send(path, &[], command("wait")).await;
             sleep(SECOND).await;
 
             world.server.ban(sender.lock().unwrap().unwrap(), 60 * SECOND);
             assert_eq!(read(response).await.1.code(), Code::Cancelled, "{path}");
-            assert_eq!(world.code(path, &[], order("x")).await, Code::PermissionDenied, "{path}");
+            assert_eq!(world.code(path, &[], command("x")).await, Code::PermissionDenied, "{path}");
             world.assert_idle().await;
         }
     }

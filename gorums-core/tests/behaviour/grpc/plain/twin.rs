@@ -44,7 +44,7 @@ struct Seen {
 }
 
 #[test]
-fn a_client_sees_the_same_from_tonic_and_from_gorums() {
+fn client_observes_the_same_results_from_tonic_and_gorums() {
     for seed in seeds(12) {
         assert_same(&format!("GORUMS_SEEDS={seed}..={seed}"), &script::draw(seed));
     }
@@ -52,7 +52,7 @@ fn a_client_sees_the_same_from_tonic_and_from_gorums() {
 
 /// A run with only a few seeds would miss some of these regressions.
 #[test]
-fn the_differences_that_were_once_found_stay_mended() {
+fn previously_found_differences_stay_fixed() {
     let differing: Vec<_> = (script::once_different().into_iter())
         .filter(|(name, script)| std::panic::catch_unwind(|| assert_same(name, script)).is_err())
         .map(|(name, _)| name)
@@ -61,24 +61,26 @@ fn the_differences_that_were_once_found_stay_mended() {
 }
 
 fn assert_same(name: &str, script: &[Round]) {
-    let [of_tonic, of_gorums] = [Twin::Tonic, Twin::Gorums].map(|twin| {
+    let [from_tonic, from_gorums] = [Twin::Tonic, Twin::Gorums].map(|twin| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(play(twin, script))
     });
 
-    for ((round, tonic), gorums) in script.iter().zip(of_tonic).zip(of_gorums) {
-        for (call, (tonic, gorums)) in round.calls.iter().zip(tonic.0.iter().zip(&gorums.0)) {
+    for ((round, tonic), gorums) in script.iter().zip(from_tonic).zip(from_gorums) {
+        let (tonic_calls, tonic_running) = tonic;
+        let (gorums_calls, gorums_running) = gorums;
+        for (call, (tonic, gorums)) in round.calls.iter().zip(tonic_calls.iter().zip(&gorums_calls)) {
             let round = Round { calls: Vec::new(), ..round.clone() };
-            assert_eq!(tonic, gorums, "{name}: tonic is left, and gorums right\n{call:?}\n{round:?}");
+            assert_eq!(tonic, gorums, "{name}: left is tonic, right is gorums\n{call:?}\n{round:?}");
         }
-        assert_eq!(tonic.1, gorums.1, "{name}: the handlers that still run after {round:?}");
+        assert_eq!(tonic_running, gorums_running, "{name}: handlers still running after {round:?}");
     }
 }
 
 /// Checks the input-dependent rows in the guide's table of differences. Each case lists the status codes from
 /// tonic and from gorums.
 #[tokio::test(start_paused = true)]
-async fn the_intended_differences_are_those_of_the_guide() {
+async fn intended_differences_match_the_guide() {
     let [quick, slow, panicking] = [(0, false), (9, false), (0, true)].map(|(seconds, panics)| Call {
         work: seconds * SECOND,
         panics,
@@ -98,7 +100,7 @@ async fn the_intended_differences_are_those_of_the_guide() {
     for twin in [Twin::Tonic, Twin::Gorums] {
         let actor = Actor::new(vec![quick.clone(), slow.clone(), panicking.clone()]);
         let (network, _) = start(twin, &actor, CancellationToken::new());
-        for (header, body, of_tonic, of_gorums) in &cases {
+        for (header, body, from_tonic, from_gorums) in &cases {
             let headers = [header.as_slice(), &[("token", "1")]].concat();
             let (response, mut requests) = open(&network, Kind::Unary.path(), &headers).await;
             requests.send_data(body.clone().into(), true).unwrap();
@@ -107,7 +109,8 @@ async fn the_intended_differences_are_those_of_the_guide() {
                 Ok(response) => read_response(response).await.1.code(),
                 Err(reset) => Status::from_error(reset.into()).code(),
             };
-            let is_expected = if twin == Twin::Tonic { of_tonic.contains(&code) } else { code == *of_gorums };
+            let is_expected =
+                if twin == Twin::Tonic { from_tonic.contains(&code) } else { code == *from_gorums };
             assert!(is_expected, "{twin:?} {header:?} {} bytes: {code:?}", body.len());
         }
     }
@@ -116,7 +119,9 @@ async fn the_intended_differences_are_those_of_the_guide() {
 fn start(twin: Twin, actor: &Actor, stop: CancellationToken) -> (Network, Faults) {
     let network = Network::new();
     let listener = network.listen(ADDRESS);
-    let (faults, connections, stop) = (listener.faults(), relayed(listener), stop.cancelled_owned());
+    let faults = listener.faults();
+    let connections = relayed(listener);
+    let stop = stop.cancelled_owned();
 
     if twin == Twin::Tonic {
         let server = tonic::transport::Server::builder().add_service(actor.clone());
@@ -137,7 +142,9 @@ async fn play(twin: Twin, script: &[Round]) -> Vec<(Vec<Seen>, usize)> {
     let stop = CancellationToken::new();
     let (network, faults) = start(twin, &actor, stop.clone());
 
-    let (channel, mut numbers, mut all) = (tonic_client::channel(network, ADDRESS), 0.., Vec::new());
+    let channel = tonic_client::channel(network, ADDRESS);
+    let mut numbers = 0..;
+    let mut all = Vec::new();
 
     for round in script {
         let [to_server, to_client] = [round.request_rate, round.reply_rate]
@@ -178,10 +185,15 @@ async fn play(twin: Twin, script: &[Round]) -> Vec<(Vec<Seen>, usize)> {
 async fn observe(channel: &Channel, call: &Call, number: u64) -> Seen {
     let mut seen = Seen::default();
     match timeout(call.cancel_after.unwrap_or(HANG), perform(channel, call, number, &mut seen)).await {
-        Ok(Ok(trailers)) => (seen.code, seen.trailers) = (Some(Code::Ok), entries(&trailers)),
+        Ok(Ok(trailers)) => {
+            seen.code = Some(Code::Ok);
+            seen.trailers = entries(&trailers);
+        }
         Ok(Err(status)) => {
-            (seen.code, seen.trailers) = (Some(status.code()), entries(status.metadata()));
-            (seen.message, seen.details) = (abridge(status.message().as_bytes()), abridge(status.details()));
+            seen.code = Some(status.code());
+            seen.trailers = entries(status.metadata());
+            seen.message = abridge(status.message().as_bytes());
+            seen.details = abridge(status.details());
         }
         Err(_) => assert!(call.cancel_after.is_some(), "{call:?} hangs"),
     }
@@ -195,7 +207,8 @@ async fn perform(
     number: u64,
     seen: &mut Seen,
 ) -> Result<MetadataMap, Status> {
-    let (len, gap) = (call.request_len, call.request_gap);
+    let len = call.request_len;
+    let gap = call.request_gap;
     let requests = stream::iter(0..call.requests).then(move |index| async move {
         if index > 0 {
             sleep(gap).await;

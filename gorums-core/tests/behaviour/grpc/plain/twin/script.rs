@@ -113,7 +113,8 @@ impl Failure {
     };
 
     pub(super) fn status(self) -> Status {
-        let (text, mut details) = (self.text.repeat(self.text_repeats), vec![0xfe; self.details_len]);
+        let text = self.text.repeat(self.text_repeats);
+        let mut details = vec![0xfe; self.details_len];
         if self.has_typed_details {
             let detail = prost_types::Any { type_url: "example.com/twin.Why".into(), value: details };
             details = Vec::new();
@@ -165,7 +166,8 @@ impl Dice {
 
         // The two servers divide a slow link among calls differently, so these rounds avoid timers that could
         // interrupt a transfer.
-        let (rate, len) = (Some(self.one_of(&[8_000, 25_000, 125_000])), self.one_of(&[100_000, 900_000]));
+        let rate = Some(self.one_of(&[8_000, 25_000, 125_000]));
+        let len = self.one_of(&[100_000, 900_000]);
         let call = Call { cancel_after: None, deadline: None, work: Duration::ZERO, ..self.call() };
         let call = Call { request_len: 0, reply_len: 0, request_gap: Duration::ZERO, ..call };
         if self.chance(0.3) {
@@ -186,7 +188,8 @@ impl Dice {
         let mut timer = |millis| {
             self.chance(0.25).then(|| self.one_of(&[0, 1, 3]) * SECOND + Duration::from_millis(millis))
         };
-        let (deadline, cancel_after) = (timer(500), timer(750));
+        let deadline = timer(500);
+        let cancel_after = timer(750);
 
         Call {
             kind,

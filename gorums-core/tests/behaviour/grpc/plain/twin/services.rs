@@ -81,9 +81,11 @@ impl Actor {
         let replies = (0..call.replies).map(move |number| Ok(Text { text: "r".repeat(len), number }));
         let items = stream::iter(replies.chain(call.failure.map(|failure| Err(failure.status()))));
 
-        let (actor, of_items) = (self.clone(), call.clone());
+        let actor = self.clone();
+        let stream_call = call.clone();
         let items = items.then(move |item| {
-            let (actor, call) = (actor.clone(), of_items.clone());
+            let actor = actor.clone();
+            let call = stream_call.clone();
             async move { actor.work(&call).map(|()| item).await }
         });
         Ok((call, items.boxed()))
@@ -147,14 +149,16 @@ impl tower_service::Service<http::Request<Body>> for Actor {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let (actor, mut grpc) = (self.clone(), Grpc::new(ProstCodec::<Text, Text>::default()));
+        let actor = self.clone();
+        let mut grpc = Grpc::new(ProstCodec::<Text, Text>::default());
 
         Box::pin(async move {
             if let Err(status) = check_token(request.headers()) {
                 return Ok(status.into_http());
             }
 
-            let (actor, path) = (&actor, request.uri().path());
+            let actor = &actor;
+            let path = request.uri().path();
             Ok(if path == Kind::Unary.path() {
                 let unary = |request: Request<Text>| actor.answer(once(request.into_inner())).map(respond);
                 grpc.unary(service_fn(unary), request).await
@@ -165,7 +169,7 @@ impl tower_service::Service<http::Request<Body>> for Actor {
                 grpc.client_streaming(service_fn(upload), request).await
             } else {
                 let stream = |request: Request<Text>| {
-                    std::future::ready(respond(actor.replies(request.get_ref()).map(spawn_if_told)))
+                    std::future::ready(respond(actor.replies(request.get_ref()).map(spawn_if_scripted)))
                 };
                 grpc.server_streaming(service_fn(stream), request).await
             })
@@ -177,7 +181,9 @@ fn respond<T>(result: Result<(Call, T), Status>) -> Result<Response<T>, Status> 
     result.map(|(call, reply)| Response::from_parts(metadata(call.header_len), reply, Extensions::new()))
 }
 
-fn spawn_if_told((call, mut replies): (Call, Replies)) -> (Call, impl Stream<Item = Result<Text, Status>>) {
+fn spawn_if_scripted(
+    (call, mut replies): (Call, Replies),
+) -> (Call, impl Stream<Item = Result<Text, Status>>) {
     if call.kind != Kind::SpawnedStream {
         return (call, replies);
     }
