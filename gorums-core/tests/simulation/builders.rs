@@ -1,4 +1,4 @@
-//! Gives the builders of `mixed` the settings of a plan.
+//! Applies a plan's settings to the builders that `mixed` uses.
 
 use std::sync::Arc;
 
@@ -20,19 +20,21 @@ use crate::plan::{BUSY, Feature, Plan, Route};
 use crate::record::Scene;
 use crate::service::{REFUSALS, number_of};
 
-/// The keys of the metadata that the settings add: to a connection, as a default of calls, and by the propagator.
+/// The metadata key that is set on each connection.
 pub const TENANT: &str = "tenant";
+/// The metadata key that the default call options add.
 pub const DEFAULT_OPTION: &str = "by-default";
+/// The metadata key that the propagator adds.
 pub const TRACE: &str = "trace";
-/// A client uses the order keys 0 to 2, and one for its probes.
+/// The number of streams per client: order keys 0 to 2, plus one for probes.
 pub const STREAMS: u8 = 4;
 
-/// A configuration of all nodes.
+/// Returns a configuration builder with the plan's settings and all nodes.
 pub fn configuration(host: &Host, plan: &Plan) -> ConfigurationBuilder {
     options(host, plan).node_map(plan.addresses())
 }
 
-/// A configuration without nodes.
+/// Returns a configuration builder with the plan's settings but no nodes.
 pub fn options(host: &Host, plan: &Plan) -> ConfigurationBuilder {
     let limits = &plan.swarm.limits;
     let set = |builder: ConfigurationBuilder, setting: &ConfigurationSetting| match setting {
@@ -57,13 +59,15 @@ pub fn options(host: &Host, plan: &Plan) -> ConfigurationBuilder {
         ConfigurationSetting::Metrics => builder.metrics(host.name(), 5 * SECOND),
         other => panic!("{other:?} is drawn freely, so give it a value here"),
     };
+
     limits.of_clients.iter().fold(Configuration::builder().connector(host.clone()), set)
 }
 
-/// A server without services.
+/// Returns a server builder with the plan's settings. The caller adds the main services.
 pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
     let plan = &scene.plan;
     let (limits, route) = (&plan.swarm.limits, plan.route(host.id().get()));
+
     let set = |builder: ServerBuilder, setting: &ServerSetting| match setting {
         ServerSetting::Interceptor => {
             let scene = scene.clone();
@@ -83,7 +87,7 @@ pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
         ServerSetting::HandshakeTimeout => builder.handshake_timeout(SECOND),
         ServerSetting::IdleTimeout => builder.idle_timeout(SECOND),
         ServerSetting::DrainTimeout => builder.drain_timeout(millis(0..=500)),
-        // These two are just enough, so that one place that is not given back shuts a client out.
+        // These two limits have no headroom, so a single leaked slot locks a client out.
         ServerSetting::MaxStreams => builder.max_streams(STREAMS.into()),
         ServerSetting::MaxConnections => builder.max_connections(connections(plan)),
         ServerSetting::RequestsPerSecond | ServerSetting::BytesPerSecond | ServerSetting::PeerConnections => {
@@ -97,7 +101,7 @@ pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
             builder.on_connect(move |_| decide_slowly(is_calm))
         }
         ServerSetting::Metrics => builder.metrics(host.name(), 5 * SECOND),
-        // The host of a mounted server has such services itself.
+        // For a mounted server, the host server provides these services.
         ServerSetting::GrpcServices if route == Route::Mounted => builder,
         ServerSetting::GrpcServices => builder.health(&Health::new()),
         ServerSetting::PlainGrpc => {
@@ -108,10 +112,11 @@ pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
         }
         other => panic!("{other:?} is drawn freely, so give it a value here"),
     };
+
     limits.of_servers.iter().fold(Server::builder().node_id(host.id()), set)
 }
 
-/// How many connections a node has at most, unless a fault leaves dead ones behind.
+/// Returns the maximum number of connections to a node, excluding dead ones left behind by faults.
 fn connections(plan: &Plan) -> usize {
     let of_nodes = if plan.swarm.nodes_connect() { plan.routes.len() } else { 0 };
     // One for calls, and one for raw bytes.
@@ -133,7 +138,7 @@ fn peer_limits(plan: &Plan, route: Route) -> PeerLimits {
     peer
 }
 
-/// Refuses the one-way messages that are to be refused, which their handlers cannot do.
+/// Rejects one-way messages as the plan requires, because their handlers cannot return errors.
 async fn intercept(scene: Arc<Scene>, call: ServerCall, next: Next) -> Result<Reply, Status> {
     if call.call_type().is_one_way() && call.context().grpc().is_none() {
         let number = number_of(call.metadata(), &call.message::<Work>()?);
@@ -145,7 +150,7 @@ async fn intercept(scene: Arc<Scene>, call: ServerCall, next: Next) -> Result<Re
     next.run(call).await
 }
 
-/// A connect hook that takes its time, and whose own source of truth fails while things break.
+/// A slow connect hook that sometimes fails during the fault phase, as if its backend were unavailable.
 async fn decide_slowly(is_calm: bool) -> Result<(), Status> {
     sleep(millis(0..=30)).await;
     if !is_calm && sim::elapsed() < BUSY && chance(0.15) {

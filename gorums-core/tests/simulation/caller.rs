@@ -1,4 +1,4 @@
-//! Makes one call of a plan, as a user would write it, and records what the caller learns.
+//! Executes a planned call the way an application would, and records what the caller observes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +20,14 @@ use crate::record::{CallResult, Called, Scene, Told};
 use crate::service::{CALL_NUMBER, METADATA_PADDING};
 use crate::{MS, oracle};
 
-/// Ends a quorum call, a quorum upload or `each` with a terminal. They share these methods, but no trait.
+/// Finishes a quorum call, a quorum upload or an `each` call with a terminal. This is a macro because those
+/// types have the same methods but no common trait.
 macro_rules! decide {
     ($calling:ident, $call:expr, $terminal:expr) => {{
         let Terminal { rule, grace, reads_stragglers } = $terminal;
         let nodes = $calling.scene.plan.swarm.nodes;
-        // `$replies` lists the replies in the output of the rule.
+
+        // `$replies` extracts the replies from the rule's output.
         macro_rules! finish {
             ($future:expr, $replies:expr) => {{
                 let future = match ($future, grace) {
@@ -45,6 +47,7 @@ macro_rules! decide {
                 }
             }};
         }
+
         let call = $call;
         match rule {
             Rule::First | Rule::Majority | Rule::All | Rule::Threshold(_) => {
@@ -83,7 +86,7 @@ macro_rules! decide {
     }};
 }
 
-/// Replies, each with the node that it is said to come from.
+/// A list of replies, each paired with the node that it is attributed to.
 type Listed = Vec<(u32, Done)>;
 
 fn one(done: Done) -> Listed {
@@ -102,7 +105,7 @@ fn call_of(done: &Done) -> u64 {
     done.call
 }
 
-/// One call in progress.
+/// A call in progress.
 #[derive(Clone)]
 pub struct Calling {
     pub scene: Arc<Scene>,
@@ -111,12 +114,13 @@ pub struct Calling {
 }
 
 impl Calling {
-    /// Starts the call in its first poll, and ends when the caller is done with it.
+    /// Runs the call until the caller is done with it. The call starts on the first poll.
     pub async fn run(self) {
         sim::note(format_args!("starts call {}: {:?}", self.number, self.call()));
         sim::reached(&format!("{:?}", self.call().kind));
         let now = self.scene.record().now();
         self.update(|called| called.started = Some(now));
+
         let mut running = Box::pin(self.make());
         match self.call().caller {
             Caller::Waits => running.await,
@@ -132,6 +136,7 @@ impl Calling {
                 }
             }
         }
+
         sim::note(format_args!("is done with call {}", self.number));
         let now = self.scene.record().now();
         self.update(|called| called.ended = Some(now));
@@ -147,6 +152,7 @@ impl Calling {
             let described = described.options(options.clone());
             if call.is_uncancellable { described.uncancellable() } else { described }
         };
+
         match call.shape {
             Shape::Rpc { node, fails_over, hint_step } => {
                 let node = self.node(node);
@@ -156,6 +162,7 @@ impl Calling {
                 if let Some(step) = hint_step {
                     return Box::pin(self.follow_hints(rpc, step)).await;
                 }
+
                 let result = if fails_over { rpc.failover(&self.nodes) } else { rpc }.await;
                 self.answered(
                     result.map(|done| vec![(if fails_over { done.node } else { node.id().get() }, done)]),
@@ -193,6 +200,7 @@ impl Calling {
                         }
                     }),
                 };
+
                 decide!(self, if is_staged { described.staged(self.stage()) } else { described }, terminal);
             }
             Shape::Replies { read, then } => self.read_some(quorum_call(work).send(), read, then).await,
@@ -223,17 +231,20 @@ impl Calling {
         let hint_of = |node: NodeId| NodeId::new((node.get() + step) % (self.scene.plan.swarm.nodes + 2));
         let (mut answered, started) = (Vec::new(), sim::elapsed());
         let hint = |error: &NodeError| {
-            // A request that cannot be encoded fails for all nodes at once, and none of them is asked.
+            // A request that cannot be encoded fails for every node without being sent.
             if !matches!(error.kind(), gorums::NodeErrorKind::Encode) {
                 answered.push(error.node());
             }
             hint_of(error.node())
         };
+
         let result = rpc.failover_with(&self.nodes, hint).await;
         answered.extend(result.as_ref().map(|(node, _)| *node));
+
         let call = self.call();
         let times = |node, answers: &[NodeId]| answers.iter().filter(|other| **other == node).count();
-        // Without admission control there is no retry budget, so only the deadline can cut the rounds of such a call short.
+        // Without admission control there is no retry budget, so only the deadline can stop a non-idempotent
+        // call from making all its rounds.
         let has_all_rounds = !self.scene.plan.has_admission_control()
             && !call.is_idempotent
             && call.timeout().is_none_or(|timeout| sim::elapsed() + oracle::SLACK < started + timeout);
@@ -245,11 +256,13 @@ impl Calling {
             let how = format_args!("call {} was answered by {answered:?}", self.number);
             self.scene.violation("a failover makes all its rounds", how);
         }
+
         for (position, &node) in answered.iter().enumerate().skip(1) {
             let earlier = &answered[..position];
             let hinted = hint_of(earlier[position - 1]).filter(|id| self.nodes.node(*id).is_some());
             let due = hinted.filter(|id| times(*id, earlier) == 0);
-            // An idempotent call passes silent nodes, so their answers may come in any order.
+
+            // An idempotent call moves on from unresponsive nodes, so their replies may arrive in any order.
             let is_ignored = due.is_some_and(|due| due != node) && !call.is_idempotent;
             if is_ignored || times(node, earlier) >= call.attempts() {
                 let how = format_args!("call {} was answered by {answered:?}", self.number);
@@ -257,11 +270,13 @@ impl Calling {
             }
             sim::reached(if due == Some(node) { "a hint was followed" } else { "a hint was of no use" });
         }
+
         self.answered(result.map(|(node, done)| vec![(node.get(), done)]));
     }
 
     async fn upload(&self, source: Source, options: CallOptions, terminal: Terminal) {
         let (method, chunks, ids) = (&self.methods().put, self.chunks(source), self.scene.plan.nodes());
+
         let upload: gorums::QuorumUpload<Done> = if source.is_scattered {
             let stripe =
                 move |work: Work| ids.clone().map(|node| Work { node, ..work.clone() }).collect::<Vec<_>>();
@@ -269,10 +284,12 @@ impl Calling {
         } else {
             QuorumTarget::quorum_upload(&self.nodes, method, chunks)
         };
+
         let mut upload = upload.options(options);
         if let Some(patience) = source.patience {
             upload = upload.patience(patience);
         }
+
         decide!(self, upload, terminal);
     }
 
@@ -291,6 +308,7 @@ impl Calling {
                 result
             }
         };
+
         let mut each = self.nodes.each(step).essential(self.call().options.is_essential);
         each = match self.call().options.timeout {
             Timeout::Default => each,
@@ -300,6 +318,7 @@ impl Calling {
         if let Some(retries) = self.call().options.retry {
             each = each.retry(retry(retries));
         }
+
         decide!(self, if is_staged { each.staged(self.stage()) } else { each }, terminal);
     }
 
@@ -307,6 +326,7 @@ impl Calling {
         for _ in 0..read {
             replies.next().await.into_iter().for_each(|reply| self.told(reply));
         }
+
         match then {
             Then::Threshold(needed) => self.decided(replies.threshold(needed).await.map(one)),
             Then::Detach => replies.detach().await,
@@ -318,6 +338,7 @@ impl Calling {
         let may_skip = matches!(self.call().options.mailbox, Some((_, MailboxOverflow::KeepNewest)));
         for _ in 0..read {
             let Some(reply) = updates.next().await else { return self.set_result(CallResult::StreamEnded) };
+
             if let Ok(done) = &reply.result {
                 let (part, mut expected) = (done.part as usize, 0);
                 self.update(|called| {
@@ -331,11 +352,13 @@ impl Calling {
                     self.scene.violation("G1 order of updates", how);
                 }
             }
+
             self.told(reply);
             if !pause.is_zero() {
                 sleep(pause).await;
             }
         }
+
         self.update(|called| called.was_dropped = true);
     }
 
@@ -356,9 +379,11 @@ impl Calling {
             if !pause.is_zero() {
                 sleep(pause).await;
             }
+
             let size = if source.too_long_from.is_some_and(|from| part >= from) { too_long } else { size };
             Ok(Work { call, part: part as u64, padding: padding(size), node: 0 })
         };
+
         let end = source.breaks.then(|| Err(std::io::Error::other("the file cannot be read")));
         let this = self.clone();
         let note = move |_: &_| this.update(|called| called.chunks_offered.push(sim::elapsed()));
@@ -394,13 +419,15 @@ impl Calling {
             Timeout::After(timeout) => CallOptions::new().timeout(timeout),
             Timeout::Never => CallOptions::new().no_timeout(),
         };
-        // The handler of an upload has to know its call before the first chunk.
+
+        // An upload handler needs the call number before the first chunk arrives.
         if planned.has_metadata || planned.metadata_size > 0 || self.call().source().is_some() {
             let mut metadata = MetadataMap::new();
             metadata.insert(METADATA_PADDING, "x".repeat(planned.metadata_size).parse().unwrap());
             metadata.insert(CALL_NUMBER, (self.number as u64).into());
             options = options.metadata(metadata);
         }
+
         if planned.waits_for_ready {
             options = options.wait_for_ready(true);
         }
@@ -419,7 +446,7 @@ impl Calling {
         options
     }
 
-    /// Records the result of a call on one node.
+    /// Records the result of a call to a single node.
     fn answered(&self, result: Result<Listed, NodeError>) {
         match result {
             Ok(replies) => self.decided(Ok(replies)),
@@ -430,7 +457,7 @@ impl Calling {
         }
     }
 
-    /// Records the result of a call on several nodes.
+    /// Records the result of a call to multiple nodes.
     fn decided(&self, result: Result<Listed, QuorumError>) {
         match result {
             Ok(replies) => {
@@ -469,6 +496,7 @@ impl Calling {
         if done.padding != padding(self.call().handler.reply_size) {
             self.scene.violation(oracle::NOT_EQUAL, format_args!("a reply to call {}", self.number));
         }
+
         self.update(|called| drop(called.nodes.insert(node, Told::Replied)));
     }
 

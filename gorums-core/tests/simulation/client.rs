@@ -1,4 +1,4 @@
-//! A client runs its program, checks that calls go on after the faults, and looks for what is left at the end.
+//! A client runs its program, checks that calls succeed again after the faults, and finally checks for leaks.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -20,15 +20,17 @@ use crate::plan::{BUSY, Feature, Route, limits};
 use crate::record::{Miss, Probe, Scene, parse_stream_name};
 use crate::{MS, SECOND, builders};
 
-/// The order key of the probes. No call of a plan has it.
+/// The order key for probes. Planned calls never use it.
 const PROBE_KEY: u8 = 7;
-/// All handlers of a plan together need less time than this, so whatever still waits then is stuck.
+/// A timeout longer than all of a plan's handlers combined. Anything that is still waiting after this long is
+/// stuck.
 pub const PATIENCE: Duration = Duration::from_secs(900);
-/// The time after the drain timeout in which the tasks of a configuration end.
+/// How long a configuration's tasks may take to exit after the drain timeout.
 const CLOSING: Duration = Duration::from_millis(200);
-/// A node that never answers a successful call is counted as missing it 2 s after the deadline, or a little later.
+/// If a node never replies to a successful call, the miss is counted 2 s after the deadline, or slightly
+/// later.
 const COUNTING_AFTER_DEADLINE: Duration = Duration::from_secs(3);
-/// The deadline of a call of a plan is at most 5 s away.
+/// The maximum time until a miss is counted, given that planned calls have timeouts of at most 5 s.
 const COUNTING: Duration = Duration::from_secs(5).saturating_add(COUNTING_AFTER_DEADLINE);
 const UNHEARD_CONNECTION: &str = "the last connection is heard of";
 
@@ -45,12 +47,14 @@ pub async fn run(host: &Host, scene: &Arc<Scene>, index: usize) -> sim::Result {
     }
     limits::count(&ConfigurationSetting::of(&builder));
     let client = Client { scene: scene.clone(), index, nodes: builder.connect_lazy()? };
+
     let is_at_rest = tokio::select! {
         biased;
         never = client.watch_missed() => match never {},
         never = client.watch_connections() => match never {},
         is_at_rest = client.work() => is_at_rest,
     };
+
     if is_at_rest {
         client.check_nothing_is_left().await;
     }
@@ -58,7 +62,8 @@ pub async fn run(host: &Host, scene: &Arc<Scene>, index: usize) -> sim::Result {
 }
 
 impl Client {
-    /// Runs the program and the probes, and waits until all that they have caused is over. False if something is stuck.
+    /// Runs the program and the probes, and waits for all resulting work to finish. Returns `false` if
+    /// something is stuck.
     async fn work(&self) -> bool {
         let probing = async {
             if self.scene.plan.is_calm {
@@ -71,16 +76,18 @@ impl Client {
             self.violation(STUCK, "its calls have not ended");
             return false;
         };
+
         if !self.all_nodes_answer().await {
             return false;
         }
         self.probe_stream_limit().await;
+
         let have_ended = self.handlers_end().await;
         sleep_until((ended + COUNTING).max(sim::elapsed() + COUNTING_AFTER_DEADLINE)).await;
         have_ended
     }
 
-    /// Returns the time at which its last call has ended.
+    /// Runs the program, and returns the time at which its last call ended.
     async fn run_program(&self) -> Duration {
         let mut background = JoinSet::new();
         for step in &self.scene.plan.programs[self.index] {
@@ -89,27 +96,31 @@ impl Client {
             for number in step.calls.clone() {
                 let calling = Calling { scene: self.scene.clone(), nodes: self.nodes.clone(), number };
                 let mut running = Box::pin(tokio::task::unconstrained(calling.run()));
-                // Started here and now, so that the order of the calls is that of the program.
+                // Poll the call immediately, so that calls start in program order.
                 if poll_immediate(&mut running).await.is_none() {
                     if step.waits { &mut awaited } else { &mut background }.spawn(running);
                 }
             }
-            // A call that waits for a broken node must not hold the program up until the faults are over.
+
+            // Limit the wait, so that a call to a faulty node cannot stall the program until the faults are
+            // over.
             let _ = timeout(SECOND, async { while awaited.join_next().await.is_some() {} }).await;
             background.spawn(async move { drop(awaited.join_all().await) });
         }
         background.join_all().await;
-        // The functions of `each` go on in tasks, and slower nodes still get the rest of an upload.
+
+        // `each` functions keep running in tasks, and slower nodes still receive the rest of an upload.
         let outlives_caller = |kind: &CallKind| matches!(kind, CallKind::Each | CallKind::QuorumUpload);
         let probes =
             usize::from(sim::elapsed() <= self.scene.plan.healed() + self.scene.plan.swarm.limits.recovery());
         if !self.scene.plan.swarm.kinds.iter().any(outlives_caller) && self.nodes.pending() > probes {
             self.violation("G4 entries end with their calls", &format!("{} are left", self.nodes.pending()));
         }
+
         sim::elapsed()
     }
 
-    /// Reads `missed` often, so that the oracle knows when it rises.
+    /// Samples the `missed` counters frequently, so that the oracle knows when they increase.
     async fn watch_missed(&self) -> Infallible {
         loop {
             sleep(if sim::elapsed() < BUSY + COUNTING { 250 * MS } else { SECOND }).await;
@@ -117,7 +128,7 @@ impl Client {
         }
     }
 
-    /// Records each notice of a new connection.
+    /// Records every new-connection notification.
     async fn watch_connections(&self) -> Infallible {
         let mut connections = self.nodes.new_connections();
         while let Some(id) = connections.next().await {
@@ -128,11 +139,12 @@ impl Client {
                 sleep(200 * MS).await;
             }
         }
+
         self.violation(UNHEARD_CONNECTION, "the notices have ended");
         std::future::pending().await
     }
 
-    /// Makes a call that breaks `rule` if it fails, unless the oracle finds a limit that it can have met.
+    /// Runs a probe. A failure violates `rule`, unless the oracle finds a limit that explains it.
     async fn probe<T>(
         &self,
         rule: &'static str,
@@ -150,7 +162,8 @@ impl Client {
         self.scene.record().probes.push(probe);
     }
 
-    /// G2: whatever the calls of the plan do, calls with another order key are answered at once.
+    /// Checks G2: calls with a different order key are answered promptly, regardless of what the planned
+    /// calls do.
     async fn probe_independence(&self) {
         while sim::elapsed() < BUSY {
             let ping = self.nodes.ping(()).order_key(PROBE_KEY).timeout(SECOND);
@@ -159,16 +172,20 @@ impl Client {
         }
     }
 
-    /// G2 and G7: while a minority is cut off, it is noticed and the others make progress. Afterwards it is reached again.
+    /// Checks G2 and G7: while a minority is cut off, the client detects it and the majority makes progress.
+    /// After the network heals, all nodes are reachable again.
     async fn probe_progress(&self) {
         let (plan, limits) = (&self.scene.plan, &self.scene.plan.swarm.limits);
+
         sleep_until(BUSY + MS).await;
         let ping =
             || self.nodes.ping(()).order_key(PROBE_KEY).wait_for_ready(true).timeout(limits.recovery());
         let progress =
             self.probe("G2 a healthy quorum makes progress", ping().majority().with_stragglers()).await;
+
         sleep_until(BUSY + limits.client_detection() + 200 * MS).await;
-        // A server without lean frames may be one that allows few pings. There TCP's keepalive notices the loss, which the simulation lacks.
+        // A server without lean frames may restrict pings. Detection then relies on TCP keepalive, which is
+        // not simulated.
         let direct =
             plan.minority.iter().filter(|node| plan.route(**node) == Route::Direct { lean_frames: true });
         for node in direct.map(|node| self.nodes.node(*node).unwrap()) {
@@ -176,33 +193,38 @@ impl Client {
                 self.violation("G7 dead nodes are noticed", &format!("{node} is {:?}", node.state()));
             }
         }
+
         if let Some((_, stragglers)) = progress {
             for error in
                 stragglers.collect::<Vec<_>>().await.into_iter().filter_map(|reply| reply.result.err())
             {
-                // The reply to a request that was sent may still come in time to confirm it.
+                // If the request was sent, its reply may still arrive in time to confirm it.
                 let time = sim::elapsed()..=sim::elapsed() + COUNTING;
                 let miss = Miss { call: None, is_certain: !error.is_ambiguous(), time };
                 let mut record = self.scene.record();
                 record.missed.entry((self.index, error.node().get())).or_default().of_probe = Some(miss);
             }
         }
+
         sleep_until(plan.healed()).await;
         self.probe("G7 nodes are reached again", ping().all()).await;
     }
 
-    /// Whether each node gets through the requests of each order key. A probe that a limit or admission control refuses is repeated.
+    /// Returns whether every node drains its requests for every order key. Probes that are rejected by a
+    /// limit or by admission control are retried.
     async fn all_nodes_answer(&self) -> bool {
         let own = self.scene.plan.calls.iter().filter(|call| call.client == self.index);
         let until = sim::elapsed() + PATIENCE;
         let is_refused =
             |error: &NodeError| is_exhausted(error) || matches!(error.kind(), NodeErrorKind::Overloaded);
+
         for key in own.map(|call| call.options.order_key).collect::<BTreeSet<_>>() {
             for node in &self.nodes {
                 let stream = loop {
                     let ping = ProbeNodeClient::ping(node, ()).order_key(key).wait_for_ready(true);
                     let (started, result) = (sim::elapsed(), ping.timeout(PATIENCE).await);
                     self.record_probe(STUCK, started, result.clone().err().as_slice());
+
                     match result {
                         Ok(stream) => break parse_stream_name(&stream),
                         Err(error) if is_refused(&error) && sim::elapsed() < until => sleep(SECOND).await,
@@ -218,13 +240,15 @@ impl Client {
         true
     }
 
-    /// An order key beyond `max_streams` is refused. It does not wait in silence, and the other keys go on.
+    /// Checks that an order key beyond `max_streams` is rejected instead of hanging, and that the other keys
+    /// keep working.
     async fn probe_stream_limit(&self) {
         let plan = &self.scene.plan;
         let is_limited = plan.is_steady() && plan.swarm.limits.servers_have(ServerSetting::MaxStreams);
         let Some(node) = plan.nodes().find(|node| is_limited && !plan.route(*node).hides_addresses()) else {
             return;
         };
+
         let ping = async |key| {
             let ping = ProbeNodeClient::ping(self.nodes.node(node).unwrap(), ()).order_key(key);
             let started = sim::elapsed();
@@ -232,9 +256,11 @@ impl Client {
             self.record_probe(STUCK, started, &[]);
             error.filter(|error| !is_exhausted(error))
         };
+
         for key in PROBE_KEY..PROBE_KEY + builders::STREAMS {
             let Some(error) = ping(key).await else { continue };
             sim::reached("an order key was refused");
+
             let on_main_stream = ping(0).await;
             if !matches!(error.kind(), NodeErrorKind::Unavailable) || on_main_stream.is_some() {
                 self.violation(
@@ -244,20 +270,23 @@ impl Client {
             }
             return;
         }
+
         self.violation(LIMIT_IGNORED, "it has more streams than `max_streams`");
     }
 
-    /// Whether the handlers of its calls end.
+    /// Waits for the handlers of this client's calls to finish. Returns `false` if they are stuck.
     async fn handlers_end(&self) -> bool {
         let plan = &self.scene.plan;
         let is_busy = || {
             let is_own = |call: usize| plan.calls[call].client == self.index;
             self.scene.record().runs.iter().any(|run| run.ended.is_none() && is_own(run.call))
         };
+
         let start = Instant::now();
         while (is_busy() || self.nodes.pending() > 0) && start.elapsed() < PATIENCE {
             sleep(SECOND).await;
         }
+
         if is_busy() {
             self.violation(STUCK, "handlers of its calls have not ended");
             return false;
@@ -265,10 +294,11 @@ impl Client {
         true
     }
 
-    /// G4, G6 and I7.
+    /// Checks that nothing has leaked, and that the configuration closes in bounded time (G4, G6 and I7).
     async fn check_nothing_is_left(&self) {
         let plan = &self.scene.plan;
         self.scene.record().read_missed(self.index, &self.nodes);
+
         for node in &self.nodes {
             let (id, stats) = (node.id().get(), node.stats());
             if stats.pending > 0 || stats.queue.queued > 0 || stats.queue.queued_bytes > 0 {
@@ -279,6 +309,7 @@ impl Client {
             if node.is_connected() && heard != Some(stats.connections) {
                 self.violation(UNHEARD_CONNECTION, &format!("{heard:?} for node {id}, which has {stats:?}"));
             }
+
             sim::count("a node was connected to again", (stats.connections > 1).into());
             sim::count("a node missed a write", (stats.missed > 1).into());
             sim::count("a reply came late", (stats.late_replies > 0).into());
@@ -286,11 +317,13 @@ impl Client {
             sim::count("a mounted node was called", (plan.route(id) == Route::Mounted).into());
             sim::count("a node was called through a proxy", (plan.route(id) == Route::Proxied).into());
         }
+
         let start = Instant::now();
         self.nodes.close().await;
         if start.elapsed() > plan.swarm.limits.drain_timeout + CLOSING {
             self.violation("I7 closing is bounded", &format!("it took {:?}", start.elapsed()));
         }
+
         sleep(SECOND).await;
         let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
         if tasks > 0 {

@@ -1,6 +1,7 @@
-//! Nodes with pinned keys that learn of new committees at different times, get new keys, and ban one another.
+//! Simulates nodes with pinned keys that adopt new committees at different times, rotate their keys, and ban
+//! one another.
 //!
-//! Each handler checks its caller against the committee and the bans of its own node.
+//! Each handler checks its caller against the local node's committee and bans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -20,18 +21,18 @@ use crate::verdict::Reach;
 use crate::{MIB, MS, SECOND};
 
 const NODES: [u32; 5] = [1, 2, 3, 4, 5];
-/// These are in every committee, keep their keys, and are never banned.
+/// The nodes that belong to every committee, keep their keys, and are never banned.
 const STEADY: [u32; 2] = [1, 2];
 const OTHERS: [u32; 3] = [3, 4, 5];
-/// Until then, things change and break.
+/// The length of the initial phase, during which committees change and faults are injected.
 const BUSY: Duration = SECOND;
-/// By then, each member has to have reached all others.
+/// The time by which every member must have reached all the others.
 const LIMIT: Duration = Duration::from_secs(6);
-/// After this time of silence, a connection is dead.
+/// How long a connection can be silent before it is considered dead.
 const SILENCE: Duration = Duration::from_millis(200);
-/// The route of calls back. Lower routes are order keys.
+/// The route number for callbacks. Lower numbers are order keys.
 const BACK: u8 = 2;
-/// The limit of each peer, in the runs that have limits.
+/// The per-peer rate limit, in runs that enable limits.
 const REQUESTS_PER_SECOND: u64 = 20;
 const RARE_STATES: [&str; 7] = [
     "vote",
@@ -47,10 +48,10 @@ const RARE_STATES: [&str; 7] = [
 struct Vote {
     #[prost(uint32, tag = "1")]
     sender: u32,
-    /// Unique in a run, and rising.
+    /// An increasing number that is unique within a run.
     #[prost(uint64, tag = "2")]
     number: u64,
-    /// The number of the first vote among those that have to stay in order with this one.
+    /// Identifies the ordered sequence that this vote belongs to, by the number of its first vote.
     #[prost(uint64, tag = "3")]
     sequence: u64,
 }
@@ -70,26 +71,26 @@ trait Votes {
 struct Run {
     members: Vec<u32>,
     keys: BTreeMap<u32, PrivateKey>,
-    /// A member that has registered the address of node 1, until things heal.
+    /// A member that wrongly registers node 1's address until the faults are healed.
     misplaced: Option<u32>,
     has_faults: bool,
     has_limits: bool,
     admits_outsiders: bool,
-    /// How many votes were sent, by sender and receiver.
+    /// The number of votes sent, keyed by sender and receiver.
     sent: BTreeMap<(u32, u32), u64>,
-    /// The nodes that have ever been banned, by who has banned whom.
+    /// Every ban issued so far, as a pair of the banning node and the banned node.
     bans: BTreeSet<(u32, u32)>,
     is_healed: bool,
     votes: u64,
     handled: BTreeSet<u64>,
-    /// Votes whose senders were told that they have not run.
+    /// The votes that failed with an unambiguous error, and so must not have run.
     refused: BTreeSet<u64>,
     /// The last handled vote of each sequence.
     last: BTreeMap<u64, u64>,
     recovered: BTreeSet<u32>,
 }
 
-/// The committee and the bans that one node has told gorums of.
+/// The committee and bans that a node has configured in gorums.
 struct Policy {
     committee: Committee,
     banned_until: BTreeMap<u32, Instant>,
@@ -138,6 +139,7 @@ async fn script(sim: Sim) {
         let run = run.clone();
         sim.node(id, async move |host| serve(&host, run.clone()).await)
     });
+
     let epochs = async {
         while sim::elapsed() < BUSY {
             sleep(millis(20..=300)).await;
@@ -156,24 +158,28 @@ async fn script(sim: Sim) {
         }
     };
     futures_util::future::join(epochs, faults).await;
+
     hosts.iter().for_each(Host::start);
     run.lock().unwrap().is_healed = true;
     while run.lock().map(|run| run.recovered.len() < run.members.len()).unwrap() {
         assert!(sim::elapsed() < LIMIT, "only {:?} have reached all members", run.lock().unwrap().recovered);
         sleep(50 * MS).await;
     }
+
     let (committee, is_admitted) =
         run.lock().map(|run| (run.committee(&STEADY), run.admits_outsiders)).unwrap();
     sim.client("outsider", async move |host| greet_as_outsider(&host, &committee, is_admitted).await);
     sim.join_clients().await;
+
     let run = run.lock().unwrap();
     assert_eq!(run.handled.intersection(&run.refused).next(), None, "a refused vote was handled");
 }
 
-/// A client without a key is answered exactly if the servers allow that.
+/// Checks that a client without a key is served if and only if the servers allow anonymous clients.
 async fn greet_as_outsider(host: &Host, committee: &Committee, is_admitted: bool) -> sim::Result {
     let builder = Configuration::builder().committee(committee).connector(host.clone());
     limits::count(&ConfigurationSetting::of(&builder));
+
     let result = builder.connect_lazy()?.greet(()).first().await;
     assert_eq!(result.is_ok(), is_admitted, "{result:?}");
     sim::count("an outsider was admitted", is_admitted.into());
@@ -181,14 +187,15 @@ async fn greet_as_outsider(host: &Host, committee: &Committee, is_admitted: bool
 }
 
 impl Run {
-    /// Whether a vote was refused by the rate, and its sender has sent enough for that.
+    /// Returns whether a vote was rejected by the rate limit, and its sender sent enough votes to exceed that
+    /// limit.
     fn is_over_limit(&self, sender: u32, error: &NodeError) -> bool {
         self.has_limits
             && error.status().is_some_and(|status| status.code() == Code::ResourceExhausted)
             && self.sent[&(sender, error.node().get())] > REQUESTS_PER_SECOND
     }
 
-    /// Counts why a vote has failed, if the committee of its sender, a ban or a limit explains that.
+    /// Records why a vote failed, if the sender's committee, a ban or a limit explains it.
     fn count_refusal(&self, sender: u32, committee: &Committee, error: &NodeError) {
         let target = error.node().get();
         let is_denied = error.stream_status().is_some_and(|status| status.code() == Code::PermissionDenied);
@@ -215,6 +222,7 @@ async fn serve(host: &Host, run: Arc<Mutex<Run>>) -> sim::Result {
     let own = host.id().get();
     let (committee, key, has_limits) =
         run.lock().map(|run| (run.committee(&NODES), run.keys[&own].clone(), run.has_limits)).unwrap();
+
     let mut server = Server::builder().keepalive(SILENCE, SILENCE);
     if has_limits {
         let limits =
@@ -224,13 +232,15 @@ async fn serve(host: &Host, run: Arc<Mutex<Run>>) -> sim::Result {
     if run.lock().unwrap().admits_outsiders {
         server = server.allow_anonymous_clients();
     }
-    // With pinned keys, this must change nothing.
+    // Trusting claimed ids must have no effect when keys are pinned.
     if chance(0.3) {
         server = server.trust_claimed_ids();
     }
+
     let dialler =
         Configuration::builder().keepalive(SILENCE, SILENCE).connect_timeout(SILENCE).timeout(SECOND);
     let mut dialler = dialler.backoff(Backoff { initial: 10 * MS, max: SILENCE });
+
     let bound = host.system_with(|mut builder| {
         if chance(0.5) {
             builder = builder.key(key);
@@ -244,16 +254,18 @@ async fn serve(host: &Host, run: Arc<Mutex<Run>>) -> sim::Result {
         limits::count(&SystemSetting::of(&builder));
         builder
     })?;
+
     let voter =
         Voter { run, policy: Arc::new(Mutex::new(Policy { committee, banned_until: BTreeMap::new() })) };
     let mut system = bound.add_service(VotesServer::new(voter.clone())).serve();
+
     let mut sequences = BTreeMap::new();
     while !voter.run.lock().unwrap().is_healed {
         match number(0..=19) {
             0..=1 => {
                 let old = voter.policy.lock().unwrap().committee.clone();
                 voter.adopt_committee(&mut system)?;
-                // Calls to an old and a new address have no order between them.
+                // Ordering is not guaranteed between calls to a node's old and new addresses.
                 let new = voter.policy.lock().unwrap().committee.clone();
                 sequences.retain(|&(node, route): &(u32, u8), _| {
                     route == BACK || old.address(node) == new.address(node)
@@ -262,10 +274,12 @@ async fn serve(host: &Host, run: Arc<Mutex<Run>>) -> sim::Result {
             2 => voter.punish(&system),
             _ => voter.vote(&system, &mut sequences),
         }
-        // A member that leaves and returns is a new node, with a new order.
+
+        // A member that leaves and rejoins counts as a new node, so its sequences start over.
         sequences.retain(|(node, _), _| system.configuration().contains(node));
         sleep(millis(1..=15)).await;
     }
+
     voter.adopt_committee(&mut system)?;
     let members = system.configuration();
     if members.contains(own) {
@@ -281,8 +295,10 @@ impl Voter {
     fn adopt_committee(&self, system: &mut System) -> sim::Result {
         let committee = self.run.lock().map(|run| run.committee(&run.members)).unwrap();
         system.set_committee(&committee)?;
+
         assert!(system.configuration().node_ids().eq(committee.node_ids()));
         assert!(system.peers().node_ids().all(|id| id == system.id() || committee.contains(id)));
+
         self.policy.lock().unwrap().committee = committee;
         Ok(())
     }
@@ -292,6 +308,7 @@ impl Voter {
         if chance(0.3) {
             return system.server().disconnect(peer);
         }
+
         if duration.is_zero() {
             system.server().unban(peer);
         } else {
@@ -301,11 +318,12 @@ impl Voter {
         self.policy.lock().unwrap().banned_until.insert(peer.get(), Instant::now() + duration);
     }
 
-    /// Sends a few votes to one node, on one route.
+    /// Sends a few votes to a random node over a random route.
     fn vote(&self, system: &System, sequences: &mut BTreeMap<(u32, u8), u64>) {
         let (sender, target, route) = (system.id().get(), one_of(&NODES), one_of(&[0, 1, BACK]));
         let nodes = if route == BACK { system.peers() } else { system.configuration().clone() };
         let Some(node) = nodes.node(target).filter(|_| target != sender) else { return };
+
         for _ in 0..number(1..=4) {
             let mut run = self.run.lock().unwrap();
             run.votes += 1;
@@ -315,11 +333,13 @@ impl Voter {
                 number: run.votes,
                 sequence: *sequences.entry((target, route)).or_insert(run.votes),
             };
+
             let is_steady = !run.has_faults && STEADY.contains(&sender) && STEADY.contains(&target);
             let (node, Self { run, policy }) = (node.with_order_key(route), self.clone());
-            // `bytes_per_second` may delay a steady vote, but must not fail it.
+            // `bytes_per_second` may delay a vote between steady nodes, but must not make it fail.
             let options = CallOptions::new().timeout(if is_steady { LIMIT } else { SECOND });
-            // The tasks of a host start in the order in which they were spawned.
+
+            // A host starts tasks in the order in which they were spawned, so the votes stay in order.
             tokio::spawn(async move {
                 let result = if chance(0.5) {
                     node.ask(vote).options(options).await
@@ -329,6 +349,7 @@ impl Voter {
                 let Err(error) = result else {
                     return sim::reached(if is_steady { "steady vote" } else { "vote" });
                 };
+
                 let (policy, mut run) = (policy.lock().unwrap(), run.lock().unwrap());
                 let is_excused = !is_steady || run.is_over_limit(sender, &error);
                 assert!(is_excused, "a change has disturbed two members that stay: {error:#}");
@@ -342,11 +363,14 @@ impl Voter {
 
     fn check(&self, ctx: &ServerContext, vote: Vote) {
         let (policy, mut run) = (self.policy.lock().unwrap(), self.run.lock().unwrap());
+
         let key = ctx.peer_certificates().unwrap().public_key().unwrap();
         assert_eq!(policy.committee.key(vote.sender), Some(&key), "{vote:?} is from no current member");
         assert_eq!(ctx.sender(), NodeId::new(vote.sender).map(PeerId::Node));
+
         let is_banned = policy.banned_until.get(&vote.sender).is_some_and(|until| Instant::now() < *until);
         assert!(!is_banned, "{vote:?} is from a banned node");
+
         assert!(run.handled.insert(vote.number), "{vote:?} was handled twice");
         assert!(run.last.insert(vote.sequence, vote.number) < Some(vote.number), "{vote:?} was overtaken");
     }
@@ -360,7 +384,7 @@ impl Votes for Voter {
 
     async fn tell(&self, ctx: &ServerContext, vote: Vote) {
         self.check(ctx, vote);
-        // Keeps the turn, so that requests are waiting when their sender is shut out.
+        // Hold the turn, so that requests are still queued when their sender is banned or removed.
         sleep(millis(0..=20)).await;
     }
 

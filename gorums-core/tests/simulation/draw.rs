@@ -1,4 +1,4 @@
-//! Random choices from the seed of the running simulation.
+//! Random choices, derived from the seed of the running simulation.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub fn one_of<T: Clone>(choices: &[T]) -> T {
     choices[number(0..=choices.len() - 1)].clone()
 }
 
-/// Each choice with a probability of a half.
+/// Returns a random subset, in which each choice is included with 50% probability.
 pub fn subset<T: Copy>(choices: &[T]) -> Vec<T> {
     choices.iter().copied().filter(|_| chance(0.5)).collect()
 }

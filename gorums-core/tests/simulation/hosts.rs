@@ -1,4 +1,4 @@
-//! The nodes of a plan, the proxies in front of them, and a client that sends them nonsense.
+//! The hosts in a plan: nodes, their proxies, and a client that sends invalid input.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -25,7 +25,7 @@ use crate::{SECOND, builders};
 pub struct NodeHosts {
     pub node: Host,
     pub proxy: Option<Host>,
-    /// The server that has started last.
+    /// The most recently started server.
     pub server: Rc<RefCell<Option<ServerHandle>>>,
     pub http2: Http2,
 }
@@ -34,6 +34,7 @@ impl NodeHosts {
     pub fn start(sim: &Sim, scene: &Arc<Scene>, id: u32) -> Self {
         let http2 = Http2 { keepalive: scene.plan.swarm.limits.server_keepalive, go_away: Arc::default() };
         let server = Rc::<RefCell<_>>::default();
+
         let node = {
             let (scene, http2, server) = (scene.clone(), http2.clone(), server.clone());
             sim.node(id, async move |host| {
@@ -44,10 +45,12 @@ impl NodeHosts {
                 }
             })
         };
+
         let proxy = (scene.plan.route(id) == Route::Proxied).then(|| {
             let (http2, address) = (http2.clone(), node.address());
             sim.host(format!("proxy{id}"), async move |host| http2.clone().proxy(&host, &address).await)
         });
+
         Self { node, proxy, server, http2 }
     }
 
@@ -63,6 +66,7 @@ async fn serve(
     handle: &RefCell<Option<ServerHandle>>,
 ) -> sim::Result {
     let (node, plan) = (host.id().get(), &scene.plan);
+
     let peers = if chance(0.5) {
         let others = plan.addresses().filter(|(id, _)| *id != node);
         builders::options(host, plan).node_map(others).local_node(node, ProbeServer::new(Pong))
@@ -70,14 +74,17 @@ async fn serve(
         builders::configuration(host, plan)
     };
     limits::count(&ConfigurationSetting::of(&peers));
+
     let replica = Replica::new(node, scene, peers.connect_lazy()?);
     let server = builders::server(host, scene).add_service(replica).add_service(ProbeServer::new(Pong));
     limits::count(&ServerSetting::of(&server));
+
     if plan.route(node) == Route::Mounted {
         let mounted = server.mount()?;
         handle.replace(Some(mounted.handle()));
         return http2.host(host, mounted).await;
     }
+
     let server = server.with_incoming(host.listen());
     handle.replace(Some(server.handle()));
     Ok(server.serve().await?)
@@ -92,43 +99,52 @@ async fn serve_as_member(
     let (node, plan) = (host.id().get(), &scene.plan);
     let server = builders::server(host, scene).add_service(ProbeServer::new(Pong));
     limits::count(&ServerSetting::of(&server));
+
     let mut member = System::builder().own(node).node_map(plan.addresses());
     member = member.server(server).configuration(builders::options(host, plan));
     if plan.route(node) == Route::Proxied {
-        // Only `bind` reads this, which the simulation cannot call. So this shows no more than that nobody dials it.
+        // Only `bind` uses this address, and a simulation cannot call `bind`. This therefore only verifies
+        // that no peer dials it.
         member = member.listen(host.address());
     }
     limits::count(&SystemSetting::of(&member));
+
     let (bound, mounted) = if plan.route(node) == Route::Mounted {
         member.mount().map(|(bound, mounted)| (bound, Some(mounted)))?
     } else {
         (member.with_incoming(host.listen())?, None)
     };
     handle.replace(Some(bound.server().clone()));
+
     let members = bound.configuration().clone();
     let bound = bound.add_service(Replica::new(node, scene, members.clone()));
     let _system = bound.add_service(RelayServer::new(Members(members))).serve();
+
     match mounted {
         Some(mounted) => http2.host(host, mounted).await,
         None => std::future::pending().await,
     }
 }
 
-/// G9: sends the nodes input that is invalid at each layer. The oracle then judges the calls of the other clients as usual.
+/// Checks G9 by sending the nodes invalid input at every protocol layer. The oracle checks the other clients'
+/// calls as usual.
 pub async fn send_bad_input(host: &Host, scene: &Scene) -> sim::Result {
-    /// Its requests are no `Work` in any codec.
+    /// A method whose requests do not decode as `Work` in any codec.
     static WRONG_TYPE: Method<Bytes, ()> = Method::prost("simulation.Log.Add", CallType::QuorumCall);
     static UNKNOWN: Method<Bytes, ()> = Method::prost("simulation.Log.Unknown", CallType::QuorumCall);
+
     let nodes = builders::configuration(host, &scene.plan).connect_lazy()?;
     while sim::elapsed() < BUSY {
         sleep(millis(100..=800)).await;
         let noise: Bytes = (0..number(1..=300)).map(|_| number(0..=255) as u8).collect();
         let node = scene.plan.address(number(1..=scene.plan.routes.len()) as u32);
+
         match number(0..=3) {
             0 => drop(timeout(SECOND, send_raw(host, &node, noise)).await),
             1 => drop(timeout(SECOND, send_on_stream(host, &node, noise)).await),
             layer => {
-                // Postcard has no types, and would read a few kinds of noise as a `Work`. These bytes overflow its numbers.
+                // Postcard is not self-describing, so some random bytes would decode as `Work`. This prefix
+                // overflows its integer encoding.
                 let noise: Bytes = [&[0xff; 200][..], &noise].concat().into();
                 let method = if layer == 2 { &WRONG_TYPE } else { &UNKNOWN };
                 if QuorumTarget::quorum_call(&nodes, method, noise).timeout(SECOND).first().await.is_ok() {
@@ -141,20 +157,22 @@ pub async fn send_bad_input(host: &Host, scene: &Scene) -> sim::Result {
     Ok(())
 }
 
-/// Bytes that are no HTTP/2.
+/// Sends bytes that are not valid HTTP/2.
 async fn send_raw(host: &Host, node: &str, noise: Bytes) -> sim::Result {
     Ok(host.connect(node.into()).await?.write_all(&noise).await?)
 }
 
-/// A node stream with a message that is no envelope.
+/// Opens a node stream and sends a message that is not a valid envelope.
 async fn send_on_stream(host: &Host, node: &str, noise: Bytes) -> sim::Result {
     let (mut sender, connection) =
         h2::client::handshake(ResetFilter(host.connect(node.into()).await?)).await?;
     let request = http::Request::post(format!("http://{node}{}", gorums::wire::NODE_STREAM));
     let (response, mut stream) =
         sender.send_request(request.header("content-type", "application/grpc").body(())?, false)?;
+
     let prefix = [&[0][..], &(noise.len() as u32 + 1).to_be_bytes(), &[0xff]].concat();
     stream.send_data([&prefix[..], &noise].concat().into(), false)?;
+
     let (ended, _) = futures_util::future::join(connection, response).await;
     Ok(ended?)
 }

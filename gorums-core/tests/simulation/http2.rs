@@ -1,4 +1,4 @@
-//! An HTTP/2 server that is not gorums' own: the host of a mounted node, or a proxy.
+//! A hyper HTTP/2 server that either hosts a mounted node or acts as a proxy.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -19,13 +19,14 @@ use tower_service::Service;
 
 use crate::resets::ResetFilter;
 
-/// As the guide advises. Otherwise the streams of all order keys share a window of 1 MiB.
+/// The connection window that the guide recommends. By default, the streams for all order keys would share a
+/// 1 MiB window.
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
 #[derive(Clone)]
 pub struct Http2 {
     pub keepalive: (Duration, Duration),
-    /// Sends GOAWAY on all connections that are open.
+    /// Notify this to send GOAWAY on all open connections.
     pub go_away: Arc<Notify>,
 }
 
@@ -40,13 +41,16 @@ impl Http2 {
         Ok(())
     }
 
-    /// Each connection of a client gets its own connection to the node, and ends with it.
+    /// Runs a proxy that opens a separate connection to `node` for each client connection, and closes the two
+    /// together.
     pub async fn proxy(self, host: &Host, node: &str) -> sim::Result {
         let mut listener = host.listen();
         while let Some(connection) = listener.next().await {
             let (this, client, dialling) = (self.clone(), connection?.into_io(), host.connect(node.into()));
+
             tokio::spawn(async move {
                 let Ok(Ok(backend)) = tokio::time::timeout(this.keepalive.1, dialling).await else { return };
+
                 let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
                 builder.timer(TokioTimer::new()).initial_connection_window_size(CONNECTION_WINDOW);
                 builder.keep_alive_interval(this.keepalive.0).keep_alive_timeout(this.keepalive.1);
@@ -55,6 +59,7 @@ impl Http2 {
                 let handshake = builder.keep_alive_while_idle(true).handshake(TokioIo::new(backend));
                 let Ok((sender, backend)) = handshake.await else { return };
                 tokio::spawn(backend);
+
                 let broken = Arc::new(Notify::new());
                 let breaks = broken.clone();
                 let respond = move |request| forward(sender.clone(), request, breaks.clone());
@@ -75,8 +80,9 @@ impl Http2 {
         let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).initial_connection_window_size(CONNECTION_WINDOW);
         builder.keep_alive_interval(self.keepalive.0).keep_alive_timeout(self.keepalive.1);
-        // The real date would change the length of the headers.
+        // Omit the date header, because the real date would make the header length vary between runs.
         builder.auto_date_header(false);
+
         let service = service_fn(move |request| respond(request).map(Ok::<_, Infallible>));
         let mut connection = pin!(builder.serve_connection(TokioIo::new(ResetFilter(connection)), service));
         tokio::select! {
@@ -84,6 +90,7 @@ impl Http2 {
             _ = &mut connection => return,
             () = self.go_away.notified() => connection.as_mut().graceful_shutdown(),
         }
+
         sim::reached("a GOAWAY was sent");
         let _ = connection.await;
     }

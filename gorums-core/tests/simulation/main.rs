@@ -1,8 +1,9 @@
-//! Random programs under random faults, judged by the guarantees of `docs/guarantees.md`. Everything is drawn from a seed.
+//! Runs random programs under random faults, and checks them against the guarantees in `docs/guarantees.md`.
+//! All random choices derive from a seed.
 //!
-//! `cargo test` runs a few seeds of `mixed` and `recovery`, and `--include-ignored` adds the other simulations.
-//! `GORUMS_SEEDS=2000` runs more seeds, and a failure prints the command that repeats it. With `GORUMS_SURVEY=1`, a sweep
-//! prints all violations and goes on.
+//! `cargo test` runs a few seeds of `mixed` and `recovery`, and `--include-ignored` adds the other
+//! simulations. `GORUMS_SEEDS=2000` runs more seeds, and a failure prints the command that reproduces it.
+//! With `GORUMS_SURVEY=1`, a sweep prints every violation and continues.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 extern crate gorums_core as gorums;

@@ -1,4 +1,5 @@
-//! Registers on members that are replaced, move, crash and are cut off: they stay linearizable, and calls go on.
+//! Checks that replicated registers stay linearizable and available while their members are replaced, move,
+//! crash and are partitioned.
 
 mod clusters;
 mod register;
@@ -22,36 +23,36 @@ use crate::verdict::{Reach, Verdict};
 use crate::{MS, SECOND};
 
 pub const UNFENCED_WRITE: &str = "an acknowledged upload or `each` survives a change of members";
-/// Until then, things break. Afterwards, one node is down and all others are connected.
+/// The length of the fault phase. Afterwards, one node is down and all others are connected.
 const BUSY: Duration = Duration::from_millis(900);
-/// Everything has to succeed by then.
+/// The time by which every client must have succeeded.
 const LIMIT: Duration = Duration::from_secs(10);
-/// After this time of silence, a connection is dead.
+/// How long a connection can be silent before it is considered dead.
 const SILENCE: Duration = Duration::from_millis(50);
-/// Nodes 1 to 3 found the system.
+/// The number of initial members, which are nodes 1 to 3.
 const FOUNDERS: u32 = 3;
 const NODES: u32 = 6;
 const CLIENTS: u32 = 3;
-/// Each shares its process with the client of the same number.
+/// The number of administrators. Each runs in the same process as the client with the same number.
 const ADMINISTRATORS: u32 = 2;
 const FIRST_PORT: u16 = 9_000;
 
-/// What the hosts of a run share.
+/// The state that the hosts of a run share.
 struct Shared {
     nodes: RefCell<Vec<Host>>,
-    /// By the index of the node. A node moves by listening at another port.
+    /// The current port of each node. A node moves by listening on a different port.
     ports: [Cell<u16>; NODES as usize],
     /// A member with a new address that the others do not know yet.
     moved: Cell<Option<u32>>,
-    /// Nodes that start also listen at their old addresses.
+    /// Whether restarted nodes also listen on their old ports.
     keeps_old_ports: Cell<bool>,
-    /// All views that anybody has learned, by their epochs.
+    /// Every view that any host has seen, keyed by epoch.
     views: Arc<Mutex<BTreeMap<u64, View>>>,
     history: History<OneCopy>,
     writes: [WriteAs; 2],
-    /// Only the last client writes, so that no other write hides the loss of one of its writes.
+    /// Whether only the last client writes, so that a lost write is not masked by another client's write.
     has_one_writer: bool,
-    /// How many clients have had a success after the faults.
+    /// The number of clients that have completed an operation since the faults ended.
     recovered: Cell<u32>,
 }
 
@@ -90,6 +91,7 @@ async fn script(sim: Sim) {
         has_one_writer: chance(0.5),
         recovered,
     });
+
     for id in 1..=NODES {
         let (own, disk) = (shared.clone(), Disk::default());
         shared.nodes.borrow_mut().push(sim.node(id, async move |host| own.serve(&host, disk.clone()).await));
@@ -106,18 +108,21 @@ async fn script(sim: Sim) {
                 .map(drop)
         });
     }
+
     let nodes = shared.nodes.borrow().clone();
-    // With few nodes to hit, more changes succeed.
+    // Sometimes target only a few nodes, so that more membership changes succeed.
     let victims = &nodes[..one_of(&[1, 2, nodes.len(), nodes.len()])];
     sim.nemesis(Nemesis::during(BUSY).among(victims).longest(200 * MS)).await;
     nodes.iter().for_each(Host::start);
+
     // A member that has moved counts as down.
     let down = shared.moved.get().unwrap_or(number(1..=NODES as usize) as u32);
     shared.node(down).crash();
     while shared.recovered.get() < CLIENTS && sim::elapsed() < BUSY + 2 * SECOND {
         sleep(10 * MS).await;
     }
-    // A late change may have left two members, and then both are needed.
+
+    // A late change may have left only two members, in which case a quorum needs both.
     let newest = shared.views.lock().unwrap().values().next_back().cloned();
     let has_quorum =
         newest.is_some_and(|view| view.quorums(Quorum::Majority).is_quorum(&[], &|node| node != down));
@@ -125,10 +130,12 @@ async fn script(sim: Sim) {
         !has_quorum || shared.recovered.get() == CLIENTS,
         "a quorum is connected, and a client does not succeed"
     );
+
     // Without a quorum, the members cannot agree on the new address of a node that has moved.
     shared.keeps_old_ports.set(!has_quorum);
     shared.node(down).restart();
     sim.join_clients().await;
+
     let mut verdict = Verdict::default();
     if let Err(error) = shared.history.check() {
         let bypasses_members = shared.writes.iter().any(|how| matches!(how, WriteAs::Upload | WriteAs::Each));
@@ -161,17 +168,19 @@ impl Shared {
         format!("node{id}:{}", self.port(id).get())
     }
 
-    /// Whether all other founders have moved. If this one did too, a caller that has missed the moves would know no address at all.
+    /// Returns whether `id` is the only initial member that has not moved. If it moved too, a caller that
+    /// missed the moves would have no valid address left.
     fn is_last_seed(&self, id: u32) -> bool {
         (1..=FOUNDERS).filter(|founder| self.port(*founder).get() == FIRST_PORT).eq([id])
     }
 
-    /// The members, as a host calls them. Checks that all hosts learn the same view for each epoch.
+    /// Creates a `Members` handle for `host`, and checks that all hosts see the same view in each epoch.
     fn members(&self, host: &Host) -> sim::Result<Members> {
         let builder = Configuration::builder().node_map(founders()).connector(host.clone());
         let builder = builder.connect_timeout(SILENCE).keepalive(SILENCE, SILENCE).timeout(150 * MS);
         let members =
             Members::new(builder.backoff(Backoff { initial: 5 * MS, max: 50 * MS }).connect_lazy()?);
+
         let (mut changes, views) = (members.changes(), self.views.clone());
         tokio::spawn(async move {
             while let Some(view) = changes.next().await {
@@ -182,6 +191,7 @@ impl Shared {
                 }
             }
         });
+
         Ok(members)
     }
 
@@ -191,6 +201,7 @@ impl Shared {
         let member = Member::open(id, self.members(host)?, SavedView(host.file("membership")), first)?;
         let server = Server::builder().keepalive(SILENCE, SILENCE).add_service(RegistersServer::new(disk));
         let server = server.add_service(member.transfer(register::transfer));
+
         let port = self.port(id).get();
         let ports = if self.keeps_old_ports.get() { FIRST_PORT..=port } else { port..=port };
         let listeners = futures_util::stream::select_all(ports.map(|port| host.listen_on(port)));
@@ -200,18 +211,20 @@ impl Shared {
     /// Reads and writes until the faults are over, and then until an operation succeeds.
     async fn operate(&self, client: u32, mut members: Members) -> sim::Result {
         let mut writer = Writer { client, highest: 0 };
-        // A client that sleeps for long misses changes.
+        // Long pauses make a client miss membership changes.
         let longest_pause = if client > ADMINISTRATORS {
             if self.has_one_writer { 300 } else { one_of(&[3, 100]) }
         } else {
             10
         };
+
         for step in 1.. {
             let was_healed = sim::elapsed() > BUSY;
             if chance(0.1) {
-                // Another client, which knows where to ask.
+                // Simulate a new client that knows the current addresses.
                 members = Members::new(members.configuration());
             }
+
             let key = number(0..=KEYS as usize - 1) as u32;
             let is_write = if self.has_one_writer { client == CLIENTS } else { chance(0.4) };
             let result = if is_write {
@@ -221,6 +234,7 @@ impl Shared {
             } else {
                 self.history.record(Op::Read(key), register::read(&members, key)).await
             };
+
             sim::reached(if result.is_ok() { "operation" } else { "failed operation" });
             match result {
                 Ok(_) if was_healed => break,
@@ -229,6 +243,7 @@ impl Shared {
                 Err(_) => sleep(millis(1..=10)).await,
             }
         }
+
         self.recovered.set(self.recovered.get() + 1);
         Ok(())
     }
@@ -241,12 +256,14 @@ impl Shared {
             let _ = members.refresh().await;
             let moved = self.moved.get().filter(|_| administrator == 1);
             let Some(change) = self.draw_change(administrator, &members.view(), moved) else { continue };
+
             let result = members.change(change.clone(), 300 * MS).await;
             sim::note(format_args!("{change:?}: {result:?}"));
             sim::reached(if result.is_ok() { "change" } else { "failed change" });
             if result.is_ok() && moved.is_some() {
                 self.moved.set(None);
             }
+
             match result {
                 Ok(_) if was_healed => return Ok(()),
                 Err(error) if sim::elapsed() > LIMIT => return Err(format!("{change:?}: {error:#}").into()),

@@ -1,4 +1,5 @@
-//! The messages of the service `Log`, and its methods in each codec. A seed picks the codec, so no macro can declare them.
+//! The messages of the `Log` service, and its methods for each codec. The seed picks the codec, so the
+//! service macro cannot be used.
 
 use std::sync::LazyLock;
 
@@ -13,13 +14,13 @@ use crate::MIB;
 pub struct Work {
     #[prost(uint64, tag = "1")]
     pub call: u64,
-    /// The place of a chunk in its upload.
+    /// The index of a chunk within its upload.
     #[prost(uint64, tag = "2")]
     pub part: u64,
     #[prost(bytes = "bytes", tag = "3")]
     #[serde(with = "byte_string")]
     pub padding: Bytes,
-    /// The node that a scattered chunk is for; otherwise 0.
+    /// The destination node of a scattered chunk, or 0 for any other message.
     #[prost(uint32, tag = "4")]
     pub node: u32,
 }
@@ -30,7 +31,7 @@ pub struct Done {
     pub call: u64,
     #[prost(uint32, tag = "2")]
     pub node: u32,
-    /// The place of an update in its stream.
+    /// The index of an update within its stream.
     #[prost(uint64, tag = "3")]
     pub part: u64,
     #[prost(bytes = "bytes", tag = "4")]
@@ -46,7 +47,7 @@ impl Versioned for Done {
     }
 }
 
-/// The error of a handler that was told to refuse.
+/// The error that a handler returns when the plan requires it to reject a request.
 #[derive(Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("told to refuse call {call}")]
 pub struct Refusal {
@@ -67,7 +68,8 @@ impl ServiceError for Refusal {
     }
 }
 
-/// Bytes that repeat with a prime period, so that a piece which is lost or out of place changes them.
+/// Returns `size` bytes of a repeating pattern. The period is prime, so that lost or reordered data changes
+/// the result.
 pub fn padding(size: usize) -> Bytes {
     const PERIOD: u8 = 251;
     static PATTERN: LazyLock<Bytes> =
@@ -95,7 +97,8 @@ pub struct LogMethods {
     pub put: UploadMethod<Work, Done>,
 }
 
-/// The methods, each made by this constructor with these further arguments, and then changed by the method after the semicolon.
+/// Declares the methods with the given constructor and extra arguments. An optional modifier after the
+/// semicolon is applied to each method.
 macro_rules! methods {
     ($new:ident $(::<$codec:ty>)? ($($format:expr),*) $(; $change:ident)?) => {{
         static METHODS: LogMethods = LogMethods {
@@ -125,7 +128,7 @@ impl Codec {
         }
     }
 
-    /// The same methods, all of them `parallel`. That concerns only servers.
+    /// Returns the same methods, marked as `parallel`. The flag only affects servers.
     pub fn parallel_methods(self) -> &'static LogMethods {
         match self {
             Self::Prost => methods!(with_codecs(codegen::prost(), codegen::prost()); parallel),
@@ -135,7 +138,7 @@ impl Codec {
         }
     }
 
-    /// About how many bytes a message with so much padding has on the wire, without its envelope.
+    /// Estimates the wire size of a message with `padding` bytes of padding, excluding its envelope.
     pub fn wire_len(self, padding: usize) -> usize {
         if self == Self::Zstd { padding.min(crate::KIB) } else { padding }
     }
@@ -148,7 +151,7 @@ impl LogMethods {
     }
 }
 
-/// Encodes bytes in one piece. Serde would otherwise visit each of them.
+/// Serializes `Bytes` as a single byte string. Serde would otherwise visit each byte individually.
 mod byte_string {
     use bytes::Bytes;
     use serde::de::Visitor;

@@ -1,4 +1,4 @@
-//! The main simulation: a random subset of all that users can write, under a random subset of all faults.
+//! The main simulation, which runs a random subset of the API under a random subset of faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::record::Scene;
 use crate::verdict::Reach;
 use crate::{SECOND, oracle, plain};
 
-/// The states that the guarantees are about. A sweep that does not reach them proves nothing.
+/// The states that exercise the guarantees. A sweep that fails to reach them proves nothing.
 const RARE_STATES: &[&str] = &[
     "a node replied",
     "a handler said no",
@@ -90,6 +90,7 @@ fn simulation() -> Simulation {
 #[test]
 fn guarantees_hold_under_random_faults() {
     let report = simulation().seeds(4).run(script);
+
     let kinds = CallKind::ALL.iter().map(|kind| format!("{kind:?}"));
     let options = CallOption::ALL.iter().map(|option| format!("{option:?}"));
     let codecs = Codec::ALL.iter().map(|codec| format!("{codec:?}"));
@@ -109,6 +110,7 @@ async fn script(sim: Sim) {
     let plan = &scene.plan;
     sim::note(format_args!("calm: {}, {:?}, {:?}", plan.is_calm, plan.routes, plan.swarm));
     sim::reached(&format!("{:?}", plan.swarm.codec));
+
     let nodes: Vec<_> = plan.nodes().map(|id| NodeHosts::start(&sim, &scene, id)).collect();
     let clients: Vec<_> = (0..plan.programs.len())
         .map(|index| {
@@ -124,17 +126,19 @@ async fn script(sim: Sim) {
         let scene = scene.clone();
         sim.client("tonic", async move |host| plain::run(&host, &scene).await);
     }
+
     if !plan.is_calm {
         break_things(&sim, &scene, &nodes, &clients).await;
     }
     sim.join_clients().await;
+
     check_servers_are_idle(&scene, &nodes).await;
     oracle::judge(plan, &mut scene.record());
     let verdict = std::mem::take(&mut scene.record().verdict);
     verdict.deliver(&sim);
 }
 
-/// Random faults; then only a minority is cut off; then nothing is broken.
+/// Injects random faults, then cuts off only a minority, and finally heals the network.
 async fn break_things(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts], clients: &[Host]) {
     let plan = &scene.plan;
     if plan.swarm.has(Feature::SlowLink) {
@@ -145,30 +149,35 @@ async fn break_things(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts], client
             sim.set_traffic(client, slow.all().last().unwrap(), traffic);
         }
     }
+
     sim.nemesis(nemesis(sim, scene, nodes)).await;
     sim.heal();
     for node in nodes {
         node.all().for_each(Host::start);
     }
-    // As with TCP to a dead host, the buffers of its peers fill up. A link that discards bytes would keep taking them, which
-    // looks like a sign of life.
+
+    // Let the peers' send buffers fill up, as they would over TCP to a dead host. A link that discarded bytes
+    // would keep accepting them, which would make the host look alive.
     for dead in plan.minority.iter().flat_map(|node| nodes[*node as usize - 1].all()) {
         for peer in sim.hosts().iter().filter(|peer| *peer != dead) {
             sim.set_traffic(peer, dead, Traffic::StopReading);
             sim.set_traffic(dead, peer, Traffic::Drop);
         }
     }
+
     sleep_until(plan.healed()).await;
     sim.heal();
 }
 
 fn nemesis(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts]) -> Nemesis {
     let swarm = &scene.plan.swarm;
-    // Clients are spared, so that the oracle knows when their calls have to end. Their links are not.
+    // Client hosts are not targeted, so that the oracle knows when their calls must end. Their links can
+    // still fail.
     let mut nemesis = Nemesis::during(BUSY).among(nodes.iter().flat_map(NodeHosts::all));
     if number(0..=3) == 0 {
         nemesis = nemesis.only([FaultKind::Delay]);
     }
+
     let index = |host: &Host| host.id().get() as usize - 1;
     if swarm.has(Feature::SlowDisk) {
         let (scene, extra) = (scene.clone(), millis(20..=600));
@@ -194,10 +203,11 @@ fn nemesis(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts]) -> Nemesis {
             swap_addresses(&sim, [&host, &nodes[(index(&host) + 1) % nodes.len()].node], lasts).await;
         });
     }
+
     nemesis
 }
 
-/// Shuts a server down in good order, and starts it again after a while, whether or not it has ended by then.
+/// Shuts a server down gracefully and restarts it after `lasts`, even if the shutdown has not finished.
 async fn shut_down(node: &NodeHosts, lasts: Duration) {
     let server = node.server.borrow().clone();
     if let Some(server) = server.filter(|_| node.node.is_up()) {
@@ -205,6 +215,7 @@ async fn shut_down(node: &NodeHosts, lasts: Duration) {
             server.shutdown().await;
         });
         sim::reached("a server shut down");
+
         sleep(lasts).await;
         node.node.restart();
     }
@@ -216,11 +227,12 @@ async fn swap_addresses(sim: &Sim, [first, second]: [&Host; 2], lasts: Duration)
     sim.redirect(second.name(), first);
     sim.hosts().iter().for_each(|other| sim.reset(first, other));
     sleep(lasts).await;
+
     sim.redirect(first.name(), first);
     sim.redirect(second.name(), second);
 }
 
-/// G4: when the clients have gone, the servers have nothing of theirs left.
+/// Checks G4: once the clients have exited, the servers retain no state for them.
 async fn check_servers_are_idle(scene: &Scene, nodes: &[NodeHosts]) {
     // Streams that broke unnoticed end by keepalive, and connections without a stream by the idle timeout.
     let until = sim::elapsed() + scene.plan.swarm.limits.detection() + 12 * SECOND;
@@ -232,10 +244,11 @@ async fn check_servers_are_idle(scene: &Scene, nodes: &[NodeHosts]) {
     }
 }
 
-/// `None` if the server is idle.
+/// Returns the server's host and statistics, or `None` if the server is idle.
 fn leftovers<'a>(plan: &Plan, hosts: &'a NodeHosts) -> Option<(&'a Host, ServerStats)> {
     let stats = hosts.server.borrow().as_ref().unwrap().stats();
     let work = stats.handlers + stats.detached + stats.calls + stats.grpc_calls;
+
     // The nodes stay connected to one another, and a proxy may keep its connection.
     let is_idle = if plan.swarm.nodes_connect() {
         let keys = if plan.swarm.has(Feature::Members) { NODE_KEYS } else { 1 };

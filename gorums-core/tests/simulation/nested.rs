@@ -12,16 +12,18 @@ use crate::plan::Plan;
 use crate::plan::call::Nested;
 use crate::record::{NestedFailure, Scene};
 
-/// Where nothing is broken, a call back or a chunk takes a round trip. This is far more.
+/// A generous upper bound on the latency of a callback or chunk, which takes one round trip when there are no
+/// faults.
 pub const PROMPT: Duration = Duration::from_secs(2);
 /// The time in which all relays of a plan get through one place, a round trip each. It is below the default timeout, because
 /// a nested call also ends with the call of its handler, which would hide a deadlock.
 const PATIENT: Duration = Duration::from_secs(4);
 
-/// A rule that is broken, and how.
+/// A violated rule and a description of the violation.
 pub type Violation = (&'static str, String);
 
-/// Nodes and clients answer this at once, with the name of the stream on which it came.
+/// A service that both nodes and clients offer. It replies immediately with the name of the stream that
+/// carried the request.
 #[gorums_macros::service(package = "simulation")]
 pub trait Probe {
     #[quorumcall(idempotent)]
@@ -36,7 +38,7 @@ impl Probe for Pong {
     }
 }
 
-/// The name that a client has given its stream; empty for a call back, and within a process.
+/// Returns the name that the client gave its stream. The name is empty for callbacks and in-process calls.
 pub fn stream_name(ctx: &ServerContext) -> String {
     let name = ctx.connection_metadata().get(gorums::wire::STREAM);
     name.map(|name| name.to_str().unwrap().to_owned()).unwrap_or_default()
@@ -52,7 +54,8 @@ pub trait Relay {
 pub struct Members(pub Configuration);
 
 impl Relay for Members {
-    /// The pattern of the guide: release the turn, and give the nested call an order key of its own.
+    /// Follows the pattern in the guide: releases the turn, and uses a separate order key for the nested
+    /// call.
     async fn relay(&self, ctx: &ServerContext, (): ()) -> Result<(), Status> {
         ctx.release();
         self.0.ping(()).order_key(2).majority().await?;
@@ -60,7 +63,8 @@ impl Relay for Members {
     }
 }
 
-/// Makes a quorum call in a handler. Where nothing is broken, it does not run out of time, and the oracle judges its errors.
+/// Makes a quorum call from a handler. If there are no faults, the call must not time out, and the oracle
+/// checks any other error.
 pub async fn call_nodes(
     scene: &Scene,
     ctx: &ServerContext,
@@ -73,6 +77,7 @@ pub async fn call_nodes(
         Nested::Relay => PATIENT,
         Nested::Ping | Nested::Peers => PROMPT,
     };
+
     let result = match nested {
         Nested::Ping => nodes.ping(()).timeout(timeout).majority().await.map(drop),
         Nested::Relay => nodes.relay(()).order_key(1).timeout(timeout).majority().await,
@@ -82,6 +87,7 @@ pub async fn call_nodes(
         sim::reached(&format!("a nested call succeeded: {nested:?}"));
         return Ok(());
     };
+
     if is_judged {
         if sim::elapsed() >= start + timeout {
             return Err((STUCK, format!("its nested call: {error:#}")));

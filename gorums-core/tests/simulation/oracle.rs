@@ -1,4 +1,5 @@
-//! Judges the record of a run by the guarantees. Rules that are best checked on the spot are in `client` and `service`.
+//! Checks the record of a run against the guarantees. Rules that are easier to check during the run are in
+//! `client` and `service`.
 
 mod effects;
 mod errors;
@@ -45,7 +46,7 @@ pub const RULES: &[&str] = &[
     UPLOAD_DENIES_EFFECT,
 ];
 
-/// All that is known of one call that has started.
+/// Everything that is known about a call that was started.
 struct Case<'a> {
     plan: &'a Plan,
     number: usize,
@@ -63,6 +64,7 @@ pub fn judge(plan: &Plan, record: &mut Record) {
         Some(Case { plan, number, call: &plan.calls[number], called, started: called.started?, runs })
     };
     let cases: Vec<_> = record.calls.iter().enumerate().filter_map(case).collect();
+
     let load = Load::new(plan, &cases, &record.probes);
     for probe in &record.probes {
         load.judge_probe(probe, &mut verdict);
@@ -70,6 +72,7 @@ pub fn judge(plan: &Plan, record: &mut Record) {
     for failure in &record.nested_failures {
         load.judge_nested(failure, &mut verdict);
     }
+
     for case in &cases {
         case.called.nodes.values().for_each(count_fate);
         termination::judge(case, &record.runs, &mut verdict);
@@ -78,6 +81,7 @@ pub fn judge(plan: &Plan, record: &mut Record) {
         uncancellable::judge(case, &cases, &load, &mut verdict);
         errors::judge(case, &cases, &load, &mut verdict);
     }
+
     order::judge(plan, &record.runs, &mut verdict);
     missed::judge(&cases, record, &mut verdict);
     record.verdict = verdict;
@@ -92,7 +96,7 @@ impl Case<'_> {
         self.runs.iter().copied().filter(move |run| run.node == node)
     }
 
-    /// The errors of nodes that the caller has seen.
+    /// Returns the node errors that the caller observed.
     fn errors(&self) -> impl Iterator<Item = &NodeError> {
         self.called.nodes.values().filter_map(|told| match told {
             Told::Failed(error) => Some(error),
@@ -101,7 +105,8 @@ impl Case<'_> {
     }
 }
 
-/// G6, each time that a call ends: the counters add up, and requests that no caller waits for are within the limit.
+/// Checks G6 whenever a call ends: the queue counters add up, and requests that no caller is waiting for stay
+/// within the queue limit.
 pub fn check_counters(scene: &Scene, nodes: &Configuration, client: usize) {
     let plan = &scene.plan;
     let own = || plan.calls.iter().enumerate().filter(|(_, call)| call.client == client);
@@ -112,11 +117,13 @@ pub fn check_counters(scene: &Scene, nodes: &Configuration, client: usize) {
             && (called.ended.is_none() || call.kind == gorums::testing::catalog::CallKind::Each)
     };
     let nobody_waits = !own().rev().any(is_waiting);
+
     for node in nodes {
         let queue = node.stats().queue;
         if queue.offered != queue.sent + queue.dropped + queue.failed + queue.queued {
             scene.violation("G6 the counters add up", format_args!("{node} has {queue:?}"));
         }
+
         if nobody_waits {
             // Each order key has a queue, which takes one request even if that is larger than the limit.
             let keys = own().map(|(_, call)| usize::from(call.options.order_key) + 1).max().unwrap_or(0);
@@ -129,7 +136,7 @@ pub fn check_counters(scene: &Scene, nodes: &Configuration, client: usize) {
     }
 }
 
-/// Whether a handler has refused as it was told to.
+/// Returns whether `error` is a planned rejection by a handler.
 pub fn is_refusal(error: &NodeError) -> bool {
     error.status().is_some_and(|status| REFUSALS.contains(&status.code()))
 }

@@ -1,6 +1,8 @@
-//! The own node is a node like the others: its handlers see renewed tokens, and can make calls while their member stops.
+//! Checks that the local node behaves like any other: its handlers see renewed tokens, and can make calls
+//! while their member is stopping.
 //!
-//! Three members call the first one in every way, while it renews its token. Then it stops, and the calls go on meanwhile.
+//! In a three-member system, the first member is called over every request path while it renews its token. It
+//! then stops while the calls continue.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -26,9 +28,9 @@ const RENEWED: &str = "the own node saw a renewed token";
 const HUNG_HANDLER: &str = "a handler never returned";
 const PAUSED_MEMBER: &str = "a member was paused";
 
-/// Of the server and of the configuration. A healthy member needs less than one of them.
+/// The drain timeout for both the server and the configuration. A healthy member stops before either expires.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The simulator may fire the timers of a host this late.
+/// The maximum delay with which the simulator fires a host's timers.
 const SLACK: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -49,7 +51,8 @@ impl Way {
 
 #[gorums_macros::service(package = "simulation")]
 trait Board {
-    /// Works, and then makes a quorum call. `token` is the number of the caller's token.
+    /// Simulates some work, and then makes a quorum call. `token` is the number of the caller's current
+    /// token.
     #[quorumcall]
     async fn pin(&self, ctx: &ServerContext, way: u32, token: u64) -> Result<(), Status>;
     #[quorumcall]
@@ -72,7 +75,7 @@ struct Plan {
 #[derive(Default)]
 struct Run {
     is_stopping: bool,
-    /// The handlers of `pin` that have started before the stop, and not finished.
+    /// The number of `pin` handlers that started before the stop and have not finished.
     unfinished: usize,
     verdict: Verdict,
 }
@@ -88,16 +91,19 @@ impl Board for Member {
         if way == Way::Itself {
             self.check_token(ctx, token);
         }
+
         let is_early = {
             let mut run = self.run.lock().unwrap();
             run.unfinished += usize::from(!run.is_stopping);
             !run.is_stopping
         };
-        // Some handlers keep their turn for a while, so that requests wait behind them.
+
+        // Hold the turn for a random time, so that other requests queue up behind this one.
         sleep(millis(0..=10)).await;
         ctx.release();
         sleep(millis(0..=300)).await;
         let kept = self.members.keep().order_key(one_of(&[3, 4])).majority().await;
+
         let mut run = self.run.lock().unwrap();
         run.unfinished -= usize::from(is_early);
         match &kept {
@@ -124,6 +130,7 @@ impl Member {
 #[test]
 fn the_own_node_is_a_node_like_the_others() {
     let report = Simulation::new().seeds(10).run(script);
+
     let mut states = Vec::from(Way::ALL.map(Way::state));
     states.extend([RENEWED, HUNG_HANDLER, PAUSED_MEMBER].map(String::from));
     let rules = &[CALLS_SUCCEED, HANDLERS_FINISH, STOP_IS_BOUNDED, STOP_IS_PROMPT, LATEST_TOKEN];
@@ -134,6 +141,7 @@ async fn script(sim: Sim) {
     let plan =
         Plan { ways: subset(&Way::ALL), has_hung_handler: chance(0.2), has_paused_member: chance(0.2) };
     sim::note(format_args!("{plan:?}"));
+
     let run = Arc::<Mutex<Run>>::default();
     let nodes = [1, 2, 3].map(|id| {
         let (plan, run) = (plan.clone(), run.clone());
@@ -142,12 +150,14 @@ async fn script(sim: Sim) {
     for other in &nodes[1..] {
         sim.set_traffic(&nodes[0], other, Traffic::Delay(one_of(&[1, 20]) * MS));
     }
+
     if plan.has_paused_member {
         sleep(millis(1_000..=2_000)).await;
         sim::reached(PAUSED_MEMBER);
         nodes[2].pause();
     }
     nodes[0].finished().await;
+
     let mut run = run.lock().unwrap();
     let unfinished = run.unfinished;
     if unfinished > 0 {
@@ -166,6 +176,7 @@ async fn run_member(host: &Host, plan: &Plan, run: &Arc<Mutex<Run>>) -> sim::Res
     let system = bound.add_service(BoardServer::new(member)).serve();
     system.wait_for_peers(|peers| peers.len() == 3).await;
     system.configuration().wait_connected().await?;
+
     for way in plan.ways.iter().copied() {
         let nodes = match (way, host.id().get()) {
             (Way::Itself, 1) | (Way::OtherMember, 2) => system.configuration().clone(),
@@ -174,9 +185,11 @@ async fn run_member(host: &Host, plan: &Plan, run: &Arc<Mutex<Run>>) -> sim::Res
         };
         host.spawn(keep_calling(nodes.only([1]), way, tokens.clone()));
     }
+
     if host.id().get() != 1 {
         return pending().await;
     }
+
     for number in 1..=one_of(&[1, 5]) {
         sleep(millis(100..=600)).await;
         renew.send_replace(token(number));
@@ -185,7 +198,7 @@ async fn run_member(host: &Host, plan: &Plan, run: &Arc<Mutex<Run>>) -> sim::Res
     stop(system, plan, run).await
 }
 
-/// Starts calls without waiting for them, so that some handler always runs.
+/// Starts calls without waiting for them, so that at least one handler is always running.
 async fn keep_calling(target: Configuration, way: Way, tokens: watch::Receiver<MetadataMap>) {
     loop {
         let token = token_number(&tokens.borrow());
@@ -200,9 +213,11 @@ async fn stop(system: System, plan: &Plan, run: &Mutex<Run>) -> sim::Result {
         sim::reached(HUNG_HANDLER);
         system.configuration().only([1]).hang().no_timeout().send()
     });
+
     run.lock().unwrap().is_stopping = true;
     let start = Instant::now();
     system.stop().await?;
+
     let (rule, limit) = match (plan.has_paused_member, plan.has_hung_handler) {
         (true, _) => (STOP_IS_BOUNDED, 3 * DRAIN_TIMEOUT + SLACK),
         // The server's handlers take less than a second.

@@ -1,4 +1,5 @@
-//! G2 in numbers: callers of a majority keep its pace, however slow the other nodes are.
+//! Checks the numeric bounds in G2: calls that need a majority keep the majority's throughput, however slow
+//! the other nodes are.
 #![allow(clippy::cast_precision_loss, reason = "the counts are small")]
 
 use std::cell::Cell;
@@ -21,7 +22,7 @@ use crate::verdict::{Reach, Verdict};
 use crate::{KIB, MIB, MS, SECOND};
 
 pub const SLOW_MINORITY: &str = "G2 a slow minority costs little";
-/// How long the pace of the majority alone is measured, and then the pace beside a slow node.
+/// How long throughput is measured before the fault.
 const ALONE: Duration = Duration::from_secs(3);
 const BESIDE: Duration = Duration::from_secs(15);
 /// The share of the majority's pace that callers keep beside a node that they leave behind.
@@ -59,7 +60,7 @@ impl Blocks for Disk {
 #[derive(Clone, Copy, Debug)]
 enum Writes {
     Calls,
-    /// Of so many blocks.
+    /// Uploads with the given number of blocks each.
     Uploads(usize),
     Each,
 }
@@ -70,9 +71,9 @@ struct Load {
     uses_matching: bool,
     callers: usize,
     block: usize,
-    /// What a healthy disk needs for a block.
+    /// The time that a healthy disk takes to write a block.
     disk: Duration,
-    /// `None` for the default.
+    /// The queue limit, or `None` for the default.
     queue_limit: Option<usize>,
     short_pauses: bool,
 }
@@ -84,6 +85,7 @@ impl Load {
         let block = one_of(&[256 * KIB, 512 * KIB]) / if queue_limit.is_some() { 2 } else { 1 };
         let writes = one_of(&[Writes::Calls, Writes::Calls, Writes::Uploads(8), Writes::Each]);
         let callers = if matches!(writes, Writes::Uploads(_)) { 2 } else { number(4..=8) };
+
         Self {
             writes,
             uses_matching: chance(0.3),
@@ -95,9 +97,10 @@ impl Load {
         }
     }
 
-    /// Writes to a majority, and returns the number of blocks.
+    /// Writes to a majority, and returns the number of blocks written.
     async fn write(self, nodes: &Configuration) -> Result<usize, QuorumError> {
         let (block, matching) = (padding(self.block), quorum::matching(nodes.len() / 2 + 1));
+
         match (self.writes, self.uses_matching) {
             (Writes::Calls, false) => nodes.write(block).majority().await.map(|()| 1),
             (Writes::Calls, true) => nodes.write(block).decide(matching).await.map(|_| 1),
@@ -124,6 +127,7 @@ fn a_slow_minority_does_not_set_the_pace() {
 
 async fn script(sim: Sim) {
     let (load, size) = (Load::draw(), one_of(&[3, 3, 5]));
+
     let disks: Vec<_> = (0..size).map(|_| Arc::new(AtomicU64::new(load.disk.as_millis() as u64))).collect();
     let add_node = |(id, disk): (u32, &Arc<AtomicU64>)| {
         let disk = disk.clone();
@@ -133,6 +137,7 @@ async fn script(sim: Sim) {
         })
     };
     let nodes: Vec<_> = (1..).zip(&disks).map(add_node).collect();
+
     let written = Rc::new(Cell::new(0));
     let counted = written.clone();
     let client = sim.client("client", async move |host| {
@@ -141,6 +146,7 @@ async fn script(sim: Sim) {
             .into_iter()
             .fold(host.configuration(), gorums::ConfigurationBuilder::queue_limit);
         let nodes = builder.short_pauses(load.short_pauses).connect().await?;
+
         let call = async || {
             while sim::elapsed() < SECOND + ALONE + BESIDE {
                 match load.write(&nodes).await {
@@ -153,15 +159,18 @@ async fn script(sim: Sim) {
         sim::count("a node was left behind", (nodes.nodes()[0].stats().missed > 0).into());
         Ok(())
     });
+
     let pace_during = async |time: Duration| {
         written.set(0);
         sleep(time).await;
         written.get() as f64 / time.as_secs_f64()
     };
     sleep(SECOND).await;
-    // The disks set the pace, so the measurement can only fall short of it by chance.
+    // The disks limit throughput, so cap the baseline at their rate to remove measurement noise.
     let alone = pace_during(ALONE).await.min(1.0 / load.disk.as_secs_f64());
-    // G2 gives its number for under half of the pace with short pauses, and otherwise for under a quarter.
+
+    // The G2 bound applies to a node that runs at less than half of the offered load with short pauses, or
+    // less than a quarter without them.
     let slowdown = one_of(&[if load.short_pauses { 3 } else { 5 }, 5, 10, 20, 50]);
     let fault = one_of(&["a slow disk", "a slow disk", "a slow link", "a hung node"]);
     match fault {
@@ -173,6 +182,7 @@ async fn script(sim: Sim) {
         _ => nodes[0].pause(),
     }
     sim::reached(fault);
+
     let beside = pace_during(BESIDE).await;
     let mut verdict = Verdict::default();
     if beside < KEPT_PACE * alone {

@@ -1,5 +1,5 @@
-//! A tonic client that makes plain gRPC calls beside the gorums clients, and the service that it calls. Such calls have no order
-//! and no retries, so each is judged on the spot.
+//! A tonic client that makes plain gRPC calls concurrently with the gorums clients, and the service that it
+//! calls. These calls are neither ordered nor retried, so each is checked as soon as it ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +23,11 @@ use crate::resets::ResetFilter;
 use crate::{MS, SECOND};
 
 pub const PLAIN_CALLS: usize = 8;
-/// The messages of a stream or an upload, and the time that each takes.
+/// The number of messages in a stream or upload.
 const PARTS: u64 = 3;
+/// The time that each message takes.
 const PAUSE: Duration = Duration::from_millis(80);
-/// Enough for all calls, one after the other.
+/// A timeout long enough for all calls to run sequentially.
 const PATIENT: Duration = Duration::from_secs(4);
 
 #[derive(Default)]
@@ -36,7 +37,7 @@ pub struct PlainCall {
     is_complete: bool,
 }
 
-/// Each request is the number of its call.
+/// A service for plain gRPC calls. Each request contains its call number.
 #[gorums_macros::service(package = "simulation")]
 pub trait Front {
     async fn get(&self, ctx: &ServerContext, call: u64) -> Result<u64, Refusal>;
@@ -56,9 +57,11 @@ impl Clerk {
         if self.0.record().plain_calls[call as usize].runs > 1 {
             self.0.violation("G5 no silent repeat", format_args!("plain call {call} ran twice"));
         }
+
         if timeout(PAUSE, ctx.cancelled()).await.is_ok() {
             sim::reached("a plain handler learned of a cancellation");
         }
+
         let record = &mut self.0.record().plain_calls[call as usize];
         record.is_complete = !record.is_refused;
         if record.is_refused { Err(Refusal { call, is_busy: false }) } else { Ok(call) }
@@ -115,6 +118,7 @@ async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
     let (path, start) = (format!("/simulation.Front/{method}"), sim::elapsed());
     let mut request = Request::new(vec![call]);
     request.set_timeout(deadline);
+
     let calling = async {
         if method != "Store" {
             return tonic_client::call(channel, &path, request).await;
@@ -126,6 +130,7 @@ async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
         tonic_client::open(channel, &path, request.map(|_| chunks)).await?.try_collect().await
     };
     let result = timeout(patience, calling).await.unwrap_or_else(|_| Err(Status::cancelled("dropped")));
+
     let violation = |rule| scene.violation(rule, format_args!("plain call {call} of {method}: {result:?}"));
     let is_complete = scene.record().plain_calls[call as usize].is_complete;
     let has_run = scene.record().plain_calls[call as usize].runs > 0;
@@ -144,7 +149,8 @@ async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
             let is_late = limit < PATIENT && sim::elapsed() + MS >= start + limit;
             let is_limited =
                 status.code() == Code::ResourceExhausted && plan.swarm.limits.requests_per_second.is_some();
-            // Neither tonic nor the simulated proxy repeats a call that meets the end of an idle connection.
+            // Neither tonic nor the simulated proxy retries a call that races with an idle connection being
+            // closed.
             let can_meet_end = plan.swarm.limits.servers_have(ServerSetting::IdleTimeout) && !has_run;
             if plan.is_prompt() && !is_late && !is_limited && !can_meet_end {
                 violation(UNEXPLAINED);

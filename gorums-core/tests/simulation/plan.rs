@@ -1,4 +1,4 @@
-//! What a seed consists of: features, nodes, options, and the programs of the clients.
+//! The plan that a seed generates: features, nodes, options and client programs.
 
 pub mod call;
 pub mod limits;
@@ -14,33 +14,36 @@ use crate::draw::{chance, millis, number, one_of, subset};
 use crate::messages::Codec;
 use crate::{KIB, MS, SECOND};
 
-/// Calls start, and faults happen, until then.
+/// The length of the initial phase, during which calls start and faults are injected.
 pub const BUSY: Duration = Duration::from_secs(4);
-/// The most steps of a program, so that CI has time for 300 seeds.
+/// The maximum number of steps in a program, chosen so that CI has time for 300 seeds.
 const MAX_STEPS: usize = 20;
-/// The most bytes that a message has besides its padding and the padding of its metadata.
+/// An upper bound on the size of a message, excluding the padding in its body and metadata.
 pub const ENVELOPE: usize = 400;
-/// What a server counts for a request besides its bytes, and for a stream.
+/// The memory overhead that a server charges per request, in addition to the request's size.
 pub const REQUEST_MEMORY: usize = KIB;
+/// The memory that a server charges per stream.
 const STREAM_MEMORY: usize = 32 * KIB;
-/// Members call one another with the order keys 0 to 2.
+/// The number of order keys (0 to 2) that members use to call one another.
 pub const NODE_KEYS: usize = 3;
-/// `bytes_per_second` lets all requests of a plan through in so many seconds, so that no seed runs for long.
+/// `bytes_per_second` is raised until all of a plan's requests fit into this many seconds, so that no seed
+/// runs for too long.
 const THROTTLED_SECONDS: usize = 20;
 
-/// Something that a program does, or that happens to it. Each seed has a random subset, so that rare pairs meet often.
+/// A behavior or fault that a run may include. Each seed enables a random subset, so that rare combinations
+/// are tested often.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Feature {
     Stages,
     Failover,
-    /// Some rpcs fail over to the nodes that hints name.
+    /// Some RPCs fail over to the node suggested by a hint.
     Hints,
     Stragglers,
     Interceptors,
     DroppedCalls,
-    /// Some rpcs and quorum calls are uncancellable.
+    /// Some RPCs and quorum calls are uncancellable.
     Uncancellable,
-    /// Some quorum uploads give each node its own chunks.
+    /// Some quorum uploads send different chunks to each node.
     Scatter,
     StalledCallers,
     SlowReaders,
@@ -107,7 +110,7 @@ impl Feature {
     ];
 }
 
-/// The choices from which the calls of a seed are drawn.
+/// The features and settings that a seed enables. Its calls are generated from these.
 #[derive(Debug)]
 pub struct Swarm {
     pub nodes: u32,
@@ -125,7 +128,8 @@ impl Swarm {
         self.features.contains(&feature)
     }
 
-    /// Whether to use a feature this time.
+    /// Decides at random whether to use `feature` this time. Always returns `false` if the feature is
+    /// disabled.
     pub fn uses(&self, feature: Feature, probability: f64) -> bool {
         self.has(feature) && chance(probability)
     }
@@ -144,7 +148,7 @@ pub enum Route {
 }
 
 impl Route {
-    /// Whether the node takes all clients for one peer.
+    /// Returns whether all clients appear to the node as a single peer.
     pub fn hides_addresses(self) -> bool {
         !matches!(self, Self::Direct { .. })
     }
@@ -153,27 +157,28 @@ impl Route {
 #[derive(Debug)]
 pub struct Plan {
     pub swarm: Swarm,
-    /// Nothing happens to hosts or links.
+    /// Whether the run is free of host and link faults.
     pub is_calm: bool,
-    /// By the index of the node.
+    /// The route to each node, in node order.
     pub routes: Vec<Route>,
-    /// All calls, by their numbers.
+    /// All calls, indexed by call number.
     pub calls: Vec<Call>,
-    /// By the index of the client.
+    /// The program of each client, in client order.
     pub programs: Vec<Vec<Step>>,
     /// The nodes that are cut off from [`BUSY`] until [`healed`](Self::healed).
     pub minority: Vec<u32>,
-    /// Its calls are enough to reach `max_peer_memory`, or `bytes_per_second`.
+    /// Whether the calls are enough to reach `max_peer_memory`.
     can_fill_memory: bool,
+    /// Whether the calls are enough to reach `bytes_per_second`.
     can_be_throttled: bool,
 }
 
-/// Calls that start at the same moment, in this order.
+/// A group of calls that start at the same instant, in order.
 #[derive(Debug)]
 pub struct Step {
     pub pause: Duration,
     pub calls: std::ops::Range<usize>,
-    /// The next step waits until they have ended.
+    /// Whether the next step waits for these calls to finish.
     pub waits: bool,
 }
 
@@ -181,17 +186,21 @@ impl Plan {
     pub fn draw() -> Self {
         let mut kinds = subset(CallKind::ALL);
         kinds.push(one_of(CallKind::ALL));
+
         let mut features = subset(Feature::ALL);
-        // The connections between members take long to simulate, and do little unless handlers use them.
+        // Connections between members are slow to simulate, and add little coverage unless handlers use them.
         if !features.contains(&Feature::NestedCalls) && chance(0.75) {
             features.retain(|feature| *feature != Feature::Members);
         }
+
         let (nodes, limits) = (one_of(&[3, 3, 4, 5]), Limits::draw(&features));
         let codec = if chance(0.5) { Codec::Prost } else { one_of(&Codec::ALL[1..]) };
+
         let mut parallel = subset(&codec.methods().names());
         parallel.retain(|_| features.contains(&Feature::Parallel));
         let swarm =
             Swarm { nodes, features, kinds, options: subset(CallOption::ALL), codec, parallel, limits };
+
         let is_calm = chance(0.3);
         let route = |_| match () {
             () if swarm.uses(Feature::Mounted, 0.5) => Route::Mounted,
@@ -201,9 +210,11 @@ impl Plan {
             },
         };
         let routes = (0..nodes).map(route).collect();
+
         let first = number(1..=nodes as usize) as u32;
         let broken = if is_calm { 0 } else { (nodes - 1) / 2 };
         let minority = (first..first + broken).map(|node| node % nodes + 1).collect();
+
         let mut plan = Self {
             swarm,
             is_calm,
@@ -214,63 +225,72 @@ impl Plan {
             can_fill_memory: false,
             can_be_throttled: false,
         };
+
         for client in 0..number(1..=3) {
             let program = plan.draw_program(client);
             plan.programs.push(program);
         }
         plan.weigh_calls();
+
         plan
     }
 
-    /// Finds out which limits the calls can reach, and raises a rate at which they would take too long.
+    /// Determines which limits the calls can reach, and raises `bytes_per_second` if the calls would
+    /// otherwise take too long.
     fn weigh_calls(&mut self) {
         let total = |weight: &dyn Fn(&Call) -> usize| -> usize {
             let attempts = |call: &Call| call.options.retry.map_or(1, |retries| retries.attempts as usize);
             self.calls.iter().map(|call| attempts(call) * weight(call)).sum()
         };
+
         let bytes = total(&|call| call.request_bytes(&self.swarm))
             + (self.nested_requests() + self.plain_calls()) * ENVELOPE;
         let limits = &mut self.swarm.limits;
         limits.bytes_per_second = limits.bytes_per_second.map(|rate| rate.max(bytes / THROTTLED_SECONDS));
         self.can_be_throttled = limits.bytes_per_second.is_some_and(|rate| bytes > rate);
+
         let memory = total(&|call| self.call_memory(call)) + self.stream_memory();
         self.can_fill_memory = self.swarm.limits.memory.is_some_and(|limit| memory > limit / 2);
     }
 
-    /// The most memory that a node counts for one attempt. A throttled message also occupies the reassembly buffer.
+    /// Returns the maximum memory that a node charges for one attempt. A throttled message also occupies the
+    /// reassembly buffer.
     pub fn call_memory(&self, call: &Call) -> usize {
         let reassembly = if self.can_be_throttled { call.longest_request(&self.swarm) } else { 0 };
         call.memory(&self.swarm) + reassembly
     }
 
-    /// No stream breaks.
+    /// Returns whether every stream is expected to stay intact for the whole run.
     pub fn is_steady(&self) -> bool {
         self.is_calm && !self.can_fill_memory
     }
 
-    /// No stream breaks, and bytes take only their way.
+    /// Returns whether streams stay intact and unthrottled, so that only network latency delays messages.
     pub fn is_prompt(&self) -> bool {
         self.is_steady() && !self.can_be_throttled
     }
 
-    /// The most memory that a node counts for its streams: those of clients, of bad input, and of nodes in both directions.
+    /// Returns the maximum memory that a node charges for its streams. This includes streams from clients,
+    /// from the sender of bad input, and to and from other nodes.
     pub fn stream_memory(&self) -> usize {
         let of_nodes = if self.swarm.nodes_connect() { 2 * self.routes.len() } else { 0 };
         (self.programs.len() + 1 + of_nodes) * usize::from(crate::builders::STREAMS) * STREAM_MEMORY
     }
 
-    /// The most requests that the handlers of all nodes send to one node, if each runs once.
+    /// Returns the maximum number of nested requests that one node can receive, assuming that each handler
+    /// runs once.
     fn nested_requests(&self) -> usize {
         let nodes = self.routes.len();
         self.calls.iter().filter(|call| call.handler.nested.is_some()).count() * nodes * (1 + nodes)
     }
 
-    /// Whether the clients have admission control. It is on by default, and a plan that draws the setting turns it off.
+    /// Returns whether the clients use admission control. It is on by default, so a plan that picks this
+    /// setting turns it off.
     pub fn has_admission_control(&self) -> bool {
         !self.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
     }
 
-    /// How many plain gRPC calls a tonic client makes.
+    /// Returns the number of plain gRPC calls that the tonic client makes.
     pub fn plain_calls(&self) -> usize {
         if self.swarm.limits.servers_have(ServerSetting::PlainGrpc) { crate::plain::PLAIN_CALLS } else { 0 }
     }
@@ -279,14 +299,17 @@ impl Plan {
         let (mut steps, mut at) = (Vec::new(), Duration::ZERO);
         let longest_pause = one_of(&[40, 200, 500]);
         let mut bursts = if self.swarm.has(Feature::Bursts) { 2 } else { 0 };
+
         while at < BUSY && steps.len() < MAX_STEPS {
             let (mut first, mut pause) = (self.calls.len(), millis(0..=longest_pause));
             at += pause + 20 * MS;
+
             if bursts > 0 && chance(0.15) {
                 bursts -= 1;
-                // A burst matters most to the calls that are running when it arrives.
+                // Start a few calls first, because a burst mainly affects calls that are already running.
                 self.calls.extend((0..4).map(|_| Call::draw(&self.swarm, client)));
                 steps.push(Step { pause, calls: first..self.calls.len(), waits: false });
+
                 (first, pause) = (self.calls.len(), millis(10..=60));
                 self.calls.extend(Call::draw_burst(&self.swarm, client));
             } else {
@@ -295,6 +318,7 @@ impl Plan {
             }
             steps.push(Step { pause, calls: first..self.calls.len(), waits: chance(0.3) });
         }
+
         steps
     }
 
@@ -314,7 +338,7 @@ impl Plan {
         self.nodes().map(|node| (node, self.address(node)))
     }
 
-    /// From then on, nothing is broken.
+    /// Returns the time at which the last fault is healed.
     pub fn healed(&self) -> Duration {
         if self.is_calm { BUSY } else { BUSY + self.swarm.limits.recovery() + SECOND }
     }

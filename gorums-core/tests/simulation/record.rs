@@ -1,4 +1,4 @@
-//! What happened in a run. It is kept outside of the hosts, so it survives their crashes.
+//! The record of a run. It is stored outside the hosts, so that it survives their crashes.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,7 +13,7 @@ use crate::plan::Plan;
 use crate::plan::call::Nested;
 use crate::verdict::Verdict;
 
-/// A plan, and the record of its run. All hosts share one.
+/// A plan and the record of its execution, shared by all hosts.
 pub struct Scene {
     pub plan: Plan,
     record: Mutex<Record>,
@@ -37,20 +37,20 @@ impl Scene {
 
 #[derive(Default)]
 pub struct Record {
-    /// By the number of the call.
+    /// What each caller observed, indexed by call number.
     pub calls: Vec<Called>,
-    /// In the order in which the handlers started.
+    /// All handler runs, in the order in which they started.
     pub runs: Vec<Run>,
     pub plain_calls: [PlainCall; PLAIN_CALLS],
     pub probes: Vec<Probe>,
     pub nested_failures: Vec<NestedFailure>,
-    /// By client and node.
+    /// The history of each `missed` counter, keyed by client and node.
     pub missed: BTreeMap<(usize, u32), MissedCounter>,
-    /// The stream that is in use at the end, by client, order key and node.
+    /// The streams in use at the end of the run, keyed by client, order key and node.
     pub last_streams: BTreeMap<(usize, u8, u32), StreamName>,
-    /// By client and node: how many connections had been made when the client last heard of a new one.
+    /// The connection count at the time of the latest new-connection notification, keyed by client and node.
     pub connections_heard_of: BTreeMap<(usize, u32), u64>,
-    /// The nodes whose disks are slow now, with the time that each piece of work takes longer.
+    /// The nodes whose disks are currently slow, and the extra delay per unit of work.
     pub slow_disks: BTreeMap<u32, Duration>,
     pub verdict: Verdict,
     moments: usize,
@@ -62,12 +62,13 @@ impl Record {
         Moment { order: self.moments, time: sim::elapsed() }
     }
 
-    /// Reads `missed` of each node of a client.
+    /// Samples the `missed` counter of each of the client's nodes.
     pub fn read_missed(&mut self, client: usize, nodes: &Configuration) {
         for node in nodes {
             let counter = self.missed.entry((client, node.id().get())).or_default();
             let (count, now) = (node.stats().missed as usize, sim::elapsed());
             assert!(count >= counter.rises.len(), "`missed` of {node} has fallen to {count}");
+
             counter.rises.resize(count, counter.read_at..=now);
             counter.read_at = now;
         }
@@ -78,7 +79,7 @@ impl Record {
     }
 }
 
-/// The name of a client's channel, and the number of the stream among that channel's streams, from 1.
+/// Identifies a stream by its channel's name and its sequence number within that channel, starting at 1.
 pub type StreamName = (String, u64);
 
 pub fn parse_stream_name(name: &str) -> StreamName {
@@ -86,17 +87,17 @@ pub fn parse_stream_name(name: &str) -> StreamName {
     (channel.to_owned(), dial.parse().unwrap())
 }
 
-/// A call that is not in the plan, and checks that the nodes answer.
+/// An extra call, outside the plan, that checks whether the nodes respond.
 pub struct Probe {
     pub client: usize,
-    /// The rule that it breaks if it fails.
+    /// The rule that is violated if the probe fails.
     pub rule: &'static str,
     pub time: RangeInclusive<Duration>,
-    /// Empty if it has succeeded.
+    /// The probe's errors, or an empty list if it succeeded.
     pub errors: Vec<NodeError>,
 }
 
-/// A call of a handler that has failed although nothing was broken.
+/// A call made by a handler that failed even though there were no faults.
 #[derive(Debug)]
 pub struct NestedFailure {
     pub call: Nested,
@@ -105,13 +106,13 @@ pub struct NestedFailure {
     pub errors: Vec<NodeError>,
 }
 
-/// What a client has seen of `NodeStats::missed` for one node.
+/// The history of one node's `NodeStats::missed` counter, as sampled by a client.
 #[derive(Default)]
 pub struct MissedCounter {
-    /// For each rise by one, the times of the readings before and after it.
+    /// For each increment, the times of the samples just before and after it.
     pub rises: Vec<RangeInclusive<Duration>>,
     read_at: Duration,
-    /// Nothing is left that could still be counted.
+    /// Whether the counter has settled, with no outstanding requests left to count.
     pub is_final: bool,
     pub of_probe: Option<Miss>,
 }
@@ -119,37 +120,37 @@ pub struct MissedCounter {
 /// A request that may be counted as missed.
 #[derive(Clone, Debug)]
 pub struct Miss {
-    /// `None` for a probe.
+    /// The call number, or `None` for a probe.
     pub call: Option<usize>,
-    /// It has to be counted.
+    /// Whether the request must be counted as missed.
     pub is_certain: bool,
     pub time: RangeInclusive<Duration>,
 }
 
-/// A time that also orders what happens within one millisecond.
+/// A timestamp that also orders events within the same millisecond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
     order: usize,
     pub time: Duration,
 }
 
-/// A call, as its caller saw it.
+/// What the caller observed during a call.
 #[derive(Debug, Default)]
 pub struct Called {
     pub started: Option<Moment>,
     pub result: Option<(Moment, CallResult)>,
-    /// When the caller had read all that it wanted, or dropped the call.
+    /// The time at which the caller finished reading or dropped the call.
     pub ended: Option<Moment>,
     pub was_dropped: bool,
-    /// What the caller was told of each node.
+    /// The result that the caller received for each node.
     pub nodes: BTreeMap<u32, Told>,
-    /// The errors of the steps of `each`, with their times.
+    /// The errors returned by the `each` function, with their timestamps.
     pub step_errors: Vec<(Duration, NodeError)>,
-    /// How many updates of a stream it has read from each node.
+    /// The number of stream updates that the caller read from each node.
     pub updates: BTreeMap<u32, usize>,
-    /// When gorums took each chunk of an upload from its source.
+    /// The times at which gorums pulled each chunk from the upload's source.
     pub chunks_offered: Vec<Duration>,
-    /// The indices of its runs.
+    /// The indices of this call's handler runs in `Record::runs`.
     pub runs: Vec<usize>,
 }
 
@@ -168,7 +169,7 @@ pub enum Told {
     Failed(NodeError),
 }
 
-/// One time that a node handled a request.
+/// A single execution of a handler on a node.
 #[derive(Debug)]
 pub struct Run {
     pub call: usize,
@@ -177,16 +178,16 @@ pub struct Run {
     pub started: Moment,
     /// The deadline that the handler was given.
     pub deadline: Option<Duration>,
-    /// Its method is `parallel`, so it held the turn only before it started.
+    /// Whether the method is `parallel`, in which case the turn is released before the handler starts.
     pub is_parallel: bool,
-    /// When it let the next handler start.
+    /// The time at which the handler released its turn.
     pub passed_turn: Option<Moment>,
-    /// When it learned that its call was cancelled or past its deadline.
+    /// The time at which the handler noticed that its call was cancelled or had expired.
     pub cancelled: Option<Duration>,
-    /// When it returned or was dropped.
+    /// The time at which the handler returned or was dropped.
     pub ended: Option<Moment>,
-    /// It has changed something, as far as a caller has to assume.
+    /// Whether the handler may have had side effects.
     pub has_effect: bool,
-    /// When it had done all of its work.
+    /// The time at which the handler completed all of its work.
     pub completed: Option<Moment>,
 }

@@ -1,7 +1,7 @@
-//! G12: soon after its faults have ended, a configuration does as well as a new one.
+//! Checks G12: soon after the faults end, an existing configuration performs as well as a new one.
 //!
-//! A client calls its nodes while they fail in random ways. Afterwards, it makes the same calls on its old configuration and on
-//! a fresh twin. Their results and latencies have to agree.
+//! A client calls its nodes while they fail in random ways. Afterwards, it makes the same calls on the old
+//! configuration and on a fresh one, and their results and latencies must match.
 
 mod calls;
 mod node;
@@ -28,19 +28,23 @@ use crate::{KIB, MS, SECOND};
 
 const SAME_RESULTS: &str = "G12 the same results";
 const SAME_LATENCY: &str = "G12 the same latency";
-/// How soon G12 promises a recovery: in time, and for latencies also in calls.
+/// The time within which G12 guarantees recovery.
 const SOON: Duration = Duration::from_secs(30);
+/// The number of calls within which G12 guarantees that latency recovers.
 const SOON_IN_CALLS: usize = 10;
-/// G12 promises that this many tokens in a row are tried immediately.
+/// G12 guarantees that this many consecutive token renewals are tried immediately.
 const RENEWAL_BURST: u64 = 16;
-/// G12 allows a second for a token after that burst. The rest is for two dials of the most distant node.
+/// After a burst of renewals, G12 allows one second before the next token is tried. The remainder covers two
+/// dials to the most distant node.
 const RENEWAL_AFTER_REFUSAL: Duration = Duration::from_millis(1_700);
-/// The calls of each kind whose median latency is compared.
+/// The number of calls of each kind that are used to compute the median latency.
 const MEASURED_CALLS: usize = 5;
-/// The client's timeout is shorter than that of a flood, so an overload refuses all of its calls.
+/// The client's timeout. It is shorter than the flooding client's, so all of its calls are rejected during an
+/// overload.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How the client uses its nodes. Most seeds have one kind of call, so that no other kind renews what it has learned.
+/// Describes how the client uses its nodes. Most seeds use a single kind of call, so that other kinds cannot
+/// refresh stale state and mask a bug.
 #[derive(Clone, Debug)]
 struct Plan {
     calls: Vec<Call>,
@@ -82,6 +86,7 @@ enum Phase {
 #[test]
 fn a_configuration_with_a_past_does_as_well_as_a_new_one() {
     let report = Simulation::new().seeds(4).latency(MS..=MS).time_limit(3_600 * SECOND).run(script);
+
     let mut states: Vec<_> = Call::KINDS.iter().map(|kind| format!("{kind:?}")).collect();
     states.extend(Ailment::ALL.map(|ailment| format!("{ailment:?}")));
     states.extend(
@@ -96,6 +101,7 @@ async fn script(sim: Sim) {
     sim::note(format_args!("{plan:?}"));
     let cluster = Cluster::new(plan.distances.len());
     let nodes = cluster.start(&sim);
+
     let (phase, verdict) = (Rc::new(Cell::new(Phase::Faults)), Rc::new(Cell::new(Verdict::default())));
     let client = sim.client("client", {
         let (plan, cluster, phase, verdict) = (plan.clone(), cluster.clone(), phase.clone(), verdict.clone());
@@ -112,6 +118,7 @@ async fn script(sim: Sim) {
     sleep(millis(0..=3_000)).await;
     sim.nemesis(nemesis(&cluster, &nodes)).await;
     nodes.iter().for_each(Host::start);
+
     if chance(0.2) {
         let paused = one_of(&nodes);
         paused.pause();
@@ -121,7 +128,7 @@ async fn script(sim: Sim) {
         phase.set(Phase::Faults);
     }
     if chance(0.1) {
-        // A client that rests during the flood gets ever fewer reports of the load.
+        // A client that is idle during the flood receives fewer and fewer load reports.
         phase.set(Phase::Recovery);
         flood(&sim, &cluster).await;
     }
@@ -131,16 +138,19 @@ async fn script(sim: Sim) {
             sim.reset(&client, node);
         }
     }
+
     phase.set(Phase::Recovery);
     sleep(SOON).await;
     nodes.iter().for_each(keep_awake);
+
     phase.set(Phase::Comparison);
     sim.join_clients().await;
     verdict.take().deliver(&sim);
 }
 
-/// The simulator lets a host that has been idle notice a message some milliseconds late. A node that calls avoid is idle, so its trial
-/// would measure that delay, and G12 would allow it to wait for the next trial.
+/// Keeps a host busy, because the simulator may deliver a message to an idle host a few milliseconds late. A
+/// node that calls avoid is idle, so its latency probe would measure that delay, and G12 would then allow
+/// recovery to wait for the next probe.
 fn keep_awake(node: &Host) {
     node.spawn(async {
         loop {
@@ -160,10 +170,11 @@ fn nemesis(cluster: &Arc<Cluster>, nodes: &[Host]) -> Nemesis {
     })
 }
 
-/// Another client overloads all nodes, for seconds or for many minutes.
+/// Overloads all nodes from another client, for anywhere from seconds to many minutes.
 async fn flood(sim: &Sim, cluster: &Arc<Cluster>) {
     const TIME_PER_REQUEST: Duration = Duration::from_secs(2);
     sim::reached("a flood");
+
     let (cluster, requests) = (cluster.clone(), one_of(&[60, 600]));
     let flooder = sim.client("flooder", async move |host| {
         let nodes = host.configuration().metadata(cluster.token()).connect_lazy()?;
@@ -186,6 +197,7 @@ async fn run_client(
 ) -> Result<Verdict, gorums::ConfigError> {
     let token = watch::Sender::new(cluster.token());
     let old = plan.configure(host, &token).connect_lazy()?;
+
     while phase.get() != Phase::Comparison {
         if phase.get() == Phase::Bulk && !old.iter().any(|node| node.state() == NodeState::Lagging) {
             join_all((0..8).map(|_| old.work(0, 0, padding(256 * KIB)).majority())).await;
@@ -197,7 +209,9 @@ async fn run_client(
         }
         sleep(plan.pause_between_calls).await;
     }
-    // A cause that the program itself removes gets no time to wear off.
+
+    // Renew the token right before the comparison, because a fault that the application fixes itself gets no
+    // recovery period.
     if token.borrow().get(node::TOKEN) != cluster.token().get(node::TOKEN) {
         let wrong_tokens = one_of(&[0, 0, 1, 10, 3 * RENEWAL_BURST]);
         for number in 0..wrong_tokens {
@@ -205,12 +219,14 @@ async fn run_client(
             token.send_modify(|metadata| _ = metadata.insert(node::TOKEN, (u64::MAX - number).into()));
             _ = one_of(&plan.calls).make(&old).await;
         }
+
         sim::reached("a token was renewed");
         token.send_replace(cluster.token());
         if wrong_tokens >= RENEWAL_BURST {
             sleep(RENEWAL_AFTER_REFUSAL).await;
         }
     }
+
     let fresh = plan.configure(host, &token).connect_lazy()?;
     let mut verdict = Verdict::default();
     for call in &plan.calls {
@@ -222,7 +238,9 @@ async fn run_client(
 async fn compare(call: Call, old: &Configuration, fresh: &Configuration, verdict: &mut Verdict) {
     sim::reached(&format!("{:?}", call.kind));
     let (old, fresh) = (Observation::of(call, old).await, Observation::of(call, fresh).await);
-    // The twins share their servers. If those had not recovered, both would fail alike.
+
+    // Require both to succeed. They share the same servers, so if the servers had not recovered, they would
+    // fail identically.
     if !old.failures.is_empty() || !fresh.failures.is_empty() || old.missed > fresh.missed {
         verdict.add(SAME_RESULTS, format_args!("{call:?}: old {old:?}, fresh {fresh:?}"));
     } else if call.regains_its_latency() && old.latency > fresh.latency + fresh.latency / 4 + 2 * MS {
@@ -230,13 +248,13 @@ async fn compare(call: Call, old: &Configuration, fresh: &Configuration, verdict
     }
 }
 
-/// What a user sees of a series of calls.
+/// The observable outcome of a series of calls.
 #[derive(Debug)]
 struct Observation {
     failures: Vec<String>,
-    /// The requests that the nodes have missed.
+    /// The number of requests that the nodes missed.
     missed: u64,
-    /// The median of the last calls.
+    /// The median latency of the last few calls.
     latency: Duration,
 }
 
@@ -250,6 +268,7 @@ impl Observation {
             latencies.push(start.elapsed());
             sleep(100 * MS).await;
         }
+
         failures.truncate(1);
         let measured = &mut latencies[SOON_IN_CALLS..];
         measured.sort();

@@ -1,4 +1,5 @@
-//! G12: while calls ask for a node, each order key is redialled about once a second, however long the outage has lasted.
+//! Checks G12: as long as calls need a node, each order key is redialled about once per second, however long
+//! the outage has lasted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
@@ -14,9 +15,9 @@ use crate::{MS, SECOND};
 
 const REDIALLED: &str = "G12 an order key is redialled on demand";
 const TOO_OFTEN: &str = "G12 redials are rare";
-/// The longest pause between two dials, and the time for a dial and the caller's next call.
+/// The longest pause between two dials, plus the time for one dial and the caller's next call.
 const SOON: Duration = Duration::from_millis(1_300);
-/// More attempts than the back-off makes before its pauses reach a second.
+/// An upper bound on the number of dials before the backoff reaches one second.
 const QUICK_ATTEMPTS: u32 = 20;
 
 #[gorums_macros::service(package = "redial")]
@@ -33,7 +34,7 @@ impl Echo for Quick {
     }
 }
 
-/// Decides whether the node accepts new streams.
+/// Controls whether the node accepts new streams.
 #[derive(Default)]
 struct Door {
     is_closed: AtomicBool,
@@ -59,6 +60,7 @@ async fn script(sim: Sim) {
         };
         host.serve(Server::builder().add_service(EchoServer::new(Quick)).on_connect(hook)).await
     });
+
     let (has_main_stream, fails_over, outage) = (chance(0.6), chance(0.5), millis(100..=12_000));
     let key = if has_main_stream { one_of(&[1, 2]) } else { one_of(&[0, 1]) };
     let options = CallOptions::new().order_key(key).wait_for_ready(chance(0.5)).no_timeout();
@@ -73,6 +75,7 @@ async fn script(sim: Sim) {
         if has_main_stream {
             node.echo().wait_for_ready(true).await?;
         }
+
         door.is_closed.store(true, Relaxed);
         let start = sim::elapsed();
         let open = async {
@@ -86,6 +89,7 @@ async fn script(sim: Sim) {
             }
         };
         tokio::join!(biased; open, call_until_success);
+
         let (late, refusals) = (sim::elapsed().saturating_sub(start + outage), door.refusals.load(Relaxed));
         let mut verdict = Verdict::default();
         if late > SOON {
@@ -97,6 +101,7 @@ async fn script(sim: Sim) {
         of_client.set(verdict);
         Ok(())
     });
+
     sim.join_clients().await;
     verdict.take().deliver(&sim);
 }

@@ -48,13 +48,15 @@ impl AsyncWrite for ResetFilter {
         if bufs.iter().all(|buf| buf.is_empty()) {
             return Poll::Ready(Ok(0));
         }
+
         // h2 encodes frames into the first buffer. The others hold only a large payload.
         let (frames, payload) = (&bufs[0], &bufs[1..]);
         let is_extra = |frame: &[u8]| frame.starts_with(&RESET_PREFIX) && frame.ends_with(&STREAM_CLOSED);
         let Some(start) = frames.windows(RESET_LEN).position(is_extra) else {
             return Pin::new(&mut self.0).poll_write_vectored(cx, bufs);
         };
-        // The remaining bytes go out in one write, as they would without the reset.
+
+        // Write the remaining bytes in a single call, exactly as if there had been no reset.
         let kept = [&frames[..start], &frames[start + RESET_LEN..]].concat();
         let written = ready!(self.poll_write_vectored(cx, &[&[IoSlice::new(&kept)], payload].concat()))?;
         Poll::Ready(Ok(if written < start { written } else { written + RESET_LEN }))
@@ -107,13 +109,15 @@ fn check_late_data(serve: impl AsyncFn(Host) -> sim::Result + Copy + Send + Sync
         sim.client("client", async move |host| {
             let mut connection = host.connect(address.as_str().into()).await?;
             connection.write_all(PREFACE).await?;
+
             for stream in (1..=LAST_STREAM).step_by(2) {
-                // The headers of `POST /`, which the server rejects.
+                // A `HEADERS` frame for `POST /`, which the server rejects.
                 let headers = [0, 0, 3, 1, 4, 0, 0, 0, stream, 0x83, 0x86, 0x84];
                 let response = exchange(&mut connection, &headers).await?;
                 assert!(response.windows(RESET_LEN).any(|frame| frame.starts_with(&RESET_PREFIX)));
             }
-            // No virtual time passes.
+
+            // Let h2's real-time timeout expire without advancing virtual time.
             std::thread::sleep(SECOND + MS);
             assert_eq!(exchange(&mut connection, DATA).await?, b"");
             Ok(())

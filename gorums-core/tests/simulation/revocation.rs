@@ -1,7 +1,8 @@
-//! Nodes with SPIFFE certificates that revoke one member at different times, while hosts crash and links fail.
+//! Simulates nodes with SPIFFE certificates that revoke one member at different times, while hosts crash and
+//! links fail.
 //!
-//! Once a node has banned that member, it must neither handle its requests nor get its replies. The same holds from the start for a
-//! member that was deployed with the wrong certificate.
+//! Once a node has banned that member, it must neither handle the member's requests nor accept its replies.
+//! The same applies from the start to a member that was deployed with the wrong certificate.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -28,7 +29,7 @@ const PREFIX: &str = "spiffe://simulation/node/";
 const BUSY: Duration = Duration::from_secs(2);
 /// By this time, nodes 1 and 2 must have reached each other again.
 const LIMIT: Duration = Duration::from_secs(6);
-/// The timeout of calls and connections, short enough for several reconnects per run.
+/// The timeout for calls and connections. It is short enough to allow several reconnects per run.
 const TIMEOUT: Duration = Duration::from_millis(200);
 const RARE_STATES: [&str; 4] = [
     "a vote before the ban",
@@ -73,8 +74,11 @@ async fn script(sim: Sim) {
         let (tls, voter) = (issue(&ca, &name), Voter { id, run: run.clone() });
         sim.node(id, async move |host| voter.serve(&host, tls.clone()).await)
     });
+
     sim.nemesis(Nemesis::during(BUSY).longest(300 * MS)).await;
     hosts.iter().for_each(Host::start);
+
+    // Wait until the two healthy nodes can reach each other again.
     run.lock().unwrap().reached.clear();
     while !run.lock().unwrap().reached.is_superset(&[(1, 2), (2, 1)].into()) {
         sleep(SECOND / 10).await;
@@ -101,17 +105,20 @@ impl Voter {
             Configuration::builder().tls(client).keepalive(TIMEOUT, TIMEOUT).connect_timeout(TIMEOUT);
         let dialler = dialler.backoff(Backoff { initial: 50 * MS, max: TIMEOUT });
         let bound = host.system_with(|builder| builder.server(server).configuration(dialler))?;
+
         let revoked = NodeId::new(REVOKED).unwrap();
         if self.rejects(REVOKED) {
             bound.server().ban(revoked, Duration::MAX);
             sim::reached("a restart after the ban");
         }
+
         let system = bound.add_service(BallotServer::new(self.clone())).serve();
         loop {
             sleep(millis(1..=15)).await;
             if self.id != REVOKED && chance(0.02) && self.run.lock().unwrap().banning.insert(self.id) {
                 system.server().ban(revoked, Duration::MAX);
             }
+
             let nodes = if chance(0.3) {
                 system.peers()
             } else {
@@ -124,6 +131,7 @@ impl Voter {
     async fn call(&self, nodes: &Configuration, target: u32) {
         let Some(node) = nodes.node(target).filter(|_| target != self.id) else { return };
         let is_ok = node.cast(self.id).timeout(TIMEOUT).await.is_ok();
+
         if self.rejects(target) {
             assert!(!is_ok, "node {target} has voted for node {}", self.id);
             sim::reached(if target == REVOKED {

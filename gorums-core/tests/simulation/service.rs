@@ -1,4 +1,4 @@
-//! A service whose handlers do what the plan says, and record it.
+//! A service whose handlers follow the plan and record what they do.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,16 +24,16 @@ use crate::plan::Feature;
 use crate::plan::call::{Call, Caller, Outcome, Shape};
 use crate::record::{Run, Scene, parse_stream_name};
 
-/// The key of the metadata that has the number of a call.
+/// The metadata key that carries the call number.
 pub const CALL_NUMBER: &str = "call";
-/// The key of the metadata that only takes room.
+/// The metadata key that carries padding.
 pub const METADATA_PADDING: &str = "padding";
-/// The codes with which handlers refuse. Nothing else in the system uses them for a two-way call.
+/// The status codes that handlers use to reject requests. Nothing else returns them for a two-way call.
 pub const REFUSALS: [Code; 2] = [Code::FailedPrecondition, Code::Aborted];
 /// A streaming handler is at most 16 MiB ahead of its reader, plus one message.
 const MAX_UNREAD: usize = 21 * MIB;
 
-/// The number of the call that a request belongs to.
+/// Returns the number of the call that a request belongs to.
 pub fn number_of(metadata: &MetadataMap, work: &Work) -> usize {
     metadata.get(CALL_NUMBER).map_or(work.call as usize, |number| number.to_str().unwrap().parse().unwrap())
 }
@@ -43,7 +43,7 @@ pub struct Replica {
     scene: Arc<Scene>,
     peers: Configuration,
     lock: tokio::sync::Mutex<()>,
-    /// How many handlers run, by method.
+    /// The number of running handlers for each method.
     running: Mutex<BTreeMap<&'static str, usize>>,
 }
 
@@ -55,6 +55,7 @@ impl Service for Replica {
         let swarm = &this.scene.plan.swarm;
         let log = swarm.codec.methods();
         let drawn = |name| if swarm.parallel.contains(&name) { swarm.codec.parallel_methods() } else { log };
+
         for method in [
             &drawn(log.add_one.name()).add_one,
             &drawn(log.set_one.name()).set_one,
@@ -77,7 +78,7 @@ impl Service for Replica {
     }
 }
 
-/// A handler at work. Dropping it records its end.
+/// A running handler. Dropping it records that the handler has ended.
 struct Handling<'a> {
     replica: &'a Replica,
     ctx: &'a ServerContext,
@@ -100,6 +101,7 @@ impl Replica {
     fn start<'a>(&'a self, ctx: &'a ServerContext, work: &Work) -> Handling<'a> {
         let number = number_of(ctx.metadata(), work);
         sim::note(format_args!("handles call {number}"));
+
         let mut record = self.scene.record();
         let (started, run) = (record.now(), record.runs.len());
         record.calls[number].runs.push(run);
@@ -117,6 +119,7 @@ impl Replica {
             completed: None,
         });
         drop(record);
+
         let handling = Handling { replica: self, ctx, number, call: &self.scene.plan.calls[number], run };
         handling.take_place();
         handling.check_metadata();
@@ -126,6 +129,7 @@ impl Replica {
     async fn answer(&self, ctx: &ServerContext, work: &Work) -> Result<Done, Status> {
         let handling = self.start(ctx, work);
         handling.check_padding(work);
+
         let work = async {
             handling.update(|run| run.has_effect = true);
             handling.pause().await?;
@@ -149,7 +153,7 @@ impl Replica {
 }
 
 impl Handling<'_> {
-    /// Does `work` amid all else that the plan says.
+    /// Runs `work` along with the rest of the planned handler behavior.
     async fn run<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let handler = self.call.handler;
         let all = async {
@@ -159,12 +163,14 @@ impl Handling<'_> {
             }
             self.refuse_or_panic()?;
             let _locked = if handler.locks { Some(self.replica.lock.lock().await) } else { None };
+
             self.call_others().await;
             let output = work.await?;
             let now = self.replica.scene.record().now();
             self.update(|run| run.completed = Some(now));
             Ok(output)
         };
+
         tokio::select! {
             biased;
             never = self.watch_cancellation() => match never {},
@@ -182,6 +188,7 @@ impl Handling<'_> {
         let node = self.replica.node;
         let is_first =
             self.replica.scene.record().runs_of(self.number).filter(|run| run.node == node).count() == 1;
+
         match self.call.handler.outcome {
             Outcome::Refuses => Err(self.refusal(false)),
             Outcome::IsBusyOnce if is_first => Err(self.refusal(true)),
@@ -224,10 +231,12 @@ impl Handling<'_> {
         }
     }
 
-    /// The metadata of the call and of its configuration has arrived, and is within the limit.
+    /// Checks that the metadata from both the call and its configuration arrived, and is within the size
+    /// limit.
     fn check_metadata(&self) {
         let (limits, metadata) = (&self.replica.scene.plan.swarm.limits, self.ctx.metadata());
         let size = metadata.get(METADATA_PADDING).map_or(0, gorums::MetadataValue::len);
+
         let is_equal = size == self.call.options.metadata_size
             && limits.clients_have(ConfigurationSetting::Metadata)
                 == self.ctx.connection_metadata().contains_key(TENANT)
@@ -237,17 +246,19 @@ impl Handling<'_> {
         if !is_equal {
             self.violation(NOT_EQUAL, &format!("its metadata is {metadata:?}"));
         }
+
         if size > limits.metadata {
             self.violation(LIMIT_IGNORED, &format!("its metadata has {size} bytes"));
         }
     }
 
-    /// A request or a chunk has arrived as it was sent, and is within the limit.
+    /// Checks that a request or chunk arrived intact and is within the size limit.
     fn check_padding(&self, work: &Work) {
         let swarm = &self.replica.scene.plan.swarm;
         let too_long_from = self.call.source().and_then(|source| source.too_long_from);
         let is_too_long = too_long_from.is_some_and(|from| work.part as usize >= from);
         let size = if is_too_long { swarm.limits.server_message + 1 } else { self.call.size };
+
         if work.padding != padding(size) {
             self.violation(NOT_EQUAL, &format!("part {} has other bytes", work.part));
         }
@@ -256,13 +267,14 @@ impl Handling<'_> {
         }
     }
 
-    /// Does one piece of work.
+    /// Simulates one unit of work.
     async fn pause(&self) -> Result<(), Status> {
         let slow_disk = self.replica.scene.record().slow_disks.get(&self.replica.node).copied();
         let pause = self.call.handler.pause + slow_disk.unwrap_or_default();
         if pause.is_zero() {
             return Ok(());
         }
+
         tokio::select! {
             biased;
             () = self.ctx.cancelled(), if self.call.handler.heeds_cancellation => {
@@ -276,6 +288,7 @@ impl Handling<'_> {
     async fn read_chunks(&self, mut chunks: Requests<Work>) -> Result<(), Status> {
         let source = self.call.source().unwrap();
         self.pass_turn();
+
         for part in 0.. {
             let waits_since = sim::elapsed();
             let next = chunks.message().await;
@@ -289,6 +302,7 @@ impl Handling<'_> {
                 }
                 break;
             };
+
             if (chunk.call as usize, chunk.part as usize) != (self.number, part) {
                 self.violation("G1 order of chunks", &format!("chunk {} came as number {part}", chunk.part));
             }
@@ -297,18 +311,21 @@ impl Handling<'_> {
                 self.violation(NOT_EQUAL, &format!("chunk {part} is that of node {}", chunk.node));
             }
             self.check_padding(&chunk);
+
             self.update(|run| run.has_effect = true);
             self.pause().await?;
         }
+
         self.update(|run| run.has_effect = true);
         Ok(())
     }
 
-    /// A chunk that the caller has given to gorums does not wait behind other requests.
+    /// Checks that a chunk is not delayed by other requests once the caller has passed it to gorums.
     fn check_chunk_was_prompt(&self, part: usize, waits_since: Duration) {
         let offered = self.replica.scene.record().calls[self.number].chunks_offered.get(part).copied();
         let waited = offered.map(|offered| sim::elapsed().saturating_sub(offered.max(waits_since)));
-        // A large upload to several nodes goes at the pace of the slowest.
+
+        // A large upload to multiple nodes is limited by the slowest node.
         let waits_for_others = self.call.kind == CallKind::QuorumUpload && self.call.size > 100;
         let is_judged =
             self.replica.scene.plan.is_prompt() && self.call.caller == Caller::Waits && !waits_for_others;
@@ -320,10 +337,12 @@ impl Handling<'_> {
     async fn send_updates(&self, mut out: Updates<Done>) -> Result<(), Status> {
         let Shape::Stream { updates, .. } = self.call.shape else { unreachable!("only streams call `scan`") };
         self.update(|run| run.has_effect = true);
+
         for part in 0..updates {
             if self.pause().await.is_err() {
                 return Ok(());
             }
+
             let mut sending = pin!(out.send(self.done(part)));
             if let Some(sent) = poll_immediate(&mut sending).await {
                 sent?;

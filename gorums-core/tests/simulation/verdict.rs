@@ -1,18 +1,18 @@
-//! Collects the violations of a run, and tells new ones from the known ones.
+//! Collects a run's violations, and separates new ones from known bugs.
 
 use std::fmt::Display;
 
 use gorums::testing::sim::{self, Report, Sim};
 
-/// How many violations a failure shows.
+/// The maximum number of violations that a failure message lists.
 const SHOWN: usize = 8;
 
-/// The rules that gorums is known to break. A long sweep fails if it no longer breaks one of them.
+/// The rules that gorums is known to violate. A long sweep fails if one of them is no longer violated.
 pub const KNOWN_FAULTS: &[&str] = &[];
 
 #[derive(Default)]
 pub struct Verdict {
-    /// The rule that is broken, and how.
+    /// Each violated rule, with a description of the violation.
     violations: Vec<(&'static str, String)>,
 }
 
@@ -21,32 +21,37 @@ impl Verdict {
         self.violations.push((rule, how.to_string()));
     }
 
-    /// Fails the run if it has broken a rule. A known fault has side effects, so it excuses the other violations of its run.
+    /// Fails the run if it violated a rule. A known bug can have side effects, so if one occurred, the run's
+    /// other violations are ignored.
     pub fn deliver(&self, sim: &Sim) {
         let known = |rule: &&&str| self.violations.iter().any(|(broken, _)| broken == *rule);
         let known: Vec<_> = KNOWN_FAULTS.iter().filter(known).collect();
         for rule in &known {
             sim::reached(rule);
         }
+
         let surveys = std::env::var_os("GORUMS_SURVEY").is_some();
         if self.violations.is_empty() || !known.is_empty() && !surveys {
             return;
         }
+
         let lines = self.violations.iter().take(SHOWN).map(|(rule, how)| format!("{rule}: {how}"));
         let lines = lines.collect::<Vec<_>>().join("\n  ");
         assert!(surveys, "{} violations:\n  {lines}", self.violations.len());
+
         eprintln!("seed {}: {lines}", sim.seed());
         sim::reached(&format!("VIOLATED {}", self.violations[0].0));
     }
 }
 
-/// What a sweep has to reach, once it has enough seeds.
+/// The states that a sweep must reach, provided that it runs enough seeds.
 pub struct Reach<'a, S> {
     pub from_seeds: u64,
     pub states: &'a [S],
-    /// How often each of the states.
+    /// The minimum number of times that each state must be reached.
     pub at_least: u64,
-    /// The rules that the sweep judges, as far as they are in [`KNOWN_FAULTS`].
+    /// The rules that the sweep checks. Any that are listed in [`KNOWN_FAULTS`] must be violated at least
+    /// once.
     pub rules: &'a [&'a str],
 }
 
@@ -56,6 +61,7 @@ impl<S: AsRef<str>> Reach<'_, S> {
         if report.seeds() < self.from_seeds {
             return;
         }
+
         let rare: Vec<_> = self
             .states
             .iter()
@@ -63,6 +69,7 @@ impl<S: AsRef<str>> Reach<'_, S> {
             .filter(|state| report.count(state) < self.at_least)
             .collect();
         assert!(rare.is_empty(), "these states were reached too rarely: {rare:#?}");
+
         let mended: Vec<_> =
             self.rules.iter().filter(|rule| KNOWN_FAULTS.contains(rule) && report.count(rule) == 0).collect();
         assert!(

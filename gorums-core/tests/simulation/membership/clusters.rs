@@ -1,5 +1,5 @@
-//! Two clusters whose nodes swap, share and reuse addresses, from their founding on: no reply counts for another node, and
-//! no request or view crosses to the other cluster.
+//! Simulates two clusters whose nodes swap, share and reuse addresses from the moment they are created. No
+//! reply may be attributed to the wrong node, and no request or view may cross into the other cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,12 +19,13 @@ use crate::MS;
 const ADDRESSES: u32 = 6;
 const STEPS: usize = 14;
 
-/// Stands for the cluster of a caller that has none.
+/// The cluster number sent by a caller that does not belong to a cluster.
 const ANY: u32 = u32::MAX;
 
 #[gorums_macros::service]
 trait Clusters {
-    /// Takes the cluster of the caller, and returns the id of the node. For `ANY`, it adds ten times its cluster.
+    /// Returns the node's id, given the caller's cluster. If that is `ANY`, returns `10 * cluster + id`
+    /// instead.
     #[quorumcall(idempotent)]
     async fn who(&self, caller: u32) -> Result<u32, Status>;
 }
@@ -49,7 +50,7 @@ struct Host {
     id: u32,
     first: View,
     disk: Memory,
-    /// Empty while it is down.
+    /// The addresses that the host listens on. Empty while the host is down.
     places: BTreeSet<u32>,
     server: Option<ServerHandle>,
 }
@@ -80,23 +81,27 @@ fn address(place: u32) -> String {
 #[ignore = "slow: takes seconds"]
 fn nothing_crosses_between_clusters_that_swap_addresses() {
     let states = ["quorum", "no quorum", "change", "mixed list", "both have ids", "replies without a view"];
-    // Servers come and go at many addresses each, so they share the script's runtime and a network of their own.
+    // Servers start and stop frequently, each on several addresses, so they run on the script's runtime with
+    // a separate network.
     let script = async |sim: Sim| World { seed: sim.seed(), ..World::default() }.play().await;
     let report = Simulation::new().seeds(40).run(script);
+
     assert!(report.seeds() < 40 || states.iter().all(|state| report.count(state) >= 5), "{report}");
 }
 
 impl World {
     async fn play(&mut self) {
         let mut rng = StdRng::seed_from_u64(self.seed);
-        // Cluster 0 may have the state of release 0.1.1. Only its addresses tell it from the other, so no member moves then.
+        // Cluster 0 may start with state saved by release 0.1.1. Only its addresses then distinguish it from
+        // the other cluster, so its members must not move.
         let is_upgraded = self.seed.is_multiple_of(4);
-        // Cluster 1 may be founded at the very addresses of cluster 0, once that has its id.
+        // Cluster 1 may be created at the same addresses as cluster 0, once cluster 0 has an id.
         let is_successor = self.seed % 4 == 1;
         let homes = [
             [0, 1, 2],
             if is_successor { [0, 1, 2] } else { [3, if self.seed % 4 == 2 { 1 } else { 4 }, 2] },
         ];
+
         let mut clients = Vec::new();
         for (cluster, home) in (0..).zip(homes) {
             let first = View::first((1_u32..).zip(home.map(address)));
@@ -117,6 +122,7 @@ impl World {
                 });
                 self.start(self.hosts.len() - 1, [place].into()).await;
             }
+
             let client = self.members(home);
             if is_successor {
                 client.refresh().await.unwrap();
@@ -125,7 +131,8 @@ impl World {
             assert!(client.adopt(&self.hosts.last().unwrap().saved()).unwrap());
             clients.push(client);
         }
-        // It waits to join cluster 1.
+
+        // This node is waiting to join cluster 1.
         self.hosts.push(Host {
             cluster: 1,
             id: 4,
@@ -154,10 +161,12 @@ impl World {
                 6 => self.call_as_new_client(home).await,
                 _ => sleep(rng.random_range(0..150) * MS).await,
             }
+
             self.call(cluster, client).await;
             self.call_without_view(&anonymous).await;
             self.call_by_name(cluster, home).await;
         }
+
         let ids = |cluster| -> BTreeSet<_> {
             self.hosts
                 .iter()
@@ -184,7 +193,7 @@ impl World {
         Members::new(self.builder().nodes(places.into_iter().map(address)).connect_lazy().unwrap())
     }
 
-    /// Restarts a node at these addresses, and stops those that had them.
+    /// Restarts a node on the given addresses, first stopping any node that is using them.
     async fn start(&mut self, index: usize, places: BTreeSet<u32>) {
         for (other, host) in self.hosts.iter_mut().enumerate() {
             if (other == index || !host.places.is_disjoint(&places))
@@ -194,6 +203,7 @@ impl World {
                 server.abort().await;
             }
         }
+
         let members = self.members(places.clone());
         let host = &mut self.hosts[index];
         let member = Member::open(host.id, members, host.disk.clone(), host.first.clone()).unwrap();
@@ -202,6 +212,7 @@ impl World {
             listener.faults().set_both(Traffic::Delay(MS * ((self.seed as u32 / 4 + place) % 3)));
             listener
         });
+
         let who = ClustersServer::new(Who { cluster: host.cluster, id: host.id });
         let server =
             Server::builder().add_service(who).add_service(member).with_incoming(select_all(listeners));
@@ -218,6 +229,7 @@ impl World {
             }
             Err(_) => sim::reached("no quorum"),
         }
+
         if let Some(node) = client.configuration().node(3)
             && let Ok(id) = node.who(cluster).options(client.cluster_options()).await
         {
@@ -225,7 +237,8 @@ impl World {
         }
     }
 
-    /// Only the checks of streams guard this client, which knows nothing but addresses.
+    /// Makes a call from a client that only knows addresses, and so is protected only by the checks on each
+    /// stream.
     async fn call_without_view(&self, nodes: &Configuration) {
         let replies = nodes.who(ANY).timeout(50 * MS).send().into_map().await;
         let hosts: Vec<_> = replies.into_values().flatten().collect();
@@ -235,7 +248,7 @@ impl World {
         }
     }
 
-    /// The same for a new client that knows the ids of its cluster and its nodes.
+    /// Makes a call from a new client that has no view, but knows its cluster id and node ids.
     async fn call_by_name(&self, cluster: u32, home: [u32; 3]) {
         let named: Vec<_> = self
             .hosts
@@ -243,7 +256,8 @@ impl World {
             .filter_map(|host| Some((10 * host.cluster + host.id, host.saved().cluster_id()?)))
             .collect();
         let Some((_, id)) = named.iter().find(|(host, _)| host / 10 == cluster) else { return };
-        // Servers learn the id that was just saved.
+
+        // Give the servers time to pick up the id that was just saved.
         sleep(MS).await;
         let nodes = self.builder().node_map((1_u32..).zip(home.map(address))).cluster_id(*id);
         let call = nodes.connect_lazy().unwrap().who(ANY).timeout(50 * MS);
@@ -260,7 +274,8 @@ impl World {
             .iter()
             .filter(|host| host.saved().epoch() > 0 && !host.places.is_disjoint(&list.into()));
         let is_mixed = listed.clone().map(|host| host.cluster).collect::<BTreeSet<_>>().len() == 2;
-        // A lone answer is not believed if its view has the two silent seeds at other addresses.
+
+        // A single reply is not trusted if its view lists the two unresponsive seeds at different addresses.
         let is_doubtful = listed.clone().any(|host| {
             let view = host.saved();
             let members: BTreeMap<_, _> =
@@ -272,6 +287,7 @@ impl World {
             };
             (1..).zip(list).filter(is_elsewhere).count() == 2
         });
+
         let result = self.members(list).refresh().await;
         let is_refused = result
             .as_ref()
@@ -280,6 +296,7 @@ impl World {
             is_refused == (is_mixed || is_doubtful),
             &format!("exactly the mixed and the doubtful lists are refused: {result:?}"),
         );
+
         sim::count("doubtful list", is_doubtful.into());
         if is_mixed {
             sim::reached("mixed list");

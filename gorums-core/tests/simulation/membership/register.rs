@@ -1,4 +1,5 @@
-//! Registers with a copy on each member, and their clients, after Attiya, Bar-Noy and Dolev.
+//! Registers that are replicated on every member, and their clients, using the ABD algorithm (Attiya, Bar-Noy
+//! and Dolev).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,12 +16,12 @@ use crate::draw::millis;
 
 pub const KEYS: u32 = 2;
 
-/// What a register holds.
+/// The contents of a register.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Entry {
     #[prost(uint32, tag = "1")]
     key: u32,
-    /// Different for each write.
+    /// A version number that is unique to each write.
     #[prost(uint64, tag = "2")]
     version: u64,
     #[prost(uint64, tag = "3")]
@@ -33,7 +34,7 @@ pub enum Op {
     Write(u32, u64),
 }
 
-/// The value of one key.
+/// The sequential model of a single register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct OneCopy(u64);
 
@@ -61,12 +62,12 @@ pub trait Registers {
     async fn store(&self, ctx: &ServerContext, entry: Entry) -> Result<(), Status>;
     #[quorumcall(concurrent)]
     async fn store_once(&self, ctx: &ServerContext, entry: Entry) -> Result<(), Status>;
-    /// Stores the last of the entries.
+    /// Stores only the last entry in the upload.
     #[quorumcall(upload)]
     async fn upload(&self, ctx: &ServerContext, entries: Requests<Entry>) -> Result<(), Status>;
 }
 
-/// What survives a crash of a node.
+/// The node state that survives a crash.
 #[derive(Clone, Default)]
 pub struct Disk {
     entries: Arc<Mutex<BTreeMap<u32, Entry>>>,
@@ -74,7 +75,7 @@ pub struct Disk {
     stored_once: Arc<Mutex<BTreeSet<u64>>>,
 }
 
-/// Takes the same steps on a simulated file as `membership::File` on a real one.
+/// Saves the view to a simulated file, using the same steps that `membership::File` uses on a real one.
 pub struct SavedView(pub sim::File);
 
 impl Storage for SavedView {
@@ -89,8 +90,9 @@ impl Storage for SavedView {
     }
 }
 
-/// Refuses some requests, so that the nodes differ, and delays others, so that the members change meanwhile. The refusals
-/// end with the other faults: a client then has to succeed soon, and must not depend on luck for that.
+/// Rejects some requests so that replicas diverge, and delays others so that they overlap with membership
+/// changes. Rejections stop when the other faults do, because clients must then succeed promptly without
+/// relying on luck.
 async fn begin() -> Result<(), Status> {
     match sim::random(0..20) {
         0..3 if sim::elapsed() <= super::BUSY => return Err(Status::resource_exhausted("busy")),
@@ -147,7 +149,7 @@ pub async fn read(members: &Members, key: u32) -> Result<u64, QuorumError> {
     Ok(newest.write_back(write_back).await?.value)
 }
 
-/// Brings all registers to the next members.
+/// Copies all registers to the new members.
 pub async fn transfer(members: Members) -> Result<(), QuorumError> {
     for key in 0..KEYS {
         read(&members, key).await?;
@@ -159,20 +161,21 @@ pub async fn transfer(members: Members) -> Result<(), QuorumError> {
 pub enum WriteAs {
     Idempotent,
     AtMostOnce,
-    /// An upload on `members.configuration()`.
+    /// Writes with an upload on `members.configuration()`.
     Upload,
-    /// `each` on `members.configuration()`.
+    /// Writes with `each` on `members.configuration()`.
     Each,
 }
 
 pub struct Writer {
     pub client: u32,
-    /// The newest version that it has used.
+    /// The highest version that this writer has used.
     pub highest: u64,
 }
 
 impl Writer {
-    /// Writes a value after the newest that there is. The members may change while it `thinks` in between.
+    /// Writes `value` with a version higher than any existing one. It pauses for `think_time` between reading
+    /// and writing, during which the members may change.
     pub async fn write(
         &mut self,
         members: &Members,
@@ -182,9 +185,11 @@ impl Writer {
         thinks: Duration,
     ) -> Result<u64, QuorumError> {
         let newest = members.call(|nodes| nodes.query(key)).newest(|held| held.version).await?.value.version;
+        // The last digit is the client number, which keeps versions unique.
         self.highest = (newest.max(self.highest) / 10 + 1) * 10 + u64::from(self.client);
         let entry = Entry { key, version: self.highest, value };
         sleep(thinks).await;
+
         match how {
             WriteAs::Idempotent => members.call(|nodes| nodes.store(entry)).majority().await?,
             WriteAs::AtMostOnce => members.call(|nodes| nodes.store_once(entry)).majority().await?,
@@ -197,6 +202,7 @@ impl Writer {
                 members.configuration().each(store).majority().await?;
             }
         }
+
         sim::reached(&format!("{how:?}"));
         Ok(value)
     }

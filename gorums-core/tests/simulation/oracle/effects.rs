@@ -1,4 +1,4 @@
-//! G5 and G10: what callers are told agrees with what the nodes have done.
+//! Checks G5 and G10: the results that callers receive are consistent with what the nodes did.
 
 use gorums::testing::catalog::CallKind;
 use gorums::testing::sim;
@@ -26,10 +26,12 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
             Some(Told::Replied) | None => {}
         }
     }
-    // With one attempt, the error of a step is all that there is to say about its node.
+
+    // Without retries, the error from an `each` function fully describes what happened on its node.
     for (_, error) in case.called.step_errors.iter().filter(|_| case.call.options.retry.is_none()) {
         is_as_told(case, error.node().get(), error, verdict);
     }
+
     let effects = case.runs.iter().filter(|run| run.has_effect).count();
     if let Shape::Rpc { node, fails_over: true, .. } = case.call.shape {
         sim::count("a call failed over", case.runs.iter().any(|run| run.node != node).into());
@@ -37,6 +39,7 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
             case.violates(verdict, "G5 no silent repeat", format_args!("took effect {effects} times"));
         }
     }
+
     let denial = match &case.called.result {
         Some((_, CallResult::NodeFailed(error))) if !error.is_ambiguous() => format!("{error:#}"),
         Some((_, CallResult::QuorumFailed(error))) if !error.is_ambiguous() => format!("{error:#}"),
@@ -48,7 +51,8 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
     }
 }
 
-/// `each` does not know what its function did before the step that failed.
+/// Returns whether an unambiguous error implies that the call had no effect. This does not hold for `each`
+/// with retries, which cannot know what its function did before the failing step.
 fn errors_rule_out_effects(case: &Case<'_>) -> bool {
     case.call.kind != CallKind::Each || case.call.options.retry.is_none()
 }
@@ -60,9 +64,11 @@ fn denial_rule(case: &Case<'_>) -> &'static str {
 fn runs_at_most_once(case: &Case<'_>, node: u32, verdict: &mut Verdict) {
     let (runs, effects) =
         (case.runs_at(node).count(), case.runs_at(node).filter(|run| run.has_effect).count());
+
     if runs > 0 && !case.call.may_reach(node) {
         case.violates(verdict, "G10 the right server", format_args!("was handled by node {node}"));
     }
+
     sim::count("a request was repeated", (runs > 1).into());
     if case.call.is_staged() && case.call.attempts() > 1 {
         let is_failover = case.call.kind == CallKind::Rpc;
@@ -70,7 +76,8 @@ fn runs_at_most_once(case: &Case<'_>, node: u32, verdict: &mut Verdict) {
             if is_failover { "a failover made another round" } else { "a staged call made another round" };
         sim::count(state, (runs > 1).into());
     }
-    // A retry may repeat a request that was refused.
+
+    // A retry may repeat a request that was rejected.
     if (effects > 1 || runs > case.call.attempts()) && !case.call.may_repeat() {
         case.violates(verdict, "G5 no silent repeat", format_args!("ran {runs} times at node {node}"));
     }
@@ -80,6 +87,7 @@ fn is_as_told(case: &Case<'_>, node: u32, error: &NodeError, verdict: &mut Verdi
     let runs = case.runs_at(node).count();
     let has_effect = case.runs_at(node).any(|run| run.has_effect);
     let is_retried = case.call.options.retry.is_some() || case.call.is_staged();
+
     if is_refusal(error)
         && (runs == 0 || !matches!(case.call.handler.outcome, Outcome::Refuses | Outcome::IsBusyOnce))
     {
@@ -89,6 +97,7 @@ fn is_as_told(case: &Case<'_>, node: u32, error: &NodeError, verdict: &mut Verdi
             format_args!("was refused by nobody at node {node}"),
         );
     }
+
     let is_typed = is_refusal(error) && case.plan.swarm.has(Feature::TypedErrors);
     sim::count("an error arrived typed", is_typed.into());
     let sent =
@@ -96,14 +105,18 @@ fn is_as_told(case: &Case<'_>, node: u32, error: &NodeError, verdict: &mut Verdi
     if error.service_error() != is_typed.then_some(sent) {
         case.violates(verdict, NOT_EQUAL, format_args!("got another error than was sent: {error:?}"));
     }
+
     if error.is_ambiguous() {
         sim::count("a request that failed was handled", has_effect.into());
         let is_cut_off = case.call.source().is_some()
             && case.runs_at(node).any(|run| run.has_effect && run.completed.is_none());
         return sim::count("an upload was cut off", is_cut_off.into());
     }
-    // The caller cannot know how a request ended that it had to send again. And it has not heard the refusal of a handler
-    // whose request is said not to have arrived. The handler of an upload may start before a chunk is refused.
+
+    // An unambiguous error normally means that no handler ran: the caller cannot know the outcome of a
+    // request that it had to resend, and a request that is reported as undelivered must not have reached a
+    // handler. The exceptions are a handler's own rejection, and an upload handler that starts before a chunk
+    // is rejected.
     let runs_known_harmless = usize::from(is_refusal(error) || case.call.source().is_some());
     if errors_rule_out_effects(case) && (has_effect || runs > runs_known_harmless && !is_retried) {
         case.violates(
@@ -114,7 +127,8 @@ fn is_as_told(case: &Case<'_>, node: u32, error: &NodeError, verdict: &mut Verdi
     }
 }
 
-/// Each node that has not failed has sent all of its updates, or at least the last one if the caller keeps only the newest.
+/// Checks that every node that did not fail delivered all of its updates, or at least the last one if the
+/// caller keeps only the newest.
 fn streams_are_complete(case: &Case<'_>, verdict: &mut Verdict) {
     let Shape::Stream { updates, .. } = case.call.shape else { return };
     let keeps_newest = matches!(case.call.options.mailbox, Some((_, MailboxOverflow::KeepNewest)));
@@ -122,6 +136,7 @@ fn streams_are_complete(case: &Case<'_>, verdict: &mut Verdict) {
         if matches!(case.called.nodes.get(&node), Some(Told::Failed(_))) {
             continue;
         }
+
         sim::reached("a stream ended cleanly");
         let read = case.called.updates.get(&node).copied().unwrap_or(0);
         if read != updates || case.runs_at(node).count() != 1 {

@@ -1,4 +1,5 @@
-//! Each error has a cause in the plan: a fault, a handler, or a limit that this very request can have met.
+//! Checks that the plan explains every error, through a fault, a handler, or a limit that this particular
+//! request could have hit.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -15,13 +16,13 @@ use crate::plan::call::{Interceptor, Outcome, Shape};
 use crate::verdict::Verdict;
 use crate::{KIB, MIB};
 
-/// The default limit of `Zstd` for an uncompressed message.
+/// The default limit that `Zstd` places on the uncompressed size of a message.
 const ZSTD_LIMIT: usize = 4 * MIB;
-/// What a queue counts for a request besides its message, at most.
+/// An upper bound on the overhead that a queue charges per request.
 const QUEUE_OVERHEAD: usize = KIB;
-/// The requests of two-way calls that `send()` has started may take so many times the `queue_limit`.
+/// Two-way calls started with `send()` may queue up to this multiple of `queue_limit`.
 const QUEUES_FOR_SEND: usize = 16;
-/// Admission control refuses every call that it expects to wait for this share of its timeout.
+/// Admission control rejects any call whose expected wait reaches this fraction of its timeout.
 const HOPELESS_WAIT_SHARE: f64 = 0.9;
 
 pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut Verdict) {
@@ -29,6 +30,7 @@ pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut
     // The functions of `each` go on after their caller.
     let ended = case.called.step_errors.iter().map(|(at, _)| *at).fold(ended, Duration::max);
     let possible = Causes { case, cases, load, time: case.started.time..=ended };
+
     let of_steps = case.called.step_errors.iter().map(|(_, error)| error);
     if let Some(error) = case.errors().chain(of_steps).find(|error| !possible.explain(error)) {
         case.violates(verdict, UNEXPLAINED, format_args!("failed with {error:#}"));
@@ -51,7 +53,7 @@ impl Causes<'_> {
             NodeErrorKind::Unavailable | NodeErrorKind::ConnectionLost => self.can_be_cut_off(error),
             NodeErrorKind::DeadlineExceeded if is_left_behind(error) => call.kind == CallKind::QuorumUpload,
             NodeErrorKind::DeadlineExceeded => self.can_be_late(),
-            // `termination` checks that the other nodes have decided the call.
+            // The `termination` module checks that the other nodes decided the call.
             NodeErrorKind::Cancelled => true,
             NodeErrorKind::QueueFull => match call.shape {
                 Shape::Unicast { .. } | Shape::Multicast { .. } => self.can_fill_queue(error, 1),
@@ -79,8 +81,9 @@ impl Causes<'_> {
         let Case { call, plan, .. } = self.case;
         let (limits, reply) = (&plan.swarm.limits, call.handler.reply_size);
         let is_too_long = self.is_longer(call.longest_request(&plan.swarm), limits.message());
+
         match code {
-            // `effects` checks that a handler has said so.
+            // The `effects` module checks that a handler really rejected the request.
             _ if is_refusal(error) => true,
             Code::ResourceExhausted => self.load.explains_refusal(Some(call.client), error, &self.time),
             Code::OutOfRange => is_too_long || call.options.metadata_size + ENVELOPE > limits.metadata,
@@ -92,7 +95,7 @@ impl Causes<'_> {
             }
             Code::DeadlineExceeded => self.can_be_late(),
             Code::Cancelled => {
-                // A chunk that cannot be sent ends an upload as a source does that breaks.
+                // A chunk that cannot be sent cancels the upload, just like an error from the source.
                 let longest = call.longest_request(&plan.swarm);
                 let is_refused_by_caller =
                     self.is_longer(longest, limits.client_message) || self.is_too_long_to_compress(longest);
@@ -123,7 +126,7 @@ impl Causes<'_> {
         self.case.plan.swarm.codec == Codec::Zstd && padding + ENVELOPE > ZSTD_LIMIT
     }
 
-    /// The calls that have started before this one has ended.
+    /// Returns the calls that started before this one ended.
     fn earlier(&self) -> impl Iterator<Item = &Case<'_>> {
         self.cases.iter().filter(|other| other.started.time <= *self.time.end())
     }
@@ -132,7 +135,8 @@ impl Causes<'_> {
         can_fill_queue(self.case, self.earlier(), error.node().get(), times)
     }
 
-    /// An overload begins after requests have missed their deadlines, or when a queue is so long that they are bound to.
+    /// Returns whether admission control could have rejected the call. An overload begins when requests miss
+    /// their deadlines, or when a queue is so long that they are certain to.
     fn can_be_overloaded(&self) -> bool {
         let Case { call, plan, .. } = self.case;
         let can_have_expired = |other: &Case<'_>| {
@@ -142,6 +146,7 @@ impl Causes<'_> {
                     .timeout()
                     .is_some_and(|timeout| other.started.time + timeout <= *self.time.end())
         };
+
         plan.has_admission_control()
             && !call.options.is_essential
             && !call.is_uncancellable
@@ -149,8 +154,8 @@ impl Causes<'_> {
                 || !plan.is_calm && plan.nodes().any(|node| self.would_expire_in_queue(node)))
     }
 
-    /// Whether the calls ahead of this one on its stream to `node` would have used up its timeout, if a fault had not ended
-    /// them before any could expire.
+    /// Returns whether the calls queued ahead of this one for `node` would have used up its timeout, had a
+    /// fault not ended them before any could expire.
     fn would_expire_in_queue(&self, node: u32) -> bool {
         let (call, now) = (self.case.call, self.case.started.time);
         let is_cut_off = |error: &NodeError| {
@@ -165,17 +170,20 @@ impl Causes<'_> {
                 && other.called.ended.is_none_or(|ended| ended.time > now)
                 && other.runs_at(node).all(|run| run.started.time > now)
         };
+
         let work: Duration = self.cases.iter().filter(is_waiting).map(|other| other.call.handler.pause).sum();
         call.may_reach(node)
             && call.timeout().is_some_and(|timeout| work >= timeout.mul_f64(HOPELESS_WAIT_SHARE))
     }
 
-    /// Whether `other` is under way now, and then misses its deadline because it gets its turn at a node of this call too late.
+    /// Returns whether `other` is in progress and later misses its deadline, because it waits too long for
+    /// its turn on one of this call's nodes.
     fn expires_in_queue(&self, other: &Case<'_>) -> bool {
         let Some(timeout) = other.call.timeout() else { return false };
         let deadline = other.started.time + timeout;
         let has_waited = other.called.ended.is_some_and(|ended| ended.time + SLACK >= deadline);
         let too_late = other.started.time + timeout.mul_f64(HOPELESS_WAIT_SHARE);
+
         has_waited
             && other.called.nodes.keys().any(|&node| {
                 self.case.call.may_reach(node) && other.runs_at(node).all(|run| run.started.time >= too_late)
@@ -183,7 +191,8 @@ impl Causes<'_> {
     }
 }
 
-/// Whether the `earlier` calls have given the queue that `case` uses at this node more than so many times its limit.
+/// Returns whether the `earlier` calls sent more than `times` the queue limit through the queue that `case`
+/// uses for `node`.
 pub fn can_fill_queue<'a, 'b: 'a>(
     case: &Case<'_>,
     earlier: impl Iterator<Item = &'a Case<'b>>,
@@ -195,6 +204,7 @@ pub fn can_fill_queue<'a, 'b: 'a>(
         (other.call.client, other.call.options.order_key) == (call.client, call.options.order_key)
             && other.call.may_reach(node)
     };
+
     let bytes = |other: &Case<'_>| other.call.request_bytes(&plan.swarm) + QUEUE_OVERHEAD;
     exceeds(earlier.filter(shares_queue).map(bytes), times * plan.swarm.limits.queue)
 }

@@ -1,4 +1,4 @@
-//! What a failed failover has to have tried, and what its error has to say.
+//! Checks that a failed failover waited for its nodes, and that its error reports every node that failed.
 
 use gorums::NodeErrorKind;
 use gorums::testing::sim;
@@ -12,8 +12,9 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
     let Shape::Rpc { fails_over: true, .. } = case.call.shape else { return };
     sim::count("a failover had wait_for_ready", case.call.options.waits_for_ready.into());
     let Some((_, CallResult::NodeFailed(error))) = &case.called.result else { return };
+
     let errors = || error.earlier_errors().iter().chain([error]);
-    // A node that has replied just as the call has ended has no error.
+    // A node that replied just as the call ended has no error to report.
     let has_failed =
         |node| case.runs_at(node).any(|_| true) && case.runs_at(node).all(|run| run.completed.is_none());
     if let Some(node) =
@@ -22,6 +23,7 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
         let how = format_args!("has no error of node {node}: {error:#}");
         case.violates(verdict, "a failover keeps the error of each node", how);
     }
+
     let has_not_waited =
         matches!(error.kind(), NodeErrorKind::Unavailable) && error.stream_status().is_none();
     if case.call.options.waits_for_ready && case.call.attempts() == 1 && has_not_waited {

@@ -1,4 +1,4 @@
-//! Which limits a request can have met, judged by the load that the plan has put on its node until then.
+//! Determines which limits a request could have hit, based on the load on its node up to that point.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -13,27 +13,28 @@ use crate::plan::{ENVELOPE, Feature, NODE_KEYS, Plan, REQUEST_MEMORY, Route};
 use crate::record::{NestedFailure, Probe, Told};
 use crate::verdict::Verdict;
 
-/// How often a broken stream makes gorums send an idempotent request, at most, within the window of a rate.
+/// The maximum number of times that broken streams cause an idempotent request to be sent within one
+/// rate-limit window.
 const RESENDS: usize = 4;
-/// The most calls that the sender of bad input makes.
+/// The maximum number of calls that the sender of bad input makes.
 const BAD_CALLS: usize = 40;
 /// The time that a dial takes without faults: a few round trips, possibly through a proxy.
 const CALM_DIAL: Duration = Duration::from_millis(100);
 
-/// The requests of a run, by node.
+/// All requests in a run, grouped by node.
 pub struct Load<'a> {
     plan: &'a Plan,
     demands: BTreeMap<u32, Vec<Demand>>,
 }
 
-/// What one call can have asked of one node.
+/// An upper bound on the load that one call puts on one node.
 struct Demand {
-    /// `None` for a caller that is no client of the plan.
+    /// The client's index, or `None` if the caller is not one of the plan's clients.
     client: Option<usize>,
     started: Duration,
-    /// Its last request has arrived by then.
+    /// The time by which the call's last request has arrived.
     arrived: Duration,
-    /// From then on, the node holds no memory for it.
+    /// The time by which the node has freed all memory for the call.
     freed: Duration,
     requests: usize,
     memory: usize,
@@ -50,6 +51,7 @@ impl<'a> Load<'a> {
             requests,
             memory: requests * (REQUEST_MEMORY + ENVELOPE),
         };
+
         let of_node = |node| {
             let calls = cases.iter().filter(|case| case.call.may_reach(node));
             let mut demands: Vec<_> = calls.map(|case| Demand::of(case, node, resends)).collect();
@@ -57,6 +59,7 @@ impl<'a> Load<'a> {
                 arrived: if plan.is_steady() { *probe.time.end() + SECOND } else { Duration::MAX },
                 ..small(Some(probe.client), *probe.time.start(), resends)
             }));
+
             for case in cases {
                 let requests = match case.call.handler.nested {
                     None => continue,
@@ -65,11 +68,14 @@ impl<'a> Load<'a> {
                 };
                 demands.extend(case.runs.iter().map(|run| small(None, run.started.time, requests * resends)));
             }
+
             if plan.swarm.has(Feature::BadInput) {
                 demands.push(small(None, Duration::ZERO, BAD_CALLS));
             }
             demands.push(small(None, Duration::ZERO, plan.plain_calls()));
-            // Without lean frames, a stream opens with a request that tells whether the node has accepted it.
+
+            // Without lean frames, each stream begins with an extra request that checks whether the node
+            // accepted the stream.
             if plan.route(node) != (Route::Direct { lean_frames: true }) {
                 let openings =
                     streams(plan).map(|(client, count)| small(client, Duration::ZERO, count * resends));
@@ -77,10 +83,11 @@ impl<'a> Load<'a> {
             }
             (node, demands)
         };
+
         Self { plan, demands: plan.nodes().map(of_node).collect() }
     }
 
-    /// Whether `error` is a refusal by a limit on peers, which a request of this caller can have met during this time.
+    /// Returns whether `error` is a rejection by a peer limit that this caller could have hit during `time`.
     pub fn explains_refusal(
         &self,
         client: Option<usize>,
@@ -90,24 +97,28 @@ impl<'a> Load<'a> {
         is_exhausted(error) && self.can_refuse(client, error.node().get(), time)
     }
 
-    /// Whether a request of this caller can have met a limit on peers during this time.
+    /// Returns whether a request from this caller could have hit a peer limit during `time`.
     pub fn can_refuse(&self, client: Option<usize>, node: u32, time: &RangeInclusive<Duration>) -> bool {
         self.can_exceed_rate(client, node, time) || self.can_fill_memory(node, time)
     }
 
-    /// Whether the node can have disconnected a peer for its memory, so lately that the peer has not recovered.
+    /// Returns whether the node could have disconnected a peer for using too much memory, recently enough
+    /// that the peer has not yet reconnected.
     pub fn explains_disconnect(&self, node: u32, time: &RangeInclusive<Duration>) -> bool {
         let limits = &self.plan.swarm.limits;
         let since = time.start().saturating_sub(limits.connect_timeout + limits.backoff.max);
         self.can_fill_memory(node, &(since..=*time.end()))
     }
 
-    /// A token bucket refuses only if more requests have come in some period than that period and one second allow.
+    /// Returns whether the caller could have exceeded the request rate. The token bucket only rejects a
+    /// request if some interval contained more requests than the rate allows for that interval plus one
+    /// second.
     fn can_exceed_rate(&self, client: Option<usize>, node: u32, time: &RangeInclusive<Duration>) -> bool {
         let Some(rate) = self.plan.swarm.limits.requests_per_second else { return false };
         let is_one_peer = self.plan.route(node).hides_addresses();
         let of_peer = self.demands[&node].iter().filter(|demand| is_one_peer || demand.client == client);
         let earlier = of_peer.filter(|demand| demand.started <= *time.end());
+
         (1..=time.start().as_secs() + 1).any(|seconds| {
             let since = time.start().saturating_sub(Duration::from_secs(seconds));
             let recent = earlier.clone().filter(|demand| demand.arrived >= since);
@@ -115,7 +126,8 @@ impl<'a> Load<'a> {
         })
     }
 
-    /// A peer may hold what is still free, so nothing is refused until all together hold half of the limit.
+    /// Returns whether the node could have hit its memory limit. A peer may use as much memory as remains
+    /// free, so nothing is rejected until the total reaches half of the limit.
     fn can_fill_memory(&self, node: u32, time: &RangeInclusive<Duration>) -> bool {
         let Some(limit) = self.plan.swarm.limits.memory else { return false };
         let is_held = |demand: &&Demand| demand.started <= *time.end() && demand.freed >= *time.start();
@@ -123,8 +135,9 @@ impl<'a> Load<'a> {
         exceeds(held.chain([self.plan.stream_memory()]), limit / 2)
     }
 
-    /// Whether admission control can have refused a probe for stuck requests. It shares its order key with the client's calls, and
-    /// only behind a burst of those can a node expect a wait as long as the probe's timeout.
+    /// Returns whether admission control could have rejected a probe for stuck requests. The probe shares its
+    /// order key with the client's calls, and only a burst of those can make the expected wait as long as the
+    /// probe's timeout.
     fn explains_overload(&self, probe: &Probe, error: &NodeError) -> bool {
         matches!(error.kind(), NodeErrorKind::Overloaded)
             && probe.rule == STUCK
@@ -132,7 +145,7 @@ impl<'a> Load<'a> {
             && self.plan.has_admission_control()
     }
 
-    /// A probe fails only by a limit that it can have met.
+    /// Checks that a probe only failed because of a limit that it could have hit.
     pub fn judge_probe(&self, probe: &Probe, verdict: &mut Verdict) {
         let is_explained = |error: &NodeError| {
             self.explains_refusal(Some(probe.client), error, &probe.time)
@@ -147,37 +160,41 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// A nested call fails only with the call of its handler, or by a limit that it can have met.
+    /// Checks that a nested call only failed because its parent call ended, or because of a limit that it
+    /// could have hit.
     pub fn judge_nested(&self, failure: &NestedFailure, verdict: &mut Verdict) {
         let NestedFailure { call, kind, time, errors } = failure;
-        // A member dials the others before they listen. That must not fail its call, but if the call is cancelled
-        // before the next dial has finished, the error lists them as unavailable.
+        // A member may dial the others before they are listening. That must not fail its call, but if the
+        // call is cancelled before the next dial completes, the error lists those nodes as unavailable.
         let is_cancelled_at_startup = *kind == QuorumErrorKind::Cancelled
             && self.plan.swarm.has(Feature::Members)
             && *time.end() <= self.plan.swarm.limits.backoff.initial + CALM_DIAL;
         let is_relay_refused = matches!(call, Nested::Relay)
             && self.plan.nodes().any(|node| self.can_exceed_rate(None, node, time));
+
         let is_explained = |error: &NodeError| match (error.kind(), error.status().map(Status::code)) {
             (NodeErrorKind::DeadlineExceeded | NodeErrorKind::Cancelled, _)
             | (_, Some(Code::DeadlineExceeded | Code::Cancelled)) => true,
             (NodeErrorKind::Unavailable, _) if is_cancelled_at_startup => true,
             (NodeErrorKind::Overloaded, _) => self.plan.has_admission_control(),
-            // A relay passes on the code of its failed quorum, or the second of these if its nodes disagree.
+            // A relay propagates the status code of its failed quorum call, or `Unavailable` if the nodes
+            // returned different codes.
             (_, Some(Code::ResourceExhausted | Code::Unavailable)) if is_relay_refused => true,
             _ => self.explains_refusal(None, error, time),
         };
+
         if !errors.iter().all(is_explained) {
             verdict.add(UNEXPLAINED, format_args!("{failure:?}"));
         }
     }
 }
 
-/// How many streams each client opens to a node, and all nodes together.
+/// Returns the number of streams that each client opens to a node, followed by the total that the nodes open.
 fn streams(plan: &Plan) -> impl Iterator<Item = (Option<usize>, usize)> {
     let of_client = |client| {
         let calls = plan.calls.iter().filter(|call| call.client == client);
         let keys: BTreeSet<_> = calls.map(|call| call.options.order_key).chain([0]).collect();
-        // The probes have another key.
+        // Add one for the order key that probes use.
         (Some(client), keys.len() + 1)
     };
     let of_nodes = if plan.swarm.nodes_connect() { NODE_KEYS * plan.routes.len() } else { 0 };
@@ -189,6 +206,7 @@ impl Demand {
         let (call, ended) = (case.call, case.called.ended.map_or(Duration::MAX, |ended| ended.time));
         let attempts = call.options.retry.map_or(1, |retries| retries.attempts as usize);
         let requests = attempts * if call.may_repeat() { resends } else { 1 };
+
         let is_answered =
             matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if is_exhausted(error));
         let (arrived, freed) = match case.runs_at(node).next().filter(|_| requests == 1) {
@@ -196,19 +214,20 @@ impl Demand {
             None if is_answered && requests == 1 => (ended, ended),
             None => (Duration::MAX, Duration::MAX),
         };
-        // The reply still has to leave, which a fault can delay for any time.
+        // The reply still has to be sent, and a fault can delay that indefinitely.
         let freed = if case.plan.is_calm { freed.saturating_add(SECOND) } else { Duration::MAX };
+
         let (client, started) = (Some(call.client), case.started.time);
         Self { client, started, arrived, freed, requests, memory: requests * case.plan.call_memory(call) }
     }
 }
 
-/// Whether a node has refused a request, or ended its stream, for a limit.
+/// Returns whether a node rejected a request or closed its stream because of a limit.
 pub fn is_exhausted(error: &NodeError) -> bool {
     error.status().or(error.stream_status()).is_some_and(|status| status.code() == Code::ResourceExhausted)
 }
 
-/// Whether the sum is above `limit`. It stops as soon as that is certain.
+/// Returns whether the sum of `amounts` exceeds `limit`, stopping as soon as it does.
 pub fn exceeds(mut amounts: impl Iterator<Item = usize>, limit: usize) -> bool {
     amounts.try_fold(limit, usize::checked_sub).is_none()
 }

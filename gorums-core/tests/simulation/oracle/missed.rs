@@ -1,8 +1,10 @@
-//! G5: a node is counted as missing each successful or uncancellable write that it lacks, and no other, so that its users know to repair it.
+//! Checks G5: a node's `missed` counter includes exactly the successful or uncancellable writes that the node
+//! lacks, so that applications know when to repair it.
 //!
-//! `missed` is one number for each node, so the oracle finds the request behind each rise. What the node has done tells whether
-//! a request must be counted, may be, or must not, and during which time. Each request that must be counted needs a rise of its
-//! own in that time, and each rise needs a request of its own.
+//! `missed` is a single number per node, so the oracle has to match each increment to a request. The node's
+//! history determines whether a request must, may or must not be counted, and in which time window. Every
+//! request that must be counted needs its own increment within that window, and every increment needs its own
+//! request.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -22,7 +24,7 @@ use crate::{MS, SECOND};
 
 /// A node that has not replied this long after the deadline has missed the request.
 const GRACE: Duration = Duration::from_secs(2);
-/// Where nothing is broken or throttled, an answer reaches its caller in this time.
+/// The maximum time for a reply to reach its caller when there are no faults or throttling.
 const WAY_BACK: Duration = Duration::from_millis(500);
 
 pub fn judge(cases: &[Case<'_>], record: &Record, verdict: &mut Verdict) {
@@ -31,9 +33,11 @@ pub fn judge(cases: &[Case<'_>], record: &Record, verdict: &mut Verdict) {
         let mut misses: Vec<_> = own.filter_map(|case| miss(case, node, record)).collect();
         misses.extend(counter.of_probe.clone());
         misses.sort_by_key(|miss| *miss.time.start());
+
         let certain: Vec<_> = misses.iter().filter(|miss| miss.is_certain).cloned().collect();
         sim::count("a request had to be counted as missed", certain.len() as u64);
         sim::count("a request could be counted as missed", (misses.len() - certain.len()) as u64);
+
         let whose =
             format!("`missed` of node {node} at client{client}, which ends at {}", counter.rises.len());
         if let Some(miss) = pair(&certain, &counter.rises).0 {
@@ -45,15 +49,17 @@ pub fn judge(cases: &[Case<'_>], record: &Record, verdict: &mut Verdict) {
     }
 }
 
-/// Pairs as many misses and rises as possible, both sorted by their starts. Returns the first of each that is left over.
+/// Matches as many misses to increments as possible, and returns the first unmatched miss and increment. Both
+/// inputs must be sorted by start time.
 ///
-/// Each rise takes the miss whose time runs out first, which is optimal (Glover, 1967).
+/// Each increment is matched to the miss whose window closes first, which is optimal (Glover, 1967).
 fn pair<'a>(
     misses: &'a [Miss],
     rises: &'a [RangeInclusive<Duration>],
 ) -> (Option<&'a Miss>, Option<&'a RangeInclusive<Duration>>) {
     let (mut coming, mut open) = (misses.iter().enumerate().peekable(), BinaryHeap::new());
     let (mut lone_miss, mut lone_rise) = (None, None);
+
     for rise in rises {
         while let Some((index, miss)) = coming.next_if(|(_, miss)| miss.time.start() <= rise.end()) {
             open.push(Reverse((miss.time.end(), index)));
@@ -66,25 +72,30 @@ fn pair<'a>(
             }
         }
     }
+
     let lone_miss = lone_miss.or(open.peek().map(|Reverse((_, index))| *index));
     (lone_miss.map(|index| &misses[index]).or(coming.next().map(|(_, miss)| miss)), lone_rise)
 }
 
-/// `None` if the request of this call to this node must not be counted.
+/// Returns the potential miss for this call's request to `node`, or `None` if the request must not be
+/// counted.
 fn miss(case: &Case<'_>, node: u32, record: &Record) -> Option<Miss> {
     let has_succeeded = matches!(case.called.result, Some((_, CallResult::Succeeded)));
     let (is_certain, until) = if case.call.is_one_way() {
-        // A one-way message is delivered once its handler starts. If that handler gives up, it has no way to say so.
+        // A one-way message counts as delivered once its handler starts, because the handler cannot report a
+        // failure.
         if case.runs_at(node).next().is_some() {
             return None;
         }
+
         let is_certain = has_succeeded && has_kept_stream(case, node, record);
         sim::count("a multicast was missed", (is_certain && case.call.kind == CallKind::Multicast).into());
         (is_certain, Duration::MAX)
     } else {
         let is_write =
             matches!(case.call.kind, CallKind::QuorumCall | CallKind::QuorumUpload | CallKind::Each);
-        // A caller that drops its call may do so after the quorum, while the call waits for stragglers or for room.
+        // The caller may have dropped the call after it reached its quorum, while it was waiting for
+        // stragglers or for queue space.
         let can_have_succeeded = has_succeeded || case.called.result.is_none();
         if case.call.is_uncancellable {
             let is_certain = lacks_two_way(case, node)?;
@@ -97,12 +108,14 @@ fn miss(case: &Case<'_>, node: u32, record: &Record) -> Option<Miss> {
         if !is_write || case.call.is_staged() || !can_have_succeeded {
             return None;
         }
+
         let is_detached = matches!(case.call.shape, Shape::Replies { then: Then::Detach, .. });
         let has_succeeded = has_succeeded || is_detached && !case.called.was_dropped && ended_in_time(case);
         // A correctable call is cancelled when it is dropped.
         let stays = !matches!(case.call.shape, Shape::Correctable { .. });
         (lacks_two_way(case, node)? && has_succeeded && stays, counted_by(case, node))
     };
+
     Some(Miss { call: Some(case.number), is_certain, time: case.started.time..=until })
 }
 
@@ -110,12 +123,14 @@ fn ended_in_time(case: &Case<'_>) -> bool {
     case.called.ended.is_some_and(|ended| ended.time + SLACK < deadline(case))
 }
 
-/// `None` if the node has certainly confirmed the request, and false if its reply may have come too late, or not at all.
+/// Returns whether the node definitely missed a two-way request. Returns `None` if the node definitely
+/// confirmed it, and `Some(false)` if the reply may have been late or lost.
 fn lacks_two_way(case: &Case<'_>, node: u32) -> Option<bool> {
     if matches!(case.called.nodes.get(&node), Some(Told::Replied)) {
         return None;
     }
     let Some(completed) = case.runs_at(node).find_map(|run| run.completed) else { return Some(true) };
+
     let swarm = &case.plan.swarm;
     let is_confirmed = case.plan.is_prompt()
         && completed.time + WAY_BACK < deadline(case)
@@ -126,7 +141,8 @@ fn lacks_two_way(case: &Case<'_>, node: u32) -> Option<bool> {
     (!is_confirmed).then_some(false)
 }
 
-/// Whether the message went to a stream that has never broken. Otherwise, it can be lost with its connection.
+/// Returns whether the message was sent on a stream that never broke. Otherwise, it may have been lost along
+/// with the connection.
 fn has_kept_stream(case: &Case<'_>, node: u32, record: &Record) -> bool {
     let Some(last) = record.last_streams.get(&(case.call.client, case.call.options.order_key, node)) else {
         return false;
@@ -135,13 +151,13 @@ fn has_kept_stream(case: &Case<'_>, node: u32, record: &Record) -> bool {
     last.1 == 1 || earlier.any(|run| run.stream == *last)
 }
 
-/// When a miss is counted at the latest.
+/// Returns the latest time at which a miss can be counted.
 fn counted_by(case: &Case<'_>, node: u32) -> Duration {
     let has_answered =
         matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if error.status().is_some());
     let ended = case.called.ended.map_or(Duration::MAX, |ended| ended.time);
     let waits_until = if has_answered { ended } else { deadline(case).saturating_add(GRACE).max(ended) };
-    // A queue notices late that a request in it has expired.
+    // A queue may take a while to notice that one of its requests has expired.
     waits_until.saturating_add(if has_answered { MS } else { SECOND })
 }
 
@@ -158,7 +174,9 @@ fn a_rise_for_one_request_does_not_hide_another() {
     };
     let misses = [miss(0, 0, 9), miss(1, 1, 2)];
     let at = |seconds: [u32; 2]| seconds.map(|second| second * SECOND..=second * SECOND);
+
     assert!(matches!(pair(&misses, &at([1, 5])), (None, None)));
+
     let late = at([4, 5]);
     let (lone_miss, lone_rise) = pair(&misses, &late);
     assert_eq!((lone_miss.unwrap().call, lone_rise), (Some(1), Some(&late[1])));

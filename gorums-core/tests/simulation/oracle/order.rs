@@ -1,4 +1,4 @@
-//! G1: the order in which handlers start, and that each waits for its turn.
+//! Checks G1: handlers start in order, and each waits for its turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use crate::plan::Plan;
 use crate::record::Run;
 use crate::verdict::Verdict;
 
-/// What one node has handled so far for one order key of one client.
+/// The requests that one node has handled so far for a given client and order key.
 #[derive(Default)]
 struct Line<'a> {
-    /// The handler that started last, among those that are not parallel.
+    /// The most recently started handler that is not parallel.
     previous: Option<&'a Run>,
     /// The latest ordered call that has started on each stream.
     last_on_stream: BTreeMap<&'a (String, u64), usize>,
@@ -34,8 +34,10 @@ pub fn judge(plan: &Plan, runs: &[Run], verdict: &mut Verdict) {
             );
         };
         let holds_turn = |other: &Run| other.passed_turn.is_none_or(|passed| passed > run.started);
+
         if run.is_parallel {
-            // It may start after later calls, but only once all earlier ones have passed the turn on.
+            // A parallel handler may start after later calls, but only once all earlier calls have released
+            // the turn.
             if call.is_ordered() {
                 let is_earlier = |other: &Run| other.call < run.call && plan.calls[other.call].is_ordered();
                 if let Some(previous) = line.previous
@@ -45,6 +47,7 @@ pub fn judge(plan: &Plan, runs: &[Run], verdict: &mut Verdict) {
                 {
                     violates("G1 turns", format!("while call {} holds the turn", previous.call));
                 }
+
                 let latest = line.last_on_stream.entry(&run.stream).or_insert(run.call);
                 sim::count("a parallel handler was overtaken", (*latest > run.call).into());
                 *latest = run.call.max(*latest);
@@ -52,6 +55,7 @@ pub fn judge(plan: &Plan, runs: &[Run], verdict: &mut Verdict) {
             }
             continue;
         }
+
         if let Some(previous) = line.previous.replace(run) {
             if holds_turn(previous) {
                 violates("G1 turns", format!("while call {} holds the turn", previous.call));
@@ -60,6 +64,7 @@ pub fn judge(plan: &Plan, runs: &[Run], verdict: &mut Verdict) {
                 violates("G1 order of streams", format!("although stream {} is in use", previous.stream.1));
             }
         }
+
         if !call.is_ordered() {
             continue;
         }

@@ -1,4 +1,4 @@
-//! G3 and G8: when calls end, why they end, and that their handlers learn of it.
+//! Checks G3 and G8: calls end on time and for a valid reason, and their handlers are notified.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,15 +15,17 @@ use crate::plan::rule::Rule;
 use crate::record::{CallResult, Moment, Run, Told};
 use crate::verdict::Verdict;
 
-/// Timers count whole milliseconds.
+/// The tolerance for comparing times, since timers have millisecond resolution.
 pub const SLACK: Duration = Duration::from_millis(2);
-/// Where nothing is broken, a cancellation takes a few milliseconds, even behind a proxy.
+/// A generous bound on cancellation latency. Without faults, a cancellation takes a few milliseconds, even
+/// through a proxy.
 const CANCELLATION: Duration = Duration::from_millis(500);
 
 pub fn judge(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
-    // A call that never ends has been reported by its client.
+    // If the call never ended, its client has already reported that.
     let Some(ended) = case.called.ended else { return };
     sim::count("a call was dropped", case.called.was_dropped.into());
+
     ends_in_time(case, ended, verdict);
     match &case.called.result {
         Some((at, CallResult::Succeeded)) => has_quorum(case, *at, verdict),
@@ -34,13 +36,14 @@ pub fn judge(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
     for run in &case.runs {
         deadline_travels(case, run, verdict);
     }
+
     if case.plan.is_prompt() {
         cancellation_travels(case, ended, verdict);
         case.plan.nodes().for_each(|node| waits_only_for_handlers(case, node, ended, all_runs, verdict));
     }
 }
 
-/// Whatever the limits are, a request does not wait for long while its node runs no handler.
+/// Checks that a request never waits long while its node has no running handlers, regardless of the limits.
 fn waits_only_for_handlers(
     case: &Case<'_>,
     node: u32,
@@ -57,6 +60,7 @@ fn waits_only_for_handlers(
     }) else {
         return;
     };
+
     let mut busy_until = case.started.time;
     for run in all_runs.iter().filter(|run| run.node == node) {
         if busy_until.saturating_add(PROMPT) >= until || run.started.time > busy_until + PROMPT {
@@ -64,6 +68,7 @@ fn waits_only_for_handlers(
         }
         busy_until = busy_until.max(run.ended.map_or(Duration::MAX, |ended| ended.time));
     }
+
     if busy_until.saturating_add(PROMPT) < until {
         case.violates(verdict, STUCK, format_args!("waited while node {node} was idle after {busy_until:?}"));
     }
@@ -77,13 +82,13 @@ pub fn is_left_behind(error: &NodeError) -> bool {
     error.find_source::<LeftBehind>().is_some()
 }
 
-/// Whether its requests may have less time than the whole call.
+/// Returns whether individual attempts can have a shorter timeout than the call as a whole.
 pub fn has_attempts(case: &Case<'_>) -> bool {
     matches!(case.call.shape, Shape::Rpc { fails_over: true, .. })
         || case.call.options.retry.is_some_and(|retries| retries.attempt_timeout.is_some())
 }
 
-/// Not later than the deadline, and not said to be late before it.
+/// Checks that the call ends by its deadline, and does not report a timeout before then.
 fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
     let took = ended.time.saturating_sub(case.started.time);
     let reads_slowly = matches!(case.call.shape, Shape::Stream { read_pause, .. } if !read_pause.is_zero());
@@ -96,6 +101,7 @@ fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
             format_args!("took {took:?} of {timeout:?}"),
         );
     }
+
     let is_call_late = matches!(
         &case.called.result,
         Some((_, CallResult::QuorumFailed(error))) if error.kind() == QuorumErrorKind::DeadlineExceeded
@@ -112,7 +118,7 @@ fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
     }
 }
 
-/// A call that has succeeded has the replies that its rule needs.
+/// Checks that a successful call had enough replies to satisfy its rule.
 fn has_quorum(case: &Case<'_>, decided: Moment, verdict: &mut Verdict) {
     let Some(rule) = case.call.rule() else { return };
     let has_replied = |node| case.runs_at(node).any(|run| run.completed.is_some_and(|at| at < decided));
@@ -122,19 +128,22 @@ fn has_quorum(case: &Case<'_>, decided: Moment, verdict: &mut Verdict) {
     }
 }
 
-/// A call fails early only because of nodes that have failed, and its error accounts for each node.
+/// Checks that a call fails early only because nodes failed, and that its error accounts for every node.
 fn is_out_of_reach(case: &Case<'_>, error: &QuorumError, verdict: &mut Verdict) {
     let mut violates =
         |how: &str| case.violates(verdict, "G3 failure needs a cause", format_args!("{how}: {error:#}"));
+
     let named: BTreeSet<_> = error.nodes().iter().map(NodeError::node).collect();
     let size = case.plan.swarm.nodes as usize;
     if named.len() != error.nodes().len() || error.size() != size || error.replies() + named.len() != size {
         violates("does not account for each node");
     }
+
     let rule = case.call.rule().unwrap_or(Rule::Threshold(error.needed()));
     if rule.only_counts() && error.replies() >= error.needed() {
         violates("had what it needed");
     }
+
     let has_failed = |node: u32| {
         error
             .nodes()
@@ -150,6 +159,7 @@ fn is_out_of_reach(case: &Case<'_>, error: &QuorumError, verdict: &mut Verdict) 
     {
         violates("gave up too early");
     }
+
     let replied: BTreeSet<_> =
         case.runs.iter().filter(|run| run.completed.is_some()).map(|run| run.node).collect();
     if !case.call.is_one_way() && replied.len() < error.replies() {
@@ -157,9 +167,10 @@ fn is_out_of_reach(case: &Case<'_>, error: &QuorumError, verdict: &mut Verdict) 
     }
 }
 
-/// A call does not wait until its deadline for a reply on a stream that its client has long replaced.
+/// Checks that a call does not wait until its deadline for a reply on a stream that the client has already
+/// replaced.
 fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
-    // After a GOAWAY or during a shutdown, an old stream rightly lives on beside the new one.
+    // After a GOAWAY or during a shutdown, the old stream legitimately stays open alongside the new one.
     let swarm = &case.plan.swarm;
     let streams_overlap = swarm.has(Feature::GoAway) || swarm.has(Feature::Shutdown);
     let is_sent_again = case.call.may_repeat() || case.call.options.retry.is_some() || has_attempts(case);
@@ -168,10 +179,11 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
     else {
         return;
     };
-    // A caller that does not poll learns of the deadline first.
+    // A caller that stops polling sees the deadline first.
     if case.call.caller != Caller::Waits || matches!(case.call.kind, CallKind::StreamingQuorumCall) {
         return;
     }
+
     for run in &case.runs {
         let Some(Told::Failed(error)) = case.called.nodes.get(&run.node) else { continue };
         // An upload gives a node that it leaves behind the same kind of error, but before it has its result.
@@ -192,11 +204,13 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
     }
 }
 
-/// A handler gets the deadline of its call, later only by the time that the request was on its way.
+/// Checks that the handler's deadline matches the call's, extended by no more than the request's transit
+/// time.
 fn deadline_travels(case: &Case<'_>, run: &Run, verdict: &mut Verdict) {
     if case.call.is_one_way() || has_attempts(case) || case.call.kind == CallKind::Each {
         return;
     }
+
     let is_right = match (case.call.timeout(), run.deadline) {
         (None, None) => true,
         (Some(timeout), Some(deadline)) => (case.started.time + timeout
@@ -213,9 +227,9 @@ fn deadline_travels(case: &Case<'_>, run: &Run, verdict: &mut Verdict) {
     }
 }
 
-/// Handlers that still run when their caller drops the call are told so.
+/// Checks that running handlers are notified when the caller drops the call.
 fn cancellation_travels(case: &Case<'_>, dropped: Moment, verdict: &mut Verdict) {
-    // A call that has its quorum leaves the other handlers alone.
+    // A call that has reached its quorum does not cancel the remaining handlers.
     let needs_all = match case.call.shape {
         Shape::Rpc { .. } | Shape::Upload { .. } | Shape::Stream { .. } => true,
         _ => case.call.rule() == Some(Rule::All),
@@ -223,6 +237,7 @@ fn cancellation_travels(case: &Case<'_>, dropped: Moment, verdict: &mut Verdict)
     if !case.called.was_dropped || !needs_all || case.call.is_uncancellable {
         return;
     }
+
     let due = dropped.time + CANCELLATION;
     for run in &case.runs {
         sim::count("a handler learned of a cancellation", run.cancelled.is_some().into());

@@ -1,7 +1,7 @@
-//! G4 and G8 for uncancellable calls: only their own deadline ends their requests.
+//! Checks G4 and G8 for uncancellable calls: only the call's own deadline can end its requests.
 //!
-//! `effects` checks that their errors deny no request that arrives, `order` that they keep their place, and `missed` that each
-//! unconfirmed request is counted.
+//! Other modules cover the rest. `effects` checks that errors never rule out a request that was delivered,
+//! `order` checks that requests stay in order, and `missed` checks that every unconfirmed request is counted.
 
 use gorums::testing::sim;
 
@@ -23,16 +23,19 @@ pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut
         sim::count("an uncancellable request ran after its call was dropped", case.called.was_dropped.into());
         sim::count("an uncancellable request was resent after its call had ended", is_resent.into());
     }
+
     // A broken stream also cancels handlers and loses requests.
     if !case.plan.is_prompt() {
         return;
     }
+
     for run in &case.runs {
         if run.cancelled.is_some_and(|at| at + SLACK < deadline(case)) {
             let how = format_args!("was cancelled at node {} at {:?}", run.node, run.cancelled);
             case.violates(verdict, "G8 an uncancellable request is not cancelled", how);
         }
     }
+
     for node in case.plan.nodes().filter(|node| case.call.may_reach(*node)) {
         if case.runs_at(node).next().is_none() && !may_be_lost(case, node, cases, load) {
             let how = format_args!("never reached node {node}");
@@ -41,15 +44,18 @@ pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut
     }
 }
 
-/// Whether the request can have met a limit, or expired while it waited for its turn.
+/// Returns whether the request could have hit a limit, or expired while waiting for its turn.
 fn may_be_lost(case: &Case<'_>, node: u32, cases: &[Case<'_>], load: &Load<'_>) -> bool {
     let (call, limits) = (case.call, &case.plan.swarm.limits);
-    // `errors` checks the causes of failures that the caller has seen.
+
+    // The `errors` module checks the cause of any failure that the caller observed.
     let was_refused =
         matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if !error.is_ambiguous());
+
     let is_too_long = call.size + call.options.metadata_size + ENVELOPE > limits.message()
         || call.options.metadata_size + ENVELOPE > limits.metadata;
-    // Handlers that were still busy shortly before the deadline can have made the node drop the request.
+
+    // If handlers were still busy shortly before the deadline, the node may have dropped the request.
     let can_have_expired = call.timeout().is_some_and(|timeout| {
         let mut runs = cases.iter().flat_map(|other| other.runs_at(node));
         let is_busy = |run: &crate::record::Run| {
@@ -57,9 +63,11 @@ fn may_be_lost(case: &Case<'_>, node: u32, cases: &[Case<'_>], load: &Load<'_>) 
         };
         timeout < crate::SECOND || runs.any(is_busy)
     });
+
     let earlier = cases
         .iter()
         .filter(|other| other.started.time <= case.called.ended.map_or(deadline(case), |at| at.time));
+
     was_refused && !is_cancelled(case, node)
         || is_too_long
         || can_have_expired

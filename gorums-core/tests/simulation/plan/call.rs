@@ -1,4 +1,4 @@
-//! One call of a program: what its caller does, and what its handlers do.
+//! Describes a single call in a program: how its caller and its handlers behave.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{ENVELOPE, Feature, REQUEST_MEMORY, Swarm};
 use crate::draw::{chance, millis, number, one_of};
 use crate::{KIB, MIB, SECOND};
 
-/// The most bytes that a stream or an upload carries: more than any window or queue holds by default.
+/// The maximum size of a stream or upload. It exceeds the default size of every window and queue.
 const MAX_TRANSFER: usize = 24 * MIB;
 
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct Call {
     pub shape: Shape,
     pub is_idempotent: bool,
     pub is_uncancellable: bool,
-    /// The bytes in each request.
+    /// The size of each request, in bytes.
     pub size: usize,
     pub options: Options,
     pub caller: Caller,
@@ -34,7 +34,8 @@ pub enum Shape {
     Rpc {
         node: u32,
         fails_over: bool,
-        /// The error of a node names the node whose id is so much higher. That wraps around to no hint, and passes an unknown id.
+        /// The offset that is added to a failing node's id to compute the hint. The sum wraps around, so the
+        /// hint can also be an unknown id, or absent.
         hint_step: Option<u32>,
     },
     Unicast {
@@ -58,7 +59,8 @@ pub enum Shape {
     Correctable {
         level: usize,
     },
-    /// On one node or on all. The caller drops it after `read` replies, if there are so many.
+    /// A streaming call to one node or to all nodes. The caller drops it after `read` replies, unless it ends
+    /// first.
     Stream {
         node: Option<u32>,
         updates: usize,
@@ -96,23 +98,24 @@ pub enum Then {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Interceptor {
-    /// Sends this node no request.
+    /// Sends no request to the given node.
     Skip(u32),
     InspectReplies,
 }
 
-/// The requests of an upload.
+/// Describes the chunks that an upload sends.
 #[derive(Clone, Copy, Debug)]
 pub struct Source {
     pub chunks: usize,
     pub pause: Duration,
-    /// One longer pause, like that between two files. It comes before the chunks that are too long, or else in the middle.
+    /// A single longer pause, such as one between two files. It precedes the oversized chunks if there are
+    /// any, and otherwise falls in the middle of the upload.
     pub gap: Duration,
-    /// The chunks from this one on are too long for the server.
+    /// The index of the first chunk that exceeds the server's size limit. All later chunks exceed it too.
     pub too_long_from: Option<usize>,
-    /// It ends with an error.
+    /// Whether the source ends with an error.
     pub breaks: bool,
-    /// Each node gets its own chunks.
+    /// Whether each node receives different chunks.
     pub is_scattered: bool,
     pub patience: Option<Duration>,
 }
@@ -120,9 +123,9 @@ pub struct Source {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     pub timeout: Timeout,
-    /// The number of the call travels in its metadata, so that its request can be empty.
+    /// Whether the call number is sent in the metadata, which allows the request to be empty.
     pub has_metadata: bool,
-    /// The bytes of padding in its metadata.
+    /// The size of the padding in the metadata, in bytes.
     pub metadata_size: usize,
     pub waits_for_ready: bool,
     pub is_essential: bool,
@@ -144,7 +147,7 @@ pub enum Timeout {
 pub struct Retries {
     pub attempts: u32,
     pub attempt_timeout: Option<Duration>,
-    /// Without rounds, failovers and staged calls ignore their retries.
+    /// Whether to enable rounds. Without them, failovers and staged calls ignore the retry policy.
     pub has_rounds: bool,
 }
 
@@ -152,7 +155,8 @@ pub struct Retries {
 pub enum Caller {
     Waits,
     DropsAfter(Duration),
-    /// Keeps the call, but does not poll it between these times after its start.
+    /// Keeps the call alive, but does not poll it between the two times, which are relative to the start of
+    /// the call.
     Stalls(Duration, Duration),
 }
 
@@ -160,14 +164,15 @@ pub enum Caller {
 #[allow(clippy::struct_excessive_bools, reason = "they are drawn one by one")]
 pub struct Handler {
     pub releases: bool,
-    /// It holds the lock of its node while it works.
+    /// Whether the handler holds its node's lock while it works.
     pub locks: bool,
-    /// How long it works, or how long it needs for each chunk or update.
+    /// How long the handler spends on a request, or on each chunk or update.
     pub pause: Duration,
-    /// How long it takes to reply after it has stopped reading an upload.
+    /// The delay between the end of reading an upload and the reply.
     pub flush: Duration,
     pub outcome: Outcome,
-    /// It stops when its call is cancelled. A streaming handler then returns `Ok`, as the guide's does.
+    /// Whether the handler stops when its call is cancelled. A streaming handler then returns `Ok`, like the
+    /// example in the guide.
     pub heeds_cancellation: bool,
     pub nested: Option<Nested>,
     pub calls_back: bool,
@@ -177,11 +182,11 @@ pub struct Handler {
 /// The quorum call that a handler makes.
 #[derive(Clone, Copy, Debug)]
 pub enum Nested {
-    /// To all nodes, which answer at once.
+    /// Calls all nodes, which reply immediately.
     Ping,
-    /// To all members, whose handlers call all members again.
+    /// Calls all members, whose handlers in turn call all members.
     Relay,
-    /// To the members, over the connections that they have opened.
+    /// Calls the members over their inbound connections.
     Peers,
 }
 
@@ -190,7 +195,7 @@ pub enum Outcome {
     #[default]
     Succeeds,
     Refuses,
-    /// Refuses the first request at each node with a transient error.
+    /// Rejects the first request at each node with a transient error.
     IsBusyOnce,
     Panics,
 }
@@ -208,20 +213,25 @@ impl Call {
         };
         let shape = Shape::draw(swarm, kind, size, handler.reply_size);
         let mut options = Options::draw(swarm, shape);
-        // Rounds need nodes that refuse, as in an election.
+
+        // Further rounds only happen if nodes reject requests, as they do during an election.
         if shape.is_staged() && options.retry.is_some() && chance(0.5) {
             handler.outcome = one_of(&[Outcome::Refuses, Outcome::IsBusyOnce]);
         }
-        // Two such uploads can each hold the lock or the place that the other needs at another node. Only a deadline ends that.
+
+        // Two quorum uploads can deadlock if each holds a lock or handler slot that the other needs on a
+        // different node. Only a deadline breaks the cycle.
         let is_exclusive = handler.locks || swarm.limits.handlers_per_method.is_some();
         if is_exclusive && kind == CallKind::QuorumUpload && options.timeout == Timeout::Never {
             options.timeout = Timeout::Default;
         }
-        // `each` repeats its function whether or not that is safe.
+
+        // `each` retries its function even if that is unsafe, so treat the call as idempotent.
         let is_idempotent = chance(0.5) || kind == CallKind::Each && options.retry.is_some();
         let is_uncancellable = matches!(kind, CallKind::Rpc | CallKind::QuorumCall)
             && !shape.is_staged()
             && swarm.uses(Feature::Uncancellable, 0.5);
+
         Self {
             client,
             kind,
@@ -236,7 +246,8 @@ impl Call {
         }
     }
 
-    /// Equal calls that together exceed the window of a stream, the queue, or the limit of handlers.
+    /// Generates identical calls that together exceed a stream's window, the queue limit or the handler
+    /// limit.
     pub fn draw_burst(swarm: &Swarm, client: usize) -> Vec<Self> {
         let mut call = Self::draw(swarm, client);
         call.handler.reply_size = 0;
@@ -246,7 +257,8 @@ impl Call {
         {
             *parts = (*parts).min(2);
         }
-        // Otherwise the burst would keep its nodes busy for minutes.
+
+        // Keep the handlers short, or the burst would occupy the nodes for minutes.
         call.handler.pause = call.handler.pause.min(SECOND / 20);
         (call.handler.nested, call.handler.flush, call.options.retry) = (None, Duration::ZERO, None);
         let count = if chance(if swarm.limits.handlers == DEFAULT_HANDLER_LIMIT { 0.03 } else { 0.4 }) {
@@ -254,14 +266,14 @@ impl Call {
             (call.handler.releases, call.handler.locks, call.handler.calls_back) = (true, false, false);
             swarm.limits.handlers + number(1..=30)
         } else {
-            // Requests that wait for their turn are what fills a window.
+            // A window only fills up if requests have to wait for their turn.
             (call.size, call.handler.releases) = (MIB.min(swarm.limits.message() - KIB), false);
             one_of(&[6, 6, 6, 18]) * if call.size < MIB { 12 } else { 1 }
         };
         vec![call; count]
     }
 
-    /// The time that the call has, if it has a deadline.
+    /// Returns the call's timeout, or `None` if it has no deadline.
     pub fn timeout(&self) -> Option<Duration> {
         match self.options.timeout {
             Timeout::Default => Some(self.default_timeout),
@@ -281,13 +293,13 @@ impl Call {
         }
     }
 
-    /// The most padding in one of its requests or chunks.
+    /// Returns the size of the largest padding in any of the call's requests or chunks.
     pub fn longest_request(&self, swarm: &Swarm) -> usize {
         let has_too_long = self.source().is_some_and(|source| source.too_long_from.is_some());
         if has_too_long { self.size.max(swarm.limits.server_message + 1) } else { self.size }
     }
 
-    /// The most bytes that one attempt sends to one node, before compression.
+    /// Returns the maximum number of bytes that one attempt sends to one node, before compression.
     pub fn request_bytes(&self, swarm: &Swarm) -> usize {
         let chunks = self.source().map_or(1, |source| source.chunks);
         let too_long_from = self.source().and_then(|source| source.too_long_from);
@@ -298,29 +310,29 @@ impl Call {
             + self.options.metadata_size
     }
 
-    /// The most memory that a node holds for one attempt, without throttling.
+    /// Returns the maximum memory that a node uses for one attempt, assuming no throttling.
     pub fn memory(&self, swarm: &Swarm) -> usize {
         let replies = if let Shape::Stream { updates, .. } = self.shape { updates } else { 1 };
         self.request_bytes(swarm) + replies * (self.handler.reply_size + ENVELOPE) + REQUEST_MEMORY
     }
 
-    /// Whether gorums may send its request again although it may have taken effect.
+    /// Returns whether gorums may resend a request that might already have taken effect.
     pub fn may_repeat(&self) -> bool {
         self.is_idempotent && matches!(self.kind, CallKind::Rpc | CallKind::QuorumCall | CallKind::Each)
     }
 
-    /// Whether it asks some nodes only later, or not at all.
+    /// Returns whether the call delays or skips its requests to some nodes.
     pub fn is_staged(&self) -> bool {
         self.shape.is_staged()
     }
 
-    /// How often it may ask one node, apart from sending a request again after a broken connection.
+    /// Returns the maximum number of attempts per node, not counting resends after a broken connection.
     pub fn attempts(&self) -> usize {
         let retries = self.options.retry.filter(|retries| retries.has_rounds || !self.is_staged());
         retries.map_or(1, |retries| retries.attempts as usize)
     }
 
-    /// Whether G1 promises it a place among the other calls of its client.
+    /// Returns whether G1 guarantees this call's order relative to the client's other calls.
     pub fn is_ordered(&self) -> bool {
         !self.is_staged() && self.options.retry.is_none() && self.kind != CallKind::Each
     }
@@ -336,7 +348,8 @@ impl Call {
         }
     }
 
-    /// The rule that its success has met, if it waits for replies.
+    /// Returns the rule that the call must satisfy to succeed, or `None` if it does not wait for a quorum of
+    /// replies.
     pub fn rule(&self) -> Option<Rule> {
         match self.shape {
             Shape::Rpc { .. } | Shape::Upload { .. } => Some(Rule::First),
@@ -377,6 +390,7 @@ impl Shape {
         let (terminal, is_staged) = (Terminal::draw(swarm), swarm.uses(Feature::Stages, 0.3));
         let wait = one_of(&[Wait::UntilSent, Wait::UntilQueued, Wait::Never]);
         let parts = |size: usize| one_of(&[0, 1, 3, 8, 8, 30, 60]).min(MAX_TRANSFER / size.max(1));
+
         match kind {
             CallKind::Rpc => {
                 let hint_step =
@@ -428,7 +442,8 @@ impl Source {
     fn draw(swarm: &Swarm, chunks: usize) -> Self {
         Self {
             chunks,
-            // With pauses below a round trip, chunks are on their way whenever something happens at the node.
+            // Pauses shorter than a round trip ensure that chunks are in flight whenever something happens on
+            // the node.
             pause: one_of(&[Duration::ZERO, millis(1..=8), millis(1..=120)]),
             gap: if chance(0.6) { millis(50..=400) } else { Duration::ZERO },
             too_long_from: swarm
@@ -445,6 +460,7 @@ impl Options {
     fn draw(swarm: &Swarm, shape: Shape) -> Self {
         let has_one_reply = matches!(shape, Shape::Rpc { .. } | Shape::Quorum { .. } | Shape::Each { .. });
         let mut options = Self::default();
+
         for option in &swarm.options {
             match option {
                 CallOption::Timeout => {
@@ -490,12 +506,14 @@ impl Handler {
             () if swarm.uses(Feature::PanickingHandlers, 0.05) => Outcome::Panics,
             () => Outcome::Succeeds,
         };
+
         let longest_pause = one_of(&[20, 20, 120, 400]);
         let nested = if swarm.has(Feature::Members) {
             one_of(&[Nested::Ping, Nested::Relay, Nested::Peers])
         } else {
             Nested::Ping
         };
+
         Self {
             releases: swarm.uses(Feature::Release, 0.5),
             locks: swarm.uses(Feature::Lock, 0.9),

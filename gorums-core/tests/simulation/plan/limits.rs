@@ -1,4 +1,4 @@
-//! The settings of the builders: which simulation draws each, and the values that a seed of `mixed` gives them.
+//! Builder settings: which simulation covers each one, and the values that `mixed` generates for them.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -11,20 +11,21 @@ use super::Feature;
 use crate::draw::{chance, millis, number, one_of};
 use crate::{KIB, MIB, MS, SECOND};
 
-/// The default of `max_concurrent_requests`.
+/// The default value of `max_concurrent_requests`.
 pub const DEFAULT_HANDLER_LIMIT: usize = 1_024;
 const DEFAULT_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3));
-/// A connection that a fault has left without a stream ends within the default timeouts for handshakes and idleness.
+/// How long a connection can stay open after a fault leaves it without a stream, given the default handshake
+/// and idle timeouts.
 const LINGERING: Duration = Duration::from_secs(6);
 
-/// Where a setting is drawn.
+/// Specifies which simulation exercises a setting.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Drawn {
-    /// In `mixed`, whatever else the seed has.
+    /// Chosen by `mixed`, independently of the rest of the plan.
     Freely,
-    /// In `mixed`, always or with a [`Feature`].
+    /// Set by `mixed`, either always or when a [`Feature`] requires it.
     WithPlan,
-    /// In `committee`, which has TLS.
+    /// Chosen by `committee`, which uses TLS.
     InCommittee,
 }
 
@@ -34,7 +35,7 @@ pub trait Setting: Copy + Debug + 'static {
 
     fn drawn(self) -> Drawn;
 
-    /// The state that a sweep reaches when a builder has this setting.
+    /// Returns the name of the state that a sweep reaches when a builder uses this setting.
     fn state(self) -> String {
         format!("{}: {self:?}", Self::BUILDER)
     }
@@ -118,7 +119,7 @@ impl Setting for SystemSetting {
     }
 }
 
-/// The states that show that a sweep has drawn these settings.
+/// Returns the states that a sweep must reach to cover every setting in the given category.
 pub fn states(drawn: Drawn) -> Vec<String> {
     (ConfigurationSetting::all_drawn(drawn).map(Setting::state))
         .chain(ServerSetting::all_drawn(drawn).map(Setting::state))
@@ -126,14 +127,15 @@ pub fn states(drawn: Drawn) -> Vec<String> {
         .collect()
 }
 
-/// Counts the settings that gorums finds in a builder.
+/// Records that a builder used these settings.
 pub fn count(settings: &[impl Setting]) {
     for setting in settings {
         sim::reached(&setting.state());
     }
 }
 
-/// The settings of a seed, and the values in force. A setting that is not drawn has its documented default here.
+/// The settings that a seed enables, and the effective values. Any other setting has its documented default
+/// value.
 #[derive(Clone, Debug)]
 pub struct Limits {
     pub of_clients: Vec<ConfigurationSetting>,
@@ -149,7 +151,7 @@ pub struct Limits {
     pub client_message: usize,
     pub server_message: usize,
     pub metadata: usize,
-    /// For each stream.
+    /// The maximum number of concurrent requests per stream.
     pub handlers: usize,
     pub handlers_per_method: Option<usize>,
     pub requests_per_second: Option<usize>,
@@ -158,20 +160,23 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// A third of the seeds keep all defaults. The others change half of the settings, so that few bytes reach the limits.
+    /// Generates random limits. A third of the seeds keep all defaults. The rest change half of the settings,
+    /// so that even light traffic reaches the limits.
     pub fn draw(features: &[Feature]) -> Self {
         let share = one_of(&[0.0, 0.5, 0.5]);
         let of_clients: Vec<_> =
             ConfigurationSetting::all_drawn(Drawn::Freely).filter(|_| chance(share)).collect();
         let of_servers: Vec<_> = ServerSetting::all_drawn(Drawn::Freely).filter(|_| chance(share)).collect();
+
         let client = |setting| of_clients.contains(&setting);
         let server = |setting| of_servers.contains(&setting);
         let keepalive =
             |is_drawn| either(is_drawn, (millis(300..=1_000), millis(300..=500)), DEFAULT_KEEPALIVE);
         let backoff = Backoff { initial: millis(5..=100), max: millis(100..=800) };
-        // The two ends differ, so that each gets to refuse a message that the other has let pass.
+        // The two ends use different limits, so that each can reject a message that the other allowed.
         let (client_message, server_message) =
             either(features.contains(&Feature::TooLongMessages), (48 * KIB, 64 * KIB), (8 * MIB, 2 * MIB));
+
         Self {
             cluster: ClusterId::random(),
             timeout: either(client(ConfigurationSetting::Timeout), millis(500..=4_000), 5 * SECOND),
@@ -215,27 +220,28 @@ impl Limits {
         self.of_servers.contains(&setting)
     }
 
-    /// The longest message that both ends accept.
+    /// Returns the largest message size that both ends accept.
     pub fn message(&self) -> usize {
         self.client_message.min(self.server_message)
     }
 
-    /// How long it takes at most until a client notices a dead node.
+    /// Returns the maximum time that a client takes to detect a dead node.
     pub fn client_detection(&self) -> Duration {
         self.client_keepalive.0 + self.client_keepalive.1
     }
 
-    /// How long it takes at most until both ends have noticed a dead connection.
+    /// Returns the maximum time until both ends detect a dead connection.
     pub fn detection(&self) -> Duration {
         self.client_detection().max(self.server_keepalive.0 + self.server_keepalive.1)
     }
 
-    /// How long it takes at most, after the last fault, until a node is connected again and has answered.
+    /// Returns the maximum time from the last fault until a node has reconnected and replied.
     pub fn recovery(&self) -> Duration {
         let counts_connections = self.servers_have(ServerSetting::MaxConnections)
             || self.servers_have(ServerSetting::PeerConnections);
-        // The dead connection is noticed and gives up its place, a dial that was under way fails, and the next one follows the
-        // longest pause. Then come some round trips.
+
+        // In the worst case, the dead connection is detected and frees its slot, a dial in progress times
+        // out, and the next dial waits for the maximum backoff. A few round trips follow.
         self.detection()
             + either(counts_connections, LINGERING, Duration::ZERO)
             + self.connect_timeout

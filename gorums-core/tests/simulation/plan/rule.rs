@@ -1,4 +1,4 @@
-//! How a call on several nodes is decided.
+//! The rules that decide calls to multiple nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,16 +23,16 @@ pub enum Rule {
     All,
     Threshold(usize),
     Newest,
-    /// A quorum function that waits for so many replies.
+    /// A quorum function that waits for the given number of replies.
     Function(usize),
     Matching(usize),
     Agreement,
     Gather(System),
-    /// A majority, and so many replies.
+    /// Requires both a majority and the given number of replies.
     Both(usize),
-    /// All nodes, or so many.
+    /// Requires either all nodes or the given number of replies.
     Either(usize),
-    /// Node 1 and the others, each set with its own rule.
+    /// Applies one rule to node 1 and another to the remaining nodes.
     PerSet,
 }
 
@@ -62,6 +62,7 @@ impl Terminal {
             13 => Rule::PerSet,
             _ => Rule::Majority,
         };
+
         let grace = (swarm.has(Feature::Stragglers) && chance(0.2)).then(|| millis(0..=100));
         Self { rule, grace, reads_stragglers: swarm.uses(Feature::Stragglers, 0.5) }
     }
@@ -83,10 +84,11 @@ impl System {
 }
 
 impl Rule {
-    /// Whether successful replies of these nodes satisfy the rule.
+    /// Returns whether the rule is satisfied by the nodes for which `has_replied` is true.
     pub fn is_met(self, nodes: u32, has_replied: &dyn Fn(u32) -> bool) -> bool {
         let (size, count) = (nodes as usize, (1..=nodes).filter(|node| has_replied(*node)).count());
         let majority = Quorum::Majority.needed(size);
+
         match self {
             Self::First => count >= 1,
             Self::Majority | Self::Newest | Self::Agreement => count >= majority,
@@ -97,12 +99,12 @@ impl Rule {
             | Self::Either(needed) => count >= needed,
             Self::Both(needed) => count >= needed.max(majority),
             Self::Gather(system) => system.of(nodes).is_quorum(&ids(nodes), &|id| has_replied(id.get())),
-            // It succeeds even if all sets fail.
+            // `per_set` succeeds even if every set fails.
             Self::PerSet => true,
         }
     }
 
-    /// Whether its errors say how many replies it needs.
+    /// Returns whether the rule simply counts replies, in which case its errors report how many were needed.
     pub fn only_counts(self) -> bool {
         matches!(self, Self::First | Self::Majority | Self::All | Self::Threshold(_))
     }

@@ -1,4 +1,4 @@
-//! The calls that the twins make.
+//! The calls that are compared between the old and the fresh configuration.
 
 use std::error::Error;
 
@@ -15,7 +15,7 @@ pub enum Kind {
     Majority,
     All,
     Staged,
-    /// With a rule that does not just count.
+    /// A staged call whose rule does more than count replies.
     StagedMatching,
     Failover,
     Each,
@@ -57,7 +57,8 @@ impl Call {
         }
     }
 
-    /// Whether G12 promises this call the latency of a fresh configuration. A failover does not go back to a node that was slow.
+    /// Returns whether G12 guarantees that this call regains the latency of a fresh configuration. Failovers
+    /// are exempt, because they do not return to a node that was slow.
     pub fn regains_its_latency(self) -> bool {
         !matches!(self.kind, Kind::Failover)
     }
@@ -66,6 +67,7 @@ impl Call {
         let (Self { stage, millis, .. }, data) = (self, padding(self.bytes));
         let work = || nodes.work(millis, 0, data.clone());
         let each = || nodes.each(|node: Node| WorkNodeClient::work(&node, millis, 0, data.clone()));
+
         match self.kind {
             Kind::Majority => work().majority().await?,
             Kind::All => work().all().await?,

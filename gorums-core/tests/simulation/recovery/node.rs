@@ -1,4 +1,4 @@
-//! Nodes whose handlers can fall ill, and which demand a token.
+//! Nodes that require a token, and whose handlers can be made to misbehave.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -11,13 +11,13 @@ use tokio::time::sleep;
 
 use crate::MS;
 
-/// The key of the token in the metadata.
+/// The metadata key that carries the token.
 pub const TOKEN: &str = "token";
 const SLOW_HANDLER: Duration = Duration::from_millis(300);
 
 #[gorums_macros::service(package = "recovery")]
 pub trait Work {
-    /// The node with the id `follower` refuses the request.
+    /// Simulates work, except on the node whose id is `follower`, which rejects the request.
     #[quorumcall(concurrent)]
     async fn work(&self, millis: u64, follower: u32, data: Bytes) -> Result<(), Status>;
     #[multicast]
@@ -28,7 +28,7 @@ pub trait Work {
     async fn store(&self, chunks: Requests<Bytes>) -> Result<(), Status>;
 }
 
-/// A fault of a node's handlers, which leaves its connections healthy.
+/// A fault that affects a node's handlers but leaves its connections healthy.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Ailment {
     Slow,
@@ -99,6 +99,7 @@ impl Worker {
         while ailment() == Some(Ailment::Hangs) {
             sleep(100 * MS).await;
         }
+
         match ailment() {
             Some(Ailment::Fails) => return Err(Status::unavailable("the disk fails")),
             Some(Ailment::Slow) => sleep(SLOW_HANDLER).await,
