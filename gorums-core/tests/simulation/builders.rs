@@ -14,10 +14,10 @@ use tracing::Span;
 use crate::SECOND;
 use crate::draw::{chance, millis, number};
 use crate::messages::Work;
-use crate::plain::{Clerk, FrontServer};
+use crate::plain::{FrontServer, FrontService};
 use crate::plan::call::Outcome;
 use crate::plan::{BUSY, Feature, Plan, Route};
-use crate::record::Scene;
+use crate::record::Scenario;
 use crate::service::{REFUSALS, number_of};
 
 /// The metadata key that is set on each connection.
@@ -64,14 +64,15 @@ pub fn options(host: &Host, plan: &Plan) -> ConfigurationBuilder {
 }
 
 /// Returns a server builder with the plan's settings. The caller adds the main services.
-pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
-    let plan = &scene.plan;
-    let (limits, route) = (&plan.swarm.limits, plan.route(host.id().get()));
+pub fn server(host: &Host, scenario: &Arc<Scenario>) -> ServerBuilder {
+    let plan = &scenario.plan;
+    let limits = &plan.swarm.limits;
+    let route = plan.route(host.id().get());
 
     let set = |builder: ServerBuilder, setting: &ServerSetting| match setting {
         ServerSetting::Interceptor => {
-            let scene = scene.clone();
-            builder.interceptor(move |call, next| intercept(scene.clone(), call, next))
+            let scenario = scenario.clone();
+            builder.interceptor(move |call, next| intercept(scenario.clone(), call, next))
         }
         ServerSetting::MaxConcurrentHandlers => {
             let methods = plan.swarm.codec.methods().names().into_iter().chain(["simulation.Relay.Relay"]);
@@ -108,7 +109,7 @@ pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
             let is_like_tonic = host.id().get() % 2 == 1;
             let builder =
                 if is_like_tonic { builder.plain_grpc_like_tonic() } else { builder.plain_grpc(true) };
-            builder.add_service(FrontServer::new(Clerk(scene.clone())))
+            builder.add_service(FrontServer::new(FrontService(scenario.clone())))
         }
         other => panic!("{other:?} is drawn freely, so give it a value here"),
     };
@@ -118,14 +119,16 @@ pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
 
 /// Returns the maximum number of connections to a node, excluding dead ones left behind by faults.
 fn connections(plan: &Plan) -> usize {
-    let of_nodes = if plan.swarm.nodes_connect() { plan.routes.len() } else { 0 };
-    // One for calls, and one for raw bytes.
-    let of_bad_input = if plan.swarm.has(Feature::BadInput) { 2 } else { 0 };
-    plan.programs.len() + of_nodes + of_bad_input + usize::from(plan.plain_calls() > 0)
+    let from_nodes = if plan.swarm.nodes_connect() { plan.routes.len() } else { 0 };
+    // The sender of bad input uses one connection for calls and one for raw bytes.
+    let from_bad_input = if plan.swarm.has(Feature::BadInput) { 2 } else { 0 };
+    plan.programs.len() + from_nodes + from_bad_input + usize::from(plan.plain_calls() > 0)
 }
 
 fn peer_limits(plan: &Plan, route: Route) -> PeerLimits {
-    let (limits, mut peer) = (&plan.swarm.limits, PeerLimits::new());
+    let limits = &plan.swarm.limits;
+
+    let mut peer = PeerLimits::new();
     if let Some(requests) = limits.requests_per_second {
         peer = peer.requests_per_second(requests as u64);
     }
@@ -139,10 +142,10 @@ fn peer_limits(plan: &Plan, route: Route) -> PeerLimits {
 }
 
 /// Rejects one-way messages as the plan requires, because their handlers cannot return errors.
-async fn intercept(scene: Arc<Scene>, call: ServerCall, next: Next) -> Result<Reply, Status> {
+async fn intercept(scenario: Arc<Scenario>, call: ServerCall, next: Next) -> Result<Reply, Status> {
     if call.call_type().is_one_way() && call.context().grpc().is_none() {
         let number = number_of(call.metadata(), &call.message::<Work>()?);
-        if scene.plan.calls[number].handler.outcome == Outcome::Refuses {
+        if scenario.plan.calls[number].handler.outcome == Outcome::Refuses {
             sim::reached("an interceptor refused a one-way message");
             return Err(Status::new(REFUSALS[0], "told to refuse"));
         }

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::messages::{Done, LogMethods, Work, padding};
 use crate::plan::call::{Call, Caller, Interceptor, Retries, Shape, Source, Then, Timeout, Wait};
 use crate::plan::rule::{Rule, Terminal, ids};
-use crate::record::{CallResult, Called, Scene, Told};
+use crate::record::{CallRecord, CallResult, NodeResult, Scenario};
 use crate::service::{CALL_NUMBER, METADATA_PADDING};
 use crate::{MS, oracle};
 
@@ -25,7 +25,7 @@ use crate::{MS, oracle};
 macro_rules! decide {
     ($calling:ident, $call:expr, $terminal:expr) => {{
         let Terminal { rule, grace, reads_stragglers } = $terminal;
-        let nodes = $calling.scene.plan.swarm.nodes;
+        let nodes = $calling.scenario.plan.swarm.nodes;
 
         // `$replies` extracts the replies from the rule's output.
         macro_rules! finish {
@@ -107,26 +107,26 @@ fn call_of(done: &Done) -> u64 {
 
 /// A call in progress.
 #[derive(Clone)]
-pub struct Calling {
-    pub scene: Arc<Scene>,
+pub struct RunningCall {
+    pub scenario: Arc<Scenario>,
     pub nodes: Configuration,
     pub number: usize,
 }
 
-impl Calling {
+impl RunningCall {
     /// Runs the call until the caller is done with it. The call starts on the first poll.
     pub async fn run(self) {
         sim::note(format_args!("starts call {}: {:?}", self.number, self.call()));
         sim::reached(&format!("{:?}", self.call().kind));
-        let now = self.scene.record().now();
-        self.update(|called| called.started = Some(now));
+        let now = self.scenario.record().now();
+        self.update(|observed| observed.started = Some(now));
 
         let mut running = Box::pin(self.make());
         match self.call().caller {
             Caller::Waits => running.await,
             Caller::DropsAfter(after) => {
                 let was_dropped = timeout(after, running).await.is_err();
-                self.update(|called| called.was_dropped |= was_dropped);
+                self.update(|observed| observed.was_dropped |= was_dropped);
             }
             Caller::Stalls(from, until) => {
                 if timeout(from, &mut running).await.is_err() {
@@ -138,14 +138,18 @@ impl Calling {
         }
 
         sim::note(format_args!("is done with call {}", self.number));
-        let now = self.scene.record().now();
-        self.update(|called| called.ended = Some(now));
-        self.scene.record().read_missed(self.call().client, &self.nodes);
-        oracle::check_counters(&self.scene, &self.nodes, self.call().client);
+        let now = self.scenario.record().now();
+        self.update(|observed| observed.ended = Some(now));
+
+        self.scenario.record().read_missed(self.call().client, &self.nodes);
+        oracle::check_counters(&self.scenario, &self.nodes, self.call().client);
     }
 
     async fn make(&self) {
-        let (call, work, options, log) = (self.call(), self.work(), self.options(), self.methods());
+        let call = self.call();
+        let work = self.work();
+        let options = self.options();
+        let log = self.methods();
         let quorum_call = |work| {
             let described: gorums::QuorumCall<Work, Done> =
                 QuorumTarget::quorum_call(&self.nodes, self.quorum_method(), work);
@@ -188,7 +192,8 @@ impl Calling {
                 self.decided(result.map(unlisted));
             }
             Shape::Quorum { terminal, is_staged, interceptor } => {
-                let (mut described, this) = (quorum_call(work), self.clone());
+                let mut described = quorum_call(work);
+                let this = self.clone();
                 described = match interceptor {
                     None => described,
                     Some(Interceptor::Skip(skipped)) => {
@@ -228,8 +233,9 @@ impl Calling {
     }
 
     async fn follow_hints(&self, rpc: Rpc<Work, Done>, step: u32) {
-        let hint_of = |node: NodeId| NodeId::new((node.get() + step) % (self.scene.plan.swarm.nodes + 2));
-        let (mut answered, started) = (Vec::new(), sim::elapsed());
+        let hint_of = |node: NodeId| NodeId::new((node.get() + step) % (self.scenario.plan.swarm.nodes + 2));
+        let mut answered = Vec::new();
+        let started = sim::elapsed();
         let hint = |error: &NodeError| {
             // A request that cannot be encoded fails for every node without being sent.
             if !matches!(error.kind(), gorums::NodeErrorKind::Encode) {
@@ -245,7 +251,7 @@ impl Calling {
         let times = |node, answers: &[NodeId]| answers.iter().filter(|other| **other == node).count();
         // Without admission control there is no retry budget, so only the deadline can stop a non-idempotent
         // call from making all its rounds.
-        let has_all_rounds = !self.scene.plan.has_admission_control()
+        let has_all_rounds = !self.scenario.plan.has_admission_control()
             && !call.is_idempotent
             && call.timeout().is_none_or(|timeout| sim::elapsed() + oracle::SLACK < started + timeout);
         if let Err(error) = &result
@@ -254,7 +260,7 @@ impl Calling {
             && times(error.node(), &answered) != call.attempts()
         {
             let how = format_args!("call {} was answered by {answered:?}", self.number);
-            self.scene.violation("a failover makes all its rounds", how);
+            self.scenario.violation("a failover makes all its rounds", how);
         }
 
         for (position, &node) in answered.iter().enumerate().skip(1) {
@@ -266,7 +272,7 @@ impl Calling {
             let is_ignored = due.is_some_and(|due| due != node) && !call.is_idempotent;
             if is_ignored || times(node, earlier) >= call.attempts() {
                 let how = format_args!("call {} was answered by {answered:?}", self.number);
-                self.scene.violation("a failover follows hints, and asks each node once in a round", how);
+                self.scenario.violation("a failover follows hints, and asks each node once in a round", how);
             }
             sim::reached(if due == Some(node) { "a hint was followed" } else { "a hint was of no use" });
         }
@@ -275,7 +281,9 @@ impl Calling {
     }
 
     async fn upload(&self, source: Source, options: CallOptions, terminal: Terminal) {
-        let (method, chunks, ids) = (&self.methods().put, self.chunks(source), self.scene.plan.nodes());
+        let method = &self.methods().put;
+        let chunks = self.chunks(source);
+        let ids = self.scenario.plan.nodes();
 
         let upload: gorums::QuorumUpload<Done> = if source.is_scattered {
             let stripe =
@@ -302,7 +310,7 @@ impl Calling {
                 match &result {
                     Ok(done) => this.replied(node.id().get(), done),
                     Err(error) => {
-                        this.update(|called| called.step_errors.push((sim::elapsed(), error.clone())));
+                        this.update(|observed| observed.step_errors.push((sim::elapsed(), error.clone())));
                     }
                 }
                 result
@@ -324,13 +332,13 @@ impl Calling {
 
     async fn read_some(&self, mut replies: Replies<Done>, read: usize, then: Then) {
         for _ in 0..read {
-            replies.next().await.into_iter().for_each(|reply| self.told(reply));
+            replies.next().await.into_iter().for_each(|reply| self.record_reply(reply));
         }
 
         match then {
             Then::Threshold(needed) => self.decided(replies.threshold(needed).await.map(one)),
             Then::Detach => replies.detach().await,
-            Then::Drop => self.update(|called| called.was_dropped = true),
+            Then::Drop => self.update(|observed| observed.was_dropped = true),
         }
     }
 
@@ -340,39 +348,41 @@ impl Calling {
             let Some(reply) = updates.next().await else { return self.set_result(CallResult::StreamEnded) };
 
             if let Ok(done) = &reply.result {
-                let (part, mut expected) = (done.part as usize, 0);
-                self.update(|called| {
-                    expected = called.updates.insert(reply.node.get(), part + 1).unwrap_or(0);
+                let part = done.part as usize;
+                let mut expected = 0;
+                self.update(|observed| {
+                    expected = observed.updates.insert(reply.node.get(), part + 1).unwrap_or(0);
                 });
                 if part < expected || part > expected && !may_skip {
                     let how = format!(
                         "call {}: update {part} of node {} came as {expected}",
                         self.number, reply.node
                     );
-                    self.scene.violation("G1 order of updates", how);
+                    self.scenario.violation("G1 order of updates", how);
                 }
             }
 
-            self.told(reply);
+            self.record_reply(reply);
             if !pause.is_zero() {
                 sleep(pause).await;
             }
         }
 
-        self.update(|called| called.was_dropped = true);
+        self.update(|observed| observed.was_dropped = true);
     }
 
     async fn read_stragglers(&self, stragglers: impl Stream<Item = NodeReply<Done>>) {
         let mut stragglers = std::pin::pin!(stragglers);
         while let Some(reply) = stragglers.next().await {
             sim::reached("a straggler was read");
-            self.told(reply);
+            self.record_reply(reply);
         }
     }
 
     fn chunks(&self, source: Source) -> impl Stream<Item = Result<Work, std::io::Error>> + Send + use<> {
-        let (call, size) = (self.number as u64, self.call().size);
-        let too_long = self.scene.plan.swarm.limits.server_message + 1;
+        let call = self.number as u64;
+        let size = self.call().size;
+        let too_long = self.scenario.plan.swarm.limits.server_message + 1;
         let chunk = move |part: usize| async move {
             let is_after_gap = part == source.too_long_from.unwrap_or(source.chunks / 2);
             let pause = source.pause + if is_after_gap { source.gap } else { Duration::ZERO };
@@ -386,7 +396,7 @@ impl Calling {
 
         let end = source.breaks.then(|| Err(std::io::Error::other("the file cannot be read")));
         let this = self.clone();
-        let note = move |_: &_| this.update(|called| called.chunks_offered.push(sim::elapsed()));
+        let note = move |_: &_| this.update(|observed| observed.chunks_offered.push(sim::elapsed()));
         stream::iter(0..source.chunks).then(chunk).inspect(note).chain(stream::iter(end))
     }
 
@@ -473,7 +483,7 @@ impl Calling {
         }
     }
 
-    fn told(&self, reply: NodeReply<Done>) {
+    fn record_reply(&self, reply: NodeReply<Done>) {
         match reply.result {
             Ok(done) => self.replied(reply.node.get(), &done),
             Err(error) => self.failed(&error),
@@ -482,43 +492,45 @@ impl Calling {
 
     fn replied(&self, node: u32, done: &Done) {
         if done.node != node {
-            self.scene.violation(
+            self.scenario.violation(
                 "G10 the right server",
                 format_args!("node {node} has the reply of {}", done.node),
             );
         }
         if done.call as usize != self.number {
-            self.scene.violation(
+            self.scenario.violation(
                 "I1 the right call",
                 format_args!("call {} has a reply to {}", self.number, done.call),
             );
         }
         if done.padding != padding(self.call().handler.reply_size) {
-            self.scene.violation(oracle::NOT_EQUAL, format_args!("a reply to call {}", self.number));
+            self.scenario.violation(oracle::NOT_EQUAL, format_args!("a reply to call {}", self.number));
         }
 
-        self.update(|called| drop(called.nodes.insert(node, Told::Replied)));
+        self.update(|observed| drop(observed.nodes.insert(node, NodeResult::Replied)));
     }
 
     fn failed(&self, error: &NodeError) {
-        self.update(|called| drop(called.nodes.insert(error.node().get(), Told::Failed(error.clone()))));
+        self.update(|observed| {
+            observed.nodes.insert(error.node().get(), NodeResult::Failed(error.clone()));
+        });
     }
 
     fn set_result(&self, result: CallResult) {
-        let now = self.scene.record().now();
-        self.update(|called| called.result = Some((now, result)));
+        let now = self.scenario.record().now();
+        self.update(|observed| observed.result = Some((now, result)));
     }
 
-    fn update(&self, change: impl FnOnce(&mut Called)) {
-        change(&mut self.scene.record().calls[self.number]);
+    fn update(&self, change: impl FnOnce(&mut CallRecord)) {
+        change(&mut self.scenario.record().calls[self.number]);
     }
 
     fn call(&self) -> &Call {
-        &self.scene.plan.calls[self.number]
+        &self.scenario.plan.calls[self.number]
     }
 
     fn methods(&self) -> &'static LogMethods {
-        self.scene.plan.swarm.codec.methods()
+        self.scenario.plan.swarm.codec.methods()
     }
 
     fn quorum_method(&self) -> &'static gorums::Method<Work, Done> {

@@ -13,18 +13,18 @@ use gorums::{Configuration, NodeError, NodeErrorKind, NodeState, QuorumError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::caller::Calling;
+use crate::caller::RunningCall;
 use crate::nested::{Pong, ProbeClient, ProbeNodeClient, ProbeServer};
 use crate::oracle::{LIMIT_IGNORED, STUCK, is_exhausted};
 use crate::plan::{BUSY, Feature, Route, limits};
-use crate::record::{Miss, Probe, Scene, parse_stream_name};
+use crate::record::{Miss, Probe, Scenario, parse_stream_name};
 use crate::{MS, SECOND, builders};
 
 /// The order key for probes. Planned calls never use it.
 const PROBE_KEY: u8 = 7;
 /// A timeout longer than all of a plan's handlers combined. Anything that is still waiting after this long is
 /// stuck.
-pub const PATIENCE: Duration = Duration::from_secs(900);
+pub const STUCK_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long a configuration's tasks may take to exit after the drain timeout.
 const CLOSING: Duration = Duration::from_millis(200);
 /// If a node never replies to a successful call, the miss is counted 2 s after the deadline, or slightly
@@ -32,21 +32,21 @@ const CLOSING: Duration = Duration::from_millis(200);
 const COUNTING_AFTER_DEADLINE: Duration = Duration::from_secs(3);
 /// The maximum time until a miss is counted, given that planned calls have timeouts of at most 5 s.
 const COUNTING: Duration = Duration::from_secs(5).saturating_add(COUNTING_AFTER_DEADLINE);
-const UNHEARD_CONNECTION: &str = "the last connection is heard of";
+const MISSED_NOTIFICATION: &str = "the last connection is heard of";
 
 struct Client {
-    scene: Arc<Scene>,
+    scenario: Arc<Scenario>,
     index: usize,
     nodes: Configuration,
 }
 
-pub async fn run(host: &Host, scene: &Arc<Scene>, index: usize) -> sim::Result {
-    let mut builder = builders::configuration(host, &scene.plan);
-    if scene.plan.swarm.has(Feature::CallsBack) {
+pub async fn run(host: &Host, scenario: &Arc<Scenario>, index: usize) -> sim::Result {
+    let mut builder = builders::configuration(host, &scenario.plan);
+    if scenario.plan.swarm.has(Feature::CallsBack) {
         builder = builder.serve_callbacks(ProbeServer::new(Pong));
     }
     limits::count(&ConfigurationSetting::of(&builder));
-    let client = Client { scene: scene.clone(), index, nodes: builder.connect_lazy()? };
+    let client = Client { scenario: scenario.clone(), index, nodes: builder.connect_lazy()? };
 
     let is_at_rest = tokio::select! {
         biased;
@@ -66,13 +66,13 @@ impl Client {
     /// something is stuck.
     async fn work(&self) -> bool {
         let probing = async {
-            if self.scene.plan.is_calm {
+            if self.scenario.plan.is_calm {
                 self.probe_independence().await;
             } else {
                 self.probe_progress().await;
             }
         };
-        let (Ok(ended), ()) = join(timeout(PATIENCE, self.run_program()), probing).await else {
+        let (Ok(ended), ()) = join(timeout(STUCK_TIMEOUT, self.run_program()), probing).await else {
             self.violation(STUCK, "its calls have not ended");
             return false;
         };
@@ -90,11 +90,12 @@ impl Client {
     /// Runs the program, and returns the time at which its last call ended.
     async fn run_program(&self) -> Duration {
         let mut background = JoinSet::new();
-        for step in &self.scene.plan.programs[self.index] {
+        for step in &self.scenario.plan.programs[self.index] {
             sleep(step.pause).await;
             let mut awaited = JoinSet::new();
             for number in step.calls.clone() {
-                let calling = Calling { scene: self.scene.clone(), nodes: self.nodes.clone(), number };
+                let calling =
+                    RunningCall { scenario: self.scenario.clone(), nodes: self.nodes.clone(), number };
                 let mut running = Box::pin(tokio::task::unconstrained(calling.run()));
                 // Poll the call immediately, so that calls start in program order.
                 if poll_immediate(&mut running).await.is_none() {
@@ -111,9 +112,10 @@ impl Client {
 
         // `each` functions keep running in tasks, and slower nodes still receive the rest of an upload.
         let outlives_caller = |kind: &CallKind| matches!(kind, CallKind::Each | CallKind::QuorumUpload);
-        let probes =
-            usize::from(sim::elapsed() <= self.scene.plan.healed() + self.scene.plan.swarm.limits.recovery());
-        if !self.scene.plan.swarm.kinds.iter().any(outlives_caller) && self.nodes.pending() > probes {
+        let probes = usize::from(
+            sim::elapsed() <= self.scenario.plan.healed() + self.scenario.plan.swarm.limits.recovery(),
+        );
+        if !self.scenario.plan.swarm.kinds.iter().any(outlives_caller) && self.nodes.pending() > probes {
             self.violation("G4 entries end with their calls", &format!("{} are left", self.nodes.pending()));
         }
 
@@ -124,7 +126,7 @@ impl Client {
     async fn watch_missed(&self) -> Infallible {
         loop {
             sleep(if sim::elapsed() < BUSY + COUNTING { 250 * MS } else { SECOND }).await;
-            self.scene.record().read_missed(self.index, &self.nodes);
+            self.scenario.record().read_missed(self.index, &self.nodes);
         }
     }
 
@@ -133,14 +135,14 @@ impl Client {
         let mut connections = self.nodes.new_connections();
         while let Some(id) = connections.next().await {
             let made = self.nodes.node(id).unwrap().stats().connections;
-            let before = self.scene.record().connections_heard_of.insert((self.index, id.get()), made);
+            let before = self.scenario.record().notified_connections.insert((self.index, id.get()), made);
             sim::count("a new connection was heard of", before.is_some_and(|before| before < made).into());
-            if self.scene.plan.swarm.has(Feature::SlowReaders) {
+            if self.scenario.plan.swarm.has(Feature::SlowReaders) {
                 sleep(200 * MS).await;
             }
         }
 
-        self.violation(UNHEARD_CONNECTION, "the notices have ended");
+        self.violation(MISSED_NOTIFICATION, "the notices have ended");
         std::future::pending().await
     }
 
@@ -159,7 +161,7 @@ impl Client {
     fn record_probe(&self, rule: &'static str, started: Duration, errors: &[NodeError]) {
         let probe =
             Probe { client: self.index, rule, time: started..=sim::elapsed(), errors: errors.to_vec() };
-        self.scene.record().probes.push(probe);
+        self.scenario.record().probes.push(probe);
     }
 
     /// Checks G2: calls with a different order key are answered promptly, regardless of what the planned
@@ -175,7 +177,8 @@ impl Client {
     /// Checks G2 and G7: while a minority is cut off, the client detects it and the majority makes progress.
     /// After the network heals, all nodes are reachable again.
     async fn probe_progress(&self) {
-        let (plan, limits) = (&self.scene.plan, &self.scene.plan.swarm.limits);
+        let plan = &self.scenario.plan;
+        let limits = &plan.swarm.limits;
 
         sleep_until(BUSY + MS).await;
         let ping =
@@ -195,14 +198,13 @@ impl Client {
         }
 
         if let Some((_, stragglers)) = progress {
-            for error in
-                stragglers.collect::<Vec<_>>().await.into_iter().filter_map(|reply| reply.result.err())
-            {
+            let replies = stragglers.collect::<Vec<_>>().await;
+            for error in replies.into_iter().filter_map(|reply| reply.result.err()) {
                 // If the request was sent, its reply may still arrive in time to confirm it.
                 let time = sim::elapsed()..=sim::elapsed() + COUNTING;
                 let miss = Miss { call: None, is_certain: !error.is_ambiguous(), time };
-                let mut record = self.scene.record();
-                record.missed.entry((self.index, error.node().get())).or_default().of_probe = Some(miss);
+                let mut record = self.scenario.record();
+                record.missed.entry((self.index, error.node().get())).or_default().probe_miss = Some(miss);
             }
         }
 
@@ -213,16 +215,17 @@ impl Client {
     /// Returns whether every node drains its requests for every order key. Probes that are rejected by a
     /// limit or by admission control are retried.
     async fn all_nodes_answer(&self) -> bool {
-        let own = self.scene.plan.calls.iter().filter(|call| call.client == self.index);
-        let until = sim::elapsed() + PATIENCE;
+        let own_calls = self.scenario.plan.calls.iter().filter(|call| call.client == self.index);
+        let until = sim::elapsed() + STUCK_TIMEOUT;
         let is_refused =
             |error: &NodeError| is_exhausted(error) || matches!(error.kind(), NodeErrorKind::Overloaded);
 
-        for key in own.map(|call| call.options.order_key).collect::<BTreeSet<_>>() {
+        for key in own_calls.map(|call| call.options.order_key).collect::<BTreeSet<_>>() {
             for node in &self.nodes {
                 let stream = loop {
                     let ping = ProbeNodeClient::ping(node, ()).order_key(key).wait_for_ready(true);
-                    let (started, result) = (sim::elapsed(), ping.timeout(PATIENCE).await);
+                    let started = sim::elapsed();
+                    let result = ping.timeout(STUCK_TIMEOUT).await;
                     self.record_probe(STUCK, started, result.clone().err().as_slice());
 
                     match result {
@@ -234,7 +237,7 @@ impl Client {
                         }
                     }
                 };
-                self.scene.record().last_streams.insert((self.index, key, node.id().get()), stream);
+                self.scenario.record().last_streams.insert((self.index, key, node.id().get()), stream);
             }
         }
         true
@@ -243,7 +246,7 @@ impl Client {
     /// Checks that an order key beyond `max_streams` is rejected instead of hanging, and that the other keys
     /// keep working.
     async fn probe_stream_limit(&self) {
-        let plan = &self.scene.plan;
+        let plan = &self.scenario.plan;
         let is_limited = plan.is_steady() && plan.swarm.limits.servers_have(ServerSetting::MaxStreams);
         let Some(node) = plan.nodes().find(|node| is_limited && !plan.route(*node).hides_addresses()) else {
             return;
@@ -252,7 +255,7 @@ impl Client {
         let ping = async |key| {
             let ping = ProbeNodeClient::ping(self.nodes.node(node).unwrap(), ()).order_key(key);
             let started = sim::elapsed();
-            let error = ping.wait_for_ready(false).timeout(PATIENCE).await.err();
+            let error = ping.wait_for_ready(false).timeout(STUCK_TIMEOUT).await.err();
             self.record_probe(STUCK, started, &[]);
             error.filter(|error| !is_exhausted(error))
         };
@@ -276,14 +279,14 @@ impl Client {
 
     /// Waits for the handlers of this client's calls to finish. Returns `false` if they are stuck.
     async fn handlers_end(&self) -> bool {
-        let plan = &self.scene.plan;
+        let plan = &self.scenario.plan;
         let is_busy = || {
             let is_own = |call: usize| plan.calls[call].client == self.index;
-            self.scene.record().runs.iter().any(|run| run.ended.is_none() && is_own(run.call))
+            self.scenario.record().runs.iter().any(|run| run.ended.is_none() && is_own(run.call))
         };
 
         let start = Instant::now();
-        while (is_busy() || self.nodes.pending() > 0) && start.elapsed() < PATIENCE {
+        while (is_busy() || self.nodes.pending() > 0) && start.elapsed() < STUCK_TIMEOUT {
             sleep(SECOND).await;
         }
 
@@ -296,18 +299,23 @@ impl Client {
 
     /// Checks that nothing has leaked, and that the configuration closes in bounded time (G4, G6 and I7).
     async fn check_nothing_is_left(&self) {
-        let plan = &self.scene.plan;
-        self.scene.record().read_missed(self.index, &self.nodes);
+        let plan = &self.scenario.plan;
+        self.scenario.record().read_missed(self.index, &self.nodes);
 
         for node in &self.nodes {
-            let (id, stats) = (node.id().get(), node.stats());
+            let id = node.id().get();
+            let stats = node.stats();
             if stats.pending > 0 || stats.queue.queued > 0 || stats.queue.queued_bytes > 0 {
                 self.violation("G4 nothing is left", &format!("node {id} has {stats:?}"));
             }
-            self.scene.record().missed.entry((self.index, id)).or_default().is_final = true;
-            let heard = self.scene.record().connections_heard_of.get(&(self.index, id)).copied();
-            if node.is_connected() && heard != Some(stats.connections) {
-                self.violation(UNHEARD_CONNECTION, &format!("{heard:?} for node {id}, which has {stats:?}"));
+            self.scenario.record().missed.entry((self.index, id)).or_default().is_final = true;
+
+            let notified = self.scenario.record().notified_connections.get(&(self.index, id)).copied();
+            if node.is_connected() && notified != Some(stats.connections) {
+                self.violation(
+                    MISSED_NOTIFICATION,
+                    &format!("{notified:?} for node {id}, which has {stats:?}"),
+                );
             }
 
             sim::count("a node was connected to again", (stats.connections > 1).into());
@@ -332,7 +340,7 @@ impl Client {
     }
 
     fn violation(&self, rule: &'static str, how: &str) {
-        self.scene.violation(rule, format_args!("client{}: {how}", self.index));
+        self.scenario.violation(rule, format_args!("client{}: {how}", self.index));
     }
 }
 

@@ -31,7 +31,7 @@ const LIMIT: Duration = Duration::from_secs(6);
 /// How long a connection can be silent before it is considered dead.
 const SILENCE: Duration = Duration::from_millis(200);
 /// The route number for callbacks. Lower numbers are order keys.
-const BACK: u8 = 2;
+const CALLBACK: u8 = 2;
 /// The per-peer rate limit, in runs that enable limits.
 const REQUESTS_PER_SECOND: u64 = 20;
 const RARE_STATES: [&str; 7] = [
@@ -104,7 +104,7 @@ struct Voter {
 
 #[test]
 #[ignore = "slow: takes seconds"]
-fn only_current_members_that_are_not_banned_are_handled() {
+fn only_current_unbanned_members_are_served() {
     let report = simulation().seeds(2).run(script);
     let states = [RARE_STATES.map(String::from).into(), limits::states(Drawn::InCommittee)].concat();
     Reach { from_seeds: 60, states: &states, at_least: 10, rules: &[] }.check(&report);
@@ -112,7 +112,7 @@ fn only_current_members_that_are_not_banned_are_handled() {
 
 #[test]
 #[ignore = "slow: takes seconds"]
-fn the_same_seed_draws_the_same_committees() {
+fn same_seed_reproduces_the_same_committees() {
     simulation().seeds(1).check_repeats().run(script);
 }
 
@@ -125,7 +125,8 @@ fn draw_key() -> PrivateKey {
 }
 
 async fn script(sim: Sim) {
-    let (keys, has_faults) = (NODES.map(|id| (id, draw_key())).into(), chance(0.5));
+    let keys = NODES.map(|id| (id, draw_key())).into();
+    let has_faults = chance(0.5);
     let run = Run {
         members: NODES.into(),
         keys,
@@ -162,7 +163,7 @@ async fn script(sim: Sim) {
     hosts.iter().for_each(Host::start);
     run.lock().unwrap().is_healed = true;
     while run.lock().map(|run| run.recovered.len() < run.members.len()).unwrap() {
-        assert!(sim::elapsed() < LIMIT, "only {:?} have reached all members", run.lock().unwrap().recovered);
+        assert!(sim::elapsed() < LIMIT, "only {:?} reached all members", run.lock().unwrap().recovered);
         sleep(50 * MS).await;
     }
 
@@ -172,7 +173,7 @@ async fn script(sim: Sim) {
     sim.join_clients().await;
 
     let run = run.lock().unwrap();
-    assert_eq!(run.handled.intersection(&run.refused).next(), None, "a refused vote was handled");
+    assert_eq!(run.handled.intersection(&run.refused).next(), None, "a rejected vote was handled");
 }
 
 /// Checks that a client without a key is served if and only if the servers allow anonymous clients.
@@ -268,10 +269,10 @@ async fn serve(host: &Host, run: Arc<Mutex<Run>>) -> sim::Result {
                 // Ordering is not guaranteed between calls to a node's old and new addresses.
                 let new = voter.policy.lock().unwrap().committee.clone();
                 sequences.retain(|&(node, route): &(u32, u8), _| {
-                    route == BACK || old.address(node) == new.address(node)
+                    route == CALLBACK || old.address(node) == new.address(node)
                 });
             }
-            2 => voter.punish(&system),
+            2 => voter.ban_or_disconnect(&system),
             _ => voter.vote(&system, &mut sequences),
         }
 
@@ -303,8 +304,9 @@ impl Voter {
         Ok(())
     }
 
-    fn punish(&self, system: &System) {
-        let (peer, duration) = (NodeId::new(one_of(&OTHERS)).unwrap(), one_of(&[0, 10, 100, 500]) * MS);
+    fn ban_or_disconnect(&self, system: &System) {
+        let peer = NodeId::new(one_of(&OTHERS)).unwrap();
+        let duration = one_of(&[0, 10, 100, 500]) * MS;
         if chance(0.3) {
             return system.server().disconnect(peer);
         }
@@ -320,8 +322,10 @@ impl Voter {
 
     /// Sends a few votes to a random node over a random route.
     fn vote(&self, system: &System, sequences: &mut BTreeMap<(u32, u8), u64>) {
-        let (sender, target, route) = (system.id().get(), one_of(&NODES), one_of(&[0, 1, BACK]));
-        let nodes = if route == BACK { system.peers() } else { system.configuration().clone() };
+        let sender = system.id().get();
+        let target = one_of(&NODES);
+        let route = one_of(&[0, 1, CALLBACK]);
+        let nodes = if route == CALLBACK { system.peers() } else { system.configuration().clone() };
         let Some(node) = nodes.node(target).filter(|_| target != sender) else { return };
 
         for _ in 0..number(1..=4) {
@@ -335,7 +339,8 @@ impl Voter {
             };
 
             let is_steady = !run.has_faults && STEADY.contains(&sender) && STEADY.contains(&target);
-            let (node, Self { run, policy }) = (node.with_order_key(route), self.clone());
+            let node = node.with_order_key(route);
+            let Self { run, policy } = self.clone();
             // `bytes_per_second` may delay a vote between steady nodes, but must not make it fail.
             let options = CallOptions::new().timeout(if is_steady { LIMIT } else { SECOND });
 
@@ -350,9 +355,10 @@ impl Voter {
                     return sim::reached(if is_steady { "steady vote" } else { "vote" });
                 };
 
-                let (policy, mut run) = (policy.lock().unwrap(), run.lock().unwrap());
+                let policy = policy.lock().unwrap();
+                let mut run = run.lock().unwrap();
                 let is_excused = !is_steady || run.is_over_limit(sender, &error);
-                assert!(is_excused, "a change has disturbed two members that stay: {error:#}");
+                assert!(is_excused, "a change disrupted a vote between two unaffected members: {error:#}");
                 if !error.is_ambiguous() {
                     run.refused.insert(vote.number);
                 }
@@ -362,10 +368,11 @@ impl Voter {
     }
 
     fn check(&self, ctx: &ServerContext, vote: Vote) {
-        let (policy, mut run) = (self.policy.lock().unwrap(), self.run.lock().unwrap());
+        let policy = self.policy.lock().unwrap();
+        let mut run = self.run.lock().unwrap();
 
         let key = ctx.peer_certificates().unwrap().public_key().unwrap();
-        assert_eq!(policy.committee.key(vote.sender), Some(&key), "{vote:?} is from no current member");
+        assert_eq!(policy.committee.key(vote.sender), Some(&key), "{vote:?} is not from a current member");
         assert_eq!(ctx.sender(), NodeId::new(vote.sender).map(PeerId::Node));
 
         let is_banned = policy.banned_until.get(&vote.sender).is_some_and(|until| Instant::now() < *until);

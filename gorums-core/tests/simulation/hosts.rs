@@ -15,7 +15,7 @@ use crate::draw::{chance, millis, number};
 use crate::http2::Http2;
 use crate::nested::{Members, Pong, ProbeServer, RelayServer};
 use crate::plan::{BUSY, Feature, Route, limits};
-use crate::record::Scene;
+use crate::record::Scenario;
 use crate::resets::ResetFilter;
 use crate::service::Replica;
 use crate::{SECOND, builders};
@@ -31,23 +31,26 @@ pub struct NodeHosts {
 }
 
 impl NodeHosts {
-    pub fn start(sim: &Sim, scene: &Arc<Scene>, id: u32) -> Self {
-        let http2 = Http2 { keepalive: scene.plan.swarm.limits.server_keepalive, go_away: Arc::default() };
+    pub fn start(sim: &Sim, scenario: &Arc<Scenario>, id: u32) -> Self {
+        let http2 = Http2 { keepalive: scenario.plan.swarm.limits.server_keepalive, go_away: Arc::default() };
         let server = Rc::<RefCell<_>>::default();
 
         let node = {
-            let (scene, http2, server) = (scene.clone(), http2.clone(), server.clone());
+            let scenario = scenario.clone();
+            let http2 = http2.clone();
+            let server = server.clone();
             sim.node(id, async move |host| {
-                if scene.plan.swarm.has(Feature::Members) {
-                    Box::pin(serve_as_member(&host, &scene, http2.clone(), &server)).await
+                if scenario.plan.swarm.has(Feature::Members) {
+                    Box::pin(serve_as_member(&host, &scenario, http2.clone(), &server)).await
                 } else {
-                    Box::pin(serve(&host, &scene, http2.clone(), &server)).await
+                    Box::pin(serve(&host, &scenario, http2.clone(), &server)).await
                 }
             })
         };
 
-        let proxy = (scene.plan.route(id) == Route::Proxied).then(|| {
-            let (http2, address) = (http2.clone(), node.address());
+        let proxy = (scenario.plan.route(id) == Route::Proxied).then(|| {
+            let http2 = http2.clone();
+            let address = node.address();
             sim.host(format!("proxy{id}"), async move |host| http2.clone().proxy(&host, &address).await)
         });
 
@@ -61,11 +64,12 @@ impl NodeHosts {
 
 async fn serve(
     host: &Host,
-    scene: &Arc<Scene>,
+    scenario: &Arc<Scenario>,
     http2: Http2,
     handle: &RefCell<Option<ServerHandle>>,
 ) -> sim::Result {
-    let (node, plan) = (host.id().get(), &scene.plan);
+    let node = host.id().get();
+    let plan = &scenario.plan;
 
     let peers = if chance(0.5) {
         let others = plan.addresses().filter(|(id, _)| *id != node);
@@ -75,8 +79,8 @@ async fn serve(
     };
     limits::count(&ConfigurationSetting::of(&peers));
 
-    let replica = Replica::new(node, scene, peers.connect_lazy()?);
-    let server = builders::server(host, scene).add_service(replica).add_service(ProbeServer::new(Pong));
+    let replica = Replica::new(node, scenario, peers.connect_lazy()?);
+    let server = builders::server(host, scenario).add_service(replica).add_service(ProbeServer::new(Pong));
     limits::count(&ServerSetting::of(&server));
 
     if plan.route(node) == Route::Mounted {
@@ -92,12 +96,14 @@ async fn serve(
 
 async fn serve_as_member(
     host: &Host,
-    scene: &Arc<Scene>,
+    scenario: &Arc<Scenario>,
     http2: Http2,
     handle: &RefCell<Option<ServerHandle>>,
 ) -> sim::Result {
-    let (node, plan) = (host.id().get(), &scene.plan);
-    let server = builders::server(host, scene).add_service(ProbeServer::new(Pong));
+    let node = host.id().get();
+    let plan = &scenario.plan;
+
+    let server = builders::server(host, scenario).add_service(ProbeServer::new(Pong));
     limits::count(&ServerSetting::of(&server));
 
     let mut member = System::builder().own(node).node_map(plan.addresses());
@@ -117,7 +123,7 @@ async fn serve_as_member(
     handle.replace(Some(bound.server().clone()));
 
     let members = bound.configuration().clone();
-    let bound = bound.add_service(Replica::new(node, scene, members.clone()));
+    let bound = bound.add_service(Replica::new(node, scenario, members.clone()));
     let _system = bound.add_service(RelayServer::new(Members(members))).serve();
 
     match mounted {
@@ -128,16 +134,16 @@ async fn serve_as_member(
 
 /// Checks G9 by sending the nodes invalid input at every protocol layer. The oracle checks the other clients'
 /// calls as usual.
-pub async fn send_bad_input(host: &Host, scene: &Scene) -> sim::Result {
+pub async fn send_bad_input(host: &Host, scenario: &Scenario) -> sim::Result {
     /// A method whose requests do not decode as `Work` in any codec.
     static WRONG_TYPE: Method<Bytes, ()> = Method::prost("simulation.Log.Add", CallType::QuorumCall);
     static UNKNOWN: Method<Bytes, ()> = Method::prost("simulation.Log.Unknown", CallType::QuorumCall);
 
-    let nodes = builders::configuration(host, &scene.plan).connect_lazy()?;
+    let nodes = builders::configuration(host, &scenario.plan).connect_lazy()?;
     while sim::elapsed() < BUSY {
         sleep(millis(100..=800)).await;
         let noise: Bytes = (0..number(1..=300)).map(|_| number(0..=255) as u8).collect();
-        let node = scene.plan.address(number(1..=scene.plan.routes.len()) as u32);
+        let node = scenario.plan.address(number(1..=scenario.plan.routes.len()) as u32);
 
         match number(0..=3) {
             0 => drop(timeout(SECOND, send_raw(host, &node, noise)).await),
@@ -148,7 +154,8 @@ pub async fn send_bad_input(host: &Host, scene: &Scene) -> sim::Result {
                 let noise: Bytes = [&[0xff; 200][..], &noise].concat().into();
                 let method = if layer == 2 { &WRONG_TYPE } else { &UNKNOWN };
                 if QuorumTarget::quorum_call(&nodes, method, noise).timeout(SECOND).first().await.is_ok() {
-                    scene.violation("G9 bad input is refused", format_args!("{} succeeded", method.name()));
+                    scenario
+                        .violation("G9 bad input is refused", format_args!("{} succeeded", method.name()));
                 }
             }
         }

@@ -46,7 +46,9 @@ impl Http2 {
     pub async fn proxy(self, host: &Host, node: &str) -> sim::Result {
         let mut listener = host.listen();
         while let Some(connection) = listener.next().await {
-            let (this, client, dialling) = (self.clone(), connection?.into_io(), host.connect(node.into()));
+            let this = self.clone();
+            let client = connection?.into_io();
+            let dialling = host.connect(node.into());
 
             tokio::spawn(async move {
                 let Ok(Ok(backend)) = tokio::time::timeout(this.keepalive.1, dialling).await else { return };

@@ -30,7 +30,7 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// How long a connection can be silent before it is considered dead.
 const SILENCE: Duration = Duration::from_millis(50);
 /// The number of initial members, which are nodes 1 to 3.
-const FOUNDERS: u32 = 3;
+const INITIAL_MEMBERS: u32 = 3;
 const NODES: u32 = 6;
 const CLIENTS: u32 = 3;
 /// The number of administrators. Each runs in the same process as the client with the same number.
@@ -67,7 +67,7 @@ fn registers_stay_linearizable_while_their_members_change() {
 
 #[test]
 #[ignore = "slow: takes seconds"]
-fn the_same_seed_changes_the_same_members() {
+fn same_seed_reproduces_the_same_changes() {
     simulation().seeds(1).check_repeats().run(script);
 }
 
@@ -78,22 +78,21 @@ fn simulation() -> Simulation {
 async fn script(sim: Sim) {
     let writes =
         [(); 2].map(|()| one_of(&[WriteAs::Idempotent, WriteAs::AtMostOnce, WriteAs::Upload, WriteAs::Each]));
-    let (nodes, moved, keeps_old_ports, views, history, recovered) = Default::default();
-    let ports = std::array::from_fn(|_| Cell::new(FIRST_PORT));
     let shared = Rc::new(Shared {
-        nodes,
-        ports,
-        moved,
-        keeps_old_ports,
-        views,
-        history,
+        nodes: RefCell::default(),
+        ports: std::array::from_fn(|_| Cell::new(FIRST_PORT)),
+        moved: Cell::default(),
+        keeps_old_ports: Cell::default(),
+        views: Arc::default(),
+        history: History::default(),
         writes,
         has_one_writer: chance(0.5),
-        recovered,
+        recovered: Cell::default(),
     });
 
     for id in 1..=NODES {
-        let (own, disk) = (shared.clone(), Disk::default());
+        let own = shared.clone();
+        let disk = Disk::default();
         shared.nodes.borrow_mut().push(sim.node(id, async move |host| own.serve(&host, disk.clone()).await));
     }
     for number in 1..=CLIENTS {
@@ -128,7 +127,7 @@ async fn script(sim: Sim) {
         newest.is_some_and(|view| view.quorums(Quorum::Majority).is_quorum(&[], &|node| node != down));
     assert!(
         !has_quorum || shared.recovered.get() == CLIENTS,
-        "a quorum is connected, and a client does not succeed"
+        "a client failed to recover even though a quorum is connected"
     );
 
     // Without a quorum, the members cannot agree on the new address of a node that has moved.
@@ -139,20 +138,18 @@ async fn script(sim: Sim) {
     let mut verdict = Verdict::default();
     if let Err(error) = shared.history.check() {
         let bypasses_members = shared.writes.iter().any(|how| matches!(how, WriteAs::Upload | WriteAs::Each));
-        verdict.add(
-            if bypasses_members {
-                UNFENCED_WRITE
-            } else {
-                "an acknowledged write survives a change of members"
-            },
-            error,
-        );
+        let rule = if bypasses_members {
+            UNFENCED_WRITE
+        } else {
+            "an acknowledged write survives a change of members"
+        };
+        verdict.add(rule, error);
     }
     verdict.deliver(&sim);
 }
 
-fn founders() -> impl Iterator<Item = (u32, String)> {
-    (1..=FOUNDERS).map(|id| (id, format!("node{id}:{FIRST_PORT}")))
+fn initial_members() -> impl Iterator<Item = (u32, String)> {
+    (1..=INITIAL_MEMBERS).map(|id| (id, format!("node{id}:{FIRST_PORT}")))
 }
 
 impl Shared {
@@ -171,23 +168,24 @@ impl Shared {
     /// Returns whether `id` is the only initial member that has not moved. If it moved too, a caller that
     /// missed the moves would have no valid address left.
     fn is_last_seed(&self, id: u32) -> bool {
-        (1..=FOUNDERS).filter(|founder| self.port(*founder).get() == FIRST_PORT).eq([id])
+        (1..=INITIAL_MEMBERS).filter(|member| self.port(*member).get() == FIRST_PORT).eq([id])
     }
 
     /// Creates a `Members` handle for `host`, and checks that all hosts see the same view in each epoch.
     fn members(&self, host: &Host) -> sim::Result<Members> {
-        let builder = Configuration::builder().node_map(founders()).connector(host.clone());
+        let builder = Configuration::builder().node_map(initial_members()).connector(host.clone());
         let builder = builder.connect_timeout(SILENCE).keepalive(SILENCE, SILENCE).timeout(150 * MS);
         let members =
             Members::new(builder.backoff(Backoff { initial: 5 * MS, max: 50 * MS }).connect_lazy()?);
 
-        let (mut changes, views) = (members.changes(), self.views.clone());
+        let mut changes = members.changes();
+        let views = self.views.clone();
         tokio::spawn(async move {
             while let Some(view) = changes.next().await {
                 if view.epoch() > 0 {
                     let known =
                         views.lock().unwrap().entry(view.epoch()).or_insert_with(|| view.clone()).clone();
-                    assert_eq!(known, view, "two changes have won");
+                    assert_eq!(known, view, "two different views were chosen for one epoch");
                 }
             }
         });
@@ -197,7 +195,7 @@ impl Shared {
 
     async fn serve(&self, host: &Host, disk: Disk) -> sim::Result {
         let id = host.id().get();
-        let first = if id <= FOUNDERS { View::first(founders()) } else { View::default() };
+        let first = if id <= INITIAL_MEMBERS { View::first(initial_members()) } else { View::default() };
         let member = Member::open(id, self.members(host)?, SavedView(host.file("membership")), first)?;
         let server = Server::builder().keepalive(SILENCE, SILENCE).add_service(RegistersServer::new(disk));
         let server = server.add_service(member.transfer(register::transfer));
@@ -228,7 +226,8 @@ impl Shared {
             let key = number(0..=KEYS as usize - 1) as u32;
             let is_write = if self.has_one_writer { client == CLIENTS } else { chance(0.4) };
             let result = if is_write {
-                let (value, how) = (u64::from(client) * 10_000 + step, one_of(&self.writes));
+                let value = u64::from(client) * 10_000 + step;
+                let how = one_of(&self.writes);
                 let write = writer.write(&members, key, value, how, millis(0..=longest_pause));
                 self.history.record(Op::Write(key, value), write).await
             } else {
@@ -274,10 +273,12 @@ impl Shared {
 
     fn draw_change(&self, administrator: u32, view: &View, moved: Option<u32>) -> Option<Change> {
         let members: Vec<u32> = view.members().map(|(id, _)| id.get()).collect();
-        let (member, other) = (
-            one_of(&Some(members.clone()).filter(|all| !all.is_empty())?),
-            number(1..=NODES as usize) as u32,
-        );
+        if members.is_empty() {
+            return None;
+        }
+
+        let member = one_of(&members);
+        let other = number(1..=NODES as usize) as u32;
         match (moved, number(0..=7)) {
             (Some(id), _) => {
                 self.node(id).start();

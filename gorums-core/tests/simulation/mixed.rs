@@ -9,13 +9,13 @@ use gorums::testing::catalog::{CallKind, CallOption};
 use gorums::testing::sim::{self, FaultKind, Host, Nemesis, Sim, Simulation};
 use tokio::time::sleep;
 
-use crate::client::{self, PATIENCE, sleep_until};
+use crate::client::{self, STUCK_TIMEOUT, sleep_until};
 use crate::draw::{millis, number, one_of};
 use crate::hosts::{self, NodeHosts};
 use crate::messages::Codec;
 use crate::plan::limits::{self, Drawn};
 use crate::plan::{BUSY, Feature, NODE_KEYS, Plan, Route};
-use crate::record::Scene;
+use crate::record::Scenario;
 use crate::verdict::Reach;
 use crate::{SECOND, oracle, plain};
 
@@ -84,7 +84,7 @@ const RARE_STATES: &[&str] = &[
 ];
 
 fn simulation() -> Simulation {
-    Simulation::new().time_limit(4 * PATIENCE)
+    Simulation::new().time_limit(4 * STUCK_TIMEOUT)
 }
 
 #[test]
@@ -101,46 +101,46 @@ fn guarantees_hold_under_random_faults() {
 
 #[test]
 #[ignore = "slow: takes seconds"]
-fn a_seed_repeats_exactly() {
+fn same_seed_reproduces_the_same_run() {
     simulation().seeds(3).check_repeats().run(script);
 }
 
 async fn script(sim: Sim) {
-    let scene = Scene::new(Plan::draw());
-    let plan = &scene.plan;
+    let scenario = Scenario::new(Plan::draw());
+    let plan = &scenario.plan;
     sim::note(format_args!("calm: {}, {:?}, {:?}", plan.is_calm, plan.routes, plan.swarm));
     sim::reached(&format!("{:?}", plan.swarm.codec));
 
-    let nodes: Vec<_> = plan.nodes().map(|id| NodeHosts::start(&sim, &scene, id)).collect();
+    let nodes: Vec<_> = plan.nodes().map(|id| NodeHosts::start(&sim, &scenario, id)).collect();
     let clients: Vec<_> = (0..plan.programs.len())
         .map(|index| {
-            let scene = scene.clone();
-            sim.client(format!("client{index}"), async move |host| client::run(&host, &scene, index).await)
+            let scenario = scenario.clone();
+            sim.client(format!("client{index}"), async move |host| client::run(&host, &scenario, index).await)
         })
         .collect();
     if plan.swarm.has(Feature::BadInput) {
-        let scene = scene.clone();
-        sim.client("vandal", async move |host| hosts::send_bad_input(&host, &scene).await);
+        let scenario = scenario.clone();
+        sim.client("vandal", async move |host| hosts::send_bad_input(&host, &scenario).await);
     }
     if plan.plain_calls() > 0 {
-        let scene = scene.clone();
-        sim.client("tonic", async move |host| plain::run(&host, &scene).await);
+        let scenario = scenario.clone();
+        sim.client("tonic", async move |host| plain::run(&host, &scenario).await);
     }
 
     if !plan.is_calm {
-        break_things(&sim, &scene, &nodes, &clients).await;
+        inject_faults(&sim, &scenario, &nodes, &clients).await;
     }
     sim.join_clients().await;
 
-    check_servers_are_idle(&scene, &nodes).await;
-    oracle::judge(plan, &mut scene.record());
-    let verdict = std::mem::take(&mut scene.record().verdict);
+    check_servers_are_idle(&scenario, &nodes).await;
+    oracle::judge(plan, &mut scenario.record());
+    let verdict = std::mem::take(&mut scenario.record().verdict);
     verdict.deliver(&sim);
 }
 
 /// Injects random faults, then cuts off only a minority, and finally heals the network.
-async fn break_things(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts], clients: &[Host]) {
-    let plan = &scene.plan;
+async fn inject_faults(sim: &Sim, scenario: &Arc<Scenario>, nodes: &[NodeHosts], clients: &[Host]) {
+    let plan = &scenario.plan;
     if plan.swarm.has(Feature::SlowLink) {
         let slow = one_of(nodes);
         let traffic =
@@ -150,7 +150,7 @@ async fn break_things(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts], client
         }
     }
 
-    sim.nemesis(nemesis(sim, scene, nodes)).await;
+    sim.nemesis(nemesis(sim, scenario, nodes)).await;
     sim.heal();
     for node in nodes {
         node.all().for_each(Host::start);
@@ -169,8 +169,8 @@ async fn break_things(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts], client
     sim.heal();
 }
 
-fn nemesis(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts]) -> Nemesis {
-    let swarm = &scene.plan.swarm;
+fn nemesis(sim: &Sim, scenario: &Arc<Scenario>, nodes: &[NodeHosts]) -> Nemesis {
+    let swarm = &scenario.plan.swarm;
     // Client hosts are not targeted, so that the oracle knows when their calls must end. Their links can
     // still fail.
     let mut nemesis = Nemesis::during(BUSY).among(nodes.iter().flat_map(NodeHosts::all));
@@ -180,11 +180,12 @@ fn nemesis(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts]) -> Nemesis {
 
     let index = |host: &Host| host.id().get() as usize - 1;
     if swarm.has(Feature::SlowDisk) {
-        let (scene, extra) = (scene.clone(), millis(20..=600));
+        let scenario = scenario.clone();
+        let extra = millis(20..=600);
         nemesis = nemesis.custom("a slow disk", async move |host, lasts| {
-            scene.record().slow_disks.insert(host.id().get(), extra);
+            scenario.record().slow_disks.insert(host.id().get(), extra);
             sleep(lasts).await;
-            scene.record().slow_disks.remove(&host.id().get());
+            scenario.record().slow_disks.remove(&host.id().get());
         });
     }
     if swarm.has(Feature::GoAway) {
@@ -198,7 +199,8 @@ fn nemesis(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts]) -> Nemesis {
             .custom("a shutdown", async move |host, lasts| shut_down(&nodes[index(&host)], lasts).await);
     }
     if swarm.has(Feature::SwappedAddresses) {
-        let (sim, nodes) = (sim.clone(), nodes.to_vec());
+        let sim = sim.clone();
+        let nodes = nodes.to_vec();
         nemesis = nemesis.custom("swapped addresses", async move |host, lasts| {
             swap_addresses(&sim, [&host, &nodes[(index(&host) + 1) % nodes.len()].node], lasts).await;
         });
@@ -233,12 +235,13 @@ async fn swap_addresses(sim: &Sim, [first, second]: [&Host; 2], lasts: Duration)
 }
 
 /// Checks G4: once the clients have exited, the servers retain no state for them.
-async fn check_servers_are_idle(scene: &Scene, nodes: &[NodeHosts]) {
-    // Streams that broke unnoticed end by keepalive, and connections without a stream by the idle timeout.
-    let until = sim::elapsed() + scene.plan.swarm.limits.detection() + 12 * SECOND;
-    while let Some((node, stats)) = nodes.iter().find_map(|hosts| leftovers(&scene.plan, hosts)) {
+async fn check_servers_are_idle(scenario: &Scenario, nodes: &[NodeHosts]) {
+    // Keepalive closes streams that broke silently, and the idle timeout closes connections that have no
+    // streams.
+    let until = sim::elapsed() + scenario.plan.swarm.limits.detection() + 12 * SECOND;
+    while let Some((node, stats)) = nodes.iter().find_map(|hosts| leftovers(&scenario.plan, hosts)) {
         if sim::elapsed() >= until {
-            return scene.violation("G4 nothing is left", format_args!("{node} has {stats:?}"));
+            return scenario.violation("G4 nothing is left", format_args!("{node} has {stats:?}"));
         }
         sleep(SECOND / 2).await;
     }

@@ -10,14 +10,15 @@ use crate::SECOND;
 use crate::oracle::{BLOCKED_CALL_BACK, STUCK};
 use crate::plan::Plan;
 use crate::plan::call::Nested;
-use crate::record::{NestedFailure, Scene};
+use crate::record::{NestedFailure, Scenario};
 
 /// A generous upper bound on the latency of a callback or chunk, which takes one round trip when there are no
 /// faults.
-pub const PROMPT: Duration = Duration::from_secs(2);
-/// The time in which all relays of a plan get through one place, a round trip each. It is below the default timeout, because
-/// a nested call also ends with the call of its handler, which would hide a deadlock.
-const PATIENT: Duration = Duration::from_secs(4);
+pub const PROMPT_LIMIT: Duration = Duration::from_secs(2);
+/// Long enough for all of a plan's relays to pass through a single handler slot, at one round trip each. It
+/// is shorter than the default timeout, because a nested call also ends when its parent call does, which
+/// would hide a deadlock.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A violated rule and a description of the violation.
 pub type Violation = (&'static str, String);
@@ -66,16 +67,17 @@ impl Relay for Members {
 /// Makes a quorum call from a handler. If there are no faults, the call must not time out, and the oracle
 /// checks any other error.
 pub async fn call_nodes(
-    scene: &Scene,
+    scenario: &Scenario,
     ctx: &ServerContext,
     nodes: &Configuration,
     nested: Nested,
 ) -> Result<(), Violation> {
-    let (start, is_judged) = (sim::elapsed(), scene.plan.is_prompt());
+    let start = sim::elapsed();
+    let is_judged = scenario.plan.is_prompt();
     let timeout = match nested {
         _ if !is_judged => SECOND / 4,
-        Nested::Relay => PATIENT,
-        Nested::Ping | Nested::Peers => PROMPT,
+        Nested::Relay => RELAY_TIMEOUT,
+        Nested::Ping | Nested::Peers => PROMPT_LIMIT,
     };
 
     let result = match nested {
@@ -92,17 +94,25 @@ pub async fn call_nodes(
         if sim::elapsed() >= start + timeout {
             return Err((STUCK, format!("its nested call: {error:#}")));
         }
-        let (time, errors) = (start..=sim::elapsed(), error.nodes().to_vec());
-        scene.record().nested_failures.push(NestedFailure { call: nested, kind: error.kind(), time, errors });
+        let time = start..=sim::elapsed();
+        let errors = error.nodes().to_vec();
+        scenario.record().nested_failures.push(NestedFailure {
+            call: nested,
+            kind: error.kind(),
+            time,
+            errors,
+        });
     }
     Ok(())
 }
 
 pub async fn call_back(plan: &Plan, ctx: &ServerContext) -> Result<(), Violation> {
-    let (Some(caller), start) = (ctx.caller(), Instant::now()) else { return Ok(()) };
-    match ProbeNodeClient::ping(caller, ()).timeout(PROMPT).await {
+    let Some(caller) = ctx.caller() else { return Ok(()) };
+
+    let start = Instant::now();
+    match ProbeNodeClient::ping(caller, ()).timeout(PROMPT_LIMIT).await {
         Ok(_) => sim::reached("a call back succeeded"),
-        Err(error) if plan.is_prompt() && start.elapsed() >= PROMPT => {
+        Err(error) if plan.is_prompt() && start.elapsed() >= PROMPT_LIMIT => {
             return Err((BLOCKED_CALL_BACK, format!("its call back: {error}")));
         }
         Err(_) => {}

@@ -20,7 +20,7 @@ pub use self::limits::is_exhausted;
 pub use self::termination::SLACK;
 use crate::plan::Plan;
 use crate::plan::call::Call;
-use crate::record::{Called, Moment, Record, Run, Scene, Told};
+use crate::record::{CallRecord, Moment, NodeResult, Record, Run, Scenario};
 use crate::service::REFUSALS;
 use crate::verdict::Verdict;
 
@@ -51,17 +51,17 @@ struct Case<'a> {
     plan: &'a Plan,
     number: usize,
     call: &'a Call,
-    called: &'a Called,
+    observed: &'a CallRecord,
     started: Moment,
     runs: Vec<&'a Run>,
 }
 
 pub fn judge(plan: &Plan, record: &mut Record) {
     let mut verdict = std::mem::take(&mut record.verdict);
-    let case = |(number, called): (usize, _)| {
-        let called: &Called = called;
+    let case = |(number, observed): (usize, _)| {
+        let observed: &CallRecord = observed;
         let runs = record.runs_of(number).collect();
-        Some(Case { plan, number, call: &plan.calls[number], called, started: called.started?, runs })
+        Some(Case { plan, number, call: &plan.calls[number], observed, started: observed.started?, runs })
     };
     let cases: Vec<_> = record.calls.iter().enumerate().filter_map(case).collect();
 
@@ -74,7 +74,7 @@ pub fn judge(plan: &Plan, record: &mut Record) {
     }
 
     for case in &cases {
-        case.called.nodes.values().for_each(count_fate);
+        case.observed.nodes.values().for_each(count_result);
         termination::judge(case, &record.runs, &mut verdict);
         effects::judge(case, &mut verdict);
         failover::judge(case, &mut verdict);
@@ -98,39 +98,40 @@ impl Case<'_> {
 
     /// Returns the node errors that the caller observed.
     fn errors(&self) -> impl Iterator<Item = &NodeError> {
-        self.called.nodes.values().filter_map(|told| match told {
-            Told::Failed(error) => Some(error),
-            Told::Replied => None,
+        self.observed.nodes.values().filter_map(|result| match result {
+            NodeResult::Failed(error) => Some(error),
+            NodeResult::Replied => None,
         })
     }
 }
 
 /// Checks G6 whenever a call ends: the queue counters add up, and requests that no caller is waiting for stay
 /// within the queue limit.
-pub fn check_counters(scene: &Scene, nodes: &Configuration, client: usize) {
-    let plan = &scene.plan;
-    let own = || plan.calls.iter().enumerate().filter(|(_, call)| call.client == client);
+pub fn check_counters(scenario: &Scenario, nodes: &Configuration, client: usize) {
+    let plan = &scenario.plan;
+    let own_calls = || plan.calls.iter().enumerate().filter(|(_, call)| call.client == client);
     let is_waiting = |(number, call): (usize, &Call)| {
-        let called = &scene.record().calls[number];
-        // The functions of `each` wait in tasks.
-        called.started.is_some()
-            && (called.ended.is_none() || call.kind == gorums::testing::catalog::CallKind::Each)
+        let observed = &scenario.record().calls[number];
+        // `each` functions keep waiting in their own tasks after the call ends.
+        observed.started.is_some()
+            && (observed.ended.is_none() || call.kind == gorums::testing::catalog::CallKind::Each)
     };
-    let nobody_waits = !own().rev().any(is_waiting);
+    let is_client_idle = !own_calls().rev().any(is_waiting);
 
     for node in nodes {
         let queue = node.stats().queue;
         if queue.offered != queue.sent + queue.dropped + queue.failed + queue.queued {
-            scene.violation("G6 the counters add up", format_args!("{node} has {queue:?}"));
+            scenario.violation("G6 the counters add up", format_args!("{node} has {queue:?}"));
         }
 
-        if nobody_waits {
-            // Each order key has a queue, which takes one request even if that is larger than the limit.
-            let keys = own().map(|(_, call)| usize::from(call.options.order_key) + 1).max().unwrap_or(0);
-            let largest =
-                own().map(|(_, call)| call.size + call.options.metadata_size + crate::KIB).max().unwrap_or(0);
+        if is_client_idle {
+            // Each order key has its own queue, which always accepts one request, even if it exceeds the limit.
+            let keys =
+                own_calls().map(|(_, call)| usize::from(call.options.order_key) + 1).max().unwrap_or(0);
+            let sizes = own_calls().map(|(_, call)| call.size + call.options.metadata_size + crate::KIB);
+            let largest = sizes.max().unwrap_or(0);
             if queue.queued_bytes as usize > keys * (plan.swarm.limits.queue + largest) {
-                scene.violation("G6 queues are bounded", format_args!("{node} has {queue:?}"));
+                scenario.violation("G6 queues are bounded", format_args!("{node} has {queue:?}"));
             }
         }
     }
@@ -141,8 +142,8 @@ pub fn is_refusal(error: &NodeError) -> bool {
     error.status().is_some_and(|status| REFUSALS.contains(&status.code()))
 }
 
-fn count_fate(told: &Told) {
-    let Told::Failed(error) = told else { return sim::reached("a node replied") };
+fn count_result(result: &NodeResult) {
+    let NodeResult::Failed(error) = result else { return sim::reached("a node replied") };
     sim::reached(match error.kind() {
         NodeErrorKind::Status(_) if is_refusal(error) => "a handler said no",
         NodeErrorKind::Status(status) if status.code() == Code::OutOfRange => "a message was too long",

@@ -116,10 +116,10 @@ impl Board for Member {
 }
 
 impl Member {
-    fn check_token(&self, ctx: &ServerContext, of_caller: u64) {
+    fn check_token(&self, ctx: &ServerContext, caller_token: u64) {
         let seen = token_number(ctx.connection_metadata());
-        if seen < of_caller {
-            let how = format!("a handler has token {seen}, and its caller had {of_caller}");
+        if seen < caller_token {
+            let how = format!("a handler has token {seen}, and its caller had {caller_token}");
             self.run.lock().unwrap().verdict.add(LATEST_TOKEN, how);
         } else if seen > 0 {
             sim::reached(RENEWED);
@@ -128,7 +128,7 @@ impl Member {
 }
 
 #[test]
-fn the_own_node_is_a_node_like_the_others() {
+fn local_node_behaves_like_a_remote_node() {
     let report = Simulation::new().seeds(10).run(script);
 
     let mut states = Vec::from(Way::ALL.map(Way::state));
@@ -144,7 +144,8 @@ async fn script(sim: Sim) {
 
     let run = Arc::<Mutex<Run>>::default();
     let nodes = [1, 2, 3].map(|id| {
-        let (plan, run) = (plan.clone(), run.clone());
+        let plan = plan.clone();
+        let run = run.clone();
         sim.node(id, async move |host| run_member(&host, &plan, &run).await)
     });
     for other in &nodes[1..] {

@@ -23,10 +23,11 @@ use crate::{KIB, MIB, MS, SECOND};
 
 pub const SLOW_MINORITY: &str = "G2 a slow minority costs little";
 /// How long throughput is measured before the fault.
-const ALONE: Duration = Duration::from_secs(3);
-const BESIDE: Duration = Duration::from_secs(15);
-/// The share of the majority's pace that callers keep beside a node that they leave behind.
-const KEPT_PACE: f64 = 0.8;
+const BASELINE_PERIOD: Duration = Duration::from_secs(3);
+/// How long throughput is measured with a slow node.
+const DEGRADED_PERIOD: Duration = Duration::from_secs(15);
+/// The fraction of the baseline throughput that callers must keep while leaving a slow node behind.
+const MIN_THROUGHPUT_RATIO: f64 = 0.8;
 
 #[gorums_macros::service(package = "simulation")]
 trait Blocks {
@@ -99,15 +100,20 @@ impl Load {
 
     /// Writes to a majority, and returns the number of blocks written.
     async fn write(self, nodes: &Configuration) -> Result<usize, QuorumError> {
-        let (block, matching) = (padding(self.block), quorum::matching(nodes.len() / 2 + 1));
+        let block = padding(self.block);
+        let matching = quorum::matching(nodes.len() / 2 + 1);
 
         match (self.writes, self.uses_matching) {
             (Writes::Calls, false) => nodes.write(block).majority().await.map(|()| 1),
             (Writes::Calls, true) => nodes.write(block).decide(matching).await.map(|_| 1),
             (Writes::Uploads(count), uses_matching) => {
                 let upload = nodes.put(stream::repeat(block).take(count));
-                if uses_matching { upload.decide(matching).await.map(drop) } else { upload.majority().await }
-                    .map(|()| count)
+                let result = if uses_matching {
+                    upload.decide(matching).await.map(drop)
+                } else {
+                    upload.majority().await
+                };
+                result.map(|()| count)
             }
             (Writes::Each, _) => {
                 let write = |node: gorums::Node| BlocksNodeClient::write(&node, block.clone());
@@ -119,14 +125,15 @@ impl Load {
 
 #[test]
 #[ignore = "slow: takes seconds"]
-fn a_slow_minority_does_not_set_the_pace() {
+fn slow_minority_does_not_limit_throughput() {
     let report = Simulation::new().seeds(2).run(script);
     let states = ["a slow disk", "a slow link", "a hung node", "a node was left behind"];
     Reach { from_seeds: 30, states: &states, at_least: 1, rules: &[SLOW_MINORITY] }.check(&report);
 }
 
 async fn script(sim: Sim) {
-    let (load, size) = (Load::draw(), one_of(&[3, 3, 5]));
+    let load = Load::draw();
+    let size = one_of(&[3, 3, 5]);
 
     let disks: Vec<_> = (0..size).map(|_| Arc::new(AtomicU64::new(load.disk.as_millis() as u64))).collect();
     let add_node = |(id, disk): (u32, &Arc<AtomicU64>)| {
@@ -148,7 +155,7 @@ async fn script(sim: Sim) {
         let nodes = builder.short_pauses(load.short_pauses).connect().await?;
 
         let call = async || {
-            while sim::elapsed() < SECOND + ALONE + BESIDE {
+            while sim::elapsed() < SECOND + BASELINE_PERIOD + DEGRADED_PERIOD {
                 match load.write(&nodes).await {
                     Ok(blocks) => counted.set(counted.get() + blocks),
                     Err(_) => sleep(10 * MS).await,
@@ -160,14 +167,14 @@ async fn script(sim: Sim) {
         Ok(())
     });
 
-    let pace_during = async |time: Duration| {
+    let measure_throughput = async |time: Duration| {
         written.set(0);
         sleep(time).await;
         written.get() as f64 / time.as_secs_f64()
     };
     sleep(SECOND).await;
     // The disks limit throughput, so cap the baseline at their rate to remove measurement noise.
-    let alone = pace_during(ALONE).await.min(1.0 / load.disk.as_secs_f64());
+    let baseline = measure_throughput(BASELINE_PERIOD).await.min(1.0 / load.disk.as_secs_f64());
 
     // The G2 bound applies to a node that runs at less than half of the offered load with short pauses, or
     // less than a quarter without them.
@@ -183,11 +190,11 @@ async fn script(sim: Sim) {
     }
     sim::reached(fault);
 
-    let beside = pace_during(BESIDE).await;
+    let degraded = measure_throughput(DEGRADED_PERIOD).await;
     let mut verdict = Verdict::default();
-    if beside < KEPT_PACE * alone {
+    if degraded < MIN_THROUGHPUT_RATIO * baseline {
         let how = format!(
-            "{beside:.1} blocks a second in place of {alone:.1}, with {fault} ({slowdown} times), {load:?}"
+            "{degraded:.1} blocks a second in place of {baseline:.1}, with {fault} ({slowdown} times), {load:?}"
         );
         verdict.add(SLOW_MINORITY, how);
     }

@@ -18,7 +18,7 @@ use crate::draw::{chance, millis, number, one_of};
 use crate::messages::Refusal;
 use crate::oracle::{INCOMPLETE_STREAM, NOT_EQUAL, UNEXPLAINED};
 use crate::plan::BUSY;
-use crate::record::Scene;
+use crate::record::Scenario;
 use crate::resets::ResetFilter;
 use crate::{MS, SECOND};
 
@@ -28,7 +28,7 @@ const PARTS: u64 = 3;
 /// The time that each message takes.
 const PAUSE: Duration = Duration::from_millis(80);
 /// A timeout long enough for all calls to run sequentially.
-const PATIENT: Duration = Duration::from_secs(4);
+const LONG_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Default)]
 pub struct PlainCall {
@@ -49,9 +49,9 @@ pub trait Front {
     async fn store(&self, ctx: &ServerContext, chunks: Requests<u64>) -> Result<u64, Status>;
 }
 
-pub struct Clerk(pub Arc<Scene>);
+pub struct FrontService(pub Arc<Scenario>);
 
-impl Clerk {
+impl FrontService {
     async fn work(&self, ctx: &ServerContext, call: u64) -> Result<u64, Refusal> {
         self.0.record().plain_calls[call as usize].runs += 1;
         if self.0.record().plain_calls[call as usize].runs > 1 {
@@ -68,7 +68,7 @@ impl Clerk {
     }
 }
 
-impl Front for Clerk {
+impl Front for FrontService {
     async fn get(&self, ctx: &ServerContext, call: u64) -> Result<u64, Refusal> {
         self.work(ctx, call).await
     }
@@ -97,14 +97,14 @@ impl Front for Clerk {
     }
 }
 
-pub async fn run(host: &Host, scene: &Scene) -> sim::Result {
-    let node = number(1..=scene.plan.routes.len()) as u32;
-    let channel = tonic_client::channel(ResetFilter::connector(host), &scene.plan.address(node));
-    join_all((0..PLAIN_CALLS as u64).map(|call| call_and_judge(scene, &channel, call))).await;
+pub async fn run(host: &Host, scenario: &Scenario) -> sim::Result {
+    let node = number(1..=scenario.plan.routes.len()) as u32;
+    let channel = tonic_client::channel(ResetFilter::connector(host), &scenario.plan.address(node));
+    join_all((0..PLAIN_CALLS as u64).map(|call| call_and_judge(scenario, &channel, call))).await;
     Ok(())
 }
 
-async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
+async fn call_and_judge(scenario: &Scenario, channel: &Channel, call: u64) {
     sleep(millis(0..=BUSY.saturating_sub(SECOND).as_millis() as u64)).await;
     let (method, expected) = one_of(&[
         ("Get", vec![call]),
@@ -113,9 +113,11 @@ async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
         ("Store", vec![call]),
     ]);
     let is_refused = method != "Tell" && chance(0.25);
-    scene.record().plain_calls[call as usize].is_refused = is_refused;
-    let [deadline, patience] = [(); 2].map(|()| if chance(0.2) { millis(1..=300) } else { PATIENT });
-    let (path, start) = (format!("/simulation.Front/{method}"), sim::elapsed());
+    scenario.record().plain_calls[call as usize].is_refused = is_refused;
+
+    let [deadline, patience] = [(); 2].map(|()| if chance(0.2) { millis(1..=300) } else { LONG_TIMEOUT });
+    let path = format!("/simulation.Front/{method}");
+    let start = sim::elapsed();
     let mut request = Request::new(vec![call]);
     request.set_timeout(deadline);
 
@@ -131,9 +133,10 @@ async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
     };
     let result = timeout(patience, calling).await.unwrap_or_else(|_| Err(Status::cancelled("dropped")));
 
-    let violation = |rule| scene.violation(rule, format_args!("plain call {call} of {method}: {result:?}"));
-    let is_complete = scene.record().plain_calls[call as usize].is_complete;
-    let has_run = scene.record().plain_calls[call as usize].runs > 0;
+    let violation =
+        |rule| scenario.violation(rule, format_args!("plain call {call} of {method}: {result:?}"));
+    let is_complete = scenario.record().plain_calls[call as usize].is_complete;
+    let has_run = scenario.record().plain_calls[call as usize].runs > 0;
     match &result {
         Ok(replies) if *replies != expected => violation(INCOMPLETE_STREAM),
         Ok(_) if !is_complete => violation("G5 a reply needs a handler"),
@@ -145,14 +148,15 @@ async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
             }
         }
         Err(status) => {
-            let (plan, limit) = (&scene.plan, deadline.min(patience));
-            let is_late = limit < PATIENT && sim::elapsed() + MS >= start + limit;
+            let plan = &scenario.plan;
+            let limit = deadline.min(patience);
+            let is_late = limit < LONG_TIMEOUT && sim::elapsed() + MS >= start + limit;
             let is_limited =
                 status.code() == Code::ResourceExhausted && plan.swarm.limits.requests_per_second.is_some();
             // Neither tonic nor the simulated proxy retries a call that races with an idle connection being
             // closed.
-            let can_meet_end = plan.swarm.limits.servers_have(ServerSetting::IdleTimeout) && !has_run;
-            if plan.is_prompt() && !is_late && !is_limited && !can_meet_end {
+            let may_hit_idle_close = plan.swarm.limits.servers_have(ServerSetting::IdleTimeout) && !has_run;
+            if plan.is_prompt() && !is_late && !is_limited && !may_hit_idle_close {
                 violation(UNEXPLAINED);
             }
         }

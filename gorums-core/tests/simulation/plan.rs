@@ -193,7 +193,8 @@ impl Plan {
             features.retain(|feature| *feature != Feature::Members);
         }
 
-        let (nodes, limits) = (one_of(&[3, 3, 4, 5]), Limits::draw(&features));
+        let nodes = one_of(&[3, 3, 4, 5]);
+        let limits = Limits::draw(&features);
         let codec = if chance(0.5) { Codec::Prost } else { one_of(&Codec::ALL[1..]) };
 
         let mut parallel = subset(&codec.methods().names());
@@ -212,8 +213,8 @@ impl Plan {
         let routes = (0..nodes).map(route).collect();
 
         let first = number(1..=nodes as usize) as u32;
-        let broken = if is_calm { 0 } else { (nodes - 1) / 2 };
-        let minority = (first..first + broken).map(|node| node % nodes + 1).collect();
+        let minority_size = if is_calm { 0 } else { (nodes - 1) / 2 };
+        let minority = (first..first + minority_size).map(|node| node % nodes + 1).collect();
 
         let mut plan = Self {
             swarm,
@@ -273,8 +274,8 @@ impl Plan {
     /// Returns the maximum memory that a node charges for its streams. This includes streams from clients,
     /// from the sender of bad input, and to and from other nodes.
     pub fn stream_memory(&self) -> usize {
-        let of_nodes = if self.swarm.nodes_connect() { 2 * self.routes.len() } else { 0 };
-        (self.programs.len() + 1 + of_nodes) * usize::from(crate::builders::STREAMS) * STREAM_MEMORY
+        let node_peers = if self.swarm.nodes_connect() { 2 * self.routes.len() } else { 0 };
+        (self.programs.len() + 1 + node_peers) * usize::from(crate::builders::STREAMS) * STREAM_MEMORY
     }
 
     /// Returns the maximum number of nested requests that one node can receive, assuming that each handler
@@ -296,13 +297,15 @@ impl Plan {
     }
 
     fn draw_program(&mut self, client: usize) -> Vec<Step> {
-        let (mut steps, mut at) = (Vec::new(), Duration::ZERO);
+        let mut steps = Vec::new();
+        let mut elapsed = Duration::ZERO;
         let longest_pause = one_of(&[40, 200, 500]);
         let mut bursts = if self.swarm.has(Feature::Bursts) { 2 } else { 0 };
 
-        while at < BUSY && steps.len() < MAX_STEPS {
-            let (mut first, mut pause) = (self.calls.len(), millis(0..=longest_pause));
-            at += pause + 20 * MS;
+        while elapsed < BUSY && steps.len() < MAX_STEPS {
+            let mut first = self.calls.len();
+            let mut pause = millis(0..=longest_pause);
+            elapsed += pause + 20 * MS;
 
             if bursts > 0 && chance(0.15) {
                 bursts -= 1;
@@ -310,7 +313,8 @@ impl Plan {
                 self.calls.extend((0..4).map(|_| Call::draw(&self.swarm, client)));
                 steps.push(Step { pause, calls: first..self.calls.len(), waits: false });
 
-                (first, pause) = (self.calls.len(), millis(10..=60));
+                first = self.calls.len();
+                pause = millis(10..=60);
                 self.calls.extend(Call::draw_burst(&self.swarm, client));
             } else {
                 let count = if chance(0.7) { 1 } else { number(2..=6) };

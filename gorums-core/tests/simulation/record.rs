@@ -14,14 +14,14 @@ use crate::plan::call::Nested;
 use crate::verdict::Verdict;
 
 /// A plan and the record of its execution, shared by all hosts.
-pub struct Scene {
+pub struct Scenario {
     pub plan: Plan,
     record: Mutex<Record>,
 }
 
-impl Scene {
+impl Scenario {
     pub fn new(plan: Plan) -> Arc<Self> {
-        let calls = plan.calls.iter().map(|_| Called::default()).collect();
+        let calls = plan.calls.iter().map(|_| CallRecord::default()).collect();
         Arc::new(Self { plan, record: Mutex::new(Record { calls, ..Record::default() }) })
     }
 
@@ -38,7 +38,7 @@ impl Scene {
 #[derive(Default)]
 pub struct Record {
     /// What each caller observed, indexed by call number.
-    pub calls: Vec<Called>,
+    pub calls: Vec<CallRecord>,
     /// All handler runs, in the order in which they started.
     pub runs: Vec<Run>,
     pub plain_calls: [PlainCall; PLAIN_CALLS],
@@ -49,7 +49,7 @@ pub struct Record {
     /// The streams in use at the end of the run, keyed by client, order key and node.
     pub last_streams: BTreeMap<(usize, u8, u32), StreamName>,
     /// The connection count at the time of the latest new-connection notification, keyed by client and node.
-    pub connections_heard_of: BTreeMap<(usize, u32), u64>,
+    pub notified_connections: BTreeMap<(usize, u32), u64>,
     /// The nodes whose disks are currently slow, and the extra delay per unit of work.
     pub slow_disks: BTreeMap<u32, Duration>,
     pub verdict: Verdict,
@@ -66,8 +66,9 @@ impl Record {
     pub fn read_missed(&mut self, client: usize, nodes: &Configuration) {
         for node in nodes {
             let counter = self.missed.entry((client, node.id().get())).or_default();
-            let (count, now) = (node.stats().missed as usize, sim::elapsed());
-            assert!(count >= counter.rises.len(), "`missed` of {node} has fallen to {count}");
+            let count = node.stats().missed as usize;
+            let now = sim::elapsed();
+            assert!(count >= counter.rises.len(), "the `missed` counter of {node} decreased to {count}");
 
             counter.rises.resize(count, counter.read_at..=now);
             counter.read_at = now;
@@ -114,7 +115,7 @@ pub struct MissedCounter {
     read_at: Duration,
     /// Whether the counter has settled, with no outstanding requests left to count.
     pub is_final: bool,
-    pub of_probe: Option<Miss>,
+    pub probe_miss: Option<Miss>,
 }
 
 /// A request that may be counted as missed.
@@ -136,14 +137,14 @@ pub struct Moment {
 
 /// What the caller observed during a call.
 #[derive(Debug, Default)]
-pub struct Called {
+pub struct CallRecord {
     pub started: Option<Moment>,
     pub result: Option<(Moment, CallResult)>,
     /// The time at which the caller finished reading or dropped the call.
     pub ended: Option<Moment>,
     pub was_dropped: bool,
     /// The result that the caller received for each node.
-    pub nodes: BTreeMap<u32, Told>,
+    pub nodes: BTreeMap<u32, NodeResult>,
     /// The errors returned by the `each` function, with their timestamps.
     pub step_errors: Vec<(Duration, NodeError)>,
     /// The number of stream updates that the caller read from each node.
@@ -164,7 +165,7 @@ pub enum CallResult {
 }
 
 #[derive(Debug)]
-pub enum Told {
+pub enum NodeResult {
     Replied,
     Failed(NodeError),
 }

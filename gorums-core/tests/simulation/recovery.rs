@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::calls::Call;
-use self::node::{Ailment, Cluster, WorkClient};
+use self::node::{Cluster, HandlerFault, WorkClient};
 use crate::draw::{chance, millis, number, one_of};
 use crate::messages::padding;
 use crate::verdict::{Reach, Verdict};
@@ -84,11 +84,11 @@ enum Phase {
 }
 
 #[test]
-fn a_configuration_with_a_past_does_as_well_as_a_new_one() {
+fn recovered_configuration_performs_like_a_fresh_one() {
     let report = Simulation::new().seeds(4).latency(MS..=MS).time_limit(3_600 * SECOND).run(script);
 
     let mut states: Vec<_> = Call::KINDS.iter().map(|kind| format!("{kind:?}")).collect();
-    states.extend(Ailment::ALL.map(|ailment| format!("{ailment:?}")));
+    states.extend(HandlerFault::ALL.map(|fault| format!("{fault:?}")));
     states.extend(
         ["a token was renewed", "a renewal was refused", "a flood", "a node lagged"].map(String::from),
     );
@@ -102,9 +102,13 @@ async fn script(sim: Sim) {
     let cluster = Cluster::new(plan.distances.len());
     let nodes = cluster.start(&sim);
 
-    let (phase, verdict) = (Rc::new(Cell::new(Phase::Faults)), Rc::new(Cell::new(Verdict::default())));
+    let phase = Rc::new(Cell::new(Phase::Faults));
+    let verdict = Rc::new(Cell::new(Verdict::default()));
     let client = sim.client("client", {
-        let (plan, cluster, phase, verdict) = (plan.clone(), cluster.clone(), phase.clone(), verdict.clone());
+        let plan = plan.clone();
+        let cluster = cluster.clone();
+        let phase = phase.clone();
+        let verdict = verdict.clone();
         async move |host| {
             verdict.set(run_client(&host, &plan, &cluster, &phase).await?);
             Ok(())
@@ -161,11 +165,11 @@ fn keep_awake(node: &Host) {
 
 fn nemesis(cluster: &Arc<Cluster>, nodes: &[Host]) -> Nemesis {
     let nemesis = Nemesis::during(20 * SECOND).among(nodes).longest(15 * SECOND);
-    Ailment::ALL.into_iter().fold(nemesis, |nemesis, ailment| {
+    HandlerFault::ALL.into_iter().fold(nemesis, |nemesis, fault| {
         let cluster = cluster.clone();
-        nemesis.custom(format!("{ailment:?}"), async move |host, lasts| {
-            sim::reached(&format!("{ailment:?}"));
-            cluster.afflict(host.id(), ailment, lasts).await;
+        nemesis.custom(format!("{fault:?}"), async move |host, lasts| {
+            sim::reached(&format!("{fault:?}"));
+            cluster.inject(host.id(), fault, lasts).await;
         })
     })
 }
@@ -175,7 +179,8 @@ async fn flood(sim: &Sim, cluster: &Arc<Cluster>) {
     const TIME_PER_REQUEST: Duration = Duration::from_secs(2);
     sim::reached("a flood");
 
-    let (cluster, requests) = (cluster.clone(), one_of(&[60, 600]));
+    let cluster = cluster.clone();
+    let requests = one_of(&[60, 600]);
     let flooder = sim.client("flooder", async move |host| {
         let nodes = host.configuration().metadata(cluster.token()).connect_lazy()?;
         let call = async |number: u32| {
@@ -237,7 +242,8 @@ async fn run_client(
 
 async fn compare(call: Call, old: &Configuration, fresh: &Configuration, verdict: &mut Verdict) {
     sim::reached(&format!("{:?}", call.kind));
-    let (old, fresh) = (Observation::of(call, old).await, Observation::of(call, fresh).await);
+    let old = Observation::of(call, old).await;
+    let fresh = Observation::of(call, fresh).await;
 
     // Require both to succeed. They share the same servers, so if the servers had not recovered, they would
     // fail identically.
@@ -261,7 +267,10 @@ struct Observation {
 impl Observation {
     async fn of(call: Call, nodes: &Configuration) -> Self {
         let missed = || nodes.iter().map(|node| node.stats().missed).sum::<u64>();
-        let (missed_before, mut failures, mut latencies) = (missed(), Vec::new(), Vec::new());
+        let missed_before = missed();
+
+        let mut failures = Vec::new();
+        let mut latencies = Vec::new();
         for number in 0..SOON_IN_CALLS + MEASURED_CALLS {
             let start = Instant::now();
             failures.extend(call.make(nodes).await.err().map(|error| format!("call {number}: {error}")));

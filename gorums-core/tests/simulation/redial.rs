@@ -26,9 +26,9 @@ trait Echo {
     async fn echo(&self) -> Result<(), Status>;
 }
 
-struct Quick;
+struct EchoService;
 
-impl Echo for Quick {
+impl Echo for EchoService {
     async fn echo(&self) -> Result<(), Status> {
         Ok(())
     }
@@ -36,39 +36,41 @@ impl Echo for Quick {
 
 /// Controls whether the node accepts new streams.
 #[derive(Default)]
-struct Door {
+struct Gate {
     is_closed: AtomicBool,
     refusals: AtomicU32,
 }
 
 #[test]
-fn each_order_key_is_back_within_a_second() {
+fn each_order_key_reconnects_within_a_second() {
     let report = Simulation::new().seeds(4).latency(MS..=MS).time_limit(600 * SECOND).run(script);
     let states = ["only a key was refused", "the main stream was refused"].map(String::from);
     Reach { from_seeds: 300, states: &states, at_least: 10, rules: &[REDIALLED, TOO_OFTEN] }.check(&report);
 }
 
 async fn script(sim: Sim) {
-    let door = Arc::<Door>::default();
-    let shared = door.clone();
+    let gate = Arc::<Gate>::default();
+    let shared = gate.clone();
     sim.node(1, async move |host| {
-        let door = shared.clone();
+        let gate = shared.clone();
         let hook = move |_| {
-            let is_closed = door.is_closed.load(Relaxed);
-            door.refusals.fetch_add(is_closed.into(), Relaxed);
+            let is_closed = gate.is_closed.load(Relaxed);
+            gate.refusals.fetch_add(is_closed.into(), Relaxed);
             async move { if is_closed { Err(Status::unauthenticated("old token")) } else { Ok(()) } }
         };
-        host.serve(Server::builder().add_service(EchoServer::new(Quick)).on_connect(hook)).await
+        host.serve(Server::builder().add_service(EchoServer::new(EchoService)).on_connect(hook)).await
     });
 
-    let (has_main_stream, fails_over, outage) = (chance(0.6), chance(0.5), millis(100..=12_000));
+    let has_main_stream = chance(0.6);
+    let fails_over = chance(0.5);
+    let outage = millis(100..=12_000);
     let key = if has_main_stream { one_of(&[1, 2]) } else { one_of(&[0, 1]) };
     let options = CallOptions::new().order_key(key).wait_for_ready(chance(0.5)).no_timeout();
     sim::note(format_args!("{has_main_stream}, {fails_over}, {outage:?}, {options:?}"));
     sim::reached(if has_main_stream { "only a key was refused" } else { "the main stream was refused" });
 
     let verdict = std::rc::Rc::new(std::cell::Cell::new(Verdict::default()));
-    let of_client = verdict.clone();
+    let client_verdict = verdict.clone();
     sim.client("client", async move |host| {
         let nodes = host.configuration().connect_lazy()?;
         let node = &nodes.nodes()[0];
@@ -76,11 +78,11 @@ async fn script(sim: Sim) {
             node.echo().wait_for_ready(true).await?;
         }
 
-        door.is_closed.store(true, Relaxed);
+        gate.is_closed.store(true, Relaxed);
         let start = sim::elapsed();
         let open = async {
             sleep(outage).await;
-            door.is_closed.store(false, Relaxed);
+            gate.is_closed.store(false, Relaxed);
         };
         let call = || node.echo().options(options.clone());
         let call_until_success = async {
@@ -90,15 +92,16 @@ async fn script(sim: Sim) {
         };
         tokio::join!(biased; open, call_until_success);
 
-        let (late, refusals) = (sim::elapsed().saturating_sub(start + outage), door.refusals.load(Relaxed));
+        let delay = sim::elapsed().saturating_sub(start + outage);
+        let refusals = gate.refusals.load(Relaxed);
         let mut verdict = Verdict::default();
-        if late > SOON {
-            verdict.add(REDIALLED, format_args!("the first call succeeded {late:?} after the outage"));
+        if delay > SOON {
+            verdict.add(REDIALLED, format_args!("the first call succeeded {delay:?} after the outage"));
         }
         if refusals > QUICK_ATTEMPTS + 2 * outage.as_secs() as u32 {
             verdict.add(TOO_OFTEN, format_args!("{refusals} streams were refused in {outage:?}"));
         }
-        of_client.set(verdict);
+        client_verdict.set(verdict);
         Ok(())
     });
 

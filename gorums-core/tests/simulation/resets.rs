@@ -50,7 +50,8 @@ impl AsyncWrite for ResetFilter {
         }
 
         // h2 encodes frames into the first buffer. The others hold only a large payload.
-        let (frames, payload) = (&bufs[0], &bufs[1..]);
+        let frames = &bufs[0];
+        let payload = &bufs[1..];
         let is_extra = |frame: &[u8]| frame.starts_with(&RESET_PREFIX) && frame.ends_with(&STREAM_CLOSED);
         let Some(start) = frames.windows(RESET_LEN).position(is_extra) else {
             return Pin::new(&mut self.0).poll_write_vectored(cx, bufs);
@@ -86,12 +87,12 @@ impl AsyncRead for ResetFilter {
 }
 
 #[test]
-fn a_server_ignores_late_data_on_a_slow_machine() {
+fn server_ignores_late_data_on_a_slow_machine() {
     check_late_data(async |host| host.serve(Server::builder()).await);
 }
 
 #[test]
-fn a_mounted_server_ignores_late_data_on_a_slow_machine() {
+fn mounted_server_ignores_late_data_on_a_slow_machine() {
     check_late_data(async |host| {
         let http2 = Http2 { keepalive: (10 * SECOND, SECOND), go_away: Arc::default() };
         http2.host(&host, Server::builder().mount()?).await

@@ -71,7 +71,8 @@ async fn script(sim: Sim) {
     let run = Arc::<Mutex<Run>>::default();
     let hosts = NODES.map(|id| {
         let name = if id == MISCONFIGURED { one_of(&["1", "web"]).to_owned() } else { id.to_string() };
-        let (tls, voter) = (issue(&ca, &name), Voter { id, run: run.clone() });
+        let tls = issue(&ca, &name);
+        let voter = Voter { id, run: run.clone() };
         sim.node(id, async move |host| voter.serve(&host, tls.clone()).await)
     });
 
@@ -133,7 +134,7 @@ impl Voter {
         let is_ok = node.cast(self.id).timeout(TIMEOUT).await.is_ok();
 
         if self.rejects(target) {
-            assert!(!is_ok, "node {target} has voted for node {}", self.id);
+            assert!(!is_ok, "node {target} voted for node {}", self.id);
             sim::reached(if target == REVOKED {
                 "a call after the ban"
             } else {
@@ -152,7 +153,7 @@ impl Voter {
 
 impl Ballot for Voter {
     async fn cast(&self, ctx: &ServerContext, sender: u32) -> Result<(), Status> {
-        assert!(!self.rejects(sender), "node {} has handled a request from node {sender}", self.id);
+        assert!(!self.rejects(sender), "node {} handled a request from node {sender}", self.id);
         assert_eq!(ctx.peer_certificates().unwrap().node_ids(), NodeId::new(sender).as_slice());
         Ok(())
     }

@@ -18,11 +18,11 @@ use tokio::time::sleep;
 use crate::MIB;
 use crate::builders::{DEFAULT_OPTION, TENANT, TRACE};
 use crate::messages::{Done, Refusal, Work, padding};
-use crate::nested::{self, PROMPT};
+use crate::nested::{self, PROMPT_LIMIT};
 use crate::oracle::{LIMIT_IGNORED, NOT_EQUAL};
 use crate::plan::Feature;
 use crate::plan::call::{Call, Caller, Outcome, Shape};
-use crate::record::{Run, Scene, parse_stream_name};
+use crate::record::{Run, Scenario, parse_stream_name};
 
 /// The metadata key that carries the call number.
 pub const CALL_NUMBER: &str = "call";
@@ -40,7 +40,7 @@ pub fn number_of(metadata: &MetadataMap, work: &Work) -> usize {
 
 pub struct Replica {
     node: u32,
-    scene: Arc<Scene>,
+    scenario: Arc<Scenario>,
     peers: Configuration,
     lock: tokio::sync::Mutex<()>,
     /// The number of running handlers for each method.
@@ -52,7 +52,7 @@ impl Service for Replica {
 
     fn register(self, methods: &mut Methods) {
         let this = Arc::new(self);
-        let swarm = &this.scene.plan.swarm;
+        let swarm = &this.scenario.plan.swarm;
         let log = swarm.codec.methods();
         let drawn = |name| if swarm.parallel.contains(&name) { swarm.codec.parallel_methods() } else { log };
 
@@ -71,15 +71,15 @@ impl Service for Replica {
             methods.upload(method, &this, async |this, ctx, chunks| this.receive(&ctx, chunks).await);
         }
         methods.streaming(&drawn(log.scan.name()).scan, &this, async |this, ctx, work, updates| {
-            let handling = this.start(&ctx, &work);
-            handling.check_padding(&work);
-            handling.run(handling.send_updates(updates)).await
+            let handler = this.start(&ctx, &work);
+            handler.check_padding(&work);
+            handler.run(handler.send_updates(updates)).await
         });
     }
 }
 
 /// A running handler. Dropping it records that the handler has ended.
-struct Handling<'a> {
+struct RunningHandler<'a> {
     replica: &'a Replica,
     ctx: &'a ServerContext,
     number: usize,
@@ -88,22 +88,23 @@ struct Handling<'a> {
 }
 
 impl Replica {
-    pub fn new(node: u32, scene: &Arc<Scene>, peers: Configuration) -> Self {
+    pub fn new(node: u32, scenario: &Arc<Scenario>, peers: Configuration) -> Self {
         Self {
             node,
-            scene: scene.clone(),
+            scenario: scenario.clone(),
             peers,
             lock: tokio::sync::Mutex::default(),
             running: Mutex::default(),
         }
     }
 
-    fn start<'a>(&'a self, ctx: &'a ServerContext, work: &Work) -> Handling<'a> {
+    fn start<'a>(&'a self, ctx: &'a ServerContext, work: &Work) -> RunningHandler<'a> {
         let number = number_of(ctx.metadata(), work);
         sim::note(format_args!("handles call {number}"));
 
-        let mut record = self.scene.record();
-        let (started, run) = (record.now(), record.runs.len());
+        let mut record = self.scenario.record();
+        let started = record.now();
+        let run = record.runs.len();
         record.calls[number].runs.push(run);
         record.runs.push(Run {
             call: number,
@@ -111,7 +112,7 @@ impl Replica {
             stream: parse_stream_name(&nested::stream_name(ctx)),
             started,
             deadline: ctx.remaining().map(|remaining| started.time + remaining),
-            is_parallel: self.scene.plan.swarm.parallel.contains(&ctx.method()),
+            is_parallel: self.scenario.plan.swarm.parallel.contains(&ctx.method()),
             passed_turn: None,
             cancelled: None,
             ended: None,
@@ -120,39 +121,40 @@ impl Replica {
         });
         drop(record);
 
-        let handling = Handling { replica: self, ctx, number, call: &self.scene.plan.calls[number], run };
-        handling.take_place();
-        handling.check_metadata();
-        handling
+        let handler =
+            RunningHandler { replica: self, ctx, number, call: &self.scenario.plan.calls[number], run };
+        handler.count_as_running();
+        handler.check_metadata();
+        handler
     }
 
     async fn answer(&self, ctx: &ServerContext, work: &Work) -> Result<Done, Status> {
-        let handling = self.start(ctx, work);
-        handling.check_padding(work);
+        let handler = self.start(ctx, work);
+        handler.check_padding(work);
 
         let work = async {
-            handling.update(|run| run.has_effect = true);
-            handling.pause().await?;
-            Ok(handling.done(0))
+            handler.update(|run| run.has_effect = true);
+            handler.pause().await?;
+            Ok(handler.done(0))
         };
-        handling.run(work).await
+        handler.run(work).await
     }
 
     async fn receive(&self, ctx: &ServerContext, chunks: Requests<Work>) -> Result<Done, Status> {
-        let handling = self.start(ctx, &Work::default());
+        let handler = self.start(ctx, &Work::default());
         let work = async {
-            let read = handling.read_chunks(chunks).await;
-            // Chunks that arrive meanwhile find nobody reading.
-            if !handling.call.handler.flush.is_zero() {
-                sleep(handling.call.handler.flush).await;
+            let read = handler.read_chunks(chunks).await;
+            // Chunks that arrive during this delay are never read.
+            if !handler.call.handler.flush.is_zero() {
+                sleep(handler.call.handler.flush).await;
             }
-            read.map(|()| handling.done(0))
+            read.map(|()| handler.done(0))
         };
-        handling.run(work).await
+        handler.run(work).await
     }
 }
 
-impl Handling<'_> {
+impl RunningHandler<'_> {
     /// Runs `work` along with the rest of the planned handler behavior.
     async fn run<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let handler = self.call.handler;
@@ -166,7 +168,7 @@ impl Handling<'_> {
 
             self.call_others().await;
             let output = work.await?;
-            let now = self.replica.scene.record().now();
+            let now = self.replica.scenario.record().now();
             self.update(|run| run.completed = Some(now));
             Ok(output)
         };
@@ -187,7 +189,7 @@ impl Handling<'_> {
     fn refuse_or_panic(&self) -> Result<(), Status> {
         let node = self.replica.node;
         let is_first =
-            self.replica.scene.record().runs_of(self.number).filter(|run| run.node == node).count() == 1;
+            self.replica.scenario.record().runs_of(self.number).filter(|run| run.node == node).count() == 1;
 
         match self.call.handler.outcome {
             Outcome::Refuses => Err(self.refusal(false)),
@@ -203,7 +205,7 @@ impl Handling<'_> {
 
     fn refusal(&self, is_busy: bool) -> Status {
         let refusal = Refusal { call: self.number as u64, is_busy };
-        if self.replica.scene.plan.swarm.has(Feature::TypedErrors) {
+        if self.replica.scenario.plan.swarm.has(Feature::TypedErrors) {
             refusal.to_status()
         } else {
             Status::new(refusal.code(), refusal.to_string())
@@ -211,20 +213,20 @@ impl Handling<'_> {
     }
 
     async fn call_others(&self) {
-        let scene = &self.replica.scene;
+        let scenario = &self.replica.scenario;
         let report = |(rule, how): nested::Violation| self.violation(rule, &how);
         if let Some(call) = self.call.handler.nested {
-            nested::call_nodes(scene, self.ctx, &self.replica.peers, call).await.unwrap_or_else(report);
+            nested::call_nodes(scenario, self.ctx, &self.replica.peers, call).await.unwrap_or_else(report);
         }
         if self.call.handler.calls_back {
-            nested::call_back(&scene.plan, self.ctx).await.unwrap_or_else(report);
+            nested::call_back(&scenario.plan, self.ctx).await.unwrap_or_else(report);
         }
     }
 
-    fn take_place(&self) {
+    fn count_as_running(&self) {
         let mut running = self.replica.running.lock().unwrap();
         let count = *running.entry(self.ctx.method()).and_modify(|count| *count += 1).or_insert(1);
-        let Some(limit) = self.replica.scene.plan.swarm.limits.handlers_per_method else { return };
+        let Some(limit) = self.replica.scenario.plan.swarm.limits.handlers_per_method else { return };
         sim::count("a method had all of its handlers", (count == limit).into());
         if count > limit {
             self.violation(LIMIT_IGNORED, &format!("it is handler {count} of {limit}"));
@@ -234,7 +236,8 @@ impl Handling<'_> {
     /// Checks that the metadata from both the call and its configuration arrived, and is within the size
     /// limit.
     fn check_metadata(&self) {
-        let (limits, metadata) = (&self.replica.scene.plan.swarm.limits, self.ctx.metadata());
+        let limits = &self.replica.scenario.plan.swarm.limits;
+        let metadata = self.ctx.metadata();
         let size = metadata.get(METADATA_PADDING).map_or(0, gorums::MetadataValue::len);
 
         let is_equal = size == self.call.options.metadata_size
@@ -254,7 +257,7 @@ impl Handling<'_> {
 
     /// Checks that a request or chunk arrived intact and is within the size limit.
     fn check_padding(&self, work: &Work) {
-        let swarm = &self.replica.scene.plan.swarm;
+        let swarm = &self.replica.scenario.plan.swarm;
         let too_long_from = self.call.source().and_then(|source| source.too_long_from);
         let is_too_long = too_long_from.is_some_and(|from| work.part as usize >= from);
         let size = if is_too_long { swarm.limits.server_message + 1 } else { self.call.size };
@@ -269,7 +272,7 @@ impl Handling<'_> {
 
     /// Simulates one unit of work.
     async fn pause(&self) -> Result<(), Status> {
-        let slow_disk = self.replica.scene.record().slow_disks.get(&self.replica.node).copied();
+        let slow_disk = self.replica.scenario.record().slow_disks.get(&self.replica.node).copied();
         let pause = self.call.handler.pause + slow_disk.unwrap_or_default();
         if pause.is_zero() {
             return Ok(());
@@ -322,14 +325,14 @@ impl Handling<'_> {
 
     /// Checks that a chunk is not delayed by other requests once the caller has passed it to gorums.
     fn check_chunk_was_prompt(&self, part: usize, waits_since: Duration) {
-        let offered = self.replica.scene.record().calls[self.number].chunks_offered.get(part).copied();
+        let offered = self.replica.scenario.record().calls[self.number].chunks_offered.get(part).copied();
         let waited = offered.map(|offered| sim::elapsed().saturating_sub(offered.max(waits_since)));
 
         // A large upload to multiple nodes is limited by the slowest node.
         let waits_for_others = self.call.kind == CallKind::QuorumUpload && self.call.size > 100;
         let is_judged =
-            self.replica.scene.plan.is_prompt() && self.call.caller == Caller::Waits && !waits_for_others;
-        if is_judged && waited.is_some_and(|waited| waited > PROMPT) {
+            self.replica.scenario.plan.is_prompt() && self.call.caller == Caller::Waits && !waits_for_others;
+        if is_judged && waited.is_some_and(|waited| waited > PROMPT_LIMIT) {
             self.violation(crate::oracle::STUCK, &format!("chunk {part} took {waited:?}"));
         }
     }
@@ -357,9 +360,9 @@ impl Handling<'_> {
     }
 
     fn check_unread(&self, sent: usize) {
-        let read = self.replica.scene.record().calls[self.number].updates.get(&self.replica.node).copied();
+        let read = self.replica.scenario.record().calls[self.number].updates.get(&self.replica.node).copied();
         // Replies are decompressed only when they are read.
-        let size = self.replica.scene.plan.swarm.codec.wire_len(self.call.handler.reply_size);
+        let size = self.replica.scenario.plan.swarm.codec.wire_len(self.call.handler.reply_size);
         let unread = sent.saturating_sub(read.unwrap_or(0)) * size;
         if unread > MAX_UNREAD && self.call.options.mailbox.is_none() {
             self.violation("G6 unread replies are bounded", &format!("{unread} bytes are unread"));
@@ -372,26 +375,26 @@ impl Handling<'_> {
     }
 
     fn pass_turn(&self) {
-        let now = self.replica.scene.record().now();
+        let now = self.replica.scenario.record().now();
         self.update(|run| run.passed_turn = run.passed_turn.or(Some(now)));
     }
 
     fn update(&self, change: impl FnOnce(&mut Run)) {
-        change(&mut self.replica.scene.record().runs[self.run]);
+        change(&mut self.replica.scenario.record().runs[self.run]);
     }
 
     fn violation(&self, rule: &'static str, how: &str) {
         self.replica
-            .scene
+            .scenario
             .violation(rule, format_args!("call {} at node {}: {how}", self.number, self.replica.node));
     }
 }
 
-impl Drop for Handling<'_> {
+impl Drop for RunningHandler<'_> {
     fn drop(&mut self) {
         self.pass_turn();
         self.replica.running.lock().unwrap().entry(self.ctx.method()).and_modify(|count| *count -= 1);
-        let now = self.replica.scene.record().now();
+        let now = self.replica.scenario.record().now();
         self.update(|run| run.ended = Some(now));
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use gorums::testing::sim::{self, Report, Sim};
 
 /// The maximum number of violations that a failure message lists.
-const SHOWN: usize = 8;
+const MAX_LISTED: usize = 8;
 
 /// The rules that gorums is known to violate. A long sweep fails if one of them is no longer violated.
 pub const KNOWN_FAULTS: &[&str] = &[];
@@ -24,20 +24,20 @@ impl Verdict {
     /// Fails the run if it violated a rule. A known bug can have side effects, so if one occurred, the run's
     /// other violations are ignored.
     pub fn deliver(&self, sim: &Sim) {
-        let known = |rule: &&&str| self.violations.iter().any(|(broken, _)| broken == *rule);
-        let known: Vec<_> = KNOWN_FAULTS.iter().filter(known).collect();
+        let is_violated = |rule: &&&str| self.violations.iter().any(|(broken, _)| broken == *rule);
+        let known: Vec<_> = KNOWN_FAULTS.iter().filter(is_violated).collect();
         for rule in &known {
             sim::reached(rule);
         }
 
-        let surveys = std::env::var_os("GORUMS_SURVEY").is_some();
-        if self.violations.is_empty() || !known.is_empty() && !surveys {
+        let is_survey = std::env::var_os("GORUMS_SURVEY").is_some();
+        if self.violations.is_empty() || !known.is_empty() && !is_survey {
             return;
         }
 
-        let lines = self.violations.iter().take(SHOWN).map(|(rule, how)| format!("{rule}: {how}"));
+        let lines = self.violations.iter().take(MAX_LISTED).map(|(rule, how)| format!("{rule}: {how}"));
         let lines = lines.collect::<Vec<_>>().join("\n  ");
-        assert!(surveys, "{} violations:\n  {lines}", self.violations.len());
+        assert!(is_survey, "{} violations:\n  {lines}", self.violations.len());
 
         eprintln!("seed {}: {lines}", sim.seed());
         sim::reached(&format!("VIOLATED {}", self.violations[0].0));
@@ -70,11 +70,8 @@ impl<S: AsRef<str>> Reach<'_, S> {
             .collect();
         assert!(rare.is_empty(), "these states were reached too rarely: {rare:#?}");
 
-        let mended: Vec<_> =
+        let fixed: Vec<_> =
             self.rules.iter().filter(|rule| KNOWN_FAULTS.contains(rule) && report.count(rule) == 0).collect();
-        assert!(
-            mended.is_empty(),
-            "these faults no longer occur; remove them from KNOWN_FAULTS: {mended:#?}"
-        );
+        assert!(fixed.is_empty(), "these faults no longer occur; remove them from KNOWN_FAULTS: {fixed:#?}");
     }
 }

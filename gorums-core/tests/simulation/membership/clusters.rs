@@ -40,7 +40,7 @@ impl Clusters for Who {
         if caller == ANY {
             return Ok(10 * self.cluster + self.id);
         }
-        assert_eq!(caller, self.cluster, "node {} handled a request of another cluster", self.id);
+        assert_eq!(caller, self.cluster, "node {} handled a request from another cluster", self.id);
         Ok(self.id)
     }
 }
@@ -70,7 +70,7 @@ struct World {
 
 #[track_caller]
 fn expect(holds: bool, what: &str) {
-    assert!(holds, "it is not so that {what}");
+    assert!(holds, "expected that {what}");
 }
 
 fn address(place: u32) -> String {
@@ -79,7 +79,7 @@ fn address(place: u32) -> String {
 
 #[test]
 #[ignore = "slow: takes seconds"]
-fn nothing_crosses_between_clusters_that_swap_addresses() {
+fn clusters_stay_isolated_when_they_swap_addresses() {
     let states = ["quorum", "no quorum", "change", "mixed list", "both have ids", "replies without a view"];
     // Servers start and stop frequently, each on several addresses, so they run on the script's runtime with
     // a separate network.
@@ -175,10 +175,9 @@ impl World {
                 .collect()
         };
         let [first, second] = [0, 1].map(ids);
-        expect(
-            first.len() <= 1 && second.len() <= 1 && first.is_disjoint(&second),
-            "each cluster has one id of its own",
-        );
+        expect(first.len() <= 1, "cluster 0 has at most one id");
+        expect(second.len() <= 1, "cluster 1 has at most one id");
+        expect(first.is_disjoint(&second), "the clusters have different ids");
         if first.len() + second.len() == 2 {
             sim::reached("both have ids");
         }
@@ -216,7 +215,8 @@ impl World {
         let who = ClustersServer::new(Who { cluster: host.cluster, id: host.id });
         let server =
             Server::builder().add_service(who).add_service(member).with_incoming(select_all(listeners));
-        (host.places, host.server) = (places, Some(server.handle()));
+        host.places = places;
+        host.server = Some(server.handle());
         tokio::spawn(server.serve());
     }
 
@@ -224,7 +224,7 @@ impl World {
         let call = client.call(|nodes| nodes.who(cluster));
         match call.decide(|view| gather(view.quorums(Quorum::Majority))).await {
             Ok(replies) => {
-                expect(replies.iter().all(|(node, id)| node == id), "each reply counts for its own node");
+                expect(replies.iter().all(|(node, id)| node == id), "each reply is attributed to its sender");
                 sim::reached("quorum");
             }
             Err(_) => sim::reached("no quorum"),
@@ -233,7 +233,7 @@ impl World {
         if let Some(node) = client.configuration().node(3)
             && let Ok(id) = node.who(cluster).options(client.cluster_options()).await
         {
-            expect(id == 3, "the node that was called answers");
+            expect(id == 3, "the reply comes from the node that was called");
         }
     }
 
@@ -264,7 +264,8 @@ impl World {
         for (node, host) in call.send().into_map().await {
             let Ok(host) = host else { continue };
             let is_foreign = named.iter().any(|(other, _)| *other == host && host / 10 != cluster);
-            expect(node == host % 10 && !is_foreign, "the node that was named answers");
+            expect(node == host % 10, "the reply comes from the node that was called");
+            expect(!is_foreign, "the reply comes from the caller's cluster");
         }
     }
 
@@ -294,7 +295,7 @@ impl World {
             .is_err_and(|error| matches!(error.reason(), Some(gorums::quorum::Reason::Other(_))));
         expect(
             is_refused == (is_mixed || is_doubtful),
-            &format!("exactly the mixed and the doubtful lists are refused: {result:?}"),
+            &format!("a seed list is rejected if and only if it is mixed or doubtful: {result:?}"),
         );
 
         sim::count("doubtful list", is_doubtful.into());

@@ -127,7 +127,7 @@ impl Registers for Disk {
 
     async fn store_once(&self, _: &ServerContext, entry: Entry) -> Result<(), Status> {
         begin().await?;
-        assert!(self.stored_once.lock().unwrap().insert(entry.version), "the node was given {entry:?} twice");
+        assert!(self.stored_once.lock().unwrap().insert(entry.version), "the node received {entry:?} twice");
         self.keep(entry);
         Ok(())
     }
@@ -182,19 +182,22 @@ impl Writer {
         key: u32,
         value: u64,
         how: WriteAs,
-        thinks: Duration,
+        think_time: Duration,
     ) -> Result<u64, QuorumError> {
         let newest = members.call(|nodes| nodes.query(key)).newest(|held| held.version).await?.value.version;
         // The last digit is the client number, which keeps versions unique.
         self.highest = (newest.max(self.highest) / 10 + 1) * 10 + u64::from(self.client);
         let entry = Entry { key, version: self.highest, value };
-        sleep(thinks).await;
+        sleep(think_time).await;
 
         match how {
             WriteAs::Idempotent => members.call(|nodes| nodes.store(entry)).majority().await?,
             WriteAs::AtMostOnce => members.call(|nodes| nodes.store_once(entry)).majority().await?,
             WriteAs::Upload => {
-                let slowly = async |entry| (sleep(millis(0..=30)).await, entry).1;
+                let slowly = async |entry| {
+                    sleep(millis(0..=30)).await;
+                    entry
+                };
                 members.configuration().upload(stream::iter([entry; 3]).then(slowly)).majority().await?;
             }
             WriteAs::Each => {

@@ -8,28 +8,28 @@ use super::{Case, INCOMPLETE_STREAM, NOT_EQUAL, UPLOAD_DENIES_EFFECT, is_refusal
 use crate::messages::Refusal;
 use crate::plan::Feature;
 use crate::plan::call::{Outcome, Shape};
-use crate::record::{CallResult, Told};
+use crate::record::{CallResult, NodeResult};
 use crate::verdict::Verdict;
 
 pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
     for node in case.plan.nodes() {
         runs_at_most_once(case, node, verdict);
-        match case.called.nodes.get(&node) {
-            Some(Told::Replied) if !case.runs_at(node).any(|run| run.has_effect) => {
+        match case.observed.nodes.get(&node) {
+            Some(NodeResult::Replied) if !case.runs_at(node).any(|run| run.has_effect) => {
                 case.violates(
                     verdict,
                     "G5 a reply needs a handler",
                     format_args!("was not handled at node {node}"),
                 );
             }
-            Some(Told::Failed(error)) => is_as_told(case, node, error, verdict),
-            Some(Told::Replied) | None => {}
+            Some(NodeResult::Failed(error)) => error_matches_effects(case, node, error, verdict),
+            Some(NodeResult::Replied) | None => {}
         }
     }
 
     // Without retries, the error from an `each` function fully describes what happened on its node.
-    for (_, error) in case.called.step_errors.iter().filter(|_| case.call.options.retry.is_none()) {
-        is_as_told(case, error.node().get(), error, verdict);
+    for (_, error) in case.observed.step_errors.iter().filter(|_| case.call.options.retry.is_none()) {
+        error_matches_effects(case, error.node().get(), error, verdict);
     }
 
     let effects = case.runs.iter().filter(|run| run.has_effect).count();
@@ -40,7 +40,7 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
         }
     }
 
-    let denial = match &case.called.result {
+    let denial = match &case.observed.result {
         Some((_, CallResult::NodeFailed(error))) if !error.is_ambiguous() => format!("{error:#}"),
         Some((_, CallResult::QuorumFailed(error))) if !error.is_ambiguous() => format!("{error:#}"),
         Some((_, CallResult::StreamEnded)) => return streams_are_complete(case, verdict),
@@ -62,8 +62,8 @@ fn denial_rule(case: &Case<'_>) -> &'static str {
 }
 
 fn runs_at_most_once(case: &Case<'_>, node: u32, verdict: &mut Verdict) {
-    let (runs, effects) =
-        (case.runs_at(node).count(), case.runs_at(node).filter(|run| run.has_effect).count());
+    let runs = case.runs_at(node).count();
+    let effects = case.runs_at(node).filter(|run| run.has_effect).count();
 
     if runs > 0 && !case.call.may_reach(node) {
         case.violates(verdict, "G10 the right server", format_args!("was handled by node {node}"));
@@ -83,7 +83,7 @@ fn runs_at_most_once(case: &Case<'_>, node: u32, verdict: &mut Verdict) {
     }
 }
 
-fn is_as_told(case: &Case<'_>, node: u32, error: &NodeError, verdict: &mut Verdict) {
+fn error_matches_effects(case: &Case<'_>, node: u32, error: &NodeError, verdict: &mut Verdict) {
     let runs = case.runs_at(node).count();
     let has_effect = case.runs_at(node).any(|run| run.has_effect);
     let is_retried = case.call.options.retry.is_some() || case.call.is_staged();
@@ -133,12 +133,12 @@ fn streams_are_complete(case: &Case<'_>, verdict: &mut Verdict) {
     let Shape::Stream { updates, .. } = case.call.shape else { return };
     let keeps_newest = matches!(case.call.options.mailbox, Some((_, MailboxOverflow::KeepNewest)));
     for node in case.plan.nodes().filter(|node| case.call.may_reach(*node)) {
-        if matches!(case.called.nodes.get(&node), Some(Told::Failed(_))) {
+        if matches!(case.observed.nodes.get(&node), Some(NodeResult::Failed(_))) {
             continue;
         }
 
         sim::reached("a stream ended cleanly");
-        let read = case.called.updates.get(&node).copied().unwrap_or(0);
+        let read = case.observed.updates.get(&node).copied().unwrap_or(0);
         if read != updates || case.runs_at(node).count() != 1 {
             let how = format!(
                 "ended cleanly after {read} updates of node {node}; keeps the newest: {keeps_newest}"

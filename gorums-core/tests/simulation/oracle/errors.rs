@@ -26,13 +26,13 @@ const QUEUES_FOR_SEND: usize = 16;
 const HOPELESS_WAIT_SHARE: f64 = 0.9;
 
 pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut Verdict) {
-    let ended = case.called.ended.map_or(Duration::MAX, |ended| ended.time);
-    // The functions of `each` go on after their caller.
-    let ended = case.called.step_errors.iter().map(|(at, _)| *at).fold(ended, Duration::max);
+    let ended = case.observed.ended.map_or(Duration::MAX, |ended| ended.time);
+    // `each` functions keep running after the caller is done.
+    let ended = case.observed.step_errors.iter().map(|(at, _)| *at).fold(ended, Duration::max);
     let possible = Causes { case, cases, load, time: case.started.time..=ended };
 
-    let of_steps = case.called.step_errors.iter().map(|(_, error)| error);
-    if let Some(error) = case.errors().chain(of_steps).find(|error| !possible.explain(error)) {
+    let step_errors = case.observed.step_errors.iter().map(|(_, error)| error);
+    if let Some(error) = case.errors().chain(step_errors).find(|error| !possible.explain(error)) {
         case.violates(verdict, UNEXPLAINED, format_args!("failed with {error:#}"));
     }
 }
@@ -79,7 +79,8 @@ impl Causes<'_> {
 
     fn explain_status(&self, error: &NodeError, code: Code) -> bool {
         let Case { call, plan, .. } = self.case;
-        let (limits, reply) = (&plan.swarm.limits, call.handler.reply_size);
+        let limits = &plan.swarm.limits;
+        let reply = call.handler.reply_size;
         let is_too_long = self.is_longer(call.longest_request(&plan.swarm), limits.message());
 
         match code {
@@ -167,7 +168,7 @@ impl Causes<'_> {
                 && (other.call.client, other.call.options.order_key) == (call.client, call.options.order_key)
                 && other.errors().any(is_cut_off)
                 && (other.call.handler.locks || !other.call.handler.releases)
-                && other.called.ended.is_none_or(|ended| ended.time > now)
+                && other.observed.ended.is_none_or(|ended| ended.time > now)
                 && other.runs_at(node).all(|run| run.started.time > now)
         };
 
@@ -181,11 +182,11 @@ impl Causes<'_> {
     fn expires_in_queue(&self, other: &Case<'_>) -> bool {
         let Some(timeout) = other.call.timeout() else { return false };
         let deadline = other.started.time + timeout;
-        let has_waited = other.called.ended.is_some_and(|ended| ended.time + SLACK >= deadline);
+        let has_waited = other.observed.ended.is_some_and(|ended| ended.time + SLACK >= deadline);
         let too_late = other.started.time + timeout.mul_f64(HOPELESS_WAIT_SHARE);
 
         has_waited
-            && other.called.nodes.keys().any(|&node| {
+            && other.observed.nodes.keys().any(|&node| {
                 self.case.call.may_reach(node) && other.runs_at(node).all(|run| run.started.time >= too_late)
             })
     }

@@ -11,7 +11,7 @@ use crate::verdict::Verdict;
 pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
     let Shape::Rpc { fails_over: true, .. } = case.call.shape else { return };
     sim::count("a failover had wait_for_ready", case.call.options.waits_for_ready.into());
-    let Some((_, CallResult::NodeFailed(error))) = &case.called.result else { return };
+    let Some((_, CallResult::NodeFailed(error))) = &case.observed.result else { return };
 
     let errors = || error.earlier_errors().iter().chain([error]);
     // A node that replied just as the call ended has no error to report.

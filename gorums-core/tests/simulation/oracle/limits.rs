@@ -10,7 +10,7 @@ use super::{Case, STUCK, UNEXPLAINED};
 use crate::SECOND;
 use crate::plan::call::Nested;
 use crate::plan::{ENVELOPE, Feature, NODE_KEYS, Plan, REQUEST_MEMORY, Route};
-use crate::record::{NestedFailure, Probe, Told};
+use crate::record::{NestedFailure, NodeResult, Probe};
 use crate::verdict::Verdict;
 
 /// The maximum number of times that broken streams cause an idempotent request to be sent within one
@@ -52,7 +52,7 @@ impl<'a> Load<'a> {
             memory: requests * (REQUEST_MEMORY + ENVELOPE),
         };
 
-        let of_node = |node| {
+        let demands_on = |node| {
             let calls = cases.iter().filter(|case| case.call.may_reach(node));
             let mut demands: Vec<_> = calls.map(|case| Demand::of(case, node, resends)).collect();
             demands.extend(probes.iter().map(|probe| Demand {
@@ -84,7 +84,7 @@ impl<'a> Load<'a> {
             (node, demands)
         };
 
-        Self { plan, demands: plan.nodes().map(of_node).collect() }
+        Self { plan, demands: plan.nodes().map(demands_on).collect() }
     }
 
     /// Returns whether `error` is a rejection by a peer limit that this caller could have hit during `time`.
@@ -116,8 +116,8 @@ impl<'a> Load<'a> {
     fn can_exceed_rate(&self, client: Option<usize>, node: u32, time: &RangeInclusive<Duration>) -> bool {
         let Some(rate) = self.plan.swarm.limits.requests_per_second else { return false };
         let is_one_peer = self.plan.route(node).hides_addresses();
-        let of_peer = self.demands[&node].iter().filter(|demand| is_one_peer || demand.client == client);
-        let earlier = of_peer.filter(|demand| demand.started <= *time.end());
+        let from_peer = self.demands[&node].iter().filter(|demand| is_one_peer || demand.client == client);
+        let earlier = from_peer.filter(|demand| demand.started <= *time.end());
 
         (1..=time.start().as_secs() + 1).any(|seconds| {
             let since = time.start().saturating_sub(Duration::from_secs(seconds));
@@ -191,24 +191,25 @@ impl<'a> Load<'a> {
 
 /// Returns the number of streams that each client opens to a node, followed by the total that the nodes open.
 fn streams(plan: &Plan) -> impl Iterator<Item = (Option<usize>, usize)> {
-    let of_client = |client| {
+    let client_streams = |client| {
         let calls = plan.calls.iter().filter(|call| call.client == client);
         let keys: BTreeSet<_> = calls.map(|call| call.options.order_key).chain([0]).collect();
         // Add one for the order key that probes use.
         (Some(client), keys.len() + 1)
     };
-    let of_nodes = if plan.swarm.nodes_connect() { NODE_KEYS * plan.routes.len() } else { 0 };
-    (0..plan.programs.len()).map(of_client).chain([(None, of_nodes)])
+    let node_streams = if plan.swarm.nodes_connect() { NODE_KEYS * plan.routes.len() } else { 0 };
+    (0..plan.programs.len()).map(client_streams).chain([(None, node_streams)])
 }
 
 impl Demand {
     fn of(case: &Case<'_>, node: u32, resends: usize) -> Self {
-        let (call, ended) = (case.call, case.called.ended.map_or(Duration::MAX, |ended| ended.time));
+        let call = case.call;
+        let ended = case.observed.ended.map_or(Duration::MAX, |ended| ended.time);
         let attempts = call.options.retry.map_or(1, |retries| retries.attempts as usize);
         let requests = attempts * if call.may_repeat() { resends } else { 1 };
 
         let is_answered =
-            matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if is_exhausted(error));
+            matches!(case.observed.nodes.get(&node), Some(NodeResult::Failed(error)) if is_exhausted(error));
         let (arrived, freed) = match case.runs_at(node).next().filter(|_| requests == 1) {
             Some(run) => (run.started.time, run.ended.map_or(Duration::MAX, |at| at.time.max(ended))),
             None if is_answered && requests == 1 => (ended, ended),
@@ -217,8 +218,14 @@ impl Demand {
         // The reply still has to be sent, and a fault can delay that indefinitely.
         let freed = if case.plan.is_calm { freed.saturating_add(SECOND) } else { Duration::MAX };
 
-        let (client, started) = (Some(call.client), case.started.time);
-        Self { client, started, arrived, freed, requests, memory: requests * case.plan.call_memory(call) }
+        Self {
+            client: Some(call.client),
+            started: case.started.time,
+            arrived,
+            freed,
+            requests,
+            memory: requests * case.plan.call_memory(call),
+        }
     }
 }
 

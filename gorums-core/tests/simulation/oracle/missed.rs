@@ -18,33 +18,33 @@ use super::termination::{SLACK, has_attempts};
 use super::{COUNTED_WRONGLY, Case, NOT_COUNTED};
 use crate::plan::ENVELOPE;
 use crate::plan::call::{Shape, Then};
-use crate::record::{CallResult, Miss, Record, Told};
+use crate::record::{CallResult, Miss, NodeResult, Record};
 use crate::verdict::Verdict;
 use crate::{MS, SECOND};
 
 /// A node that has not replied this long after the deadline has missed the request.
 const GRACE: Duration = Duration::from_secs(2);
 /// The maximum time for a reply to reach its caller when there are no faults or throttling.
-const WAY_BACK: Duration = Duration::from_millis(500);
+const REPLY_LATENCY: Duration = Duration::from_millis(500);
 
 pub fn judge(cases: &[Case<'_>], record: &Record, verdict: &mut Verdict) {
     for (&(client, node), counter) in record.missed.iter().filter(|(_, counter)| counter.is_final) {
-        let own = cases.iter().filter(|case| case.call.client == client && case.call.may_reach(node));
-        let mut misses: Vec<_> = own.filter_map(|case| miss(case, node, record)).collect();
-        misses.extend(counter.of_probe.clone());
+        let own_cases = cases.iter().filter(|case| case.call.client == client && case.call.may_reach(node));
+        let mut misses: Vec<_> = own_cases.filter_map(|case| miss(case, node, record)).collect();
+        misses.extend(counter.probe_miss.clone());
         misses.sort_by_key(|miss| *miss.time.start());
 
         let certain: Vec<_> = misses.iter().filter(|miss| miss.is_certain).cloned().collect();
         sim::count("a request had to be counted as missed", certain.len() as u64);
         sim::count("a request could be counted as missed", (misses.len() - certain.len()) as u64);
 
-        let whose =
+        let subject =
             format!("`missed` of node {node} at client{client}, which ends at {}", counter.rises.len());
-        if let Some(miss) = pair(&certain, &counter.rises).0 {
-            verdict.add(NOT_COUNTED, format_args!("{whose}, has not risen for {miss:?}"));
+        if let (Some(miss), _) = pair(&certain, &counter.rises) {
+            verdict.add(NOT_COUNTED, format_args!("{subject}, has not risen for {miss:?}"));
         }
-        if let Some(rise) = pair(&misses, &counter.rises).1 {
-            verdict.add(COUNTED_WRONGLY, format_args!("{whose}, has risen for no request during {rise:?}"));
+        if let (_, Some(rise)) = pair(&misses, &counter.rises) {
+            verdict.add(COUNTED_WRONGLY, format_args!("{subject}, has risen for no request during {rise:?}"));
         }
     }
 }
@@ -57,11 +57,13 @@ fn pair<'a>(
     misses: &'a [Miss],
     rises: &'a [RangeInclusive<Duration>],
 ) -> (Option<&'a Miss>, Option<&'a RangeInclusive<Duration>>) {
-    let (mut coming, mut open) = (misses.iter().enumerate().peekable(), BinaryHeap::new());
-    let (mut lone_miss, mut lone_rise) = (None, None);
+    let mut upcoming = misses.iter().enumerate().peekable();
+    let mut open = BinaryHeap::new();
+    let mut lone_miss = None;
+    let mut lone_rise = None;
 
     for rise in rises {
-        while let Some((index, miss)) = coming.next_if(|(_, miss)| miss.time.start() <= rise.end()) {
+        while let Some((index, miss)) = upcoming.next_if(|(_, miss)| miss.time.start() <= rise.end()) {
             open.push(Reverse((miss.time.end(), index)));
         }
         loop {
@@ -74,13 +76,13 @@ fn pair<'a>(
     }
 
     let lone_miss = lone_miss.or(open.peek().map(|Reverse((_, index))| *index));
-    (lone_miss.map(|index| &misses[index]).or(coming.next().map(|(_, miss)| miss)), lone_rise)
+    (lone_miss.map(|index| &misses[index]).or(upcoming.next().map(|(_, miss)| miss)), lone_rise)
 }
 
 /// Returns the potential miss for this call's request to `node`, or `None` if the request must not be
 /// counted.
 fn miss(case: &Case<'_>, node: u32, record: &Record) -> Option<Miss> {
-    let has_succeeded = matches!(case.called.result, Some((_, CallResult::Succeeded)));
+    let has_succeeded = matches!(case.observed.result, Some((_, CallResult::Succeeded)));
     let (is_certain, until) = if case.call.is_one_way() {
         // A one-way message counts as delivered once its handler starts, because the handler cannot report a
         // failure.
@@ -96,7 +98,7 @@ fn miss(case: &Case<'_>, node: u32, record: &Record) -> Option<Miss> {
             matches!(case.call.kind, CallKind::QuorumCall | CallKind::QuorumUpload | CallKind::Each);
         // The caller may have dropped the call after it reached its quorum, while it was waiting for
         // stragglers or for queue space.
-        let can_have_succeeded = has_succeeded || case.called.result.is_none();
+        let can_have_succeeded = has_succeeded || case.observed.result.is_none();
         if case.call.is_uncancellable {
             let is_certain = lacks_two_way(case, node)?;
             return Some(Miss {
@@ -110,7 +112,7 @@ fn miss(case: &Case<'_>, node: u32, record: &Record) -> Option<Miss> {
         }
 
         let is_detached = matches!(case.call.shape, Shape::Replies { then: Then::Detach, .. });
-        let has_succeeded = has_succeeded || is_detached && !case.called.was_dropped && ended_in_time(case);
+        let has_succeeded = has_succeeded || is_detached && !case.observed.was_dropped && ended_in_time(case);
         // A correctable call is cancelled when it is dropped.
         let stays = !matches!(case.call.shape, Shape::Correctable { .. });
         (lacks_two_way(case, node)? && has_succeeded && stays, counted_by(case, node))
@@ -120,24 +122,24 @@ fn miss(case: &Case<'_>, node: u32, record: &Record) -> Option<Miss> {
 }
 
 fn ended_in_time(case: &Case<'_>) -> bool {
-    case.called.ended.is_some_and(|ended| ended.time + SLACK < deadline(case))
+    case.observed.ended.is_some_and(|ended| ended.time + SLACK < deadline(case))
 }
 
 /// Returns whether the node definitely missed a two-way request. Returns `None` if the node definitely
 /// confirmed it, and `Some(false)` if the reply may have been late or lost.
 fn lacks_two_way(case: &Case<'_>, node: u32) -> Option<bool> {
-    if matches!(case.called.nodes.get(&node), Some(Told::Replied)) {
+    if matches!(case.observed.nodes.get(&node), Some(NodeResult::Replied)) {
         return None;
     }
     let Some(completed) = case.runs_at(node).find_map(|run| run.completed) else { return Some(true) };
 
     let swarm = &case.plan.swarm;
     let is_confirmed = case.plan.is_prompt()
-        && completed.time + WAY_BACK < deadline(case)
+        && completed.time + REPLY_LATENCY < deadline(case)
         && case.call.handler.reply_size + ENVELOPE < swarm.limits.message()
         && !has_attempts(case)
-        && !case.called.nodes.contains_key(&node)
-        && !case.called.was_dropped;
+        && !case.observed.nodes.contains_key(&node)
+        && !case.observed.was_dropped;
     (!is_confirmed).then_some(false)
 }
 
@@ -154,8 +156,8 @@ fn has_kept_stream(case: &Case<'_>, node: u32, record: &Record) -> bool {
 /// Returns the latest time at which a miss can be counted.
 fn counted_by(case: &Case<'_>, node: u32) -> Duration {
     let has_answered =
-        matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if error.status().is_some());
-    let ended = case.called.ended.map_or(Duration::MAX, |ended| ended.time);
+        matches!(case.observed.nodes.get(&node), Some(NodeResult::Failed(error)) if error.status().is_some());
+    let ended = case.observed.ended.map_or(Duration::MAX, |ended| ended.time);
     let waits_until = if has_answered { ended } else { deadline(case).saturating_add(GRACE).max(ended) };
     // A queue may take a while to notice that one of its requests has expired.
     waits_until.saturating_add(if has_answered { MS } else { SECOND })
@@ -166,7 +168,7 @@ pub fn deadline(case: &Case<'_>) -> Duration {
 }
 
 #[test]
-fn a_rise_for_one_request_does_not_hide_another() {
+fn each_increment_matches_at_most_one_miss() {
     let miss = |call, from: u32, until: u32| Miss {
         call: Some(call),
         is_certain: true,
@@ -179,5 +181,6 @@ fn a_rise_for_one_request_does_not_hide_another() {
 
     let late = at([4, 5]);
     let (lone_miss, lone_rise) = pair(&misses, &late);
-    assert_eq!((lone_miss.unwrap().call, lone_rise), (Some(1), Some(&late[1])));
+    assert_eq!(lone_miss.unwrap().call, Some(1));
+    assert_eq!(lone_rise, Some(&late[1]));
 }

@@ -8,11 +8,11 @@ use gorums::testing::sim;
 use gorums::{LeftBehind, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 
 use super::{Case, STUCK};
-use crate::nested::PROMPT;
+use crate::nested::PROMPT_LIMIT;
 use crate::plan::Feature;
 use crate::plan::call::{Caller, Shape};
 use crate::plan::rule::Rule;
-use crate::record::{CallResult, Moment, Run, Told};
+use crate::record::{CallResult, Moment, NodeResult, Run};
 use crate::verdict::Verdict;
 
 /// The tolerance for comparing times, since timers have millisecond resolution.
@@ -23,22 +23,22 @@ const CANCELLATION: Duration = Duration::from_millis(500);
 
 pub fn judge(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
     // If the call never ended, its client has already reported that.
-    let Some(ended) = case.called.ended else { return };
-    sim::count("a call was dropped", case.called.was_dropped.into());
+    let Some(ended) = case.observed.ended else { return };
+    sim::count("a call was dropped", case.observed.was_dropped.into());
 
     ends_in_time(case, ended, verdict);
-    match &case.called.result {
+    match &case.observed.result {
         Some((at, CallResult::Succeeded)) => has_quorum(case, *at, verdict),
         Some((_, CallResult::QuorumFailed(error))) => is_out_of_reach(case, error, verdict),
         Some((_, CallResult::NodeFailed(_) | CallResult::StreamEnded)) | None => {}
     }
     notices_broken_streams(case, all_runs, verdict);
     for run in &case.runs {
-        deadline_travels(case, run, verdict);
+        deadline_propagates(case, run, verdict);
     }
 
     if case.plan.is_prompt() {
-        cancellation_travels(case, ended, verdict);
+        cancellation_propagates(case, ended, verdict);
         case.plan.nodes().for_each(|node| waits_only_for_handlers(case, node, ended, all_runs, verdict));
     }
 }
@@ -51,25 +51,23 @@ fn waits_only_for_handlers(
     all_runs: &[Run],
     verdict: &mut Verdict,
 ) {
-    let is_expired = matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if is_late(error));
+    let is_expired =
+        matches!(case.observed.nodes.get(&node), Some(NodeResult::Failed(error)) if is_late(error));
     let until = case.runs_at(node).next().map(|run| run.started).or(is_expired.then_some(ended));
-    let is_offered_at_once = case.call.is_ordered() && case.call.caller == Caller::Waits;
-    // A slow reader learns late that its request has expired.
-    let Some(until) = until.filter(|_| is_offered_at_once).map(|until| {
-        case.call.timeout().map_or(until.time, |timeout| until.time.min(case.started.time + timeout))
-    }) else {
-        return;
-    };
+    let is_sent_immediately = case.call.is_ordered() && case.call.caller == Caller::Waits;
+    let Some(until) = until.filter(|_| is_sent_immediately) else { return };
+    // Cap the wait at the deadline, because a slow reader notices the expiry late.
+    let until = case.call.timeout().map_or(until.time, |timeout| until.time.min(case.started.time + timeout));
 
     let mut busy_until = case.started.time;
     for run in all_runs.iter().filter(|run| run.node == node) {
-        if busy_until.saturating_add(PROMPT) >= until || run.started.time > busy_until + PROMPT {
+        if busy_until.saturating_add(PROMPT_LIMIT) >= until || run.started.time > busy_until + PROMPT_LIMIT {
             break;
         }
         busy_until = busy_until.max(run.ended.map_or(Duration::MAX, |ended| ended.time));
     }
 
-    if busy_until.saturating_add(PROMPT) < until {
+    if busy_until.saturating_add(PROMPT_LIMIT) < until {
         case.violates(verdict, STUCK, format_args!("waited while node {node} was idle after {busy_until:?}"));
     }
 }
@@ -103,7 +101,7 @@ fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
     }
 
     let is_call_late = matches!(
-        &case.called.result,
+        &case.observed.result,
         Some((_, CallResult::QuorumFailed(error))) if error.kind() == QuorumErrorKind::DeadlineExceeded
     );
     if (is_call_late || case.errors().any(|error| is_late(error) && !is_left_behind(error)))
@@ -185,9 +183,12 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
     }
 
     for run in &case.runs {
-        let Some(Told::Failed(error)) = case.called.nodes.get(&run.node) else { continue };
-        // An upload gives a node that it leaves behind the same kind of error, but before it has its result.
-        let result_at = case.called.result.as_ref().filter(|_| is_left_behind(error)).map(|(at, _)| at.time);
+        let Some(NodeResult::Failed(error)) = case.observed.nodes.get(&run.node) else { continue };
+
+        // An upload reports the same error kind for a node that it leaves behind, but does so before the call
+        // completes.
+        let result_at =
+            case.observed.result.as_ref().filter(|_| is_left_behind(error)).map(|(at, _)| at.time);
         let waited_until = result_at.unwrap_or(case.started.time + timeout);
         let is_newer = |other: &Run| {
             other.stream.0 == run.stream.0
@@ -206,16 +207,18 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
 
 /// Checks that the handler's deadline matches the call's, extended by no more than the request's transit
 /// time.
-fn deadline_travels(case: &Case<'_>, run: &Run, verdict: &mut Verdict) {
+fn deadline_propagates(case: &Case<'_>, run: &Run, verdict: &mut Verdict) {
     if case.call.is_one_way() || has_attempts(case) || case.call.kind == CallKind::Each {
         return;
     }
 
     let is_right = match (case.call.timeout(), run.deadline) {
         (None, None) => true,
-        (Some(timeout), Some(deadline)) => (case.started.time + timeout
-            ..=run.started.time + timeout + 2 * SLACK)
-            .contains(&(deadline + SLACK)),
+        (Some(timeout), Some(deadline)) => {
+            let earliest = case.started.time + timeout;
+            let latest = run.started.time + timeout + 2 * SLACK;
+            (earliest..=latest).contains(&(deadline + SLACK))
+        }
         (Some(_), None) | (None, Some(_)) => false,
     };
     if !is_right {
@@ -228,13 +231,13 @@ fn deadline_travels(case: &Case<'_>, run: &Run, verdict: &mut Verdict) {
 }
 
 /// Checks that running handlers are notified when the caller drops the call.
-fn cancellation_travels(case: &Case<'_>, dropped: Moment, verdict: &mut Verdict) {
+fn cancellation_propagates(case: &Case<'_>, dropped: Moment, verdict: &mut Verdict) {
     // A call that has reached its quorum does not cancel the remaining handlers.
     let needs_all = match case.call.shape {
         Shape::Rpc { .. } | Shape::Upload { .. } | Shape::Stream { .. } => true,
         _ => case.call.rule() == Some(Rule::All),
     };
-    if !case.called.was_dropped || !needs_all || case.call.is_uncancellable {
+    if !case.observed.was_dropped || !needs_all || case.call.is_uncancellable {
         return;
     }
 

@@ -11,16 +11,20 @@ use super::limits::Load;
 use super::missed::deadline;
 use super::termination::SLACK;
 use crate::plan::ENVELOPE;
-use crate::record::{CallResult, Told};
+use crate::record::{CallResult, NodeResult};
 use crate::verdict::Verdict;
 
 pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut Verdict) {
-    let Some(ended) = case.called.ended.filter(|_| case.call.is_uncancellable) else { return };
-    let has_failed = matches!(case.called.result, Some((_, CallResult::QuorumFailed(_))));
+    let Some(ended) = case.observed.ended.filter(|_| case.call.is_uncancellable) else { return };
+
+    let has_failed = matches!(case.observed.result, Some((_, CallResult::QuorumFailed(_))));
     for run in case.runs.iter().filter(|run| run.started > ended) {
         let is_resent = case.runs_at(run.node).any(|other| other.stream < run.stream);
         sim::count("an uncancellable request ran after its call had failed", has_failed.into());
-        sim::count("an uncancellable request ran after its call was dropped", case.called.was_dropped.into());
+        sim::count(
+            "an uncancellable request ran after its call was dropped",
+            case.observed.was_dropped.into(),
+        );
         sim::count("an uncancellable request was resent after its call had ended", is_resent.into());
     }
 
@@ -46,11 +50,12 @@ pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut
 
 /// Returns whether the request could have hit a limit, or expired while waiting for its turn.
 fn may_be_lost(case: &Case<'_>, node: u32, cases: &[Case<'_>], load: &Load<'_>) -> bool {
-    let (call, limits) = (case.call, &case.plan.swarm.limits);
+    let call = case.call;
+    let limits = &case.plan.swarm.limits;
 
     // The `errors` module checks the cause of any failure that the caller observed.
     let was_refused =
-        matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if !error.is_ambiguous());
+        matches!(case.observed.nodes.get(&node), Some(NodeResult::Failed(error)) if !error.is_ambiguous());
 
     let is_too_long = call.size + call.options.metadata_size + ENVELOPE > limits.message()
         || call.options.metadata_size + ENVELOPE > limits.metadata;
@@ -66,7 +71,7 @@ fn may_be_lost(case: &Case<'_>, node: u32, cases: &[Case<'_>], load: &Load<'_>) 
 
     let earlier = cases
         .iter()
-        .filter(|other| other.started.time <= case.called.ended.map_or(deadline(case), |at| at.time));
+        .filter(|other| other.started.time <= case.observed.ended.map_or(deadline(case), |at| at.time));
 
     was_refused && !is_cancelled(case, node)
         || is_too_long
@@ -75,10 +80,11 @@ fn may_be_lost(case: &Case<'_>, node: u32, cases: &[Case<'_>], load: &Load<'_>) 
         || load.can_refuse(
             Some(call.client),
             node,
-            &(case.started.time..=deadline(case).min(case.started.time + crate::client::PATIENCE)),
+            &(case.started.time..=deadline(case).min(case.started.time + crate::client::STUCK_TIMEOUT)),
         )
 }
 
 fn is_cancelled(case: &Case<'_>, node: u32) -> bool {
-    matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if matches!(error.kind(), gorums::NodeErrorKind::Cancelled))
+    let Some(NodeResult::Failed(error)) = case.observed.nodes.get(&node) else { return false };
+    matches!(error.kind(), gorums::NodeErrorKind::Cancelled)
 }

@@ -202,7 +202,8 @@ pub enum Outcome {
 
 impl Call {
     pub fn draw(swarm: &Swarm, client: usize) -> Self {
-        let (kind, size) = (one_of(&swarm.kinds), draw_size(swarm));
+        let kind = one_of(&swarm.kinds);
+        let size = draw_size(swarm);
         let mut handler = Handler::draw(swarm);
         let caller = match () {
             () if swarm.uses(Feature::DroppedCalls, 0.2) => Caller::DropsAfter(millis(0..=400)),
@@ -260,14 +261,21 @@ impl Call {
 
         // Keep the handlers short, or the burst would occupy the nodes for minutes.
         call.handler.pause = call.handler.pause.min(SECOND / 20);
-        (call.handler.nested, call.handler.flush, call.options.retry) = (None, Duration::ZERO, None);
-        let count = if chance(if swarm.limits.handlers == DEFAULT_HANDLER_LIMIT { 0.03 } else { 0.4 }) {
+        call.handler.nested = None;
+        call.handler.flush = Duration::ZERO;
+        call.options.retry = None;
+
+        let many_calls_chance = if swarm.limits.handlers == DEFAULT_HANDLER_LIMIT { 0.03 } else { 0.4 };
+        let count = if chance(many_calls_chance) {
             call.size = call.size.min(100);
-            (call.handler.releases, call.handler.locks, call.handler.calls_back) = (true, false, false);
+            call.handler.releases = true;
+            call.handler.locks = false;
+            call.handler.calls_back = false;
             swarm.limits.handlers + number(1..=30)
         } else {
             // A window only fills up if requests have to wait for their turn.
-            (call.size, call.handler.releases) = (MIB.min(swarm.limits.message() - KIB), false);
+            call.size = MIB.min(swarm.limits.message() - KIB);
+            call.handler.releases = false;
             one_of(&[6, 6, 6, 18]) * if call.size < MIB { 12 } else { 1 }
         };
         vec![call; count]
@@ -386,8 +394,10 @@ impl Shape {
     }
 
     fn draw(swarm: &Swarm, kind: CallKind, size: usize, reply_size: usize) -> Self {
-        let (node, some) = (number(1..=swarm.nodes as usize) as u32, number(1..=swarm.nodes as usize));
-        let (terminal, is_staged) = (Terminal::draw(swarm), swarm.uses(Feature::Stages, 0.3));
+        let node = number(1..=swarm.nodes as usize) as u32;
+        let some = number(1..=swarm.nodes as usize);
+        let terminal = Terminal::draw(swarm);
+        let is_staged = swarm.uses(Feature::Stages, 0.3);
         let wait = one_of(&[Wait::UntilSent, Wait::UntilQueued, Wait::Never]);
         let parts = |size: usize| one_of(&[0, 1, 3, 8, 8, 30, 60]).min(MAX_TRANSFER / size.max(1));
 

@@ -86,7 +86,8 @@ impl System {
 impl Rule {
     /// Returns whether the rule is satisfied by the nodes for which `has_replied` is true.
     pub fn is_met(self, nodes: u32, has_replied: &dyn Fn(u32) -> bool) -> bool {
-        let (size, count) = (nodes as usize, (1..=nodes).filter(|node| has_replied(*node)).count());
+        let size = nodes as usize;
+        let count = (1..=nodes).filter(|node| has_replied(*node)).count();
         let majority = Quorum::Majority.needed(size);
 
         match self {

@@ -64,7 +64,8 @@ impl Call {
     }
 
     pub async fn make(self, nodes: &Configuration) -> Result<(), Box<dyn Error>> {
-        let (Self { stage, millis, .. }, data) = (self, padding(self.bytes));
+        let Self { stage, millis, .. } = self;
+        let data = padding(self.bytes);
         let work = || nodes.work(millis, 0, data.clone());
         let each = || nodes.each(|node: Node| WorkNodeClient::work(&node, millis, 0, data.clone()));
 

@@ -30,25 +30,25 @@ pub trait Work {
 
 /// A fault that affects a node's handlers but leaves its connections healthy.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Ailment {
+pub enum HandlerFault {
     Slow,
     Hangs,
     Fails,
 }
 
-impl Ailment {
+impl HandlerFault {
     pub const ALL: [Self; 3] = [Self::Slow, Self::Hangs, Self::Fails];
 }
 
 pub struct Cluster {
-    ailments: Vec<Mutex<Option<Ailment>>>,
+    faults: Vec<Mutex<Option<HandlerFault>>>,
     valid_token: AtomicU64,
 }
 
 impl Cluster {
     pub fn new(size: usize) -> Arc<Self> {
-        let ailments = (0..size).map(|_| Mutex::new(None)).collect();
-        Arc::new(Self { ailments, valid_token: AtomicU64::new(1) })
+        let faults = (0..size).map(|_| Mutex::new(None)).collect();
+        Arc::new(Self { faults, valid_token: AtomicU64::new(1) })
     }
 
     pub fn start(self: &Arc<Self>, sim: &Sim) -> Vec<Host> {
@@ -64,7 +64,7 @@ impl Cluster {
                 host.serve(server.max_concurrent_handlers("recovery.Work.Work", 1)).await
             })
         };
-        (1..=self.ailments.len() as u32).map(start).collect()
+        (1..=self.faults.len() as u32).map(start).collect()
     }
 
     pub fn token(&self) -> MetadataMap {
@@ -77,14 +77,14 @@ impl Cluster {
         self.valid_token.fetch_add(1, Relaxed);
     }
 
-    pub async fn afflict(&self, node: NodeId, ailment: Ailment, lasts: Duration) {
-        *self.ailment(node).lock().unwrap() = Some(ailment);
+    pub async fn inject(&self, node: NodeId, fault: HandlerFault, lasts: Duration) {
+        *self.fault(node).lock().unwrap() = Some(fault);
         sleep(lasts).await;
-        *self.ailment(node).lock().unwrap() = None;
+        *self.fault(node).lock().unwrap() = None;
     }
 
-    fn ailment(&self, node: NodeId) -> &Mutex<Option<Ailment>> {
-        &self.ailments[node.get() as usize - 1]
+    fn fault(&self, node: NodeId) -> &Mutex<Option<HandlerFault>> {
+        &self.faults[node.get() as usize - 1]
     }
 }
 
@@ -95,15 +95,15 @@ struct Worker {
 
 impl Worker {
     async fn handle(&self, millis: u64) -> Result<(), Status> {
-        let ailment = || *self.cluster.ailment(self.id).lock().unwrap();
-        while ailment() == Some(Ailment::Hangs) {
+        let fault = || *self.cluster.fault(self.id).lock().unwrap();
+        while fault() == Some(HandlerFault::Hangs) {
             sleep(100 * MS).await;
         }
 
-        match ailment() {
-            Some(Ailment::Fails) => return Err(Status::unavailable("the disk fails")),
-            Some(Ailment::Slow) => sleep(SLOW_HANDLER).await,
-            Some(Ailment::Hangs) | None => {}
+        match fault() {
+            Some(HandlerFault::Fails) => return Err(Status::unavailable("the disk fails")),
+            Some(HandlerFault::Slow) => sleep(SLOW_HANDLER).await,
+            Some(HandlerFault::Hangs) | None => {}
         }
         sleep(Duration::from_millis(millis)).await;
         Ok(())
