@@ -1,6 +1,8 @@
-//! A backlog costs nothing while calls wait for room in it, and next to nothing once the work beside a hung node has ended.
+//! Checks that calls waiting for room in a backlog use no CPU, and that a hung node's backlog costs almost
+//! nothing once the load stops.
 //!
-//! The witnesses are the allocator, Tokio and the polls of each call. There is only one test, because threads share the heap.
+//! The test measures allocations, Tokio wake-ups and polls per call. It is a single test, because parallel
+//! tests would share the heap.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 extern crate gorums_core as gorums;
@@ -29,7 +31,7 @@ static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const MIB: usize = 1 << 20;
 const MS: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
-/// How often keepalive may wake a client and two servers in a minute.
+/// The maximum number of wake-ups per minute that keepalive may cause for one client and two servers.
 const KEEPALIVE_WAKEUPS: u64 = 100;
 
 #[gorums_macros::service(package = "backlog")]
@@ -59,7 +61,7 @@ impl Store for Replica {
     }
 }
 
-/// Two nodes, of which the second hangs for ten minutes.
+/// Starts two nodes, and makes the second one hang for ten minutes.
 async fn with_hung_node() -> (Cluster, Configuration) {
     let mut cluster =
         Cluster::in_memory(2, |_| Server::builder().add_service(StoreServer::new(Replica))).await;
@@ -105,40 +107,48 @@ async fn backlogs_rest() {
 async fn a_node_that_lags_keeps_no_queue_and_still_recovers() {
     let (cluster, nodes) = with_hung_node().await;
     let node = nodes.node(2).unwrap();
-    // Use up the credit with requests that never expire. Otherwise, the server would drop them and take more.
+
+    // Use up the credit with requests that never expire. Otherwise, the server would drop them and grant more
+    // credit.
     while node.stats().queue.queued == 0 {
         nodes.write(block()).no_timeout().first().await.unwrap();
         sleep(MS).await;
     }
     let idle = live_bytes();
+
     while node.state() != NodeState::Lagging {
         nodes.write(block()).first().await.unwrap();
     }
     let ((), mut stragglers) = nodes.write(block()).first().with_stragglers().await.unwrap();
     assert!(stragglers.next().await.unwrap().result.unwrap_err().find_source::<LeftBehind>().is_some());
     drop(stragglers);
+
     sleep(MINUTE).await;
-    // The queue had 16 MiB.
+    // The queue held 16 MiB, nearly all of which must have been freed.
     let kept = live_bytes().saturating_sub(idle);
     assert!(kept < 2 * MIB, "{} KiB are kept", kept >> 10);
+
     let before = wakeups();
     sleep(MINUTE).await;
     assert!(wakeups() - before <= KEEPALIVE_WAKEUPS, "{} wake-ups in a minute", wakeups() - before);
     assert_eq!(node.state(), NodeState::Lagging);
+
     sleep(10 * MINUTE).await;
     assert_eq!(node.state(), NodeState::Connected);
     cluster.finish().await;
 }
 
-/// The node nearly keeps up, so the last call waits for seconds.
+/// The slow node almost keeps up, so the last call is blocked for several seconds.
 async fn blocked_calls_are_polled_only_when_their_wait_ends() {
     let clients = gorums::Clients::new([(1, 10 * MS), (2, 12 * MS)]).unwrap();
+
     let (start, mut calls) = (Instant::now(), JoinSet::new());
     for number in 1..=2_000 {
         let work = move |time: Duration| sleep(number * time).map(Ok::<_, Status>);
         calls.spawn(count_polls(clients.each(work).no_timeout().max_stragglers(16).first()));
     }
     let most_polls = calls.join_all().await.into_iter().max().unwrap();
+
     assert!(start.elapsed() > 23_000 * MS, "the calls have not waited: {:?}", start.elapsed());
     assert!(most_polls <= 8, "a call was polled {most_polls} times");
 }
@@ -148,8 +158,10 @@ async fn a_stalled_upload_is_not_polled() {
     let start = Instant::now();
     let upload = tokio::spawn(nodes.put(stream::repeat(block()).take(64)).timeout(MINUTE).first());
     sleep(MS).await;
+
     let before = wakeups();
     upload.await.unwrap().unwrap();
+
     assert!(start.elapsed() >= 2_000 * MS, "the upload has not waited: {:?}", start.elapsed());
     // The budget and the patience are checked 13 times, and Tokio parks up to four times for a timer. Polling would take 100.
     assert!(wakeups() - before <= 60, "{} wake-ups in a stall", wakeups() - before);
@@ -161,6 +173,7 @@ async fn an_upload_is_not_polled_while_its_node_connects() {
     let hung = server().interceptor(|_: ServerCall, _: Next| std::future::pending());
     tokio::spawn(server().serve_with_incoming(network.listen("quick:1")));
     tokio::spawn(hung.serve_with_incoming(network.listen("late:1")));
+
     let connector = move |address: Arc<str>| {
         let network = network.clone();
         async move {
@@ -172,9 +185,11 @@ async fn an_upload_is_not_polled_while_its_node_connects() {
     let (nodes, start) = (builder.connector(connector).connect_lazy().unwrap(), Instant::now());
     let upload = tokio::spawn(nodes.put(stream::repeat(block()).take(64)).timeout(MINUTE).first());
     sleep(100 * MS).await;
+
     let before = wakeups();
     sleep(1_300 * MS).await;
     assert!(wakeups() - before <= 10, "{} wake-ups while the node connects", wakeups() - before);
+
     upload.await.unwrap().unwrap();
     assert!((1_500 * MS..1_700 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
 }
@@ -183,9 +198,11 @@ async fn a_call_that_nobody_polls_holds_up_no_other() {
     let clients = gorums::Clients::new([(1, false), (2, true)]).unwrap();
     let work = async |hangs| if hangs { std::future::pending().await } else { Ok::<_, Status>(()) };
     let call = || clients.each(work).no_timeout().max_stragglers(1).first();
+
     call().await.unwrap();
     let mut forgotten = call();
     assert!((&mut forgotten).now_or_never().is_none());
+
     let start = Instant::now();
     call().await.unwrap();
     assert!(start.elapsed() <= 170 * MS, "{:?}", start.elapsed());
@@ -195,16 +212,19 @@ async fn a_call_on_an_idle_runtime_holds_up_no_other() {
     let clients = gorums::Clients::new([(1, false), (2, true)]).unwrap();
     let work = async |hangs| if hangs { std::future::pending().await } else { Ok::<_, Status>(()) };
     let call = || clients.each(work).no_timeout().max_stragglers(1).first();
+
     call().await.unwrap();
     let mut blocked = call();
     assert!((&mut blocked).now_or_never().is_none());
+
     let other =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     {
         let _entered = other.enter();
         assert!(call().now_or_never().is_none());
     }
-    // The call is polled only when it is woken.
+
+    // Spawn the call, so that it is only polled if it is woken.
     let waited = tokio::time::timeout(MINUTE, tokio::spawn(blocked)).await;
     other.shutdown_background();
     waited.unwrap().unwrap().unwrap();
@@ -221,9 +241,11 @@ async fn a_call_with_a_small_limit_holds_up_no_other() {
         };
         clients.each(work).no_timeout().max_stragglers(limit).first()
     };
+
     for millis in [5, 1_000, 1_000, 1_000] {
         call(millis, 4).await.unwrap();
     }
+
     let start = Instant::now();
     let (first, _later) = (tokio::spawn(call(1_000, 4)), tokio::spawn(call(1_000, 1)));
     first.await.unwrap().unwrap();

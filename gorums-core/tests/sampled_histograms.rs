@@ -1,4 +1,4 @@
-//! `sample_histograms` applies to a whole process, so its test has one of its own.
+//! `sample_histograms` affects the whole process, so this test needs its own binary.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
@@ -19,18 +19,20 @@ const INTERVAL: Duration = Duration::from_secs(1);
 async fn histograms_are_sampled_and_counters_stay_exact() {
     let recorder = DebuggingRecorder::new();
     let _guard = metrics::set_default_local_recorder(&recorder);
+
     let network = Network::new();
     let server = Server::builder().metrics("node", INTERVAL).add_service(Test::new(1));
     tokio::spawn(server.with_incoming(network.listen("node:1")).serve());
     let builder = Configuration::builder().node(1, "node:1").connector(network).metrics("client", INTERVAL);
     let node = builder.connect().await.unwrap();
 
-    // One in ten is 200, with a standard deviation of 13.
+    // Sampling one in ten should record about 200 calls, with a standard deviation of 13.
     for (one_in, sampled) in [(10, 100..=300), (1, CALLS..=CALLS), (0, CALLS..=CALLS)] {
         gorums_core::sample_histograms(one_in);
         for _ in 0..CALLS {
             node.quorum_call(&ECHO, text("x")).all().await.unwrap();
         }
+
         let mut counts = BTreeMap::<String, u64>::new();
         for (key, _, _, value) in recorder.snapshotter().snapshot().into_vec() {
             *counts.entry(key.key().name().to_owned()).or_default() += match value {
@@ -39,6 +41,7 @@ async fn histograms_are_sampled_and_counters_stay_exact() {
                 DebugValue::Gauge(_) => 0,
             };
         }
+
         for counter in ["gorums_client_calls_total", "gorums_server_requests_total"] {
             assert_eq!(counts[counter], CALLS, "{counter}");
         }

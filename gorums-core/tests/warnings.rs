@@ -1,4 +1,5 @@
-//! Options that a call ignores are reported. Each warning comes once in a process, so these tests have a program of their own.
+//! Checks that a call reports the options that it ignores. Each warning is logged only once per process, so
+//! these tests need their own binary.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 use gorums_core::membership::Members;

@@ -1,4 +1,4 @@
-//! Makes a call of any type, and checks that each reply is from its node, and for its request.
+//! Makes calls of every type, and checks that each reply comes from the right node and matches its request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +8,14 @@ use gorums_core::{Configuration, MetadataMap, NodeError, NodeId, NodeTarget, Quo
 
 use crate::service::{ASK, IDEMPOTENT, NESTED, TELL, Tag, UPDATES, UPLOAD, WATCH};
 
-/// Servers number the clients that have no id from here up.
+/// The first id that servers assign to anonymous clients.
 const FIRST_CLIENT: u32 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     Rpc,
     Idempotent,
-    /// An rpc whose handler calls its caller back.
+    /// An RPC whose handler calls back to its caller.
     Nested,
     Unicast,
     Multicast,
@@ -24,7 +24,7 @@ pub enum Call {
     Upload,
 }
 
-/// What a caller was told about a request to all its nodes.
+/// The results of sending one request to all of a caller's nodes.
 #[derive(Debug)]
 pub struct Outcome {
     pub request: Tag,
@@ -50,7 +50,7 @@ impl Call {
         matches!(self, Self::Unicast | Self::Multicast)
     }
 
-    /// `None` if there is no node to call.
+    /// Makes the call, or returns `None` if there are no nodes to call.
     pub async fn make(
         self,
         nodes: Configuration,
@@ -61,6 +61,7 @@ impl Call {
         if nodes.is_empty() {
             return Ok(None);
         }
+
         let request = Tag { caller, number, ..Tag::default() };
         let rpcs = |method| {
             join_all(nodes.iter().map(move |node| async move {
@@ -70,6 +71,7 @@ impl Call {
         let all =
             |replies: Replies<Tag>| replies.map(|reply| (reply.node, reply.result)).collect::<Results>();
         let check = |results, each| check(request, &nodes, results, each);
+
         let errors = match self {
             Self::Rpc => check(rpcs(&ASK).await, 1)?,
             Self::Idempotent => check(rpcs(&IDEMPOTENT).await, 1)?,
@@ -100,14 +102,17 @@ impl Call {
                 sent.err().map(|error| error.nodes().to_vec()).unwrap_or_default()
             }
         };
+
         Ok(Some(Outcome { request, succeeded: nodes.len() - errors.len(), errors }))
     }
 }
 
-/// Returns the errors. Each other node has to have sent `each` replies.
+/// Checks that every node that did not fail sent `each` correct replies, and returns the errors of the
+/// others.
 fn check(request: Tag, nodes: &Configuration, results: Results, each: u32) -> Result<Vec<NodeError>, String> {
     let mut counts: BTreeMap<_, _> = nodes.node_ids().map(|id| (id, 0)).collect();
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
+
     for (id, result) in results {
         let update =
             counts.remove(&id).ok_or(format!("{request:?} got {result:?} from {id}, which is not asked"))?;
@@ -122,6 +127,7 @@ fn check(request: Tag, nodes: &Configuration, results: Results, each: u32) -> Re
             Err(error) => errors.push(error),
         }
     }
+
     if counts.values().all(|&count| count == each) {
         Ok(errors)
     } else {

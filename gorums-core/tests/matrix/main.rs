@@ -1,6 +1,6 @@
-//! Every call type, order key, role, route and event, crossed with one another, in memory and on a paused clock.
+//! Tests every combination of call type, order key, role, route and event, in memory and on a paused clock.
 //!
-//! `GORUMS_CASE="Rpc Pooling"` runs only the cases whose names have these words.
+//! `GORUMS_CASE="Rpc Pooling"` runs only the cases whose names contain all of these words.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 mod calls;
@@ -18,12 +18,13 @@ use crate::calls::{Call, Outcome};
 use crate::route::Route;
 use crate::world::{Event, Role, World};
 
-/// Each caller starts so many calls around the event, one for each `PACE`. Many of them overlap.
+/// The number of calls that each caller starts around the event. They start `PACE` apart, so many of them
+/// overlap.
 const CALLS: u32 = 16;
 const PACE: Duration = Duration::from_millis(5);
-/// Shorter than the drain timeout.
+/// The time limit for a graceful shutdown, which is shorter than the drain timeout.
 const PROMPTLY: Duration = Duration::from_millis(900);
-/// Longer than any back-off.
+/// How long to wait for connections to settle. This is longer than any backoff.
 const SETTLED: Duration = Duration::from_secs(7);
 
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +34,8 @@ struct Case {
     role: Role,
     route: Route,
     event: Event,
-    /// The number of calls before the event. After the first one, the stream of its order key is just being opened.
+    /// The number of calls that start before the event. If it is 1, the event occurs while the order key's
+    /// stream is still opening.
     moment: u32,
 }
 
@@ -66,8 +68,10 @@ fn run_all(event: Event) {
             }
         }
     }
+
     let words = std::env::var("GORUMS_CASE").unwrap_or_default();
     cases.retain(|case| words.split_whitespace().all(|word| case.name().split(' ').any(|own| own == word)));
+
     let failures = cases.iter().filter_map(|case| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let result = runtime.unwrap().block_on(async { timeout(20 * SETTLED, case.run()).await });
@@ -75,6 +79,7 @@ fn run_all(event: Event) {
         Some(format!("{}: {fault}", case.name()))
     });
     let failures: Vec<_> = failures.collect();
+
     assert!(
         failures.is_empty(),
         "{}\n{} of {} cases failed",
@@ -93,15 +98,18 @@ impl Case {
     async fn run(self) -> Result<(), String> {
         let world = World::start(self.role, self.route);
         sleep(SETTLED).await;
+
         let event = async {
             sleep((2 * self.moment - 1) * PACE / 2).await;
             timeout(PROMPTLY, world.suffer(self.event)).await
         };
         let (around, suffered) = tokio::join!(self.calls(&world, 0..CALLS), event);
         suffered.map_err(|_| "the shutdown waits for its drain timeout")?;
+
         sleep(SETTLED).await;
         let after = self.calls(&world, CALLS..CALLS + 2).await?;
         sleep(SETTLED).await;
+
         for outcome in around?.iter().chain(&after) {
             self.judge(outcome, &world).map_err(|fault| format!("{fault}: {outcome:?}"))?;
         }
@@ -113,7 +121,7 @@ impl Case {
         let mut calls = Vec::new();
         for number in numbers {
             for (caller, nodes) in world.callers() {
-                // A server cannot call those who are not connected to it.
+                // A server can only call back the peers that are currently connected to it.
                 let may_miss = self.role.calls_back() && (self.moment..CALLS).contains(&number);
                 let expected = self.role.callees().len();
                 if nodes.len() > expected || (nodes.len() < expected && !may_miss) {
@@ -123,15 +131,17 @@ impl Case {
             }
             sleep(PACE).await;
         }
+
         let outcomes: Result<Vec<_>, _> = join_all(calls).await.into_iter().map(Result::unwrap).collect();
         Ok(outcomes?.into_iter().flatten().collect())
     }
 
-    /// Compares what a caller was told with what the nodes did.
+    /// Checks that the caller's results are consistent with what the nodes did.
     fn judge(self, outcome: &Outcome, world: &World) -> Result<(), &'static str> {
         let Outcome { request, succeeded, errors } = outcome;
         let handled = world.journal.nodes_that_handled(request);
         let in_doubt = errors.iter().filter(|error| error.is_ambiguous()).count();
+
         let is_disturbed = request.number < CALLS;
         let may_be_lost = is_disturbed && self.event == Event::Reconnect;
         let may_fail = is_disturbed
@@ -140,6 +150,7 @@ impl Case {
                 Event::GoAway => self.role.calls_back() && request.number >= self.moment,
                 Event::Shutdown => true,
             };
+
         if handled > succeeded + in_doubt {
             Err("handled, although its error denies that")
         } else if handled < *succeeded && !(may_be_lost && self.call.is_one_way()) {

@@ -1,4 +1,5 @@
-//! What lies between a dialler and a server: a relay of bytes, or a small proxy of HTTP/2 with its default windows.
+//! The network path between a dialler and a server: either a byte relay, or a minimal HTTP/2 proxy with
+//! default window sizes.
 
 use std::error::Error;
 use std::future::{pending, poll_fn};
@@ -20,51 +21,55 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// Between the front and the server, in each direction.
+/// The one-way latency between the front end and the server.
 const LATENCY: Duration = Duration::from_millis(4);
-/// Without an error, and for no stream that is open already.
+/// A GOAWAY frame that has no error code and lets all open streams continue.
 const GOAWAY: &[u8] = b"\0\0\x08\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\0";
 
 type Fallible<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// One connection from end to end, with lean frames.
+    /// A single end-to-end connection that uses lean frames.
     Direct,
-    /// The streams of all diallers share one connection to the server.
+    /// A proxy that multiplexes the streams from all diallers onto one connection to the server.
     Pooling,
-    /// Each stream has its own connection to the server. Those of the order key 0 come late.
+    /// A proxy that opens a separate server connection for each stream, and delays the streams for order
+    /// key 0.
     Splitting,
-    /// One connection from end to end, to a server of tonic in which the node is mounted.
+    /// A single end-to-end connection to a tonic server in which the node is mounted.
     Mounted,
 }
 
 impl Route {
     pub const ALL: [Self; 4] = [Self::Direct, Self::Pooling, Self::Splitting, Self::Mounted];
 
-    /// Starts a server. The task ends when it has shut down.
+    /// Starts a server, and returns its handle and a task that completes when the server has shut down.
     pub fn serve(self, server: ServerBuilder, listener: Listener) -> (ServerHandle, JoinHandle<()>) {
         if self != Self::Mounted {
             let server = server.with_incoming(listener);
             return (server.handle(), tokio::spawn(server.serve().map(Result::unwrap)));
         }
+
         let mounted = server.mount().unwrap();
         let handle = mounted.handle();
         let connections = for_tonic(listener);
         let watcher = handle.clone();
         let shuts_down = async move { drop(watcher.wait_for_clients(|_| false).await) };
+
         let host = tonic::transport::Server::builder().add_service(mounted);
         (handle, tokio::spawn(host.serve_with_incoming_shutdown(connections, shuts_down).map(Result::unwrap)))
     }
 }
 
-/// What diallers connect to instead of a server.
+/// The front end that diallers connect to instead of the server.
 pub struct Front {
     route: Route,
     network: Network,
     server: std::sync::Mutex<Arc<str>>,
     pooled: Mutex<Option<SendRequest<Bytes>>>,
-    /// Each connection listens to these, until it has ended or has had the signal.
+    /// Signals connections to break. Each connection subscribes to this signal and to `go_away` until it ends
+    /// or receives the signal.
     cut: watch::Sender<()>,
     go_away: watch::Sender<()>,
 }
@@ -91,13 +96,13 @@ impl Front {
         self.go_away.send_replace(());
     }
 
-    /// Makes new connections lead to another server, as a proxy does that is reloaded with another backend.
+    /// Routes new connections to another server, like a proxy that is reloaded with a new backend.
     pub fn redirect(&self, server: &str) {
         *self.server.lock().unwrap() = server.into();
         self.go_away();
     }
 
-    /// How many connections of diallers are open, and how many of these have had no GOAWAY.
+    /// Returns the number of open dialler connections, and how many of them have not received GOAWAY.
     pub fn connections(&self) -> [usize; 2] {
         [self.cut.receiver_count(), self.go_away.receiver_count()]
     }
@@ -110,6 +115,7 @@ impl Front {
             Route::Direct | Route::Mounted => relay(Box::new(far), self.dial().await?, go_away).boxed(),
             Route::Pooling | Route::Splitting => self.proxy(Box::new(far), go_away).boxed(),
         };
+
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -147,19 +153,21 @@ impl Front {
         {
             return Ok(backend);
         }
+
         let (backend, connection) = h2::client::handshake(self.dial().await?).await?;
         tokio::spawn(connection);
         *pooled = (self.route == Route::Pooling).then(|| backend.clone());
         Ok(backend)
     }
 
-    /// Whichever end resets the stream, the other one gets a reset, too.
+    /// Forwards one stream to the server. If either end resets the stream, the other end is reset too.
     async fn forward(
         self: Arc<Self>,
         request: Request<RecvStream>,
         mut respond: SendResponse<Bytes>,
     ) -> Fallible {
         let (head, requests) = request.into_parts();
+
         if self.route == Route::Splitting && !head.headers.contains_key(wire::ORDER_KEY) {
             sleep(3 * LATENCY).await;
         }
@@ -168,11 +176,14 @@ impl Front {
             return Ok(());
         };
         let (response, mut to_server) = backend.send_request(Request::from_parts(head, ()), false)?;
+
         let up = async {
-            // A server that takes no more requests may still have replies on their way.
+            // Ignore errors, because a server that has stopped reading requests may still have replies in
+            // flight.
             let _ = pump(requests, &mut to_server).await;
             pending().await
         };
+
         let down = async {
             let response = tokio::select! {
                 biased;
@@ -185,6 +196,7 @@ impl Front {
             let mut to_dialler = respond.send_response(Response::from_parts(head, ()), is_over)?;
             if is_over { Ok(()) } else { pump(replies, &mut to_dialler).await }
         };
+
         tokio::select! {
             biased;
             end = up => end,
@@ -208,16 +220,18 @@ async fn pump(mut from: RecvStream, to: &mut SendStream<Bytes>) -> Fallible {
         from.flow_control().release_capacity(data.len())?;
         to.send_data(data, false)?;
     }
+
     match from.trailers().await? {
         Some(trailers) => Ok(to.send_trailers(trailers)?),
         None => Ok(to.send_data(Bytes::new(), true)?),
     }
 }
 
-/// Passes all bytes on, and puts GOAWAY between two frames of the server.
+/// Relays all bytes, and injects GOAWAY between two of the server's frames when `go_away` completes.
 async fn relay(dialler: BoxedIo, server: BoxedIo, go_away: impl Future<Output = ()>) -> Fallible {
     let ((mut from_dialler, mut to_dialler), (mut from_server, mut to_server)) =
         (split(dialler), split(server));
+
     let up = async {
         copy(&mut from_dialler, &mut to_server).await?;
         to_server.shutdown().await
@@ -232,6 +246,8 @@ async fn relay(dialler: BoxedIo, server: BoxedIo, go_away: impl Future<Output = 
                     return to_dialler.shutdown().await;
                 },
             }
+
+            // Forward only complete frames, so that GOAWAY never lands inside one.
             while let Some(len) =
                 input.first_chunk().map(|&head| 9 + (u32::from_be_bytes(head) >> 8) as usize)
                 && len <= input.len()
@@ -240,6 +256,7 @@ async fn relay(dialler: BoxedIo, server: BoxedIo, go_away: impl Future<Output = 
             }
         }
     };
+
     let (up, down) = tokio::join!(up, down);
     Ok(up.and(down)?)
 }

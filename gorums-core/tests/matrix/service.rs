@@ -1,4 +1,4 @@
-//! A service whose replies name their request and their node, and the journal of its handlers.
+//! A service whose replies identify their request and node, and a journal of the requests that it handled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use crate::PACE;
 use crate::world::Role;
 
-/// A request, and with the last two fields its reply.
+/// The message type for both requests and replies. Only replies set `node` and `update`.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Tag {
     #[prost(uint32, tag = "1")]
@@ -36,12 +36,13 @@ pub static UPLOAD: UploadMethod<Tag, Tag> =
 const NAME: Method<Tag, Tag> = Method::prost("matrix.Tags.Name", CallType::Rpc);
 
 pub const UPDATES: u32 = 2;
-/// Outlasts a reconnect, so that an old reply could meet a new call.
+/// How long a handler works. This outlasts a reconnect, so that a stale reply could be mistaken for the reply
+/// to a new call.
 const WORK: Duration = Duration::from_millis(60);
 
 #[derive(Default)]
 pub struct Journal {
-    /// The numbers of the requests, by caller and node, in the order in which their turns ended.
+    /// The request numbers for each caller and node, in the order in which their turns ended.
     handled: Mutex<BTreeMap<(u32, u32), Vec<u32>>>,
     faults: Mutex<Vec<String>>,
 }
@@ -55,7 +56,7 @@ impl Journal {
             .count()
     }
 
-    /// Each node has handled the requests of each caller in order, and has known whose they were.
+    /// Checks that every node handled each caller's requests in order, and identified the caller correctly.
     pub fn check(&self, may_repeat: bool) -> Result<(), String> {
         for ((caller, node), numbers) in &*self.handled.lock().unwrap() {
             let is_in_order = |pair: &[u32]| pair[0] < pair[1];
@@ -84,10 +85,13 @@ impl Tags {
         {
             self.fault(format!("{request:?} ran as the peer {peer:?}, with the metadata of {name:?}"));
         }
-        // Some hold their turn, so that others wait for it, and could overtake them.
+
+        // Hold the turn for some requests, so that later ones queue up and would overtake them if ordering
+        // were broken.
         if request.number % 4 == 1 {
             sleep(5 * PACE).await;
         }
+
         self.journal
             .handled
             .lock()
@@ -116,9 +120,11 @@ impl Service for Tags {
                 Ok(reply)
             });
         }
+
         methods.one_way(&TELL, &tags, |tags, ctx, request| async move {
             tags.handle(&ctx, request).await;
         });
+
         methods.streaming(&WATCH, &tags, |tags, ctx, request, mut updates| async move {
             let reply = tags.handle(&ctx, request).await;
             for update in 0..UPDATES {
@@ -127,8 +133,9 @@ impl Service for Tags {
             }
             Ok(())
         });
+
         methods.upload(&UPLOAD, &tags, |tags, ctx, mut parts| async move {
-            // Reading releases the turn, so the metadata names the request.
+            // Reading a chunk releases the turn, so identify the request from its metadata instead.
             let field = |name| ctx.metadata().get(name).unwrap().to_str().unwrap().parse().unwrap();
             let request = Tag { caller: field("caller"), number: field("number"), ..Tag::default() };
             let (reply, mut read) = (tags.handle(&ctx, request).await, Vec::new());
@@ -140,6 +147,7 @@ impl Service for Tags {
             }
             Ok(reply)
         });
+
         methods.two_way(&NESTED, &tags, |tags, ctx, request| async move {
             let reply = tags.handle(&ctx, request).await;
             let caller = ctx.caller().ok_or_else(|| Status::unknown("no caller"))?;
@@ -150,6 +158,7 @@ impl Service for Tags {
             }
             Ok(reply)
         });
+
         methods.two_way(
             &NAME,
             &tags,

@@ -1,4 +1,4 @@
-//! Two servers, each behind its route, and two processes that dial both.
+//! The test topology: two servers, each behind a relay or proxy, and two processes that dial both.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use crate::service::{Journal, Tags};
 const SERVERS: [u32; 2] = [1, 2];
 const DIALLERS: [u32; 2] = [11, 12];
 
-/// Who calls whom.
+/// Determines which processes make the calls, and which handle them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Client,
@@ -38,11 +38,11 @@ impl Role {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The connections of the diallers break.
+    /// The diallers' connections break.
     Reconnect,
-    /// The diallers get GOAWAY, as from a proxy that is reloaded.
+    /// The diallers receive GOAWAY, as they would when a proxy is reloaded.
     GoAway,
-    /// The processes that are called stop gracefully, and start again.
+    /// The processes that handle calls shut down gracefully and restart.
     Shutdown,
 }
 
@@ -77,12 +77,14 @@ impl World {
         let service = Tags { node: id, role: self.role, journal: self.journal.clone() };
         let address = format!("node:{id}");
         let listener = self.network.listen(&address);
+
         let servers = SERVERS.map(|id| (id, format!("front:{id}")));
         let mut metadata = MetadataMap::new();
         metadata.insert("name", id.into());
         let fronts = self.fronts.clone();
         let connector = move |address: Arc<str>| fronts[&*address].clone().connect();
         let dialler = Configuration::builder().connector(connector).metadata(metadata).jitter_seed(id.into());
+
         let process = if SERVERS.contains(&id) {
             let server = Server::builder().membership(id, SERVERS.into_iter().chain(DIALLERS)).unwrap();
             let (handle, serving) = self.route.serve(server.add_service(service), listener);
@@ -97,10 +99,11 @@ impl World {
             tokio::spawn(async move { eager.wait_connected().await });
             Process::Client(nodes)
         };
+
         self.processes.borrow_mut().insert(id, process);
     }
 
-    /// Each caller, and the nodes that it can call now.
+    /// Returns each caller's id and the nodes that it can currently call.
     pub fn callers(&self) -> [(u32, Configuration); 2] {
         let callers = if self.role.calls_back() { SERVERS } else { DIALLERS };
         callers.map(|id| {
@@ -132,10 +135,12 @@ impl World {
             Process::Client(nodes) => nodes.close().await,
             Process::Member(system) => system.stop().await.unwrap(),
         }
+
         self.start_process(id);
     }
 
-    /// Each dialler has one connection to each server, and none of them has had GOAWAY.
+    /// Checks that each dialler has exactly one connection to each server, and that none of those connections
+    /// has received GOAWAY.
     pub fn check_connections(&self) -> Result<(), String> {
         let open: Vec<_> = self.fronts.values().map(|front| front.connections()).collect();
         if open == [[DIALLERS.len(); 2]; SERVERS.len()] {

@@ -1,4 +1,5 @@
-//! Today's client and server talk with each release, as recorded in `recorded/<release>/`.
+//! Tests the current client and server against the recorded traffic of every release, which is stored in
+//! `recorded/<release>/`.
 //!
 //! To add a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test --test releases -- --ignored`.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "only tests use this")]

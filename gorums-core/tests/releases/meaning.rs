@@ -1,4 +1,5 @@
-//! What the frames of one end say to a release, however they are cut and compressed. Shares no code with the library.
+//! Decodes the frames from one end into what a release would understand, regardless of framing and header
+//! compression. This module shares no code with the library.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,13 +21,14 @@ const MAX_FRAME: usize = 256 << 10;
 #[derive(Default)]
 pub struct Meaning {
     decoder: Decoder<'static>,
-    /// Settings, headers and features. Today's code may say more than a release did.
+    /// The settings, headers and features that were sent. The current code may send more than a release did.
     facts: BTreeSet<String>,
-    /// The streams that it has ended, in their order.
+    /// The streams that this side has ended, in order.
     pub ended: Vec<u32>,
-    /// By stream and type of frame. Today's code has to send the same.
+    /// The payload data, keyed by stream and frame type. The current code must send the same data as the
+    /// release.
     data: BTreeMap<(usize, u8), Data>,
-    /// By stream, in lean frames.
+    /// The credit granted in lean frames, keyed by stream.
     credit: BTreeMap<usize, usize>,
 }
 
@@ -35,9 +37,11 @@ impl Meaning {
         if frame == PREFACE {
             return;
         }
+
         let number = |bytes: &[u8]| u32::from_be_bytes(bytes.try_into().unwrap()) as usize;
         let (kind, flags, stream, content) = (frame[3], frame[4], number(&frame[5..9]), &frame[9..]);
         assert!(content.len() <= MAX_FRAME, "a frame of {} bytes", content.len());
+
         match kind {
             DATA | LEAN_DATA if !content.is_empty() => {
                 self.data.entry((stream, kind)).or_default().add(content);
@@ -49,6 +53,7 @@ impl Meaning {
             HEADERS => self.add_headers(stream, content),
             _ => {}
         }
+
         if matches!(kind, DATA | HEADERS) && flags & 1 == 1 {
             self.ended.push(stream as u32);
         }
@@ -57,14 +62,15 @@ impl Meaning {
     fn add_headers(&mut self, stream: usize, block: &[u8]) {
         let mut headers = Vec::new();
         self.decoder.decode(&mut block.to_vec(), &mut headers).unwrap();
+
         for (name, value, _) in headers {
             let [name, value] = [name, value].map(|text| String::from_utf8(text).unwrap());
             let values = match name.as_str() {
                 "gorums-features" => value.split(',').collect(),
                 "user-agent" => value.split('/').take(1).collect(),
-                // A random name, and the number of the dial.
+                // The value is a random name followed by a dial number, so only its format is compared.
                 "gorums-client" if is_client_name(&value) => vec!["<name>-<number>"],
-                // A random token, and for a stream its number.
+                // The value starts with a random token. Compare only the rest, such as a stream's number.
                 "gorums-instance" | "gorums-stream" | "gorums-main-stream" if has_token(&value) => {
                     vec![&value[TOKEN_DIGITS..]]
                 }
@@ -78,26 +84,27 @@ impl Meaning {
         self.facts.is_superset(&recorded.facts)
     }
 
-    /// Whether it has sent as many messages as `recorded`.
+    /// Returns whether this side has sent at least as many messages as `recorded`.
     pub fn has_reached(&self, recorded: &Self) -> bool {
         recorded.data.iter().all(|(key, data)| {
             self.data.get(key).is_some_and(|own| own.messages.len() >= data.messages.len())
         })
     }
 
-    /// Whether it has granted the credit for what `peer` has sent in lean frames.
+    /// Returns whether this side has granted enough credit for the lean frames that `peer` sent.
     pub fn allows(&self, peer: &Self) -> bool {
         let mut lean = peer.data.iter().filter(|((_, kind), _)| *kind == LEAN_DATA);
         lean.all(|((stream, _), data)| data.len <= LEAN_WINDOW + self.credit.get(stream).unwrap_or(&0))
     }
 
-    /// Whether it has granted no more credit than `peer` has used.
+    /// Returns whether this side has returned no more credit than `peer` has used.
     pub fn keeps_window(&self, peer: &Self) -> bool {
         self.credit.iter().all(|(&stream, &credit)| {
             credit <= peer.data.get(&(stream, LEAN_DATA)).map_or(0, |data| data.len)
         })
     }
 
+    /// Asserts that this side sent everything that `recorded` did, with identical messages.
     pub fn assert_says(&self, recorded: &Self) {
         let missing: Vec<_> = recorded.facts.difference(&self.facts).collect();
         assert!(missing.is_empty(), "today's code does not say {missing:#?}, but {:#?}", self.facts);
@@ -106,6 +113,7 @@ impl Meaning {
             BTreeSet::from_iter(&recorded.ended),
             "the ended streams"
         );
+
         for key in self.data.keys().chain(recorded.data.keys()) {
             let [today, recorded] =
                 [self, recorded].map(|end| end.data.get(key).map(|data| (&data.messages, &data.rest)));
@@ -128,12 +136,13 @@ impl Data {
     fn add(&mut self, bytes: &[u8]) {
         self.len += bytes.len();
         self.rest.extend(bytes);
+
         while let Some(&[0, len @ ..]) = self.rest.first_chunk::<5>()
             && let Some(message) = self.rest[5..].get(..u32::from_be_bytes(len) as usize)
         {
             let Envelope { id, method, status, entries, payload } = Envelope::decode(message).unwrap();
             let entries: BTreeSet<_> = entries.iter().map(Entry::meaning).collect();
-            // A release answers it as any unknown method, and no call has its id.
+            // Ignore probes. A release treats them like any unknown method, and no call uses their id.
             if (id, method.as_str()) != (0, "gorums.Probe") {
                 self.messages.push(format!("{id} {method} {status:02x?} {entries:?} {}", hex(&payload)));
             }
@@ -165,7 +174,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// A timeout may have any unit.
+    /// Formats the entry for comparison. Timeouts are converted to seconds, since they may use any unit.
     fn meaning(&self) -> String {
         let units = [('n', 1e-9), ('u', 1e-6), ('m', 1e-3), ('S', 1.0), ('M', 60.0), ('H', 3600.0)];
         let seconds = units.iter().find_map(|&(unit, seconds)| {
@@ -178,7 +187,7 @@ impl Entry {
     }
 }
 
-/// As the releases read it.
+/// Returns whether earlier releases would accept `value` as a client name.
 fn is_client_name(value: &str) -> bool {
     value.len() <= 64 && value.rsplit_once('-').is_some_and(|(_, dial)| dial.parse::<u64>().is_ok())
 }

@@ -1,7 +1,7 @@
-//! Records all bytes between a client and a server, and reads such a recording.
+//! Records the traffic between a client and a server, and parses the recordings.
 //!
-//! A line is the name of a step, or a frame of the client (`>`) or of the server (`<`), in hexadecimal. `78*1000` is a byte and
-//! how often it occurs.
+//! Each line is either the name of a step, or a hex-encoded frame sent by the client (`>`) or the server
+//! (`<`). Repeated bytes are run-length encoded: `78*1000` stands for 1,000 copies of the byte `0x78`.
 
 use std::cell::RefCell;
 use std::fmt::Write;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use crate::script::{self, CONVERSATIONS, Client};
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// No write has to wait.
+/// A buffer size large enough that writes never block.
 pub const BUFFER: usize = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,11 +40,12 @@ async fn record(conversation: &str, steps: &str) -> String {
     let ((client, near), (far, server)) = (duplex(BUFFER), duplex(BUFFER));
     let (client, server) = (Client::new(conversation, client), script::server(conversation, server));
     let ((from_client, to_client), (from_server, to_server)) = (split(near), split(far));
+
     let text = RefCell::new(String::new());
     let tap = async |mark, mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>| {
         while let Some(frame) = read_frame(&mut from).await {
             writeln!(text.borrow_mut(), "{mark} {} {}", hex(&frame[..9]), hex(&frame[9..])).unwrap();
-            // The other end may have left.
+            // Ignore write errors, because the other end may have disconnected.
             let _ = to.write_all(&frame).await;
         }
         let _ = to.shutdown().await;
@@ -57,6 +58,7 @@ async fn record(conversation: &str, steps: &str) -> String {
             sleep(Duration::from_millis(100)).await;
         }
     };
+
     tokio::select! {
         biased;
         () = talk => {}
@@ -66,7 +68,7 @@ async fn record(conversation: &str, steps: &str) -> String {
     text.take().replace(" \n", "\n")
 }
 
-/// The next frame, or the preface.
+/// Reads the next frame or the connection preface. Returns `None` once the connection is closed.
 pub async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     let head = from.read_u32().await.ok()?;
     let mut frame =
@@ -94,6 +96,7 @@ pub fn parse(text: &str) -> Vec<Step> {
             (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap());
         bytes.collect::<Vec<_>>().repeat(count.parse().unwrap())
     };
+
     let mut steps = Vec::new();
     for line in text.lines() {
         let Some((mark, words)) = line.split_once(' ') else {

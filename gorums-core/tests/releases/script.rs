@@ -1,4 +1,5 @@
-//! What client and server do, when a release is recorded and when it is replayed. Add steps, but do not change them.
+//! The steps that the client and server perform, both for recording and for replay. You may add steps, but do
+//! not change existing ones.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -13,7 +14,7 @@ use gorums_core::{
 use tokio::io::DuplexStream;
 use tokio::time::{sleep, timeout};
 
-/// The name of each conversation, and its steps. Each has one connection.
+/// The name and steps of each conversation. Every conversation uses a single connection.
 pub const CONVERSATIONS: [(&str, &str); 7] = [
     ("client", "connect rpc quorum error metadata one-way streaming cancel order-key long close"),
     ("without-lean-frames", "connect rpc streaming order-key close"),
@@ -40,6 +41,7 @@ pub fn server(conversation: &str, io: DuplexStream) -> ServerHandle {
         "refused" => server.on_connect(|_| async { Err(Status::permission_denied("not for you")) }),
         _ => server,
     };
+
     let server = server.with_incoming(stream::iter([Ok(io)]).chain(stream::pending()));
     let handle = server.handle();
     tokio::spawn(server.serve());
@@ -65,12 +67,14 @@ impl Client {
             async { if let Some(io) = io { Ok(io) } else { std::future::pending().await } }
         };
         let mut builder = Configuration::builder().connector(connector).metadata(metadata("connection"));
+
         if conversation == "member" {
             let system = System::builder().own(2).nodes(["node:1", "node:2"]).configuration(builder);
             let system = system.with_incoming(stream::pending::<io::Result<DuplexStream>>()).unwrap();
             let system = system.add_service(Talk::default()).serve();
             return Self { nodes: system.configuration().clone(), system: Some(system) };
         }
+
         if conversation == "callbacks" {
             builder = builder.serve_callbacks(Talk::default());
         }
@@ -84,6 +88,7 @@ impl Client {
         let (nodes, node) = (&self.nodes, self.nodes.node(1).unwrap());
         let ask = |text: &str| NodeTarget::rpc(node, &ASK, text.to_owned());
         let called_back = if self.system.is_some() { "hello from 2" } else { "hello from 1048576" };
+
         match step {
             "connect" => nodes.wait_connected().await.unwrap(),
             "rpc" => assert_eq!(ask("hello").await.unwrap(), "hello"),
@@ -116,7 +121,7 @@ impl Client {
                 timeout(Duration::from_millis(20), ask("hang")).await.unwrap_err();
                 assert_eq!(ask("notes").await.unwrap(), "cancelled");
             }
-            // More than a window, so each end needs the credit of the other.
+            // Together, these messages exceed the window, so each end needs credit from the other.
             "long" => {
                 for long in ["x", "y", "z"].map(|letter| letter.repeat(3 << 19)) {
                     assert!(ask(&long).await.unwrap() == long);
@@ -126,7 +131,7 @@ impl Client {
             "order-key" => assert_eq!(ask("hello").order_key(7).await.unwrap(), "hello"),
             "order-key-call-back" => assert_eq!(ask("call back").order_key(7).await.unwrap(), called_back),
             "refusal" => {
-                // A release may count the node as connected until the refusal comes.
+                // A release may report the node as connected until the rejection arrives.
                 let _ = timeout(Duration::from_millis(1), nodes.wait_connected()).await;
                 assert!(node.states().any(|_| async { node.connect_error().is_some() }).await);
                 let error = node.connect_error().unwrap().to_string();
@@ -154,7 +159,7 @@ impl Client {
     }
 }
 
-/// Uploads words. At "break" the source fails, and at "wait" it never goes on.
+/// Uploads `words`. The source fails when it reaches "break", and hangs when it reaches "wait".
 async fn join(node: &Node, words: &'static [&str]) -> Result<String, NodeError> {
     let words = stream::iter(words).then(async |word| match *word {
         "break" => {
@@ -211,6 +216,7 @@ impl Service for Talk {
         let talk = Arc::new(self);
         methods.two_way(&ASK, &talk, |talk, ctx, request| async move { talk.ask(&ctx, request).await });
         methods.one_way(&TELL, &talk, |talk, _, note| async move { talk.notes.lock().unwrap().push(note) });
+
         methods.upload(&JOIN, &talk, |talk, _, mut words| async move {
             let mut text = String::new();
             let note = |_: &Status| talk.notes.lock().unwrap().push("broken".into());
@@ -222,6 +228,7 @@ impl Service for Talk {
             }
             Ok(text)
         });
+
         methods.streaming(&SPELL, &talk, |_, _, word, mut updates| async move {
             for letter in word.chars() {
                 updates.send(letter.into()).await?;
