@@ -85,7 +85,8 @@ fn wakeups() -> u64 {
 }
 
 async fn count_polls(call: impl Future) -> usize {
-    let (mut call, mut polls) = (pin!(call), 0);
+    let mut call = pin!(call);
+    let mut polls = 0;
     poll_fn(|cx| {
         polls += 1;
         call.as_mut().poll(cx).map(|_| polls)
@@ -94,17 +95,17 @@ async fn count_polls(call: impl Future) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backlogs_rest() {
-    a_stalled_upload_is_not_polled().await;
-    an_upload_is_not_polled_while_its_node_connects().await;
-    a_node_that_lags_keeps_no_queue_and_still_recovers().await;
-    blocked_calls_are_polled_only_when_their_wait_ends().await;
-    a_call_that_nobody_polls_holds_up_no_other().await;
-    a_call_on_an_idle_runtime_holds_up_no_other().await;
-    a_call_with_a_small_limit_holds_up_no_other().await;
+async fn backlogs_are_cheap_while_idle() {
+    stalled_upload_does_not_poll().await;
+    upload_does_not_poll_while_node_connects().await;
+    lagging_node_frees_its_queue_and_recovers().await;
+    blocked_calls_are_polled_only_when_unblocked().await;
+    unpolled_call_does_not_block_others().await;
+    call_on_idle_runtime_does_not_block_others().await;
+    call_with_small_limit_does_not_block_others().await;
 }
 
-async fn a_node_that_lags_keeps_no_queue_and_still_recovers() {
+async fn lagging_node_frees_its_queue_and_recovers() {
     let (cluster, nodes) = with_hung_node().await;
     let node = nodes.node(2).unwrap();
 
@@ -120,13 +121,15 @@ async fn a_node_that_lags_keeps_no_queue_and_still_recovers() {
         nodes.write(block()).first().await.unwrap();
     }
     let ((), mut stragglers) = nodes.write(block()).first().with_stragglers().await.unwrap();
-    assert!(stragglers.next().await.unwrap().result.unwrap_err().find_source::<LeftBehind>().is_some());
+    let error = stragglers.next().await.unwrap().result.unwrap_err();
+    assert!(error.find_source::<LeftBehind>().is_some());
+    drop(error);
     drop(stragglers);
 
     sleep(MINUTE).await;
     // The queue held 16 MiB, nearly all of which must have been freed.
     let kept = live_bytes().saturating_sub(idle);
-    assert!(kept < 2 * MIB, "{} KiB are kept", kept >> 10);
+    assert!(kept < 2 * MIB, "{} KiB are still allocated", kept >> 10);
 
     let before = wakeups();
     sleep(MINUTE).await;
@@ -139,21 +142,22 @@ async fn a_node_that_lags_keeps_no_queue_and_still_recovers() {
 }
 
 /// The slow node almost keeps up, so the last call is blocked for several seconds.
-async fn blocked_calls_are_polled_only_when_their_wait_ends() {
+async fn blocked_calls_are_polled_only_when_unblocked() {
     let clients = gorums::Clients::new([(1, 10 * MS), (2, 12 * MS)]).unwrap();
 
-    let (start, mut calls) = (Instant::now(), JoinSet::new());
+    let start = Instant::now();
+    let mut calls = JoinSet::new();
     for number in 1..=2_000 {
         let work = move |time: Duration| sleep(number * time).map(Ok::<_, Status>);
         calls.spawn(count_polls(clients.each(work).no_timeout().max_stragglers(16).first()));
     }
     let most_polls = calls.join_all().await.into_iter().max().unwrap();
 
-    assert!(start.elapsed() > 23_000 * MS, "the calls have not waited: {:?}", start.elapsed());
+    assert!(start.elapsed() > 23_000 * MS, "the calls finished too early: {:?}", start.elapsed());
     assert!(most_polls <= 8, "a call was polled {most_polls} times");
 }
 
-async fn a_stalled_upload_is_not_polled() {
+async fn stalled_upload_does_not_poll() {
     let (_cluster, nodes) = with_hung_node().await;
     let start = Instant::now();
     let upload = tokio::spawn(nodes.put(stream::repeat(block()).take(64)).timeout(MINUTE).first());
@@ -162,12 +166,13 @@ async fn a_stalled_upload_is_not_polled() {
     let before = wakeups();
     upload.await.unwrap().unwrap();
 
-    assert!(start.elapsed() >= 2_000 * MS, "the upload has not waited: {:?}", start.elapsed());
-    // The budget and the patience are checked 13 times, and Tokio parks up to four times for a timer. Polling would take 100.
-    assert!(wakeups() - before <= 60, "{} wake-ups in a stall", wakeups() - before);
+    assert!(start.elapsed() >= 2_000 * MS, "the upload finished too early: {:?}", start.elapsed());
+    // The budget and the stall timeout are checked 13 times, and Tokio parks up to four times per timer.
+    // Polling would cause 100 wake-ups.
+    assert!(wakeups() - before <= 60, "{} wake-ups during the stall", wakeups() - before);
 }
 
-async fn an_upload_is_not_polled_while_its_node_connects() {
+async fn upload_does_not_poll_while_node_connects() {
     let network = Network::new();
     let server = || Server::builder().add_service(StoreServer::new(Replica));
     let hung = server().interceptor(|_: ServerCall, _: Next| std::future::pending());
@@ -182,7 +187,9 @@ async fn an_upload_is_not_polled_while_its_node_connects() {
         }
     };
     let builder = Configuration::builder().nodes(["quick:1", "late:1"]).short_pauses(true);
-    let (nodes, start) = (builder.connector(connector).connect_lazy().unwrap(), Instant::now());
+    let nodes = builder.connector(connector).connect_lazy().unwrap();
+
+    let start = Instant::now();
     let upload = tokio::spawn(nodes.put(stream::repeat(block()).take(64)).timeout(MINUTE).first());
     sleep(100 * MS).await;
 
@@ -194,7 +201,7 @@ async fn an_upload_is_not_polled_while_its_node_connects() {
     assert!((1_500 * MS..1_700 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
 }
 
-async fn a_call_that_nobody_polls_holds_up_no_other() {
+async fn unpolled_call_does_not_block_others() {
     let clients = gorums::Clients::new([(1, false), (2, true)]).unwrap();
     let work = async |hangs| if hangs { std::future::pending().await } else { Ok::<_, Status>(()) };
     let call = || clients.each(work).no_timeout().max_stragglers(1).first();
@@ -208,7 +215,7 @@ async fn a_call_that_nobody_polls_holds_up_no_other() {
     assert!(start.elapsed() <= 170 * MS, "{:?}", start.elapsed());
 }
 
-async fn a_call_on_an_idle_runtime_holds_up_no_other() {
+async fn call_on_idle_runtime_does_not_block_others() {
     let clients = gorums::Clients::new([(1, false), (2, true)]).unwrap();
     let work = async |hangs| if hangs { std::future::pending().await } else { Ok::<_, Status>(()) };
     let call = || clients.each(work).no_timeout().max_stragglers(1).first();
@@ -230,7 +237,7 @@ async fn a_call_on_an_idle_runtime_holds_up_no_other() {
     waited.unwrap().unwrap().unwrap();
 }
 
-async fn a_call_with_a_small_limit_holds_up_no_other() {
+async fn call_with_small_limit_does_not_block_others() {
     let clients = gorums::Clients::new([(1, 0), (2, 1)]).unwrap();
     let call = |millis: u32, limit| {
         let work = move |slowness: u32| async move {
@@ -247,7 +254,8 @@ async fn a_call_with_a_small_limit_holds_up_no_other() {
     }
 
     let start = Instant::now();
-    let (first, _later) = (tokio::spawn(call(1_000, 4)), tokio::spawn(call(1_000, 1)));
+    let first = tokio::spawn(call(1_000, 4));
+    let _later = tokio::spawn(call(1_000, 1));
     first.await.unwrap().unwrap();
     assert_eq!(start.elapsed(), 5 * MS);
 }

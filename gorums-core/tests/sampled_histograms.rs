@@ -47,7 +47,7 @@ async fn histograms_are_sampled_and_counters_stay_exact() {
         }
         for name in ["client_call_duration", "node_latency", "server_handler_duration"] {
             let count = counts[&format!("gorums_{name}_seconds")];
-            assert!(sampled.contains(&count), "{name} has {count} durations, with one in {one_in}");
+            assert!(sampled.contains(&count), "{name} recorded {count} samples at a rate of one in {one_in}");
         }
     }
 }

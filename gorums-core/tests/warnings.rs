@@ -40,7 +40,7 @@ async fn fail_over(nodes: &Configuration, options: CallOptions, seconds: u32) ->
 }
 
 #[tokio::test(start_paused = true)]
-async fn ignored_options_warn_once_and_defaults_never() {
+async fn ignored_options_warn_once_but_defaults_do_not_warn() {
     let (log, _guard) = Log::capture(tracing::Level::WARN);
     let mut cluster = start().await;
     let nodes =
@@ -69,7 +69,7 @@ async fn ignored_options_warn_once_and_defaults_never() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timeout_names_the_longer_one_that_did_not_apply() {
+async fn timeout_error_mentions_longer_timeout_that_was_ignored() {
     let mut cluster = start().await;
     let nodes = cluster.configuration();
     let long = CallOptions::new().timeout(30 * SECOND);

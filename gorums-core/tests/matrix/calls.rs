@@ -111,11 +111,12 @@ impl Call {
 /// others.
 fn check(request: Tag, nodes: &Configuration, results: Results, each: u32) -> Result<Vec<NodeError>, String> {
     let mut counts: BTreeMap<_, _> = nodes.node_ids().map(|id| (id, 0)).collect();
-    let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut errors = Vec::new();
+    let mut seen = BTreeSet::new();
 
     for (id, result) in results {
         let update =
-            counts.remove(&id).ok_or(format!("{request:?} got {result:?} from {id}, which is not asked"))?;
+            counts.remove(&id).ok_or(format!("{request:?} got an unexpected {result:?} from {id}"))?;
         match result {
             Ok(reply) => {
                 let node = if id.get() < FIRST_CLIENT { id.get() } else { reply.node };
@@ -131,6 +132,6 @@ fn check(request: Tag, nodes: &Configuration, results: Results, each: u32) -> Re
     if counts.values().all(|&count| count == each) {
         Ok(errors)
     } else {
-        Err(format!("{request:?} got so many replies: {counts:?}"))
+        Err(format!("{request:?} got the wrong number of replies: {counts:?}"))
     }
 }

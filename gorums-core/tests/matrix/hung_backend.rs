@@ -12,7 +12,7 @@ use crate::world::Role;
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: tries every combination"]
-async fn the_client_leaves_a_hung_node_after_goaway() {
+async fn client_abandons_hung_backend_after_goaway() {
     let network = Network::new();
     let [old, _] = [1, 2].map(|node| {
         let listener = network.listen(format!("node:{node}"));

@@ -41,19 +41,19 @@ struct Case {
 
 #[test]
 #[ignore = "slow: tries every combination"]
-fn across_a_reconnect() {
+fn calls_stay_consistent_across_reconnect() {
     run_all(Event::Reconnect);
 }
 
 #[test]
 #[ignore = "slow: tries every combination"]
-fn across_goaway() {
+fn calls_stay_consistent_across_goaway() {
     run_all(Event::GoAway);
 }
 
 #[test]
 #[ignore = "slow: tries every combination"]
-fn across_a_graceful_shutdown() {
+fn calls_stay_consistent_across_graceful_shutdown() {
     run_all(Event::Shutdown);
 }
 
@@ -75,7 +75,7 @@ fn run_all(event: Event) {
     let failures = cases.iter().filter_map(|case| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let result = runtime.unwrap().block_on(async { timeout(20 * SETTLED, case.run()).await });
-        let fault = result.unwrap_or(Err("hangs".into())).err()?;
+        let fault = result.unwrap_or(Err("timed out".into())).err()?;
         Some(format!("{}: {fault}", case.name()))
     });
     let failures: Vec<_> = failures.collect();
@@ -101,10 +101,10 @@ impl Case {
 
         let event = async {
             sleep((2 * self.moment - 1) * PACE / 2).await;
-            timeout(PROMPTLY, world.suffer(self.event)).await
+            timeout(PROMPTLY, world.trigger(self.event)).await
         };
-        let (around, suffered) = tokio::join!(self.calls(&world, 0..CALLS), event);
-        suffered.map_err(|_| "the shutdown waits for its drain timeout")?;
+        let (around, triggered) = tokio::join!(self.calls(&world, 0..CALLS), event);
+        triggered.map_err(|_| "the shutdown waited for its drain timeout")?;
 
         sleep(SETTLED).await;
         let after = self.calls(&world, CALLS..CALLS + 2).await?;
@@ -152,11 +152,11 @@ impl Case {
             };
 
         if handled > succeeded + in_doubt {
-            Err("handled, although its error denies that")
+            Err("handled despite an unambiguous error")
         } else if handled < *succeeded && !(may_be_lost && self.call.is_one_way()) {
             Err("lost without an error")
         } else if in_doubt > 0 && !may_be_lost {
-            Err(if handled > *succeeded { "its reply was lost" } else { "lost on its way" })
+            Err(if handled > *succeeded { "the reply was lost" } else { "the request was lost" })
         } else if !errors.is_empty() && !may_fail {
             Err("failed")
         } else {

@@ -77,14 +77,13 @@ pub struct Front {
 impl Front {
     pub fn new(route: Route, network: &Network, server: &str) -> Arc<Self> {
         network.between("front:0", server).set_both(Traffic::Delay(LATENCY));
-        let (cut, go_away) = Default::default();
         Arc::new(Self {
             route,
             network: network.clone(),
             server: std::sync::Mutex::new(server.into()),
             pooled: Mutex::default(),
-            cut,
-            go_away,
+            cut: watch::Sender::default(),
+            go_away: watch::Sender::default(),
         })
     }
 
@@ -109,7 +108,8 @@ impl Front {
 
     pub async fn connect(self: Arc<Self>) -> std::io::Result<BoxedIo> {
         let (near, far) = duplex(64 << 10);
-        let (mut cut, mut go_away) = (self.cut.subscribe(), self.go_away.subscribe());
+        let mut cut = self.cut.subscribe();
+        let mut go_away = self.go_away.subscribe();
         let go_away = async move { drop(go_away.changed().await) };
         let serve = match self.route {
             Route::Direct | Route::Mounted => relay(Box::new(far), self.dial().await?, go_away).boxed(),
@@ -229,15 +229,16 @@ async fn pump(mut from: RecvStream, to: &mut SendStream<Bytes>) -> Fallible {
 
 /// Relays all bytes, and injects GOAWAY between two of the server's frames when `go_away` completes.
 async fn relay(dialler: BoxedIo, server: BoxedIo, go_away: impl Future<Output = ()>) -> Fallible {
-    let ((mut from_dialler, mut to_dialler), (mut from_server, mut to_server)) =
-        (split(dialler), split(server));
+    let (mut from_dialler, mut to_dialler) = split(dialler);
+    let (mut from_server, mut to_server) = split(server);
 
     let up = async {
         copy(&mut from_dialler, &mut to_server).await?;
         to_server.shutdown().await
     };
     let down = async {
-        let (mut go_away, mut input) = (pin!(go_away.fuse()), BytesMut::new());
+        let mut go_away = pin!(go_away.fuse());
+        let mut input = BytesMut::new();
         loop {
             tokio::select! {
                 biased;

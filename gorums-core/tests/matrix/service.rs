@@ -63,7 +63,7 @@ impl Journal {
             let steps_back = numbers.windows(2).filter(|pair| !is_in_order(pair)).count();
             let skips = numbers.windows(2).any(|pair| pair[1] > pair[0] + 1);
             if steps_back > usize::from(may_repeat && !skips) {
-                return Err(format!("{node} has handled the requests of {caller} in the order {numbers:?}"));
+                return Err(format!("{node} handled the requests from {caller} in the order {numbers:?}"));
             }
         }
         self.faults.lock().unwrap().pop().map_or(Ok(()), Err)
@@ -83,7 +83,7 @@ impl Tags {
         if peer != (self.role != Role::Client).then_some(request.caller)
             || (!self.role.calls_back() && name != Some(request.caller))
         {
-            self.fault(format!("{request:?} ran as the peer {peer:?}, with the metadata of {name:?}"));
+            self.fault(format!("{request:?} ran as peer {peer:?}, with metadata from {name:?}"));
         }
 
         // Hold the turn for some requests, so that later ones queue up and would overtake them if ordering
@@ -138,7 +138,9 @@ impl Service for Tags {
             // Reading a chunk releases the turn, so identify the request from its metadata instead.
             let field = |name| ctx.metadata().get(name).unwrap().to_str().unwrap().parse().unwrap();
             let request = Tag { caller: field("caller"), number: field("number"), ..Tag::default() };
-            let (reply, mut read) = (tags.handle(&ctx, request).await, Vec::new());
+            let reply = tags.handle(&ctx, request).await;
+
+            let mut read = Vec::new();
             while let Some(part) = parts.message().await? {
                 read.push(part);
             }
@@ -154,7 +156,7 @@ impl Service for Tags {
             let named = NodeTarget::rpc(caller, &NAME, request).await;
             let named = named.map_err(|error| Status::unknown(format!("the call back: {error:#}")))?;
             if named != (Tag { node: request.caller, ..request }) {
-                tags.fault(format!("the call back for {request:?} got {named:?}"));
+                tags.fault(format!("the callback for {request:?} returned {named:?}"));
             }
             Ok(reply)
         });

@@ -117,7 +117,7 @@ impl World {
         })
     }
 
-    pub async fn suffer(&self, event: Event) {
+    pub async fn trigger(&self, event: Event) {
         match event {
             Event::Reconnect => self.fronts.values().for_each(|front| front.cut()),
             Event::GoAway => self.fronts.values().for_each(|front| front.go_away()),

@@ -17,33 +17,34 @@ use crate::recording::Side;
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/recorded");
 
 #[tokio::test(start_paused = true)]
-async fn the_server_answers_each_release_as_its_own_server_did() {
+async fn server_replies_match_every_release() {
     replay_all(Side::Server).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_client_calls_each_release_as_its_own_client_did() {
+async fn client_requests_match_every_release() {
     replay_all(Side::Client).await;
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "writes the recordings of a new release"]
+#[ignore = "writes the recordings for a new release"]
 async fn record() {
-    let release = std::env::var("GORUMS_RELEASE").expect("GORUMS_RELEASE has to name the release");
+    let release = std::env::var("GORUMS_RELEASE").expect("set GORUMS_RELEASE to the name of the release");
     recording::record_all(&Path::new(RECORDED).join(release)).await;
 }
 
-async fn replay_all(today: Side) {
+async fn replay_all(under_test: Side) {
     for file in entries(Path::new(RECORDED)).iter().flat_map(|release| entries(release)) {
         eprintln!("{}", file.display());
+        let conversation = file.file_stem().unwrap().to_str().unwrap();
         let steps = recording::parse(&fs::read_to_string(&file).unwrap());
-        replay::replay(file.file_stem().unwrap().to_str().unwrap(), &steps, today).await;
+        replay::replay(conversation, &steps, under_test).await;
     }
 }
 
-fn entries(folder: &Path) -> Vec<PathBuf> {
-    let mut entries: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert!(!entries.is_empty(), "{} is empty", folder.display());
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let mut entries: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(!entries.is_empty(), "{} is empty", directory.display());
     entries.sort();
     entries
 }

@@ -14,6 +14,8 @@ pub const SETTINGS: u8 = 4;
 pub const PING: u8 = 6;
 const LEAN_DATA: u8 = 0xf6;
 const LEAN_CREDIT: u8 = 0xf7;
+pub const END_STREAM: u8 = 1;
+pub const ACK: u8 = 1;
 const LEAN_WINDOW: usize = 4 << 20;
 const TOKEN_DIGITS: usize = 32;
 const MAX_FRAME: usize = 256 << 10;
@@ -39,8 +41,11 @@ impl Meaning {
         }
 
         let number = |bytes: &[u8]| u32::from_be_bytes(bytes.try_into().unwrap()) as usize;
-        let (kind, flags, stream, content) = (frame[3], frame[4], number(&frame[5..9]), &frame[9..]);
-        assert!(content.len() <= MAX_FRAME, "a frame of {} bytes", content.len());
+        let kind = frame[3];
+        let flags = frame[4];
+        let stream = number(&frame[5..9]);
+        let content = &frame[9..];
+        assert!(content.len() <= MAX_FRAME, "oversized frame of {} bytes", content.len());
 
         match kind {
             DATA | LEAN_DATA if !content.is_empty() => {
@@ -54,7 +59,7 @@ impl Meaning {
             _ => {}
         }
 
-        if matches!(kind, DATA | HEADERS) && flags & 1 == 1 {
+        if matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 {
             self.ended.push(stream as u32);
         }
     }
@@ -105,22 +110,19 @@ impl Meaning {
     }
 
     /// Asserts that this side sent everything that `recorded` did, with identical messages.
-    pub fn assert_says(&self, recorded: &Self) {
+    pub fn assert_matches(&self, recorded: &Self) {
         let missing: Vec<_> = recorded.facts.difference(&self.facts).collect();
-        assert!(missing.is_empty(), "today's code does not say {missing:#?}, but {:#?}", self.facts);
+        assert!(missing.is_empty(), "the current code did not send {missing:#?}; it sent {:#?}", self.facts);
         assert_eq!(
             BTreeSet::from_iter(&self.ended),
             BTreeSet::from_iter(&recorded.ended),
-            "the ended streams"
+            "the ended streams differ from the recording"
         );
 
         for key in self.data.keys().chain(recorded.data.keys()) {
-            let [today, recorded] =
+            let [actual, recorded] =
                 [self, recorded].map(|end| end.data.get(key).map(|data| (&data.messages, &data.rest)));
-            assert_eq!(
-                today, recorded,
-                "today's and the recorded messages, for the stream and type of frame {key:x?}"
-            );
+            assert_eq!(actual, recorded, "the messages differ for stream and frame type {key:x?}");
         }
     }
 }

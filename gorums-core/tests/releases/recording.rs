@@ -29,17 +29,20 @@ pub struct Step {
     pub frames: Vec<(Side, Vec<u8>)>,
 }
 
-pub async fn record_all(folder: &Path) {
-    fs::create_dir(folder).expect("a release is recorded only once");
+pub async fn record_all(directory: &Path) {
+    fs::create_dir(directory).expect("a release should be recorded only once");
     for (conversation, steps) in CONVERSATIONS {
-        fs::write(folder.join(format!("{conversation}.txt")), record(conversation, steps).await).unwrap();
+        fs::write(directory.join(format!("{conversation}.txt")), record(conversation, steps).await).unwrap();
     }
 }
 
 async fn record(conversation: &str, steps: &str) -> String {
-    let ((client, near), (far, server)) = (duplex(BUFFER), duplex(BUFFER));
-    let (client, server) = (Client::new(conversation, client), script::server(conversation, server));
-    let ((from_client, to_client), (from_server, to_server)) = (split(near), split(far));
+    let (client, near) = duplex(BUFFER);
+    let (far, server) = duplex(BUFFER);
+    let client = Client::new(conversation, client);
+    let server = script::server(conversation, server);
+    let (from_client, to_client) = split(near);
+    let (from_server, to_server) = split(far);
 
     let text = RefCell::new(String::new());
     let tap = async |mark, mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>| {
@@ -71,11 +74,10 @@ async fn record(conversation: &str, steps: &str) -> String {
 /// Reads the next frame or the connection preface. Returns `None` once the connection is closed.
 pub async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     let head = from.read_u32().await.ok()?;
-    let mut frame =
-        vec![
-            0;
-            if PREFACE.starts_with(&head.to_be_bytes()) { PREFACE.len() } else { 9 + (head >> 8) as usize }
-        ];
+    let is_preface = PREFACE.starts_with(&head.to_be_bytes());
+    let len = if is_preface { PREFACE.len() } else { 9 + (head >> 8) as usize };
+
+    let mut frame = vec![0; len];
     frame[..4].copy_from_slice(&head.to_be_bytes());
     from.read_exact(&mut frame[4..]).await.ok()?;
     Some(frame)

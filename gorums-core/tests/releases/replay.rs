@@ -5,23 +5,29 @@ use std::time::Duration;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::timeout;
 
-use crate::meaning::{HEADERS, Meaning, PING, SETTINGS};
+use crate::meaning::{ACK, END_STREAM, HEADERS, Meaning, PING, SETTINGS};
 use crate::recording::{BUFFER, Side, Step, read_frame};
 use crate::script::{self, Client};
 
 /// How long to wait for a frame, measured on the paused clock.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-pub async fn replay(conversation: &str, steps: &[Step], today: Side) {
+pub async fn replay(conversation: &str, steps: &[Step], under_test: Side) {
     assert!(!steps.is_empty());
 
     let (io, far) = duplex(BUFFER);
-    let (client, server) = match today {
+    let (client, server) = match under_test {
         Side::Client => (Some(Client::new(conversation, far)), None),
         Side::Server => (None, Some(script::server(conversation, far))),
     };
-    let (played, recorded, heard) = Default::default();
-    let mut release = Player { io, today, played, recorded, heard, early: Some(Vec::new()) };
+    let mut release = Player {
+        io,
+        under_test,
+        played: Meaning::default(),
+        recorded: Meaning::default(),
+        received: Meaning::default(),
+        early_acks: Some(Vec::new()),
+    };
 
     for step in steps {
         eprintln!("  {}", step.name);
@@ -33,20 +39,21 @@ pub async fn replay(conversation: &str, steps: &[Step], today: Side) {
                 script::server_step(server, &step.name).await;
             }
         };
-        tokio::join!(release.play(step), timeout(2 * PATIENCE, act)).1.expect("the step hangs");
+        let ((), result) = tokio::join!(release.play(step), timeout(2 * PATIENCE, act));
+        result.expect("the step timed out");
     }
 }
 
 struct Player {
     io: DuplexStream,
-    today: Side,
+    under_test: Side,
     played: Meaning,
     /// What the release sent when it had the role that is now under test.
     recorded: Meaning,
     /// What the current code has sent.
-    heard: Meaning,
-    /// Answers to pings that wait for the settings, which have to be the first frame.
-    early: Option<Vec<u8>>,
+    received: Meaning,
+    /// Ping acknowledgements that are held back until `SETTINGS` is sent, because that must be the first frame.
+    early_acks: Option<Vec<u8>>,
 }
 
 impl Player {
@@ -54,25 +61,26 @@ impl Player {
     /// in the recording.
     async fn play(&mut self, step: &Step) {
         for (side, frame) in &step.frames {
-            if *side == self.today {
+            if *side == self.under_test {
                 self.recorded.add(frame);
-            } else if frame[3..5] != [PING, 1] {
+            } else if frame[3..5] != [PING, ACK] {
                 self.played.add(frame);
 
                 // A release accepts a stream without waiting for a message.
-                self.catch_up(frame[3] != HEADERS || frame[4] & 1 == 1).await;
+                let is_opening_headers = frame[3] == HEADERS && frame[4] & END_STREAM == 0;
+                self.catch_up(!is_opening_headers).await;
 
                 let frame = self.for_ended_stream(frame.clone()).await;
                 self.send(&frame).await;
-                if let Some(answers) = self.early.take_if(|_| frame[3] == SETTINGS) {
-                    self.send(&answers).await;
+                if let Some(acks) = self.early_acks.take_if(|_| frame[3] == SETTINGS) {
+                    self.send(&acks).await;
                 }
             }
         }
 
         self.catch_up(true).await;
         while self.listen(Duration::from_millis(100)).await {}
-        self.heard.assert_says(&self.recorded);
+        self.received.assert_matches(&self.recorded);
     }
 
     /// If `frame` contains trailers that respond to the end of a stream, waits for a stream to end and
@@ -81,22 +89,22 @@ impl Player {
     async fn for_ended_stream(&mut self, mut frame: Vec<u8>) -> Vec<u8> {
         let place = self.recorded.ended.iter().position(|stream| stream.to_be_bytes() == frame[5..9]);
         if let (HEADERS, Some(place)) = (frame[3], place) {
-            while self.heard.ended.len() <= place {
-                assert!(self.listen(PATIENCE).await, "today's client does not end its streams");
+            while self.received.ended.len() <= place {
+                assert!(self.listen(PATIENCE).await, "the current client did not end its streams");
             }
-            frame[5..9].copy_from_slice(&self.heard.ended[place].to_be_bytes());
+            frame[5..9].copy_from_slice(&self.received.ended[place].to_be_bytes());
         }
         frame
     }
 
     async fn catch_up(&mut self, with_messages: bool) {
-        while !(self.heard.has_facts_of(&self.recorded)
-            && (!with_messages || self.heard.has_reached(&self.recorded))
-            && self.heard.allows(&self.played))
+        while !(self.received.has_facts_of(&self.recorded)
+            && (!with_messages || self.received.has_reached(&self.recorded))
+            && self.received.allows(&self.played))
         {
             if !self.listen(PATIENCE).await {
-                self.heard.assert_says(&self.recorded);
-                panic!("today's code grants too little credit");
+                self.received.assert_matches(&self.recorded);
+                panic!("the current code granted too little credit");
             }
         }
     }
@@ -105,14 +113,14 @@ impl Player {
     /// arrive, instead of from the recording.
     async fn listen(&mut self, limit: Duration) -> bool {
         let Ok(Some(mut frame)) = timeout(limit, read_frame(&mut self.io)).await else { return false };
-        self.heard.add(&frame);
-        assert!(self.played.allows(&self.heard), "today's code sends without credit");
-        assert!(self.heard.keeps_window(&self.played), "today's code grants too much credit");
+        self.received.add(&frame);
+        assert!(self.played.allows(&self.received), "the current code sent data without credit");
+        assert!(self.received.keeps_window(&self.played), "the current code granted too much credit");
 
         if frame[3..5] == [PING, 0] {
-            frame[4] = 1;
-            match &mut self.early {
-                Some(answers) => answers.extend(frame),
+            frame[4] = ACK;
+            match &mut self.early_acks {
+                Some(acks) => acks.extend(frame),
 
                 None => self.send(&frame).await,
             }

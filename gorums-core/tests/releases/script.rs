@@ -85,7 +85,8 @@ impl Client {
     }
 
     pub async fn step(&self, step: &str) {
-        let (nodes, node) = (&self.nodes, self.nodes.node(1).unwrap());
+        let nodes = &self.nodes;
+        let node = nodes.node(1).unwrap();
         let ask = |text: &str| NodeTarget::rpc(node, &ASK, text.to_owned());
         let called_back = if self.system.is_some() { "hello from 2" } else { "hello from 1048576" };
 
@@ -99,7 +100,8 @@ impl Client {
             "error" => {
                 let error = ask("fail").await.unwrap_err();
                 let status = error.status().unwrap();
-                assert_eq!((status.code(), status.message()), (Code::NotFound, "no such thing"));
+                assert_eq!(status.code(), Code::NotFound);
+                assert_eq!(status.message(), "no such thing");
             }
             "metadata" => {
                 let call = ask("context").metadata(metadata("call")).timeout(Duration::from_secs(42));
@@ -139,7 +141,8 @@ impl Client {
             }
             "identity" => {
                 let identity = node.identity().unwrap();
-                assert_eq!((identity.node_id(), identity.cluster_id()), (NodeId::new(1), Some(CLUSTER)));
+                assert_eq!(identity.node_id(), NodeId::new(1));
+                assert_eq!(identity.cluster_id(), Some(CLUSTER));
             }
             "upload" => assert_eq!(join(node, &["a", "", "bc"]).await.unwrap(), "abc"),
             "empty-upload" => assert_eq!(join(node, &[]).await.unwrap(), ""),
@@ -154,7 +157,7 @@ impl Client {
             }
             "close" => nodes.close().await,
             "shutdown" => assert!(node.states().any(|_| async { !node.is_connected() }).await),
-            _ => panic!("no step {step}"),
+            _ => panic!("unknown step {step}"),
         }
     }
 }
