@@ -45,7 +45,7 @@ pub const UNKNOWN: Method<Text, Text> = Method::prost("test.Test.Unknown", CallT
 pub const NOTE: Method<Text, ()> = Method::prost("test.Test.Note", CallType::Multicast);
 pub const COUNT: Method<Text, Text> = Method::prost("test.Test.Count", CallType::StreamingQuorumCall);
 
-/// Calls without generated code.
+/// Makes calls on a configuration without generated code.
 pub trait OnConfiguration: QuorumTarget {
     fn quorum_call<Req, Resp>(
         &self,
@@ -70,7 +70,7 @@ pub trait OnConfiguration: QuorumTarget {
 
 impl<T: QuorumTarget> OnConfiguration for T {}
 
-/// Calls without generated code.
+/// Makes calls on a node without generated code.
 pub trait OnNode: NodeTarget {
     fn rpc<Req, Resp>(&self, method: &'static Method<Req, Resp>, request: Req) -> Rpc<Req, Resp> {
         NodeTarget::rpc(self, method, request)
@@ -83,7 +83,7 @@ pub trait OnNode: NodeTarget {
 
 impl<T: NodeTarget> OnNode for T {}
 
-/// What the handlers saw, in order.
+/// A record of the requests that the handlers received, in order, and of what the handlers did.
 #[derive(Default)]
 pub struct Seen {
     pub texts: Mutex<Vec<String>>,
@@ -92,12 +92,13 @@ pub struct Seen {
     pub updates: AtomicU64,
     pub last_remaining: Mutex<Option<Duration>>,
     pub detached: AtomicBool,
-    /// Handlers that have neither returned nor released, and how often one started while there was another.
+    /// The number of handlers that have neither returned nor released their turn.
     holding: AtomicU64,
+    /// How many times a handler started while another one still held its turn.
     pub overlaps: AtomicU64,
 }
 
-/// A handler that has neither returned nor released.
+/// A guard that counts a handler until it returns or releases its turn.
 struct Holding<'a> {
     seen: &'a Seen,
     released: bool,
@@ -140,14 +141,17 @@ impl Test {
         Self { id, seen: Arc::default() }
     }
 
-    /// Commands are in the text: `sleep:<ms>`, `release-sleep:<ms>`, `detach:<ms>`, `fail`, `panic`, `hang`, `fail:<id>`, `hang:<id>`.
+    /// Runs the command in the request's text, such as `sleep:<ms>`, `release-sleep:<ms>`, `detach:<ms>`,
+    /// `fail`, `panic` or `hang`. The commands `fail:<id>` and `hang:<id>` affect only the node with that id.
     async fn echo(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status> {
         let mut holding = Holding::enter(&self.seen);
         self.seen.texts.lock().unwrap().push(request.text.clone());
         self.seen.numbers.lock().unwrap().push(request.number);
         *self.seen.last_remaining.lock().unwrap() = ctx.remaining();
+
         let (command, argument) = request.text.split_once(':').unwrap_or((&request.text, ""));
         let here = argument.is_empty() || argument == self.id.to_string();
+
         match command {
             "sleep" => tokio::time::sleep(Duration::from_millis(argument.parse().unwrap())).await,
             "release-sleep" => {
@@ -188,6 +192,7 @@ impl Test {
             }
             _ => {}
         }
+
         Ok(Text { text: request.text, number: self.id })
     }
 
@@ -199,6 +204,7 @@ impl Test {
     ) -> Result<(), Status> {
         let mut holding = Holding::enter(&self.seen);
         self.seen.numbers.lock().unwrap().push(request.number);
+
         match request.text.as_str() {
             "yield" => tokio::task::yield_now().await,
             "yield-release" => {
@@ -207,12 +213,14 @@ impl Test {
             }
             _ => {}
         }
+
         let limit = if request.number == 0 { u64::MAX } else { request.number };
         for number in 1..=limit {
             self.seen.updates.fetch_add(1, Ordering::SeqCst);
             updates.send(Text { text: self.id.to_string(), number }).await?;
             tokio::task::yield_now().await;
         }
+
         if request.text == "fail" { Err(Status::aborted("told to fail")) } else { Ok(()) }
     }
 }
@@ -233,7 +241,7 @@ impl Service for Test {
     }
 }
 
-/// What carries the bytes between the nodes of a test.
+/// The transport that connects the nodes in a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
     Memory,
@@ -249,18 +257,20 @@ impl Transport {
     }
 }
 
-/// Servers behind faulty links, and their services. What the services have seen outlives a restart.
+/// Starts a cluster whose links support fault injection, and returns it with each node's service. A service
+/// keeps its records when its server restarts.
 pub async fn faulty(transport: Transport, size: u32) -> (gorums_core::testing::Cluster, Vec<Test>) {
     let nodes: Vec<_> = (1..=u64::from(size)).map(Test::new).collect();
     (transport.cluster(size, servers(Server::builder, &nodes)).await, nodes)
 }
 
-/// How often each test is run: `GORUMS_REPEAT`, or once.
+/// Returns how many times to run each test: `GORUMS_REPEAT` if it is set, and once otherwise.
 pub fn repetitions() -> u32 {
     std::env::var("GORUMS_REPEAT").map_or(1, |times| times.parse().expect("GORUMS_REPEAT is a number"))
 }
 
-/// Makes tests of async functions that take a [`Transport`]: in memory and over TCP, on two threads and on one.
+/// Generates three tests for each async function that takes a [`Transport`]: in memory on two threads, over
+/// TCP on two threads, and over TCP on one thread.
 #[allow(unused_macros)]
 macro_rules! on_each_transport {
     ($($name:ident),+ $(,)?) => {$(
@@ -293,7 +303,9 @@ macro_rules! on_each_transport {
 #[allow(unused_imports)]
 pub(crate) use on_each_transport;
 
-/// Makes tests that such functions end within a limit. They run in memory on a paused clock, which a busy machine does not move.
+/// Generates a test for each async function that takes a [`Transport`], checking that the function finishes
+/// within `$limit`. These tests run in memory with a paused clock, so the load on the machine does not affect
+/// them.
 #[allow(unused_macros)]
 macro_rules! end_within {
     ($limit:ident: $($name:ident),+ $(,)?) => {

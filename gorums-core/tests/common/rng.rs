@@ -1,4 +1,4 @@
-//! Chance and short pauses for tests of races.
+//! Random choices and short pauses for tests that look for races.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
@@ -8,7 +8,8 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-/// Random choices of one test. The seed is printed if the test fails; `GORUMS_SEED` makes the same choices again.
+/// A test's random number generator. If the test fails, the seed is printed; set `GORUMS_SEED` to repeat the
+/// same choices.
 pub struct TestRng {
     seed: u64,
     random: Mutex<StdRng>,
@@ -21,7 +22,7 @@ impl TestRng {
         Self { seed, random: Mutex::new(StdRng::seed_from_u64(seed)) }
     }
 
-    /// Choices for one of several tasks, so that its choices do not depend on the others.
+    /// Returns a separate generator for one task, so that its choices do not depend on other tasks.
     pub fn of_task(&self, task: u64) -> Self {
         let seed = self.seed.wrapping_add(task.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         Self { seed: self.seed, random: Mutex::new(StdRng::seed_from_u64(seed)) }
@@ -35,7 +36,7 @@ impl TestRng {
         self.random().random_range(range)
     }
 
-    /// Half of the numbers below `count`, in any order.
+    /// Returns a random half of the numbers below `count`, in random order.
     pub fn half(&self, count: usize) -> Vec<usize> {
         let mut numbers: Vec<_> = (0..count).collect();
         numbers.shuffle(&mut self.random());
@@ -43,7 +44,7 @@ impl TestRng {
         numbers
     }
 
-    /// Lets others run for up to this many microseconds.
+    /// Yields to other tasks for a random time of up to `micros` microseconds.
     pub async fn pause(&self, micros: u64) {
         let length = Duration::from_micros(self.number(0..micros + 1));
         pause(length).await;
@@ -59,7 +60,7 @@ impl Drop for TestRng {
     }
 }
 
-/// Lets others run for a while: the clock of the runtime only knows milliseconds.
+/// Yields to other tasks for `length`. Unlike Tokio's timers, this has sub-millisecond resolution.
 pub async fn pause(length: Duration) {
     let start = Instant::now();
     while start.elapsed() < length {

@@ -1,5 +1,5 @@
-//! Talks: streaming calls that answer what one-way calls say to them, all on the one connection to a node. They
-//! stand for the bidirectional streams of other frameworks.
+//! A *talk* is a streaming call that echoes the values that the caller sends in one-way calls. All talks with
+//! a node share one connection. They stand in for the bidirectional streams of other frameworks.
 
 mod node;
 
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::node::*;
 use super::{OnConfiguration, OnNode, eventually, within};
 
-/// A talk, at the caller.
+/// The caller's end of a talk.
 pub struct Talk {
     node: Node,
     number: u64,
@@ -22,25 +22,27 @@ pub struct Talk {
 }
 
 impl Talk {
-    /// Starts a talk on the only node of a configuration, and waits for the greeting. Waits for a node that is down.
+    /// Starts a talk with the configuration's only node, and waits for the greeting. If the node is down,
+    /// waits for it to come up.
     pub async fn open(configuration: &Configuration, number: u64) -> Self {
         Self::open_for(configuration, number, None).await
     }
 
-    /// Starts a talk that may take this long, or as long as it will.
+    /// Starts a talk with the given timeout, or without a deadline if `timeout` is `None`.
     pub async fn open_for(configuration: &Configuration, number: u64, timeout: Option<Duration>) -> Self {
         let call = configuration.streaming_call(&OPEN, line(number, 0)).wait_for_ready(true);
         let call = match timeout {
             Some(timeout) => call.timeout(timeout),
             None => call.no_timeout(),
         };
+
         let node = configuration.nodes()[0].clone();
         let mut opened = Self { node, number, replies: call.send() };
         opened.hear(GREETING).await.unwrap();
         opened
     }
 
-    /// Hears what has to be this value, in this talk.
+    /// Receives the next reply, and asserts that it belongs to this talk and contains `value`.
     pub async fn hear(&mut self, value: u64) -> Result<(), NodeError> {
         let heard = within("a talk", self.replies.next()).await.expect("the talk has ended");
         let heard = heard.result?;
@@ -61,14 +63,14 @@ impl Talk {
         self.try_echo(value).await.unwrap();
     }
 
-    /// Ends the talk in good order: nothing comes after that.
+    /// Ends the talk cleanly, and asserts that no more replies arrive.
     pub async fn hang_up(mut self) {
         self.say(BYE).unwrap();
         let rest = within("the end of a talk", self.replies.next()).await;
         assert!(rest.is_none(), "after the end: {rest:?}");
     }
 
-    /// Waits for an error, which has to be the last that is heard.
+    /// Waits for an error, and asserts that no reply follows it.
     pub async fn error(mut self) -> NodeError {
         let error = loop {
             let heard = within("the error of a talk", self.replies.next()).await;
@@ -76,6 +78,7 @@ impl Talk {
                 break error;
             }
         };
+
         let rest = within("the end of a talk", self.replies.next()).await;
         assert!(rest.is_none(), "after the error: {rest:?}");
         error
@@ -89,7 +92,8 @@ impl Talk {
     }
 }
 
-/// Whether a deadline has passed: the caller's own, or the one at the node, whose word may be quicker than the clock.
+/// Returns whether `error` reports an expired deadline. The node may report the deadline before the caller's
+/// own timer fires.
 pub fn is_late(error: &NodeError) -> bool {
     match error.kind() {
         NodeErrorKind::Status(status) => status.code() == Code::DeadlineExceeded,
@@ -97,18 +101,19 @@ pub fn is_late(error: &NodeError) -> bool {
     }
 }
 
-/// Talks that echo without a pause, each in a task of its own.
+/// A group of talks that echo continuously, each in its own task.
 pub struct Busy {
-    /// How each has ended; nothing for one that was cancelled.
+    /// Each task returns the error that ended its talk, or `None` if it was cancelled.
     pub tasks: JoinSet<Option<NodeError>>,
     pub cancels: Vec<CancellationToken>,
 }
 
 impl Busy {
-    /// Starts so many talks, and waits until every one of them is under way.
+    /// Starts the given number of talks, and waits until each has completed a few echoes.
     pub async fn start(configuration: &Configuration, talks: u64) -> Self {
         let mut busy = Self { tasks: JoinSet::new(), cancels: Vec::new() };
         let echoes = watch::Sender::new(vec![0_u64; talks as usize]);
+
         for number in 0..talks {
             let talk = Talk::open(configuration, number).await;
             let cancel = CancellationToken::new();
@@ -117,6 +122,7 @@ impl Busy {
             busy.tasks.spawn(cancel.clone().run_until_cancelled_owned(go_on(talk, count)));
             busy.cancels.push(cancel);
         }
+
         let all_busy = |echoes: &Vec<u64>| echoes.iter().all(|&echoes| echoes >= 3);
         within("traffic", echoes.subscribe().wait_for(all_busy)).await.unwrap();
         busy
@@ -128,7 +134,7 @@ impl Busy {
     }
 }
 
-/// Echoes until something goes wrong, and gives what ended the talk.
+/// Echoes values until the talk fails, and returns the error.
 async fn go_on(mut talk: Talk, count: impl Fn()) -> NodeError {
     for value in 0.. {
         if talk.say(value).is_err() {
@@ -142,7 +148,7 @@ async fn go_on(mut talk: Talk, count: impl Fn()) -> NodeError {
     pending().await
 }
 
-/// Waits until a node runs no handler of a talk any more.
+/// Waits until no talk handler is running on `node`.
 pub async fn nobody_talks(node: &Talks) {
     eventually("the end of all talks at the node", || node.open() == 0).await;
 }

@@ -1,4 +1,4 @@
-//! The service of a node that talks, and what it has seen.
+//! The service that implements talks and records the requests it receives.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -13,7 +13,7 @@ use crate::common::{Transport, servers};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Line {
-    /// Which talk, or which task of a test, it belongs to.
+    /// Identifies the talk, or the test task, that this line belongs to.
     #[prost(uint64, tag = "1")]
     pub talk: u64,
     #[prost(uint64, tag = "2")]
@@ -26,39 +26,39 @@ pub fn line(talk: u64, value: u64) -> Line {
     Line { talk, value, padding: Vec::new() }
 }
 
-/// Starts a talk, which greets.
+/// Starts a talk. The first reply is [`GREETING`].
 pub const OPEN: Method<Line, Line> = Method::prost("test.Talk.Open", CallType::StreamingQuorumCall);
-/// Says something in a talk.
+/// Sends a value for an open talk to echo.
 pub const SAY: Method<Line, ()> = Method::prost("test.Talk.Say", CallType::Unicast);
-/// Answers with what was asked, as soon as the node's gate is open; the next request has to wait for it.
+/// Echoes the request once the node's gate is open. Later requests wait until then.
 pub const ASK: Method<Line, Line> = Method::prost("test.Talk.Ask", CallType::QuorumCall);
-/// As `ASK`.
+/// An idempotent version of [`ASK`].
 pub const ASK_AGAIN: Method<Line, Line> =
     Method::prost("test.Talk.AskAgain", CallType::QuorumCall).idempotent();
-/// Answers when the gate is open, and does not care for whom; others need not wait for it.
+/// Replies once the gate is open, ignoring cancellation. Does not block later requests.
 pub const STUBBORN: Method<Line, Line> = Method::prost("test.Talk.Stubborn", CallType::Rpc);
-/// Adds to a sum.
+/// Adds a value to the talk's running total.
 pub const ADD: Method<Line, ()> = Method::prost("test.Talk.Add", CallType::Unicast);
-/// Answers with the sum.
+/// Returns the talk's running total, and resets it.
 pub const TOTAL: Method<Line, Line> = Method::prost("test.Talk.Total", CallType::Rpc);
-/// Answers with 1, 2, 3, .. up to what was asked; without end for 0.
+/// Streams the numbers from 1 up to the requested value, or endlessly if that value is 0.
 pub const COUNT: Method<Line, Line> = Method::prost("test.Talk.Count", CallType::StreamingQuorumCall);
-/// Is kept.
+/// Records the request in [`State::notes`].
 pub const NOTE: Method<Line, ()> = Method::prost("test.Talk.Note", CallType::Multicast);
 
-/// What a talk says first.
+/// The value of the first reply in every talk.
 pub const GREETING: u64 = u64::MAX;
-/// Ends a talk well.
+/// Ends a talk without an error.
 pub const BYE: u64 = u64::MAX - 1;
-/// Ends a talk, or what is stubborn, with an error.
+/// Makes a talk or a [`STUBBORN`] call fail.
 pub const BAD: u64 = u64::MAX - 2;
-/// Makes the handler of a talk panic.
+/// Makes the talk's handler panic.
 pub const PANIC: u64 = u64::MAX - 3;
 
-/// How long closing and shutting down wait for calls that do not end.
+/// How long a close or a shutdown waits for unfinished calls.
 pub const DRAIN: Duration = Duration::from_millis(100);
 
-/// A node's service, and what it has seen.
+/// A node's talk service, which also records the requests it receives.
 #[derive(Clone, Default)]
 pub struct Talks {
     state: Arc<State>,
@@ -68,12 +68,12 @@ pub struct State {
     gate: watch::Sender<bool>,
     talks: Mutex<HashMap<u64, mpsc::UnboundedSender<u64>>>,
     sums: Mutex<HashMap<u64, u64>>,
-    /// What was asked, in the order in which the handlers started.
+    /// The [`ASK`] and [`ASK_AGAIN`] requests, in the order in which their handlers started.
     pub asked: Mutex<Vec<Line>>,
     pub notes: Mutex<Vec<Line>>,
-    /// Stubborn handlers that were started.
+    /// The number of [`STUBBORN`] handlers that have started.
     pub stubborn: AtomicU64,
-    /// Talks whose handler was told that the caller has gone.
+    /// The number of talk handlers that were cancelled.
     pub cancelled: AtomicU64,
 }
 
@@ -99,7 +99,7 @@ impl std::ops::Deref for Talks {
     }
 }
 
-/// A talk in the table of its node, for as long as its handler runs.
+/// A guard that removes a talk from its node's table when the handler ends.
 struct Listed<'a>(&'a State, u64);
 
 impl Drop for Listed<'_> {
@@ -109,12 +109,12 @@ impl Drop for Listed<'_> {
 }
 
 impl State {
-    /// Lets what is asked be answered, or not.
+    /// Opens or closes the gate. While it is closed, [`ASK`] and [`STUBBORN`] handlers do not reply.
     pub fn set_gate(&self, open: bool) {
         self.gate.send_replace(open);
     }
 
-    /// How many talks there are.
+    /// Returns the number of open talks.
     pub fn open(&self) -> usize {
         self.talks.lock().unwrap().len()
     }
@@ -123,7 +123,8 @@ impl State {
         self.cancelled.load(SeqCst)
     }
 
-    /// The values that were asked, in the order in which the handlers started.
+    /// Returns the values of the [`ASK`] and [`ASK_AGAIN`] requests, in the order in which their handlers
+    /// started.
     pub fn asked(&self) -> Vec<u64> {
         self.asked.lock().unwrap().iter().map(|line| line.value).collect()
     }
@@ -133,6 +134,7 @@ impl State {
         self.talks.lock().unwrap().insert(talk, sender);
         let _listed = Listed(self, talk);
         ctx.release();
+
         let mut value = GREETING;
         loop {
             match value {
@@ -148,6 +150,7 @@ impl State {
                 Some(value) = said.recv() => value,
             };
         }
+
         self.cancelled.fetch_add(1, SeqCst);
         if ctx.remaining() == Some(Duration::ZERO) {
             return Err(Status::deadline_exceeded("the caller waits no longer"));
@@ -160,7 +163,8 @@ impl State {
         let _ = self.gate.subscribe().wait_for(|open| *open).await;
     }
 
-    /// Nothing else is handled in between: the context has the turn for as long as it lives.
+    /// Records the request, and echoes it once the gate is open. The context holds the turn for as long as it
+    /// lives, so no other request is handled in the meantime.
     async fn ask(&self, _ctx: &ServerContext, request: Line) -> Result<Line, Status> {
         self.asked.lock().unwrap().push(line(request.talk, request.value));
         self.pass_gate().await;
@@ -187,10 +191,11 @@ impl Service for Talks {
         });
         methods.one_way(&SAY, state, |state, _, request| async move {
             if let Some(talk) = state.talks.lock().unwrap().get(&request.talk) {
-                // A talk that has just ended does not hear it.
+                // If the talk has just ended, the value is dropped.
                 let _ = talk.send(request.value);
             }
         });
+
         methods.two_way(&ASK, state, |state, ctx, request| async move { state.ask(&ctx, request).await });
         methods.two_way(
             &ASK_AGAIN,
@@ -203,6 +208,7 @@ impl Service for Talks {
             state.pass_gate().await;
             if request.value == BAD { Err(Status::invalid_argument("bad input")) } else { Ok(request) }
         });
+
         methods.one_way(&ADD, state, |state, _, request| async move {
             *state.sums.lock().unwrap().entry(request.talk).or_default() += request.value;
         });
@@ -210,6 +216,7 @@ impl Service for Talks {
             let total = state.sums.lock().unwrap().remove(&request.talk).unwrap_or_default();
             Ok(line(request.talk, total))
         });
+
         methods.streaming(&COUNT, state, |state, ctx, request, mut updates| async move {
             ctx.release();
             state.count(request, &mut updates).await
@@ -220,7 +227,7 @@ impl Service for Talks {
     }
 }
 
-/// Nodes with talks behind faulty links.
+/// Starts a cluster that runs the talk service, on links that support fault injection.
 pub async fn talking(transport: Transport, size: u32) -> (Cluster, Vec<Talks>) {
     let nodes: Vec<_> = (0..size).map(|_| Talks::default()).collect();
     let server = || Server::builder().drain_timeout(DRAIN);
