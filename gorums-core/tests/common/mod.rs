@@ -150,7 +150,7 @@ impl Test {
         *self.seen.last_remaining.lock().unwrap() = ctx.remaining();
 
         let (command, argument) = request.text.split_once(':').unwrap_or((&request.text, ""));
-        let here = argument.is_empty() || argument == self.id.to_string();
+        let is_target = argument.is_empty() || argument == self.id.to_string();
 
         match command {
             "sleep" => tokio::time::sleep(Duration::from_millis(argument.parse().unwrap())).await,
@@ -159,7 +159,8 @@ impl Test {
                 tokio::time::sleep(Duration::from_millis(argument.parse().unwrap())).await;
             }
             "detach" => {
-                let (seen, time) = (self.seen.clone(), Duration::from_millis(argument.parse().unwrap()));
+                let seen = self.seen.clone();
+                let time = Duration::from_millis(argument.parse().unwrap());
                 drop(ctx.detach(Duration::from_secs(3), async move {
                     tokio::time::sleep(time).await;
                     seen.detached.store(true, Ordering::SeqCst);
@@ -170,10 +171,10 @@ impl Test {
                 holding.release(ctx);
                 tokio::task::yield_now().await;
             }
-            "fail" if here => return Err(Status::failed_precondition("told to fail")),
+            "fail" if is_target => return Err(Status::failed_precondition("told to fail")),
             "panic" => panic!("told to panic"),
             "long" => return Ok(Text { text: "x".repeat(argument.parse().unwrap()), number: self.id }),
-            "hang" if here => {
+            "hang" if is_target => {
                 ctx.cancelled().await;
                 self.seen.cancelled.fetch_add(1, Ordering::SeqCst);
                 return Err(Status::cancelled("gone"));
@@ -266,7 +267,7 @@ pub async fn faulty(transport: Transport, size: u32) -> (gorums_core::testing::C
 
 /// Returns how many times to run each test: `GORUMS_REPEAT` if it is set, and once otherwise.
 pub fn repetitions() -> u32 {
-    std::env::var("GORUMS_REPEAT").map_or(1, |times| times.parse().expect("GORUMS_REPEAT is a number"))
+    std::env::var("GORUMS_REPEAT").map_or(1, |times| times.parse().expect("GORUMS_REPEAT should be a number"))
 }
 
 /// Generates three tests for each async function that takes a [`Transport`]: in memory on two threads, over
@@ -314,7 +315,7 @@ macro_rules! end_within {
             async fn $name() {
                 let start = tokio::time::Instant::now();
                 super::$name(crate::common::Transport::Memory).await;
-                assert!(start.elapsed() < super::$limit, "it took {:?}", start.elapsed());
+                assert!(start.elapsed() < super::$limit, "the test took {:?}", start.elapsed());
             }
         )+}
     };

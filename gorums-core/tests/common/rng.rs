@@ -18,7 +18,8 @@ pub struct TestRng {
 impl TestRng {
     pub fn new() -> Self {
         let given = std::env::var("GORUMS_SEED").ok();
-        let seed = given.map_or_else(rand::random, |seed| seed.parse().expect("GORUMS_SEED is a number"));
+        let seed =
+            given.map_or_else(rand::random, |seed| seed.parse().expect("GORUMS_SEED should be a number"));
         Self { seed, random: Mutex::new(StdRng::seed_from_u64(seed)) }
     }
 
@@ -52,7 +53,7 @@ impl TestRng {
 }
 
 impl Drop for TestRng {
-    #[expect(clippy::print_stderr, reason = "how to see a failure again")]
+    #[expect(clippy::print_stderr, reason = "the seed is needed to reproduce the failure")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("failed with GORUMS_SEED={}", self.seed);

@@ -44,9 +44,11 @@ impl Talk {
 
     /// Receives the next reply, and asserts that it belongs to this talk and contains `value`.
     pub async fn hear(&mut self, value: u64) -> Result<(), NodeError> {
-        let heard = within("a talk", self.replies.next()).await.expect("the talk has ended");
-        let heard = heard.result?;
-        assert_eq!((heard.talk, heard.value), (self.number, value), "of another talk");
+        let reply = within("a reply", self.replies.next()).await.expect("the talk ended early");
+        let echoed = reply.result?;
+
+        assert_eq!(echoed.talk, self.number, "the reply belongs to another talk");
+        assert_eq!(echoed.value, value, "the reply has the wrong value");
         Ok(())
     }
 
@@ -67,20 +69,20 @@ impl Talk {
     pub async fn hang_up(mut self) {
         self.say(BYE).unwrap();
         let rest = within("the end of a talk", self.replies.next()).await;
-        assert!(rest.is_none(), "after the end: {rest:?}");
+        assert!(rest.is_none(), "unexpected reply after the end: {rest:?}");
     }
 
     /// Waits for an error, and asserts that no reply follows it.
     pub async fn error(mut self) -> NodeError {
         let error = loop {
-            let heard = within("the error of a talk", self.replies.next()).await;
-            if let Err(error) = heard.expect("the talk has ended well").result {
+            let reply = within("the talk's error", self.replies.next()).await;
+            if let Err(error) = reply.expect("the talk ended without an error").result {
                 break error;
             }
         };
 
         let rest = within("the end of a talk", self.replies.next()).await;
-        assert!(rest.is_none(), "after the error: {rest:?}");
+        assert!(rest.is_none(), "unexpected reply after the error: {rest:?}");
         error
     }
 
@@ -119,7 +121,7 @@ impl Busy {
             let cancel = CancellationToken::new();
             let echoes = echoes.clone();
             let count = move || echoes.send_modify(|echoes| echoes[number as usize] += 1);
-            busy.tasks.spawn(cancel.clone().run_until_cancelled_owned(go_on(talk, count)));
+            busy.tasks.spawn(cancel.clone().run_until_cancelled_owned(echo_until_error(talk, count)));
             busy.cancels.push(cancel);
         }
 
@@ -135,7 +137,7 @@ impl Busy {
 }
 
 /// Echoes values until the talk fails, and returns the error.
-async fn go_on(mut talk: Talk, count: impl Fn()) -> NodeError {
+async fn echo_until_error(mut talk: Talk, count: impl Fn()) -> NodeError {
     for value in 0.. {
         if talk.say(value).is_err() {
             return talk.error().await;

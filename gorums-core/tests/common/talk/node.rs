@@ -100,11 +100,14 @@ impl std::ops::Deref for Talks {
 }
 
 /// A guard that removes a talk from its node's table when the handler ends.
-struct Listed<'a>(&'a State, u64);
+struct Registration<'a> {
+    state: &'a State,
+    talk: u64,
+}
 
-impl Drop for Listed<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.talks.lock().unwrap().remove(&self.1);
+        self.state.talks.lock().unwrap().remove(&self.talk);
     }
 }
 
@@ -130,9 +133,9 @@ impl State {
     }
 
     async fn talk(&self, ctx: &ServerContext, talk: u64, updates: &mut Updates<Line>) -> Result<(), Status> {
-        let (sender, mut said) = mpsc::unbounded_channel();
+        let (sender, mut incoming) = mpsc::unbounded_channel();
         self.talks.lock().unwrap().insert(talk, sender);
-        let _listed = Listed(self, talk);
+        let _registration = Registration { state: self, talk };
         ctx.release();
 
         let mut value = GREETING;
@@ -147,7 +150,7 @@ impl State {
             value = tokio::select! {
                 biased;
                 () = ctx.cancelled() => break,
-                Some(value) = said.recv() => value,
+                Some(value) = incoming.recv() => value,
             };
         }
 
