@@ -1,4 +1,5 @@
-//! G12: what gorums has learned during a fault does not outlive it. The simulation `recovery` draws many more faults.
+//! G12: state that gorums learns during a fault does not outlive the fault. The `recovery` simulation covers
+//! many more faults.
 
 mod held_requests;
 mod outdated_refusals;
@@ -19,7 +20,7 @@ const NEAR: Duration = Duration::from_millis(2);
 const FAR: Duration = Duration::from_millis(80);
 const GIGABIT: u64 = 1_000_000_000;
 
-/// Two near nodes, and a far one.
+/// Starts two nearby nodes and one distant node.
 async fn near_and_far() -> (Cluster, Vec<Test>, Configuration) {
     let (mut cluster, services) = faulty(Transport::Memory, 3).await;
     for (id, round_trip) in [(1, NEAR), (2, NEAR), (3, FAR)] {
@@ -29,7 +30,7 @@ async fn near_and_far() -> (Cluster, Vec<Test>, Configuration) {
     (cluster, services, nodes)
 }
 
-/// Makes a call after each `pause`, and returns their latencies.
+/// Makes `calls` calls, sleeping for `pause` before each one, and returns their latencies.
 async fn time(calls: usize, pause: Duration, call: impl AsyncFn()) -> Vec<Duration> {
     let mut latencies = Vec::new();
     for _ in 0..calls {
@@ -55,8 +56,10 @@ async fn staged_calls_return_to_a_near_node_that_was_slow() {
             _ => drop(each().majority().await.unwrap()),
         };
         time(10, SECOND, call).await;
+
         cluster.faults(2).set_both(Traffic::Delay(10 * FAR));
         assert!(time(40, SECOND / 10, call).await.last() >= Some(&FAR), "{kind}");
+
         cluster.faults(2).set_link(NEAR, GIGABIT);
         time(30, SECOND, call).await;
         let mut latencies = time(9, SECOND / 10, call).await;
@@ -69,10 +72,13 @@ async fn staged_calls_return_to_a_near_node_that_was_slow() {
 async fn failovers_return_to_a_near_node_once_other_calls_have_measured_it() {
     let (cluster, _, nodes) = near_and_far().await;
     let failover = async || drop(nodes.nodes()[0].rpc(&ECHO, text("fail:1")).failover(&nodes).await.unwrap());
+
     cluster.faults(2).set_both(Traffic::Delay(10 * FAR));
     time(10, SECOND, failover).await;
+
     cluster.faults(2).set_link(NEAR, GIGABIT);
     assert!(time(60, SECOND, failover).await.iter().all(|latency| *latency >= FAR));
+
     time(30, SECOND, async || staged_read(&nodes).await).await;
     assert!(time(1, SECOND, failover).await[0] < FAR / 4);
 }
@@ -83,9 +89,11 @@ async fn measuring_a_far_node_again_delays_no_staged_call_and_is_rare() {
     for (pause, most) in [(SECOND / 4, 5), (60 * SECOND, 40)] {
         let (_cluster, services, nodes) = near_and_far().await;
         time(3, SECOND, async || staged_read(&nodes).await).await;
+
         let far_requests = || services[2].seen.texts.lock().unwrap().len();
         let before = far_requests();
         let latencies = time(200, pause, async || staged_read(&nodes).await).await;
+
         assert!(latencies.iter().all(|latency| *latency < FAR / 4), "{latencies:?}");
         assert!(far_requests() - before <= most, "{}", far_requests() - before);
     }
@@ -106,11 +114,13 @@ async fn a_lag_ends_although_the_runtimes_of_its_callers_have() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let nodes = cluster.configure(|builder| builder.queue_limit(1).timeout(60 * SECOND)).unwrap();
     echo(&nodes, 0).await.unwrap();
+
     cluster.faults(3).set_both(Traffic::Hold);
     let slow = nodes.node(3).unwrap();
     while slow.state() != NodeState::Lagging {
         on_own_runtime(nodes.quorum_call(&ECHO, text(&"x".repeat(256 << 10))).majority()).await.unwrap();
     }
+
     tokio::time::pause();
     cluster.faults(3).set_both(Traffic::Forward);
     sleep(SECOND).await;
@@ -123,7 +133,9 @@ async fn a_member_outlives_the_runtime_that_has_learned_of_it() {
     let addresses: Vec<_> = cluster.addresses().collect();
     let members = Members::new(cluster.configuration().take(1));
     let (learner, view) = (members.clone(), View::first(addresses));
+
     assert!(on_own_runtime(async move { learner.adopt(&view).unwrap() }).await);
+
     assert_eq!(members.configuration().len(), 3);
     echo(&members.configuration(), 0).await.unwrap();
 }

@@ -1,4 +1,5 @@
-//! Staged quorum calls and failovers, with a paused clock and a network in memory: what takes time is only what the tests say.
+//! Tests staged quorum calls and failovers. The clock is paused and the network is in memory, so the only
+//! delays are those that the tests inject.
 
 mod balanced;
 mod cluster;

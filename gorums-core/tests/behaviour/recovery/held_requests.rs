@@ -1,4 +1,4 @@
-//! Requests that are held for a new token while an order key's stream waits to be accepted.
+//! Tests requests that are held for a new token while an order key's stream is waiting to be accepted.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{FAR, GIGABIT};
 use crate::common::{ECHO, MS, NOTE, OnNode, SECOND, Test, Text};
 
 const MESSAGES: u64 = 40;
-/// Has room for fewer than half of the messages.
+/// A queue limit with room for fewer than half of the messages.
 const SMALL_QUEUE: usize = 16 << 10;
 const DEFAULT_QUEUE: usize = 16 << 20;
 
@@ -25,7 +25,7 @@ struct Fixture {
     _cluster: Cluster,
     nodes: Configuration,
     tokens: watch::Sender<MetadataMap>,
-    /// The service of node 2.
+    /// The service that runs on node 2.
     receiver: Test,
 }
 

@@ -1,4 +1,4 @@
-//! Refusals that arrive after the program has renewed its token.
+//! Tests rejections that arrive after the application has renewed its token.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::tokens::{BURST, demanding_a_token, token};
 use super::{FAR, GIGABIT, NEAR, echo};
 use crate::common::{MS, SECOND, Test};
 
-/// A dial over this round trip outlasts the initial back-off.
+/// A round-trip time so long that a dial outlasts the initial back-off.
 const VERY_FAR: Duration = Duration::from_millis(200);
 
 /// Returns a configuration that starts with the valid token, and the sender that renews it.
@@ -24,7 +24,8 @@ fn client(cluster: &mut Cluster, backoff: Backoff, seed: u64) -> (Configuration,
     (nodes.unwrap(), tokens)
 }
 
-/// Near nodes reject each wrong token first, so the distant node's refusals are outdated when they arrive.
+/// Makes calls with several wrong tokens, and then checks that a call with the valid token succeeds. The near
+/// nodes reject each wrong token first, so the distant node's rejections are outdated when they arrive.
 async fn try_wrong_tokens_then_a_valid_one(is_main_stream_open: bool, first_key: u8, last_key: u8) {
     for round_trip in [FAR, VERY_FAR] {
         for wrong_tokens in 1..BURST {
@@ -36,10 +37,12 @@ async fn try_wrong_tokens_then_a_valid_one(is_main_stream_open: bool, first_key:
             if is_main_stream_open {
                 echo(&nodes, 0).await.unwrap();
             }
+
             for number in 0..wrong_tokens {
                 tokens.send_replace(token(3 + number));
                 echo(&nodes, first_key).await.unwrap_err();
             }
+
             tokens.send_replace(token(2));
             let case = (round_trip, wrong_tokens, first_key, last_key);
             echo(&nodes, last_key).await.unwrap_or_else(|error| panic!("{case:?}: {error}"));
@@ -72,8 +75,10 @@ async fn a_held_request_is_sent_if_its_node_accepts_the_older_token() {
     cluster.faults(1).set_link(FAR, GIGABIT);
     let (nodes, tokens) = client(&mut cluster, Backoff::default(), 1);
     echo(&nodes, 0).await.unwrap();
+
     tokens.send_replace(token(1));
     echo(&nodes, 1).await.unwrap_err();
+
     tokens.send_replace(token(2));
     echo(&nodes, 1).await.unwrap();
 }
@@ -84,6 +89,7 @@ async fn a_routine_rotation_holds_no_request() {
     (1..=3).for_each(|id| cluster.faults(id).set_link(FAR, GIGABIT));
     let (nodes, tokens) = client(&mut cluster, Backoff::default(), 1);
     echo(&nodes, 0).await.unwrap();
+
     let after_rotation = async {
         sleep(FAR / 4).await;
         tokens.send_replace(token(3));
@@ -99,6 +105,7 @@ async fn constant_renewals_delay_each_failure_by_only_a_few_dials() {
             let (mut cluster, dials) = demanding_a_token().await;
             cluster.faults(1).set_link(round_trip, GIGABIT);
             let (nodes, tokens) = client(&mut cluster, Backoff::default(), 1);
+
             let call = async |number: u32| {
                 sleep(number * round_trip / 4).await;
                 tokens.send_replace(token(3 + u64::from(number)));
@@ -107,6 +114,7 @@ async fn constant_renewals_delay_each_failure_by_only_a_few_dials() {
                 assert!(error.nodes()[0].stream_status().is_some(), "{error}");
                 dials.load(SeqCst) - before
             };
+
             let waits = join_all((0..40).map(call)).await;
             assert_eq!(waits.iter().max(), Some(&most_dials), "{round_trip:?}, {order_key}: {waits:?}");
         }
@@ -115,11 +123,12 @@ async fn constant_renewals_delay_each_failure_by_only_a_few_dials() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_renewal_may_race_with_a_refusal_on_another_thread() {
-    // With so short a back-off, all three nodes fail the call at about the same time.
+    // With such a short back-off, all three nodes fail the call at about the same time.
     let backoff = Backoff { initial: Duration::from_micros(1), max: SECOND };
     let (mut cluster, _) = demanding_a_token().await;
     for round in 0..100 {
         let (nodes, tokens) = client(&mut cluster, backoff, round);
+
         for order_key in 0..3 {
             tokens.send_replace(token(1));
             echo(&nodes, order_key).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! Token renewal at a node whose connect hook hangs, or fails with `Unavailable`.
+//! Tests token renewal when a node's connect hook hangs or fails with `Unavailable`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::tokens::token;
 use crate::common::{ECHO, MS, OnNode, SECOND, Test, text};
 
-/// Longer than the server allows a hook to run.
+/// A delay that exceeds the server's time limit for a hook.
 const HANGS: Duration = Duration::from_secs(3_600);
 
 /// The connect hook of node 1. The other nodes accept every client.
@@ -31,7 +31,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Until it recovers, the hook of node 1 returns `Unavailable` after `delay`.
+    /// Starts a cluster in which node 1's hook returns `Unavailable` after `delay`, until the hook recovers.
     async fn new(delay: Duration, backoff: Backoff) -> Self {
         let hook = Arc::<Hook>::default();
         let shared = hook.clone();
@@ -69,7 +69,7 @@ impl Fixture {
         });
     }
 
-    /// Makes a failover from node 1, and returns how long it took, or `None` if it failed.
+    /// Makes a failover call that starts at node 1, and returns its latency, or `None` if it failed.
     async fn time_failover(&self, order_key: u8) -> Option<Duration> {
         let start = Instant::now();
         let call = self.nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(order_key);

@@ -1,4 +1,5 @@
-//! Balanced stages, one call at a time. The `load` tests put them under load.
+//! Tests balanced stages, mostly with one call at a time. See the `load` tests for their behaviour under
+//! load.
 
 use std::time::Duration;
 
@@ -130,7 +131,7 @@ async fn the_last_hedge_finds_the_only_healthy_node_with_any_timeout() {
         let nodes = equal_nodes(5).await;
         (1..=4).for_each(|id| nodes.set(id, Does::Hang));
 
-        // The second call has a measurement, and the first has none.
+        // The first call has no latency measurement to rely on, but the second one does.
         for _ in 0..2 {
             assert_eq!(time_call_to_node_1(&nodes, timeout).await, delay + READ_TIME, "{timeout:?}");
         }

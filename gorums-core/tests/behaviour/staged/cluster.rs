@@ -1,4 +1,4 @@
-//! Nodes that answer when they are told to.
+//! A cluster in which each test controls how and when the nodes respond.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -13,18 +13,18 @@ use crate::common::{ServiceFn, answering, cluster_of, connect};
 
 pub const READ: Method<String, u64> = Method::prost("test.Staged.Read", CallType::QuorumCall);
 
-/// What a node does with a request.
+/// How a node responds to a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Does {
     Reply(Duration),
     Fail(Duration),
-    /// Answers with this status at once.
+    /// Fails immediately with this status code.
     Says(Code),
-    /// Until it is told that nobody waits any more.
+    /// Waits until the request is cancelled.
     Hang,
 }
 
-/// What came to a node.
+/// A request that a node received.
 #[derive(Clone, Debug)]
 pub struct Asked {
     pub at: Instant,
@@ -33,7 +33,7 @@ pub struct Asked {
     pub trace: Option<String>,
 }
 
-/// A node, as its tests see it.
+/// A test's handle for controlling a node and inspecting its requests.
 #[derive(Clone)]
 pub struct Peer {
     id: u64,
@@ -54,6 +54,7 @@ impl Peer {
 
     async fn read(&self, ctx: ServerContext, request: String) -> Result<u64, Status> {
         ctx.release();
+
         let trace = ctx.metadata().get("x-trace").map(|value| value.to_str().unwrap().to_owned());
         let asked =
             Asked { at: Instant::now(), remaining: ctx.remaining().unwrap_or(Duration::MAX), request, trace };
@@ -85,7 +86,8 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Connected nodes that nobody has called yet. Node `n` answers after `n` milliseconds.
+    /// Starts and connects to `size` nodes, without measuring their latencies. Node `n` replies after `n`
+    /// milliseconds.
     pub async fn unmeasured(size: u32) -> Self {
         let peers: Vec<_> = (1..=u64::from(size)).map(Peer::new).collect();
         let services: Vec<_> = peers.iter().cloned().map(Peer::into_service).collect();
@@ -94,7 +96,7 @@ impl Nodes {
         Self { cluster, configuration, peers }
     }
 
-    /// The same, each measured with what it takes.
+    /// Like [`Self::unmeasured`], but also makes one call to measure each node's latency.
     pub async fn measured(size: u32) -> Self {
         let nodes = Self::unmeasured(size).await;
         nodes.call().all().await.unwrap();
@@ -114,14 +116,14 @@ impl Nodes {
         self.peers.iter().for_each(|peer| peer.asked.lock().unwrap().clear());
     }
 
-    /// When each node was asked since, in milliseconds; of one that was asked twice, the last time.
+    /// Returns when each node received its latest request, in milliseconds since `start`.
     pub fn asked_after(&self, start: Instant) -> Vec<Option<u128>> {
         let when =
             |peer: &Peer| peer.asked.lock().unwrap().last().map(|asked| (asked.at - start).as_millis());
         self.peers.iter().map(when).collect()
     }
 
-    /// How many requests the nodes have got.
+    /// Returns the total number of requests that the nodes have received.
     pub fn requests(&self) -> usize {
         self.peers.iter().map(|peer| peer.asked.lock().unwrap().len()).sum()
     }
@@ -130,7 +132,7 @@ impl Nodes {
         self.peers.iter().map(|peer| peer.told.load(SeqCst)).collect()
     }
 
-    /// Nothing is in flight, and every request is accounted for.
+    /// Asserts that nothing is in flight, and that every request is accounted for.
     pub fn assert_idle(&self) {
         assert_eq!(self.configuration.pending(), 0, "calls in flight");
         for node in &self.configuration {

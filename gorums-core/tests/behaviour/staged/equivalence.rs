@@ -1,4 +1,4 @@
-//! A staged call comes to the same end as the plain one, whatever the nodes do.
+//! A staged call has the same outcome as a plain call, however the nodes respond.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ enum Terminal {
     Majority,
     All,
     Threshold(usize),
-    /// Of that many successes.
+    /// A quorum function that needs this many successful replies.
     Function(usize),
 }
 
@@ -76,7 +76,8 @@ async fn staged(nodes: &Nodes, stage: Stage, terminal: Terminal) -> Result<u64, 
     }
 }
 
-/// Success, or the kind of the failure. Every node is accounted for.
+/// Returns the kind of error, or `None` if the call succeeded. Also asserts that an error accounts for every
+/// node.
 fn class(result: Result<u64, QuorumError>, size: usize) -> Option<QuorumErrorKind> {
     let error = result.err()?;
     assert_eq!(error.nodes().len() + error.replies(), size, "{error}");
@@ -93,6 +94,7 @@ proptest! {
         runtime.block_on(async {
             let nodes = Nodes::unmeasured(course.len() as u32).await;
             course.iter().enumerate().for_each(|(index, does)| nodes.set(index + 1, *does));
+
             for (stage, terminal) in calls {
                 let size = course.len();
                 let expected = class(plain(&nodes, terminal).await, size);
@@ -101,6 +103,7 @@ proptest! {
                 nodes.assert_idle();
                 assert_eq!(got, expected, "{stage:?} {terminal:?}");
             }
+
             sleep(1_000 * MS).await;
             nodes.finish().await;
         });

@@ -1,4 +1,4 @@
-//! Rpcs that try one node after the other.
+//! Tests RPCs that fail over from one node to the next.
 
 use gorums_core::{CallType, Code, Method, NodeError, NodeErrorKind, NodeId, Rpc};
 use tokio::time::{Instant, sleep};
@@ -8,7 +8,8 @@ use crate::staged::cluster::{Does, MS, Nodes, READ};
 
 const SAFE: Method<String, u64> = Method::prost("test.Staged.Read", CallType::Rpc).idempotent();
 
-/// On node 1 first. The others are measured: node 2 is faster than node 3.
+/// Returns a failover call that starts at node 1. The other nodes follow in order of latency, so node 2 comes
+/// before node 3.
 fn call(nodes: &Nodes, method: &'static Method<String, u64>) -> Rpc<String, u64> {
     let first = &nodes.configuration.nodes()[0];
     first.rpc(method, "read".to_owned()).timeout(900 * MS).failover(&nodes.configuration)
@@ -23,10 +24,12 @@ async fn the_next_node_is_asked_as_soon_as_one_fails() {
     let nodes = Nodes::measured(3).await;
     assert_eq!(call(&nodes, &READ).await.unwrap(), 1);
     assert_eq!(nodes.requests(), 1);
+
     nodes.set(1, Does::Fail(10 * MS));
     let start = Instant::now();
     assert_eq!(call(&nodes, &READ).await.unwrap(), 2);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(10), None]);
+
     nodes.set(2, Does::Fail(MS));
     nodes.set(3, Does::Fail(MS));
     let error = call(&nodes, &READ).await.unwrap_err();
@@ -40,20 +43,23 @@ async fn a_status_that_others_would_repeat_is_an_answer() {
     let nodes = Nodes::measured(3).await;
     nodes.set(1, Does::Fail(MS));
     nodes.set(2, Does::Says(Code::NotFound));
+
     for method in [&READ, &SAFE] {
         let error = call(&nodes, method).await.unwrap_err();
         assert_eq!((error.node().get(), code(&error)), (2, Some(Code::NotFound)), "{error}");
     }
+
     assert!(nodes.peers[2].asked.lock().unwrap().is_empty());
     nodes.finish().await;
 }
 
-/// Each has an equal share of the time that is left.
+/// Each node gets an equal share of the remaining time.
 #[tokio::test(start_paused = true)]
 async fn silent_nodes_are_passed_by_if_the_method_is_idempotent() {
     let nodes = Nodes::measured(3).await;
     nodes.set(1, Does::Hang);
     nodes.set(2, Does::Hang);
+
     let start = Instant::now();
     assert_eq!(call(&nodes, &SAFE).await.unwrap(), 3);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(300), Some(600)]);
@@ -62,6 +68,7 @@ async fn silent_nodes_are_passed_by_if_the_method_is_idempotent() {
     nodes.set(3, Does::Hang);
     let error = call(&nodes, &SAFE).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(), "{error}");
+
     sleep(MS).await;
     nodes.finish().await;
 }
@@ -70,14 +77,17 @@ async fn silent_nodes_are_passed_by_if_the_method_is_idempotent() {
 async fn what_may_have_taken_effect_is_sent_to_no_other_node() {
     let mut nodes = Nodes::measured(3).await;
     nodes.set(1, Does::Hang);
+
     let start = Instant::now();
     let error = call(&nodes, &READ).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(), "{error}");
     assert_eq!(start.elapsed(), 900 * MS);
+
     let lost = spawn(call(&nodes, &READ).send());
     let safe = spawn(call(&nodes, &SAFE).send());
     sleep(MS).await;
     nodes.cluster.kill(1).await;
+
     let error = lost.await.unwrap().unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost) && error.is_ambiguous(), "{error}");
     assert_eq!(nodes.asked_after(start)[1..], [None, None], "nobody else was asked");
@@ -85,14 +95,17 @@ async fn what_may_have_taken_effect_is_sent_to_no_other_node() {
     nodes.finish().await;
 }
 
-/// The last node has done nothing, but an earlier one may have.
+/// Even if the last node did not execute the request, an earlier node may have.
 #[tokio::test(start_paused = true)]
 async fn the_error_is_ambiguous_if_any_node_may_have_handled_the_request() {
     let nodes = Nodes::measured(2).await;
+    // Node 1 responds as if one of its own nested calls had timed out.
     nodes.set(1, Does::Says(Code::DeadlineExceeded)); // of something that it has called itself
     nodes.set(2, Does::Fail(MS));
+
     let error = call(&nodes, &SAFE).await.unwrap_err();
     assert!(error.node() == 2 && error.is_ambiguous(), "{error}");
+
     let error = call(&nodes, &READ).await.unwrap_err();
     assert!(error.node() == 1 && error.is_ambiguous(), "{error}");
     nodes.finish().await;
@@ -103,6 +116,7 @@ async fn an_answer_is_ambiguous_while_an_earlier_node_is_silent() {
     let nodes = Nodes::measured(3).await;
     nodes.set(1, Does::Hang);
     nodes.set(2, Does::Says(Code::NotFound));
+
     let error = call(&nodes, &SAFE).await.unwrap_err();
     assert!(code(&error) == Some(Code::NotFound) && error.is_ambiguous(), "{error}");
     sleep(MS).await;
@@ -113,7 +127,8 @@ async fn an_answer_is_ambiguous_while_an_earlier_node_is_silent() {
     nodes.finish().await;
 }
 
-/// Starts at node 1. The error of node `n` names the node `hints[n - 1]`, or none if that is 0. Also returns the nodes that have failed.
+/// Makes a failover call that starts at node 1. When node `n` fails, the hint points to node `hints[n - 1]`,
+/// where 0 means no hint. Returns the node that replied (or the error), and the nodes that failed.
 async fn follow(
     nodes: &Nodes,
     method: &'static Method<String, u64>,
@@ -124,6 +139,7 @@ async fn follow(
         failed.push(error.node().get());
         NodeId::new(hints[error.node().get() as usize - 1])
     };
+
     let rpc = nodes.configuration.nodes()[0].rpc(method, "read".to_owned()).timeout(900 * MS);
     let result = rpc.failover_with(&nodes.configuration, hint).await;
     let replier = result.map(|(node, reply)| {
@@ -145,6 +161,7 @@ async fn hints_choose_the_next_node_and_no_node_is_asked_twice() {
     ] {
         let nodes = Nodes::measured(4).await;
         (1..=3).for_each(|id| nodes.set(id, Does::Fail(id as u32 * MS)));
+
         let (replier, failed) = follow(&nodes, &READ, hints).await;
         assert_eq!((replier.unwrap(), &failed[..]), (4, expected), "{hints:?}");
         assert_eq!(nodes.requests(), expected.len() + 1, "{hints:?}");
@@ -157,6 +174,7 @@ async fn hints_without_a_leader_end_in_an_error_without_doubt() {
     let nodes = Nodes::measured(4).await;
     (1..=4).for_each(|id| nodes.set(id, Does::Fail(MS)));
     let (error, failed) = follow(&nodes, &READ, [4, 1, 2, 3]).await;
+
     assert_eq!(failed, [1, 4, 3, 2]);
     assert!(error.is_err_and(|error| error.node() == 2 && !error.is_ambiguous()));
     nodes.finish().await;
@@ -166,6 +184,7 @@ async fn hints_without_a_leader_end_in_an_error_without_doubt() {
 async fn an_error_with_a_hint_is_no_answer() {
     let nodes = Nodes::measured(4).await;
     nodes.set(1, Does::Says(Code::NotFound));
+
     assert_eq!(follow(&nodes, &READ, [3, 0, 0, 0]).await.0.unwrap(), 3);
     assert_eq!(follow(&nodes, &READ, [9, 0, 0, 0]).await.0.unwrap(), 2);
     assert_eq!(follow(&nodes, &READ, [0; 4]).await.0.unwrap_err().node(), 1);
@@ -176,6 +195,7 @@ async fn an_error_with_a_hint_is_no_answer() {
 async fn hints_keep_the_doubt_and_the_rules_for_resending() {
     let nodes = Nodes::measured(4).await;
     nodes.set(1, Does::Says(Code::Internal));
+
     let error = follow(&nodes, &READ, [4, 0, 0, 0]).await.0.unwrap_err();
     assert!(error.node() == 1 && error.is_ambiguous(), "{error}");
     assert_eq!(nodes.requests(), 1, "it may have taken effect, and is not idempotent");
@@ -191,12 +211,14 @@ async fn a_hinted_node_that_is_silent_is_passed_and_still_awaited() {
     let nodes = Nodes::measured(4).await;
     (1..=3).for_each(|id| nodes.set(id, Does::Fail(MS)));
     nodes.set(4, Does::Reply(500 * MS));
+
     let (replier, failed) = follow(&nodes, &SAFE, [4; 4]).await;
     assert_eq!((replier.unwrap(), failed, nodes.requests()), (4, vec![1, 2, 3], 4));
     nodes.set(4, Does::Hang);
     let (error, failed) = follow(&nodes, &READ, [4; 4]).await;
     assert!(error.is_err_and(|error| error.node() == 4 && error.is_ambiguous()));
     assert!(!failed.contains(&2) && !failed.contains(&3), "{failed:?}");
+
     sleep(MS).await;
     nodes.finish().await;
 }
@@ -205,9 +227,11 @@ async fn a_hinted_node_that_is_silent_is_passed_and_still_awaited() {
 async fn nodes_of_other_connections_are_refused() {
     let mut nodes = Nodes::measured(2).await;
     let others = nodes.cluster.configuration();
+
     let error = nodes.configuration.nodes()[0].rpc(&SAFE, String::new()).failover(&others).await.unwrap_err();
     assert_eq!(code(&error), Some(Code::InvalidArgument), "{error}");
     assert_eq!(nodes.requests(), 0);
+
     drop(others);
     nodes.finish().await;
 }

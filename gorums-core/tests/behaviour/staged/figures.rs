@@ -1,4 +1,5 @@
-//! What staging saves and what it costs: one slow node of five, and now and then a node that is slow for once.
+//! Measures the savings and costs of staging. One of five nodes is always slow, and the others are
+//! occasionally slow.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::staged::cluster::{Does, MS, Nodes};
 
-/// The calls of one kind.
+/// The measurements for one kind of call.
 struct Figures {
     requests: usize,
     times: Vec<Duration>,
@@ -25,7 +26,7 @@ impl Figures {
 enum Kind {
     Plain,
     Staged(Stage),
-    /// To the three fastest nodes, and nobody else.
+    /// Calls only the three fastest nodes.
     FastestOnly,
 }
 
@@ -45,7 +46,8 @@ async fn call(nodes: &Nodes, kind: Kind) -> Result<u64, QuorumError> {
     }
 }
 
-/// Nodes 1 to 4 take 1 to 3 ms, but 1 reply in 50 takes 40 ms; node 5 takes 50 ms.
+/// Draws new latencies for nodes 1 to 4. They usually take 1 to 3 ms, but one reply in 50 takes 40 ms. Node 5
+/// always takes 50 ms.
 fn rng(nodes: &Nodes, random: &mut StdRng) {
     for id in 1..=4 {
         let takes = if random.random_ratio(1, 50) { 40_000 } else { random.random_range(1_000..3_000) };
@@ -59,6 +61,7 @@ async fn measure(kind: Kind, calls: usize) -> Figures {
     let mut random = StdRng::seed_from_u64(1);
     nodes.call().all().await.unwrap();
     nodes.forget();
+
     let mut times = Vec::with_capacity(calls);
     for _ in 0..calls {
         rng(&nodes, &mut random);
@@ -66,6 +69,7 @@ async fn measure(kind: Kind, calls: usize) -> Figures {
         call(&nodes, kind).await.unwrap();
         times.push(start.elapsed());
     }
+
     tokio::time::sleep(100 * MS).await;
     times.sort_unstable();
     let figures = Figures { requests: nodes.requests(), times };
@@ -73,7 +77,8 @@ async fn measure(kind: Kind, calls: usize) -> Figures {
     figures
 }
 
-/// Plain, adaptive, after 5 ms, and the fastest quorum only: the same calls with each.
+/// Runs the same workload with plain calls, adaptive stages, stages with a 5 ms delay, and calls to the
+/// fastest quorum only.
 async fn compare(calls: usize) -> [Figures; 4] {
     let kinds = [
         ("plain", Kind::Plain),
@@ -81,6 +86,7 @@ async fn compare(calls: usize) -> [Figures; 4] {
         ("staged, after 5 ms", Kind::Staged(Stage::after(5 * MS))),
         ("fastest quorum only", Kind::FastestOnly),
     ];
+
     let mut all = Vec::new();
     for (name, kind) in kinds {
         let figures = measure(kind, calls).await;
@@ -95,7 +101,9 @@ async fn compare(calls: usize) -> [Figures; 4] {
 #[tokio::test(start_paused = true)]
 async fn staging_saves_requests_and_keeps_the_tail_short() {
     let calls = if std::env::var_os("GORUMS_SOAK").is_some() { 50_000 } else { 2_000 };
+
     let [plain, adaptive, after, fastest] = compare(calls).await;
+
     assert_eq!(plain.requests, 5 * calls);
     for staged in [adaptive, after] {
         assert!(staged.requests < 7 * plain.requests / 10, "{} of {}", staged.requests, plain.requests);
