@@ -47,7 +47,7 @@ async fn staged_read(nodes: &Configuration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn staged_calls_return_to_a_near_node_that_was_slow() {
+async fn staged_calls_return_to_near_node_after_it_recovers() {
     for kind in ["staged", "each"] {
         let (cluster, _, nodes) = near_and_far().await;
         let each = || nodes.each(|node| node.rpc(&ECHO, text("x"))).staged(Stage::adaptive());
@@ -69,7 +69,7 @@ async fn staged_calls_return_to_a_near_node_that_was_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failovers_return_to_a_near_node_once_other_calls_have_measured_it() {
+async fn failovers_return_to_near_node_once_other_calls_measure_it() {
     let (cluster, _, nodes) = near_and_far().await;
     let failover = async || drop(nodes.nodes()[0].rpc(&ECHO, text("fail:1")).failover(&nodes).await.unwrap());
 
@@ -84,9 +84,9 @@ async fn failovers_return_to_a_near_node_once_other_calls_have_measured_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn measuring_a_far_node_again_delays_no_staged_call_and_is_rare() {
-    // The pause between calls, and how many of 200 calls the far node may get.
-    for (pause, most) in [(SECOND / 4, 5), (60 * SECOND, 40)] {
+async fn latency_probes_of_far_node_are_rare_and_do_not_delay_calls() {
+    // Each case gives the pause between calls, and how many of the 200 calls may reach the far node.
+    for (pause, max_probes) in [(SECOND / 4, 5), (60 * SECOND, 40)] {
         let (_cluster, services, nodes) = near_and_far().await;
         time(3, SECOND, async || staged_read(&nodes).await).await;
 
@@ -95,7 +95,8 @@ async fn measuring_a_far_node_again_delays_no_staged_call_and_is_rare() {
         let latencies = time(200, pause, async || staged_read(&nodes).await).await;
 
         assert!(latencies.iter().all(|latency| *latency < FAR / 4), "{latencies:?}");
-        assert!(far_requests() - before <= most, "{}", far_requests() - before);
+        let probes = far_requests() - before;
+        assert!(probes <= max_probes, "{probes}");
     }
 }
 
@@ -110,7 +111,7 @@ async fn on_own_runtime<T: Send + 'static>(call: impl Future<Output = T> + Send 
 }
 
 #[tokio::test]
-async fn a_lag_ends_although_the_runtimes_of_its_callers_have() {
+async fn lagging_node_recovers_after_caller_runtimes_shut_down() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let nodes = cluster.configure(|builder| builder.queue_limit(1).timeout(60 * SECOND)).unwrap();
     echo(&nodes, 0).await.unwrap();
@@ -128,11 +129,12 @@ async fn a_lag_ends_although_the_runtimes_of_its_callers_have() {
 }
 
 #[tokio::test]
-async fn a_member_outlives_the_runtime_that_has_learned_of_it() {
+async fn member_outlives_runtime_that_discovered_it() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let addresses: Vec<_> = cluster.addresses().collect();
     let members = Members::new(cluster.configuration().take(1));
-    let (learner, view) = (members.clone(), View::first(addresses));
+    let learner = members.clone();
+    let view = View::first(addresses);
 
     assert!(on_own_runtime(async move { learner.adopt(&view).unwrap() }).await);
 

@@ -9,7 +9,7 @@ use gorums_core::{Backoff, Configuration, MetadataMap, NodeId, Server, Status};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::tokens::{BURST, demanding_a_token, token};
+use super::tokens::{BURST, token, token_checking_cluster};
 use super::{FAR, GIGABIT, NEAR, echo};
 use crate::common::{MS, SECOND, Test};
 
@@ -29,7 +29,7 @@ fn client(cluster: &mut Cluster, backoff: Backoff, seed: u64) -> (Configuration,
 async fn try_wrong_tokens_then_a_valid_one(is_main_stream_open: bool, first_key: u8, last_key: u8) {
     for round_trip in [FAR, VERY_FAR] {
         for wrong_tokens in 1..BURST {
-            let (mut cluster, _) = demanding_a_token().await;
+            let (mut cluster, _) = token_checking_cluster().await;
             for (id, round_trip) in [(1, NEAR), (2, NEAR), (3, round_trip)] {
                 cluster.faults(id).set_link(round_trip, GIGABIT);
             }
@@ -51,19 +51,21 @@ async fn try_wrong_tokens_then_a_valid_one(is_main_stream_open: bool, first_key:
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_distant_node_does_not_fail_a_call_for_an_older_token() {
+async fn outdated_rejection_from_distant_node_does_not_fail_call() {
+    let is_main_stream_open = false;
     for (first_key, last_key) in [(0, 0), (1, 1), (0, 1)] {
-        try_wrong_tokens_then_a_valid_one(false, first_key, last_key).await;
+        try_wrong_tokens_then_a_valid_one(is_main_stream_open, first_key, last_key).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_does_not_join_an_unconfirmed_stream_with_an_older_token() {
-    try_wrong_tokens_then_a_valid_one(true, 1, 1).await;
+async fn call_does_not_use_unconfirmed_stream_with_old_token() {
+    let is_main_stream_open = true;
+    try_wrong_tokens_then_a_valid_one(is_main_stream_open, 1, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_held_request_is_sent_if_its_node_accepts_the_older_token() {
+async fn held_request_is_sent_if_node_accepts_old_token() {
     let server = |id: NodeId| {
         let accepts = id == 1;
         Server::builder().add_service(Test::new(1)).on_connect(move |client| {
@@ -84,8 +86,8 @@ async fn a_held_request_is_sent_if_its_node_accepts_the_older_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_routine_rotation_holds_no_request() {
-    let (mut cluster, _) = demanding_a_token().await;
+async fn routine_token_rotation_does_not_delay_requests() {
+    let (mut cluster, _) = token_checking_cluster().await;
     (1..=3).for_each(|id| cluster.faults(id).set_link(FAR, GIGABIT));
     let (nodes, tokens) = client(&mut cluster, Backoff::default(), 1);
     echo(&nodes, 0).await.unwrap();
@@ -100,9 +102,9 @@ async fn a_routine_rotation_holds_no_request() {
 
 #[tokio::test(start_paused = true)]
 async fn constant_renewals_delay_each_failure_by_only_a_few_dials() {
-    for (round_trip, most_dials) in [(40 * MS, 4), (VERY_FAR, 2)] {
+    for (round_trip, max_dials) in [(40 * MS, 4), (VERY_FAR, 2)] {
         for order_key in [0, 1] {
-            let (mut cluster, dials) = demanding_a_token().await;
+            let (mut cluster, dials) = token_checking_cluster().await;
             cluster.faults(1).set_link(round_trip, GIGABIT);
             let (nodes, tokens) = client(&mut cluster, Backoff::default(), 1);
 
@@ -116,16 +118,16 @@ async fn constant_renewals_delay_each_failure_by_only_a_few_dials() {
             };
 
             let waits = join_all((0..40).map(call)).await;
-            assert_eq!(waits.iter().max(), Some(&most_dials), "{round_trip:?}, {order_key}: {waits:?}");
+            assert_eq!(waits.iter().max(), Some(&max_dials), "{round_trip:?}, {order_key}: {waits:?}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_renewal_may_race_with_a_refusal_on_another_thread() {
+async fn renewal_takes_effect_when_racing_with_rejection() {
     // With such a short back-off, all three nodes fail the call at about the same time.
     let backoff = Backoff { initial: Duration::from_micros(1), max: SECOND };
-    let (mut cluster, _) = demanding_a_token().await;
+    let (mut cluster, _) = token_checking_cluster().await;
     for round in 0..100 {
         let (nodes, tokens) = client(&mut cluster, backoff, round);
 

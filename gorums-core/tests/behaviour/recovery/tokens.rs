@@ -22,7 +22,7 @@ pub(super) fn token(number: u64) -> MetadataMap {
 }
 
 /// Starts three nodes that accept only token 2. Also returns a counter of the tokens that they have checked.
-pub(super) async fn demanding_a_token() -> (Cluster, Arc<AtomicU64>) {
+pub(super) async fn token_checking_cluster() -> (Cluster, Arc<AtomicU64>) {
     let checks = Arc::<AtomicU64>::default();
     let counted = checks.clone();
     let server = move |_| {
@@ -37,10 +37,10 @@ pub(super) async fn demanding_a_token() -> (Cluster, Arc<AtomicU64>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_call_uses_a_renewed_token() {
+async fn next_call_uses_renewed_token() {
     // With a round trip of 40 ms, some of these pauses renew the token during a dial.
     for (pause, order_key) in (0..12).flat_map(|step| [0, 1].map(|key| (step * 30 * MS, key))) {
-        let (mut cluster, _) = demanding_a_token().await;
+        let (mut cluster, _) = token_checking_cluster().await;
         (1..=3).for_each(|id| cluster.faults(id).set_link(40 * MS, GIGABIT));
         let tokens = watch::Sender::new(token(1));
         let nodes = cluster.configure(|builder| builder.metadata_from(tokens.subscribe())).unwrap();
@@ -53,12 +53,13 @@ async fn the_next_call_uses_a_renewed_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewed_token_ends_the_back_off_and_a_wrong_one_costs_one_dial() {
-    let (mut cluster, checks) = demanding_a_token().await;
+async fn each_renewal_ends_back_off_and_dials_once() {
+    let (mut cluster, checks) = token_checking_cluster().await;
     let tokens = watch::Sender::new(token(1));
     let backoff = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
-    let builder = |builder: gorums_core::ConfigurationBuilder| builder.backoff(backoff).jitter_seed(1);
-    let nodes = cluster.configure(|plain| builder(plain).metadata_from(tokens.subscribe())).unwrap();
+    let nodes = cluster
+        .configure(|builder| builder.backoff(backoff).jitter_seed(1).metadata_from(tokens.subscribe()))
+        .unwrap();
     echo(&nodes, 0).await.unwrap_err();
 
     let before = checks.load(SeqCst);
@@ -73,13 +74,14 @@ async fn a_renewed_token_ends_the_back_off_and_a_wrong_one_costs_one_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn routine_rotations_fail_no_call() {
-    let (tokens, sender) = (watch::Sender::new(token(0)), Arc::new(OnceLock::new()));
-    let seen = sender.clone();
+async fn routine_rotations_do_not_fail_calls() {
+    let tokens = watch::Sender::new(token(0));
+    let sender = Arc::new(OnceLock::new());
+    let recorded = sender.clone();
     let server = move |_| {
-        let seen = seen.clone();
+        let recorded = recorded.clone();
         Server::builder().add_service(Test::new(1)).interceptor(move |call: ServerCall, next: Next| {
-            seen.get_or_init(|| call.context().sender().unwrap());
+            recorded.get_or_init(|| call.context().sender().unwrap());
             next.run(call)
         })
     };
@@ -102,23 +104,27 @@ async fn routine_rotations_fail_no_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_that_are_refused_cause_a_burst_and_then_a_dial_a_second() {
+async fn rejected_renewals_dial_once_per_second_after_burst() {
     const SECONDS: u64 = 30;
-    let rare = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
-    // Whether each token differs from the last, the back-off, and how often each node may be dialled.
-    for (is_new, backoff, most) in [
+    let long_backoff = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
+
+    // Each case gives whether every token is new, the back-off, and the maximum number of dials per
+    // node.
+    for (is_new, backoff, max_dials) in [
         (true, None, BURST + SECONDS * 5 / 4),
-        (true, Some(rare), BURST + SECONDS + 1),
-        (false, Some(rare), 1),
+        (true, Some(long_backoff), BURST + SECONDS + 1),
+        (false, Some(long_backoff), 1),
     ] {
         for order_key in [0, 1] {
-            let (mut cluster, checks) = demanding_a_token().await;
+            let (mut cluster, checks) = token_checking_cluster().await;
             let tokens = watch::Sender::new(token(1));
             let configure = |builder: gorums_core::ConfigurationBuilder| {
                 let builder = builder.metadata_from(tokens.subscribe()).jitter_seed(1).timeout(10 * MS);
                 if let Some(backoff) = backoff { builder.backoff(backoff) } else { builder }
             };
-            let (nodes, start) = (cluster.configure(configure).unwrap(), Instant::now());
+            let nodes = cluster.configure(configure).unwrap();
+
+            let start = Instant::now();
             for number in (3..).take_while(|_| start.elapsed().as_secs() < SECONDS) {
                 echo(&nodes, order_key).await.unwrap_err();
                 tokens.send_replace(token(if is_new { number } else { 1 }));
@@ -126,7 +132,7 @@ async fn renewals_that_are_refused_cause_a_burst_and_then_a_dial_a_second() {
             }
 
             let dials = checks.load(SeqCst) / 3;
-            assert!(dials <= most, "{is_new}, {backoff:?}, {order_key}: {dials}");
+            assert!(dials <= max_dials, "{is_new}, {backoff:?}, {order_key}: {dials}");
 
             tokens.send_replace(token(2));
             sleep(SECOND).await;
@@ -136,9 +142,9 @@ async fn renewals_that_are_refused_cause_a_burst_and_then_a_dial_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_token_of_a_burst_is_tried_and_the_bucket_refills() {
+async fn every_token_in_burst_is_tried_and_bucket_refills() {
     for (wrong_tokens, order_key) in [(2, 0), (2, 1), (BURST - 1, 0), (BURST - 1, 1)] {
-        let (mut cluster, _) = demanding_a_token().await;
+        let (mut cluster, _) = token_checking_cluster().await;
         let tokens = watch::Sender::new(token(1));
         let nodes = cluster.configure(|builder| builder.metadata_from(tokens.subscribe())).unwrap();
 
@@ -166,10 +172,10 @@ async fn each_token_of_a_burst_is_tried_and_the_bucket_refills() {
 #[tokio::test(start_paused = true)]
 async fn accepted_renewals_do_not_drain_the_bucket() {
     for order_key in [0, 1] {
-        let (mut cluster, _) = demanding_a_token().await;
+        let (mut cluster, _) = token_checking_cluster().await;
         let tokens = watch::Sender::new(token(1));
-        let configure = |builder: gorums_core::ConfigurationBuilder| builder.jitter_seed(1);
-        let nodes = cluster.configure(|plain| configure(plain).metadata_from(tokens.subscribe())).unwrap();
+        let nodes =
+            cluster.configure(|builder| builder.jitter_seed(1).metadata_from(tokens.subscribe())).unwrap();
 
         for round in 0..2 * BURST {
             tokens.send_replace(token(1));
@@ -183,9 +189,9 @@ async fn accepted_renewals_do_not_drain_the_bucket() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_says_if_the_latest_token_was_not_tried() {
+async fn error_reports_when_latest_token_is_untried() {
     for order_key in [0, 1] {
-        let (mut cluster, checks) = demanding_a_token().await;
+        let (mut cluster, checks) = token_checking_cluster().await;
         let tokens = watch::Sender::new(token(1));
         let nodes =
             cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
@@ -211,14 +217,15 @@ async fn an_error_says_if_the_latest_token_was_not_tried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_login_loop_gets_in_soon_if_nodes_learn_of_tokens_late() {
+async fn login_loop_succeeds_quickly_when_nodes_learn_tokens_late() {
     for seed in 0..10 {
-        let (start, tokens) = (Instant::now(), watch::Sender::new(token(u32::MAX.into())));
+        let start = Instant::now();
+        let tokens = watch::Sender::new(token(u32::MAX.into()));
         let server = move |_| {
             Server::builder().add_service(Test::new(1)).on_connect(move |client| {
                 // A token is its issue time in milliseconds, and the nodes learn of it 60 ms later.
-                let issued =
-                    client.metadata().get("token").unwrap().to_str().unwrap().parse::<u32>().unwrap();
+                let presented = client.metadata().get("token").unwrap();
+                let issued = presented.to_str().unwrap().parse::<u32>().unwrap();
                 let is_known = start.elapsed() >= issued * MS + 60 * MS;
                 async move { is_known.then_some(()).ok_or_else(|| Status::unauthenticated("unknown token")) }
             })
@@ -239,7 +246,7 @@ async fn a_login_loop_gets_in_soon_if_nodes_learn_of_tokens_late() {
 
 /// Starts three nodes, and lets them reject the client's first token for five minutes. They accept any token
 /// once the returned flag is set.
-async fn refusing_for_long() -> (Cluster, Configuration, watch::Sender<MetadataMap>, Arc<AtomicBool>) {
+async fn after_long_rejection() -> (Cluster, Configuration, watch::Sender<MetadataMap>, Arc<AtomicBool>) {
     let is_known = Arc::<AtomicBool>::default();
     let checked = is_known.clone();
     let server = move |_| {
@@ -251,8 +258,8 @@ async fn refusing_for_long() -> (Cluster, Configuration, watch::Sender<MetadataM
     };
 
     let mut cluster = Cluster::in_memory(3, server).await;
-    let (tokens, backoff) =
-        (watch::Sender::new(token(1)), Backoff { initial: 100 * MS, max: 3_600 * SECOND });
+    let tokens = watch::Sender::new(token(1));
+    let backoff = Backoff { initial: 100 * MS, max: 3_600 * SECOND };
     let nodes = cluster
         .configure(|builder| builder.metadata_from(tokens.subscribe()).backoff(backoff).jitter_seed(1))
         .unwrap();
@@ -263,9 +270,9 @@ async fn refusing_for_long() -> (Cluster, Configuration, watch::Sender<MetadataM
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_starts_a_long_back_off_anew() {
+async fn renewal_resets_long_back_off() {
     for renewals in [1, 2, 20] {
-        let (_cluster, nodes, tokens, is_known) = refusing_for_long().await;
+        let (_cluster, nodes, tokens, is_known) = after_long_rejection().await;
 
         for number in 0..renewals {
             sleep(1_500 * MS).await;
@@ -282,28 +289,31 @@ async fn a_renewal_starts_a_long_back_off_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_call_after_a_renewal_outlasts_one_failed_dial() {
-    let (_cluster, nodes, tokens, is_known) = refusing_for_long().await;
+async fn call_after_renewal_survives_one_failed_dial() {
+    let (_cluster, nodes, tokens, is_known) = after_long_rejection().await;
 
     tokens.send_replace(token(2));
     let learn = async {
         sleep(MS).await;
         is_known.store(true, SeqCst);
     };
-    tokio::join!(echo(&nodes, 0), learn).0.unwrap();
+    let (result, ()) = tokio::join!(echo(&nodes, 0), learn);
+
+    result.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_that_is_not_due_delays_calls_by_one_back_off() {
+async fn rate_limited_renewal_delays_calls_by_one_back_off() {
     const RENEWALS: u32 = 50;
     for order_key in [0, 1] {
-        let (mut cluster, _) = demanding_a_token().await;
+        let (mut cluster, _) = token_checking_cluster().await;
         let tokens = watch::Sender::new(token(1));
         let nodes =
             cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
         echo(&nodes, order_key).await.unwrap_err();
 
-        let (start, initial) = (Instant::now(), Backoff::default().initial);
+        let start = Instant::now();
+        let initial = Backoff::default().initial;
         for number in 0..RENEWALS {
             tokens.send_replace(token(3 + u64::from(number)));
             let renewed = Instant::now();
@@ -317,8 +327,8 @@ async fn a_renewal_that_is_not_due_delays_calls_by_one_back_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_tokens_in_turn_cause_few_dials() {
-    let (mut cluster, checks) = demanding_a_token().await;
+async fn alternating_between_two_tokens_causes_few_dials() {
+    let (mut cluster, checks) = token_checking_cluster().await;
     let tokens = watch::Sender::new(token(1));
     let nodes =
         cluster.configure(|builder| builder.metadata_from(tokens.subscribe()).jitter_seed(1)).unwrap();
@@ -334,9 +344,9 @@ async fn two_tokens_in_turn_cause_few_dials() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_that_never_stop_hide_no_refusal() {
+async fn continuous_renewals_do_not_hide_rejections() {
     for order_key in [0, 1] {
-        let (mut cluster, _) = demanding_a_token().await;
+        let (mut cluster, _) = token_checking_cluster().await;
         (1..=3).for_each(|id| cluster.faults(id).set_link(40 * MS, GIGABIT));
         let tokens = watch::Sender::new(token(1));
         let nodes =
@@ -359,7 +369,7 @@ async fn renewals_that_never_stop_hide_no_refusal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_logs_in_at_each_refusal_gets_in() {
+async fn client_that_logs_in_after_each_rejection_eventually_succeeds() {
     const OUTAGE: Duration = Duration::from_secs(3);
     // Either the nodes learn of each token late, or each login revokes the token that is still in transit.
     // Each case gives whether a login revokes the previous token, how long a login takes, and the order key.
@@ -367,7 +377,8 @@ async fn a_client_that_logs_in_at_each_refusal_gets_in() {
         [(false, 10 * MS, 0), (false, 10 * MS, 1), (false, SECOND, 0), (true, 10 * MS, 0), (true, 10 * MS, 1)]
     {
         let (revokes, login, order_key) = case;
-        let (start, tokens) = (Instant::now(), watch::Sender::new(token(0)));
+        let start = Instant::now();
+        let tokens = watch::Sender::new(token(0));
         let latest = tokens.subscribe();
         let server = move |_| {
             let latest = latest.clone();
@@ -396,13 +407,13 @@ async fn a_client_that_logs_in_at_each_refusal_gets_in() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_that_ends_a_burst_of_renewals_waits_out_no_back_off() {
+async fn last_token_in_burst_is_dialled_without_back_off() {
     // With some of these pauses, the token is renewed during two dials in a row.
     for pauses in (1..=4).flat_map(|short| (0..10).map(move |long| [30 * short, 950 + 30 * long])) {
-        let (mut cluster, _) = demanding_a_token().await;
+        let (mut cluster, _) = token_checking_cluster().await;
         (1..=3).for_each(|id| cluster.faults(id).set_link(40 * MS, GIGABIT));
-        let (tokens, backoff) =
-            (watch::Sender::new(token(1)), Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND });
+        let tokens = watch::Sender::new(token(1));
+        let backoff = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
         let nodes = cluster
             .configure(|builder| builder.metadata_from(tokens.subscribe()).backoff(backoff).jitter_seed(1))
             .unwrap();

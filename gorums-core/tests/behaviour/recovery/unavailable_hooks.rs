@@ -114,7 +114,7 @@ async fn repeated_renewals_are_dialled_immediately_without_delaying_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_call_after_a_first_renewal_reaches_a_recovered_node() {
+async fn call_after_first_renewal_reaches_recovered_node() {
     let fixture = Fixture::new(300 * MS, Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND }).await;
 
     fixture.hook.has_recovered.store(true, SeqCst);

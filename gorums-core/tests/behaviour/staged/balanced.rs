@@ -8,7 +8,7 @@ use gorums_core::quorum::{Grid, gather};
 use gorums_core::{Clients, Code, Node, NodeId, Retry, Stage};
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{Does, MS, Nodes, READ};
+use super::cluster::{Action, MS, Nodes, READ};
 use crate::common::{MINUTE, OnConfiguration, OnNode, SECOND};
 
 const READ_TIME: Duration = Duration::from_millis(10);
@@ -17,12 +17,12 @@ const LAST_HEDGE_DELAY: Duration = Duration::from_millis(2_500);
 
 async fn equal_nodes(size: u32) -> Nodes {
     let nodes = Nodes::unmeasured(size).await;
-    set_all(&nodes, Does::Reply(READ_TIME));
+    set_all(&nodes, Action::Reply(READ_TIME));
     nodes
 }
 
-fn set_all(nodes: &Nodes, does: Does) {
-    (1..=nodes.peers.len()).for_each(|id| nodes.set(id, does));
+fn set_all(nodes: &Nodes, action: Action) {
+    (1..=nodes.peers.len()).for_each(|id| nodes.set(id, action));
 }
 
 #[track_caller]
@@ -60,7 +60,7 @@ async fn calls_are_spread_evenly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_on_a_new_configuration_is_spread_evenly() {
+async fn burst_on_new_configuration_is_spread_evenly() {
     let mut nodes = equal_nodes(5).await;
     let unconnected = nodes.cluster.configuration();
 
@@ -87,7 +87,7 @@ async fn calls_are_spread_over_the_quorums_of_a_quorum_system() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn functions_are_spread_over_nodes_and_over_clients() {
+async fn each_spreads_calls_over_nodes_and_clients() {
     let nodes = equal_nodes(3).await;
     let clients = Clients::new(nodes.configuration.iter().map(|node| (node.id(), node.clone()))).unwrap();
     let read = |node: Node| node.rpc(&READ, String::new());
@@ -97,7 +97,7 @@ async fn functions_are_spread_over_nodes_and_over_clients() {
     }
     assert_even_shares(&nodes, 20);
 
-    nodes.forget();
+    nodes.clear_requests();
     for _ in 0..60 {
         clients.clone().each(read).staged(Stage::balanced()).first().await.unwrap();
     }
@@ -105,22 +105,22 @@ async fn functions_are_spread_over_nodes_and_over_clients() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_call_hedges_to_one_node_until_the_budget_is_empty() {
+async fn slow_call_hedges_to_one_node_until_budget_is_empty() {
     let nodes = equal_nodes(4).await;
     time_call_to_node_1(&nodes, None).await;
-    nodes.set(1, Does::Hang);
+    nodes.set(1, Action::Hang);
 
-    nodes.forget();
+    nodes.clear_requests();
     assert_eq!(time_call_to_node_1(&nodes, None).await, 4 * READ_TIME);
     assert_eq!(nodes.requests(), 2);
 
-    nodes.forget();
+    nodes.clear_requests();
     assert_eq!(time_call_to_node_1(&nodes, None).await, LAST_HEDGE_DELAY + READ_TIME);
     assert_eq!(nodes.requests(), 4);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_hedge_finds_the_only_healthy_node_with_any_timeout() {
+async fn last_hedge_reaches_only_healthy_node_with_any_timeout() {
     for (timeout, delay) in [
         (Some(100 * MS), 50 * MS),
         (Some(5 * SECOND), LAST_HEDGE_DELAY),
@@ -129,7 +129,7 @@ async fn the_last_hedge_finds_the_only_healthy_node_with_any_timeout() {
         (None, LAST_HEDGE_DELAY),
     ] {
         let nodes = equal_nodes(5).await;
-        (1..=4).for_each(|id| nodes.set(id, Does::Hang));
+        (1..=4).for_each(|id| nodes.set(id, Action::Hang));
 
         // The first call has no latency measurement to rely on, but the second one does.
         for _ in 0..2 {
@@ -139,10 +139,10 @@ async fn the_last_hedge_finds_the_only_healthy_node_with_any_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_with_one_call_per_minute_can_always_hedge() {
+async fn caller_with_one_call_per_minute_can_always_hedge() {
     let nodes = equal_nodes(3).await;
     time_call_to_node_1(&nodes, None).await;
-    nodes.set(1, Does::Hang);
+    nodes.set(1, Action::Hang);
 
     for _ in 0..5 {
         sleep(MINUTE).await;
@@ -151,9 +151,9 @@ async fn a_caller_with_one_call_per_minute_can_always_hedge() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replacing_failed_nodes_needs_no_budget() {
+async fn replacing_failed_nodes_does_not_use_hedge_budget() {
     let nodes = equal_nodes(5).await;
-    (1..=4).for_each(|id| nodes.set(id, Does::Says(Code::Internal)));
+    (1..=4).for_each(|id| nodes.set(id, Action::FailWith(Code::Internal)));
 
     for _ in 0..10 {
         assert_eq!(time_call_to_node_1(&nodes, None).await, READ_TIME);
@@ -161,12 +161,12 @@ async fn replacing_failed_nodes_needs_no_budget() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_method_does_not_run_on_every_node() {
+async fn slow_method_does_not_run_on_every_node() {
     for (read_time, timeout) in [(3 * SECOND, Some(5 * SECOND)), (20 * SECOND, None)] {
         let nodes = Nodes::unmeasured(5).await;
-        set_all(&nodes, Does::Reply(read_time));
+        set_all(&nodes, Action::Reply(read_time));
         time_call_to_node_1(&nodes, timeout).await;
-        nodes.forget();
+        nodes.clear_requests();
 
         for _ in 0..5 {
             time_call_to_node_1(&nodes, timeout).await;
@@ -183,7 +183,7 @@ async fn dropped_calls_leave_no_requests_pending() {
         let call = nodes.call().staged(Stage::balanced().in_order()).first();
         tokio::time::timeout(MS, call).await.unwrap_err();
     }
-    nodes.forget();
+    nodes.clear_requests();
 
     for _ in 0..60 {
         nodes.call().staged(Stage::balanced()).first().await.unwrap();
@@ -193,9 +193,9 @@ async fn dropped_calls_leave_no_requests_pending() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_with_rounds_asks_failed_nodes_again() {
+async fn retry_with_rounds_asks_failed_nodes_again() {
     let nodes = equal_nodes(3).await;
-    set_all(&nodes, Does::Says(Code::Unavailable));
+    set_all(&nodes, Action::FailWith(Code::Unavailable));
     let read = |node: Node| node.rpc(&READ, String::new());
     let call = nodes.configuration.each(read).staged(Stage::balanced()).retry(Retry::up_to(2).rounds());
 
@@ -205,23 +205,23 @@ async fn a_retry_with_rounds_asks_failed_nodes_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_hedge_rescues_a_method_that_takes_most_of_the_remaining_time() {
+async fn last_hedge_leaves_enough_time_for_slow_method() {
     let read_time = 2 * SECOND;
     let nodes = Nodes::unmeasured(3).await;
-    set_all(&nodes, Does::Reply(read_time));
+    set_all(&nodes, Action::Reply(read_time));
     time_call_to_node_1(&nodes, Some(5 * SECOND)).await;
-    nodes.set(1, Does::Hang);
+    nodes.set(1, Action::Hang);
 
     assert_eq!(time_call_to_node_1(&nodes, Some(5 * SECOND)).await, LAST_HEDGE_DELAY + read_time);
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_in_a_growing_queue_do_not_ask_all_nodes() {
+async fn growing_queue_delay_does_not_hedge_to_all_nodes() {
     let nodes = Nodes::unmeasured(5).await;
     let call = async |number: u32| {
         sleep(number * 100 * MS).await;
         // Each request waits 100 ms longer than the one before it.
-        set_all(&nodes, Does::Reply((number + 1) * 100 * MS));
+        set_all(&nodes, Action::Reply((number + 1) * 100 * MS));
         nodes.call().timeout(5 * SECOND).staged(Stage::balanced()).first().await.unwrap();
     };
 
@@ -231,27 +231,27 @@ async fn calls_in_a_growing_queue_do_not_ask_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_call_long_ago_does_not_postpone_the_last_hedge() {
+async fn old_slow_call_does_not_postpone_last_hedge() {
     let nodes = equal_nodes(3).await;
-    set_all(&nodes, Does::Reply(MINUTE));
+    set_all(&nodes, Action::Reply(MINUTE));
     time_call_to_node_1(&nodes, None).await;
     sleep(60 * MINUTE).await;
 
-    set_all(&nodes, Does::Reply(READ_TIME));
-    nodes.set(1, Does::Hang);
+    set_all(&nodes, Action::Reply(READ_TIME));
+    nodes.set(1, Action::Hang);
 
     assert_eq!(time_call_to_node_1(&nodes, None).await, LAST_HEDGE_DELAY + READ_TIME);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_call_long_ago_does_not_prevent_the_last_hedge() {
+async fn old_slow_call_does_not_prevent_last_hedge() {
     let nodes = equal_nodes(3).await;
     let read = || nodes.call().timeout(5 * SECOND).staged(Stage::balanced().in_order()).majority();
-    set_all(&nodes, Does::Reply(4 * SECOND));
+    set_all(&nodes, Action::Reply(4 * SECOND));
     read().await.unwrap();
 
-    set_all(&nodes, Does::Reply(READ_TIME));
-    nodes.set(1, Does::Hang);
+    set_all(&nodes, Action::Reply(READ_TIME));
+    nodes.set(1, Action::Hang);
 
     for _ in 0..5 {
         sleep(MINUTE).await;
@@ -264,11 +264,11 @@ async fn recent_slow_calls_do_not_prevent_the_last_hedge() {
     // The slow calls take more than half of the later call's timeout, or more than all of it.
     for slow_time in [600 * MS, 900 * MS, 2 * SECOND] {
         let nodes = equal_nodes(3).await;
-        set_all(&nodes, Does::Reply(slow_time));
+        set_all(&nodes, Action::Reply(slow_time));
         nodes.call().no_timeout().staged(Stage::balanced()).all().await.unwrap();
 
-        set_all(&nodes, Does::Reply(READ_TIME));
-        nodes.set(1, Does::Hang);
+        set_all(&nodes, Action::Reply(READ_TIME));
+        nodes.set(1, Action::Hang);
 
         assert!(time_call_to_node_1(&nodes, Some(SECOND)).await < SECOND, "{slow_time:?}");
     }

@@ -15,11 +15,11 @@ pub const READ: Method<String, u64> = Method::prost("test.Staged.Read", CallType
 
 /// How a node responds to a request.
 #[derive(Clone, Copy, Debug)]
-pub enum Does {
+pub enum Action {
     Reply(Duration),
     Fail(Duration),
     /// Fails immediately with this status code.
-    Says(Code),
+    FailWith(Code),
     /// Waits until the request is cancelled.
     Hang,
 }
@@ -37,15 +37,15 @@ pub struct Asked {
 #[derive(Clone)]
 pub struct Peer {
     id: u64,
-    pub does: Arc<Mutex<Does>>,
+    pub action: Arc<Mutex<Action>>,
     pub asked: Arc<Mutex<Vec<Asked>>>,
-    pub told: Arc<AtomicU64>,
+    pub cancellations: Arc<AtomicU64>,
 }
 
 impl Peer {
     fn new(id: u64) -> Self {
-        let does = Arc::new(Mutex::new(Does::Reply(id as u32 * MS)));
-        Self { id, does, asked: Arc::default(), told: Arc::default() }
+        let action = Arc::new(Mutex::new(Action::Reply(id as u32 * MS)));
+        Self { id, action, asked: Arc::default(), cancellations: Arc::default() }
     }
 
     fn into_service(self) -> ServiceFn {
@@ -56,23 +56,24 @@ impl Peer {
         ctx.release();
 
         let trace = ctx.metadata().get("x-trace").map(|value| value.to_str().unwrap().to_owned());
-        let asked =
-            Asked { at: Instant::now(), remaining: ctx.remaining().unwrap_or(Duration::MAX), request, trace };
-        self.asked.lock().unwrap().push(asked);
-        let does = *self.does.lock().unwrap();
-        match does {
-            Does::Reply(after) => {
+        let at = Instant::now();
+        let remaining = ctx.remaining().unwrap_or(Duration::MAX);
+        self.asked.lock().unwrap().push(Asked { at, remaining, request, trace });
+
+        let action = *self.action.lock().unwrap();
+        match action {
+            Action::Reply(after) => {
                 tokio::time::sleep(after).await;
                 Ok(self.id)
             }
-            Does::Fail(after) => {
+            Action::Fail(after) => {
                 tokio::time::sleep(after).await;
                 Err(Status::failed_precondition("told to fail"))
             }
-            Does::Says(code) => Err(Status::new(code, "told to say so")),
-            Does::Hang => {
+            Action::FailWith(code) => Err(Status::new(code, "told to say so")),
+            Action::Hang => {
                 ctx.cancelled().await;
-                self.told.fetch_add(1, SeqCst);
+                self.cancellations.fetch_add(1, SeqCst);
                 Err(Status::cancelled("gone"))
             }
         }
@@ -100,7 +101,7 @@ impl Nodes {
     pub async fn measured(size: u32) -> Self {
         let nodes = Self::unmeasured(size).await;
         nodes.call().all().await.unwrap();
-        nodes.forget();
+        nodes.clear_requests();
         nodes
     }
 
@@ -108,11 +109,11 @@ impl Nodes {
         QuorumTarget::quorum_call(&self.configuration, &READ, "read".to_owned()).timeout(1_000 * MS)
     }
 
-    pub fn set(&self, id: usize, does: Does) {
-        *self.peers[id - 1].does.lock().unwrap() = does;
+    pub fn set(&self, id: usize, action: Action) {
+        *self.peers[id - 1].action.lock().unwrap() = action;
     }
 
-    pub fn forget(&self) {
+    pub fn clear_requests(&self) {
         self.peers.iter().for_each(|peer| peer.asked.lock().unwrap().clear());
     }
 
@@ -128,8 +129,8 @@ impl Nodes {
         self.peers.iter().map(|peer| peer.asked.lock().unwrap().len()).sum()
     }
 
-    pub fn told(&self) -> Vec<u64> {
-        self.peers.iter().map(|peer| peer.told.load(SeqCst)).collect()
+    pub fn cancellations(&self) -> Vec<u64> {
+        self.peers.iter().map(|peer| peer.cancellations.load(SeqCst)).collect()
     }
 
     /// Asserts that nothing is in flight, and that every request is accounted for.
@@ -137,8 +138,9 @@ impl Nodes {
         assert_eq!(self.configuration.pending(), 0, "calls in flight");
         for node in &self.configuration {
             let queue = node.stats().queue;
-            assert_eq!(node.pending(), 0, "{node} owes a reply");
-            assert_eq!((queue.queued, queue.queued_bytes), (0, 0), "{node}");
+            assert_eq!(node.pending(), 0, "{node} has a pending request");
+            assert_eq!(queue.queued, 0, "{node}");
+            assert_eq!(queue.queued_bytes, 0, "{node}");
             assert_eq!(queue.offered, queue.sent + queue.dropped + queue.failed, "{node}: {queue:?}");
         }
     }

@@ -6,7 +6,7 @@ use gorums_core::{QuorumError, QuorumErrorKind, ReplySet, Stage};
 use proptest::prelude::*;
 use tokio::time::sleep;
 
-use crate::staged::cluster::{Does, MS, Nodes};
+use crate::staged::cluster::{Action, MS, Nodes};
 
 #[derive(Clone, Copy, Debug)]
 enum Terminal {
@@ -18,12 +18,12 @@ enum Terminal {
     Function(usize),
 }
 
-fn does() -> impl Strategy<Value = Does> {
+fn action() -> impl Strategy<Value = Action> {
     let some_ms = (0..30_u32).prop_map(|ms| ms * MS);
     prop_oneof![
-        4 => some_ms.clone().prop_map(Does::Reply),
-        2 => some_ms.prop_map(Does::Fail),
-        1 => Just(Does::Hang),
+        4 => some_ms.clone().prop_map(Action::Reply),
+        2 => some_ms.prop_map(Action::Fail),
+        1 => Just(Action::Hang),
     ]
 }
 
@@ -78,7 +78,7 @@ async fn staged(nodes: &Nodes, stage: Stage, terminal: Terminal) -> Result<u64, 
 
 /// Returns the kind of error, or `None` if the call succeeded. Also asserts that an error accounts for every
 /// node.
-fn class(result: Result<u64, QuorumError>, size: usize) -> Option<QuorumErrorKind> {
+fn outcome(result: Result<u64, QuorumError>, size: usize) -> Option<QuorumErrorKind> {
     let error = result.err()?;
     assert_eq!(error.nodes().len() + error.replies(), size, "{error}");
     Some(error.kind())
@@ -87,21 +87,21 @@ fn class(result: Result<u64, QuorumError>, size: usize) -> Option<QuorumErrorKin
 proptest! {
     #[test]
     fn staged_and_plain_calls_have_the_same_outcome(
-        course in prop::collection::vec(does(), 1..7),
+        actions in prop::collection::vec(action(), 1..7),
         calls in prop::collection::vec((stage(), terminal()), 1..4),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {
-            let nodes = Nodes::unmeasured(course.len() as u32).await;
-            course.iter().enumerate().for_each(|(index, does)| nodes.set(index + 1, *does));
+            let size = actions.len();
+            let nodes = Nodes::unmeasured(size as u32).await;
+            actions.iter().enumerate().for_each(|(index, action)| nodes.set(index + 1, *action));
 
             for (stage, terminal) in calls {
-                let size = course.len();
-                let expected = class(plain(&nodes, terminal).await, size);
+                let expected = outcome(plain(&nodes, terminal).await, size);
                 nodes.assert_idle();
-                let got = class(staged(&nodes, stage, terminal).await, size);
+                let actual = outcome(staged(&nodes, stage, terminal).await, size);
                 nodes.assert_idle();
-                assert_eq!(got, expected, "{stage:?} {terminal:?}");
+                assert_eq!(actual, expected, "{stage:?} {terminal:?}");
             }
 
             sleep(1_000 * MS).await;

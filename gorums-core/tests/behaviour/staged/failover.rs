@@ -4,7 +4,7 @@ use gorums_core::{CallType, Code, Method, NodeError, NodeErrorKind, NodeId, Rpc}
 use tokio::time::{Instant, sleep};
 
 use crate::common::{OnNode, spawn};
-use crate::staged::cluster::{Does, MS, Nodes, READ};
+use crate::staged::cluster::{Action, MS, Nodes, READ};
 
 const SAFE: Method<String, u64> = Method::prost("test.Staged.Read", CallType::Rpc).idempotent();
 
@@ -20,33 +20,35 @@ fn code(error: &NodeError) -> Option<Code> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_node_is_asked_as_soon_as_one_fails() {
+async fn next_node_is_asked_as_soon_as_one_fails() {
     let nodes = Nodes::measured(3).await;
     assert_eq!(call(&nodes, &READ).await.unwrap(), 1);
     assert_eq!(nodes.requests(), 1);
 
-    nodes.set(1, Does::Fail(10 * MS));
+    nodes.set(1, Action::Fail(10 * MS));
     let start = Instant::now();
     assert_eq!(call(&nodes, &READ).await.unwrap(), 2);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(10), None]);
 
-    nodes.set(2, Does::Fail(MS));
-    nodes.set(3, Does::Fail(MS));
+    nodes.set(2, Action::Fail(MS));
+    nodes.set(3, Action::Fail(MS));
     let error = call(&nodes, &READ).await.unwrap_err();
-    assert_eq!((error.node().get(), code(&error)), (3, Some(Code::FailedPrecondition)), "{error}");
+    assert_eq!(error.node().get(), 3, "{error}");
+    assert_eq!(code(&error), Some(Code::FailedPrecondition), "{error}");
     assert!(!error.is_ambiguous(), "{error}");
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_status_that_others_would_repeat_is_an_answer() {
+async fn not_found_status_ends_failover() {
     let nodes = Nodes::measured(3).await;
-    nodes.set(1, Does::Fail(MS));
-    nodes.set(2, Does::Says(Code::NotFound));
+    nodes.set(1, Action::Fail(MS));
+    nodes.set(2, Action::FailWith(Code::NotFound));
 
     for method in [&READ, &SAFE] {
         let error = call(&nodes, method).await.unwrap_err();
-        assert_eq!((error.node().get(), code(&error)), (2, Some(Code::NotFound)), "{error}");
+        assert_eq!(error.node().get(), 2, "{error}");
+        assert_eq!(code(&error), Some(Code::NotFound), "{error}");
     }
 
     assert!(nodes.peers[2].asked.lock().unwrap().is_empty());
@@ -55,32 +57,35 @@ async fn a_status_that_others_would_repeat_is_an_answer() {
 
 /// Each node gets an equal share of the remaining time.
 #[tokio::test(start_paused = true)]
-async fn silent_nodes_are_passed_by_if_the_method_is_idempotent() {
+async fn idempotent_failover_moves_past_hung_nodes() {
     let nodes = Nodes::measured(3).await;
-    nodes.set(1, Does::Hang);
-    nodes.set(2, Does::Hang);
+    nodes.set(1, Action::Hang);
+    nodes.set(2, Action::Hang);
 
     let start = Instant::now();
     assert_eq!(call(&nodes, &SAFE).await.unwrap(), 3);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(300), Some(600)]);
     sleep(MS).await;
-    assert_eq!(nodes.told(), [1, 1, 0], "nobody waits for them any more");
-    nodes.set(3, Does::Hang);
+    assert_eq!(nodes.cancellations(), [1, 1, 0], "the requests to the hung nodes should be cancelled");
+
+    nodes.set(3, Action::Hang);
     let error = call(&nodes, &SAFE).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(), "{error}");
+    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
 
     sleep(MS).await;
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_may_have_taken_effect_is_sent_to_no_other_node() {
+async fn request_that_may_have_run_fails_over_only_if_idempotent() {
     let mut nodes = Nodes::measured(3).await;
-    nodes.set(1, Does::Hang);
+    nodes.set(1, Action::Hang);
 
     let start = Instant::now();
     let error = call(&nodes, &READ).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(), "{error}");
+    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
     assert_eq!(start.elapsed(), 900 * MS);
 
     let lost = spawn(call(&nodes, &READ).send());
@@ -89,41 +94,47 @@ async fn what_may_have_taken_effect_is_sent_to_no_other_node() {
     nodes.cluster.kill(1).await;
 
     let error = lost.await.unwrap().unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost) && error.is_ambiguous(), "{error}");
-    assert_eq!(nodes.asked_after(start)[1..], [None, None], "nobody else was asked");
+    assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
+    assert_eq!(nodes.asked_after(start)[1..], [None, None], "no other node should be asked");
     assert_eq!(safe.await.unwrap().unwrap(), 2);
     nodes.finish().await;
 }
 
 /// Even if the last node did not execute the request, an earlier node may have.
 #[tokio::test(start_paused = true)]
-async fn the_error_is_ambiguous_if_any_node_may_have_handled_the_request() {
+async fn error_is_ambiguous_if_any_node_may_have_handled_request() {
     let nodes = Nodes::measured(2).await;
     // Node 1 responds as if one of its own nested calls had timed out.
-    nodes.set(1, Does::Says(Code::DeadlineExceeded)); // of something that it has called itself
-    nodes.set(2, Does::Fail(MS));
+    nodes.set(1, Action::FailWith(Code::DeadlineExceeded));
+    nodes.set(2, Action::Fail(MS));
 
     let error = call(&nodes, &SAFE).await.unwrap_err();
-    assert!(error.node() == 2 && error.is_ambiguous(), "{error}");
+    assert_eq!(error.node(), 2, "{error}");
+    assert!(error.is_ambiguous(), "{error}");
 
     let error = call(&nodes, &READ).await.unwrap_err();
-    assert!(error.node() == 1 && error.is_ambiguous(), "{error}");
+    assert_eq!(error.node(), 1, "{error}");
+    assert!(error.is_ambiguous(), "{error}");
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_is_ambiguous_while_an_earlier_node_is_silent() {
+async fn final_status_is_ambiguous_while_earlier_node_hangs() {
     let nodes = Nodes::measured(3).await;
-    nodes.set(1, Does::Hang);
-    nodes.set(2, Does::Says(Code::NotFound));
+    nodes.set(1, Action::Hang);
+    nodes.set(2, Action::FailWith(Code::NotFound));
 
     let error = call(&nodes, &SAFE).await.unwrap_err();
-    assert!(code(&error) == Some(Code::NotFound) && error.is_ambiguous(), "{error}");
+    assert_eq!(code(&error), Some(Code::NotFound), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
     sleep(MS).await;
-    assert_eq!(nodes.told(), [1, 0, 0]);
-    nodes.set(1, Does::Fail(MS));
+    assert_eq!(nodes.cancellations(), [1, 0, 0]);
+
+    nodes.set(1, Action::Fail(MS));
     let error = call(&nodes, &SAFE).await.unwrap_err();
-    assert!(code(&error) == Some(Code::NotFound) && !error.is_ambiguous(), "{error}");
+    assert_eq!(code(&error), Some(Code::NotFound), "{error}");
+    assert!(!error.is_ambiguous(), "{error}");
     nodes.finish().await;
 }
 
@@ -150,40 +161,44 @@ async fn follow(
 }
 
 #[tokio::test(start_paused = true)]
-async fn hints_choose_the_next_node_and_no_node_is_asked_twice() {
+async fn hints_choose_next_node_without_asking_any_node_twice() {
     for (hints, expected) in [
         ([4, 0, 0, 0], &[1][..]),
         ([3, 0, 4, 0], &[1, 3]),
         ([0, 4, 0, 0], &[1, 2]),
-        ([3, 0, 1, 0], &[1, 3, 2]), // a loop
-        ([1, 2, 3, 0], &[1, 2, 3]), // each names itself
-        ([9, 4, 0, 0], &[1, 2]),    // an unknown node
+        ([3, 0, 1, 0], &[1, 3, 2]), // The hints form a cycle.
+        ([1, 2, 3, 0], &[1, 2, 3]), // Each node points to itself.
+        ([9, 4, 0, 0], &[1, 2]),    // The hint points to an unknown node.
     ] {
         let nodes = Nodes::measured(4).await;
-        (1..=3).for_each(|id| nodes.set(id, Does::Fail(id as u32 * MS)));
+        (1..=3).for_each(|id| nodes.set(id, Action::Fail(id as u32 * MS)));
 
         let (replier, failed) = follow(&nodes, &READ, hints).await;
-        assert_eq!((replier.unwrap(), &failed[..]), (4, expected), "{hints:?}");
+        assert_eq!(replier.unwrap(), 4, "{hints:?}");
+        assert_eq!(&failed[..], expected, "{hints:?}");
         assert_eq!(nodes.requests(), expected.len() + 1, "{hints:?}");
         nodes.finish().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn hints_without_a_leader_end_in_an_error_without_doubt() {
+async fn hints_without_leader_end_in_unambiguous_error() {
     let nodes = Nodes::measured(4).await;
-    (1..=4).for_each(|id| nodes.set(id, Does::Fail(MS)));
-    let (error, failed) = follow(&nodes, &READ, [4, 1, 2, 3]).await;
+    (1..=4).for_each(|id| nodes.set(id, Action::Fail(MS)));
+
+    let (result, failed) = follow(&nodes, &READ, [4, 1, 2, 3]).await;
 
     assert_eq!(failed, [1, 4, 3, 2]);
-    assert!(error.is_err_and(|error| error.node() == 2 && !error.is_ambiguous()));
+    let error = result.unwrap_err();
+    assert_eq!(error.node(), 2);
+    assert!(!error.is_ambiguous());
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_with_a_hint_is_no_answer() {
+async fn error_with_hint_does_not_end_failover() {
     let nodes = Nodes::measured(4).await;
-    nodes.set(1, Does::Says(Code::NotFound));
+    nodes.set(1, Action::FailWith(Code::NotFound));
 
     assert_eq!(follow(&nodes, &READ, [3, 0, 0, 0]).await.0.unwrap(), 3);
     assert_eq!(follow(&nodes, &READ, [9, 0, 0, 0]).await.0.unwrap(), 2);
@@ -192,39 +207,49 @@ async fn an_error_with_a_hint_is_no_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hints_keep_the_doubt_and_the_rules_for_resending() {
+async fn hints_preserve_ambiguity_and_resend_rules() {
     let nodes = Nodes::measured(4).await;
-    nodes.set(1, Does::Says(Code::Internal));
+    nodes.set(1, Action::FailWith(Code::Internal));
 
     let error = follow(&nodes, &READ, [4, 0, 0, 0]).await.0.unwrap_err();
-    assert!(error.node() == 1 && error.is_ambiguous(), "{error}");
-    assert_eq!(nodes.requests(), 1, "it may have taken effect, and is not idempotent");
-    (2..=4).for_each(|id| nodes.set(id, Does::Fail(MS)));
-    let (error, failed) = follow(&nodes, &SAFE, [4, 0, 2, 3]).await;
+    assert_eq!(error.node(), 1, "{error}");
+    assert!(error.is_ambiguous(), "{error}");
+    assert_eq!(nodes.requests(), 1, "a non-idempotent request that may have run must not be resent");
+
+    (2..=4).for_each(|id| nodes.set(id, Action::Fail(MS)));
+    let (result, failed) = follow(&nodes, &SAFE, [4, 0, 2, 3]).await;
     assert_eq!(failed, [1, 4, 3, 2]);
-    assert!(error.is_err_and(|error| error.node() == 2 && error.is_ambiguous()));
+    let error = result.unwrap_err();
+    assert_eq!(error.node(), 2);
+    assert!(error.is_ambiguous());
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hinted_node_that_is_silent_is_passed_and_still_awaited() {
+async fn failover_moves_past_slow_hinted_node_but_accepts_its_reply() {
     let nodes = Nodes::measured(4).await;
-    (1..=3).for_each(|id| nodes.set(id, Does::Fail(MS)));
-    nodes.set(4, Does::Reply(500 * MS));
+    (1..=3).for_each(|id| nodes.set(id, Action::Fail(MS)));
+    nodes.set(4, Action::Reply(500 * MS));
 
     let (replier, failed) = follow(&nodes, &SAFE, [4; 4]).await;
-    assert_eq!((replier.unwrap(), failed, nodes.requests()), (4, vec![1, 2, 3], 4));
-    nodes.set(4, Does::Hang);
-    let (error, failed) = follow(&nodes, &READ, [4; 4]).await;
-    assert!(error.is_err_and(|error| error.node() == 4 && error.is_ambiguous()));
-    assert!(!failed.contains(&2) && !failed.contains(&3), "{failed:?}");
+    assert_eq!(replier.unwrap(), 4);
+    assert_eq!(failed, [1, 2, 3]);
+    assert_eq!(nodes.requests(), 4);
+
+    nodes.set(4, Action::Hang);
+    let (result, failed) = follow(&nodes, &READ, [4; 4]).await;
+    let error = result.unwrap_err();
+    assert_eq!(error.node(), 4);
+    assert!(error.is_ambiguous());
+    assert!(!failed.contains(&2), "{failed:?}");
+    assert!(!failed.contains(&3), "{failed:?}");
 
     sleep(MS).await;
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_of_other_connections_are_refused() {
+async fn rejects_failover_to_unrelated_configuration() {
     let mut nodes = Nodes::measured(2).await;
     let others = nodes.cluster.configuration();
 

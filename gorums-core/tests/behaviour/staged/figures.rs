@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
-use crate::staged::cluster::{Does, MS, Nodes};
+use crate::staged::cluster::{Action, MS, Nodes};
 
 /// The measurements for one kind of call.
 struct Figures {
@@ -17,7 +17,7 @@ struct Figures {
 }
 
 impl Figures {
-    fn time_of(&self, permille: usize) -> Duration {
+    fn quantile(&self, permille: usize) -> Duration {
         self.times[(self.times.len() - 1) * permille / 1_000]
     }
 }
@@ -48,23 +48,23 @@ async fn call(nodes: &Nodes, kind: Kind) -> Result<u64, QuorumError> {
 
 /// Draws new latencies for nodes 1 to 4. They usually take 1 to 3 ms, but one reply in 50 takes 40 ms. Node 5
 /// always takes 50 ms.
-fn rng(nodes: &Nodes, random: &mut StdRng) {
+fn draw_latencies(nodes: &Nodes, random: &mut StdRng) {
     for id in 1..=4 {
-        let takes = if random.random_ratio(1, 50) { 40_000 } else { random.random_range(1_000..3_000) };
-        nodes.set(id, Does::Reply(Duration::from_micros(takes)));
+        let micros = if random.random_ratio(1, 50) { 40_000 } else { random.random_range(1_000..3_000) };
+        nodes.set(id, Action::Reply(Duration::from_micros(micros)));
     }
 }
 
 async fn measure(kind: Kind, calls: usize) -> Figures {
     let nodes = Nodes::unmeasured(5).await;
-    nodes.set(5, Does::Reply(50 * MS));
+    nodes.set(5, Action::Reply(50 * MS));
     let mut random = StdRng::seed_from_u64(1);
     nodes.call().all().await.unwrap();
-    nodes.forget();
+    nodes.clear_requests();
 
     let mut times = Vec::with_capacity(calls);
     for _ in 0..calls {
-        rng(&nodes, &mut random);
+        draw_latencies(&nodes, &mut random);
         let start = Instant::now();
         call(&nodes, kind).await.unwrap();
         times.push(start.elapsed());
@@ -91,7 +91,7 @@ async fn compare(calls: usize) -> [Figures; 4] {
     for (name, kind) in kinds {
         let figures = measure(kind, calls).await;
         let per_hundred = figures.requests * 100 / calls;
-        let [p50, p99, p999] = [500, 990, 999].map(|permille| figures.time_of(permille));
+        let [p50, p99, p999] = [500, 990, 999].map(|permille| figures.quantile(permille));
         eprintln!("{name}: {per_hundred} requests in 100 calls; p50 {p50:?}, p99 {p99:?}, p99.9 {p999:?}");
         all.push(figures);
     }
@@ -99,7 +99,7 @@ async fn compare(calls: usize) -> [Figures; 4] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn staging_saves_requests_and_keeps_the_tail_short() {
+async fn staging_saves_requests_and_keeps_tail_latency_low() {
     let calls = if std::env::var_os("GORUMS_SOAK").is_some() { 50_000 } else { 2_000 };
 
     let [plain, adaptive, after, fastest] = compare(calls).await;
@@ -107,13 +107,16 @@ async fn staging_saves_requests_and_keeps_the_tail_short() {
     assert_eq!(plain.requests, 5 * calls);
     for staged in [adaptive, after] {
         assert!(staged.requests < 7 * plain.requests / 10, "{} of {}", staged.requests, plain.requests);
-        assert!(staged.time_of(990) < 15 * MS, "{:?}", staged.time_of(990));
+        assert!(staged.quantile(990) < 15 * MS, "{:?}", staged.quantile(990));
     }
-    assert!(fastest.time_of(990) >= 40 * MS, "without a second stage the tail is that of the slowest");
+    assert!(
+        fastest.quantile(990) >= 40 * MS,
+        "without a second stage, slow replies should set the tail latency"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a benchmark, which prints its figures and asserts nothing"]
+#[ignore = "a benchmark that only prints its results"]
 async fn figures_in_real_time() {
     compare(2_000).await;
 }

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use gorums_core::{NodeError, NodeErrorKind, QuorumErrorKind, Status};
 use tokio::time::{Instant, sleep};
 
-use crate::staged::cluster::{Does, MS, Nodes, later};
+use crate::staged::cluster::{Action, MS, Nodes, later};
 
 #[tokio::test(start_paused = true)]
-async fn every_node_gets_its_own_request_in_whichever_stage_and_is_mapped_once() {
+async fn request_is_mapped_once_per_node_in_every_stage() {
     let nodes = Nodes::measured(5).await;
-    nodes.set(1, Does::Hang);
+    nodes.set(1, Action::Hang);
     let start = Instant::now();
 
     let mapped = Arc::new(AtomicUsize::new(0));
@@ -44,7 +44,7 @@ async fn every_node_gets_its_own_request_in_whichever_stage_and_is_mapped_once()
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_are_skipped_are_not_asked_and_the_next_ones_are_in_their_stead() {
+async fn skipped_nodes_are_replaced_by_next_nodes() {
     let nodes = Nodes::measured(5).await;
     let start = Instant::now();
     let skip = |ids: &'static [u32]| {
@@ -54,18 +54,28 @@ async fn nodes_that_are_skipped_are_not_asked_and_the_next_ones_are_in_their_ste
     skip(&[1, 4]).staged(later()).majority().await.unwrap();
     assert_eq!(nodes.asked_after(start), [None, Some(0), Some(0), None, Some(0)]);
 
-    nodes.forget();
+    nodes.clear_requests();
     let start = Instant::now();
     skip(&[1]).staged(later()).threshold(2).await.unwrap();
-    assert_eq!(nodes.asked_after(start), [None, Some(0), Some(0), None, None], "no one too many");
-    nodes.forget();
-    nodes.set(2, Does::Fail(MS));
+    assert_eq!(
+        nodes.asked_after(start),
+        [None, Some(0), Some(0), None, None],
+        "no extra node should be asked"
+    );
+
+    nodes.clear_requests();
+    nodes.set(2, Action::Fail(MS));
     let start = Instant::now();
     skip(&[1]).staged(later()).threshold(2).await.unwrap();
-    assert_eq!(nodes.asked_after(start), [None, Some(0), Some(0), Some(1), None], "and no one too few");
+    assert_eq!(
+        nodes.asked_after(start),
+        [None, Some(0), Some(0), Some(1), None],
+        "the failed node should be replaced"
+    );
 
     let error = skip(&[1, 2, 3]).staged(later()).majority().await.unwrap_err();
-    assert_eq!((error.kind(), error.nodes().len()), (QuorumErrorKind::Incomplete, 5), "{error}");
+    assert_eq!(error.kind(), QuorumErrorKind::Incomplete, "{error}");
+    assert_eq!(error.nodes().len(), 5, "{error}");
 
     let error = skip(&[1, 2, 3, 4, 5]).staged(later()).first().await.unwrap_err();
     assert!(error.nodes().iter().all(|node| matches!(node.kind(), NodeErrorKind::Skipped)), "{error}");
@@ -75,7 +85,7 @@ async fn nodes_that_are_skipped_are_not_asked_and_the_next_ones_are_in_their_ste
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_counts_is_what_interceptors_make_of_a_reply() {
+async fn stages_count_replies_after_interceptors_run() {
     let nodes = Nodes::measured(5).await;
 
     let start = Instant::now();
@@ -86,26 +96,22 @@ async fn what_counts_is_what_interceptors_make_of_a_reply() {
     assert_eq!(call.majority().await.unwrap(), 2);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(0), Some(0), Some(1), None]);
 
-    nodes.forget();
-    nodes.set(1, Does::Fail(MS));
+    nodes.clear_requests();
+    nodes.set(1, Action::Fail(MS));
     let start = Instant::now();
     let call = nodes.call().map_reply(|reply, _| Ok(reply.unwrap_or(7))).staged(later());
     assert_eq!(call.majority().await.unwrap(), 7);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(0), Some(0), None, None]);
     sleep(10 * MS).await;
 
-    nodes.forget();
-    nodes.set(1, Does::Reply(MS));
+    nodes.clear_requests();
+    nodes.set(1, Action::Reply(MS));
     let start = Instant::now();
     let call = nodes.call().filter_replies(|reply, _| !matches!(reply, Ok(1))).staged(later().size(2));
-    assert_eq!(
-        call.quorum(|replies: &mut gorums_core::ReplySet<u64>| {
-            (replies.success_count() == 2).then(|| replies.successes().map(|(_, id)| *id).sum::<u64>())
-        })
-        .await
-        .unwrap(),
-        5
-    );
+    let sum_of_two = |replies: &mut gorums_core::ReplySet<u64>| {
+        (replies.success_count() == 2).then(|| replies.successes().map(|(_, id)| *id).sum::<u64>())
+    };
+    assert_eq!(call.quorum(sum_of_two).await.unwrap(), 5);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(0), Some(1), None, None]);
     nodes.finish().await;
 }

@@ -10,7 +10,7 @@ use gorums_core::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{OnNode, SECOND, spawn};
-use crate::staged::cluster::{Does, MS, Nodes, READ, later};
+use crate::staged::cluster::{Action, MS, Nodes, READ, later};
 
 const SAFE: Method<String, u64> = Method::prost("test.Staged.Read", CallType::Rpc).idempotent();
 
@@ -23,9 +23,9 @@ fn failover(nodes: &Nodes, method: &'static Method<String, u64>) -> Rpc<String, 
     nodes.configuration.nodes()[0].rpc(method, "read".to_owned()).failover(&nodes.configuration)
 }
 
-async fn all_do(size: u32, does: Does) -> Nodes {
+async fn nodes_with_action(size: u32, action: Action) -> Nodes {
     let nodes = Nodes::measured(size).await;
-    (1..=size as usize).for_each(|id| nodes.set(id, does));
+    (1..=size as usize).for_each(|id| nodes.set(id, action));
     nodes
 }
 
@@ -56,13 +56,13 @@ async fn kill(nodes: &mut Nodes, ids: &[u32]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failover_outlasts_an_election() {
+async fn failover_outlasts_leader_election() {
     for method in [&READ, &SAFE] {
-        let nodes = all_do(3, Does::Fail(MS)).await;
+        let nodes = nodes_with_action(3, Action::Fail(MS)).await;
 
         let call = spawn(failover(&nodes, method).retry(rounds()).send());
         sleep(2 * SECOND).await;
-        nodes.set(3, Does::Reply(MS));
+        nodes.set(3, Action::Reply(MS));
 
         assert_eq!(call.await.unwrap().unwrap(), 3);
         assert!(order(&nodes).chunks(3).all(|round| round == [1, 2, 3]), "{:?}", order(&nodes));
@@ -71,8 +71,8 @@ async fn a_failover_outlasts_an_election() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn up_to_counts_rounds_and_a_plain_retry_makes_none() {
-    let nodes = all_do(3, Does::Says(Code::Unavailable)).await;
+async fn up_to_limits_rounds_and_plain_retry_makes_only_one() {
+    let nodes = nodes_with_action(3, Action::FailWith(Code::Unavailable)).await;
     let each = || nodes.configuration.each(|node| node.rpc(&READ, String::new()));
 
     for (retry, asked) in [(Retry::up_to(4).rounds(), 4), (Retry::up_to(1).rounds(), 1), (Retry::up_to(4), 1)]
@@ -81,83 +81,87 @@ async fn up_to_counts_rounds_and_a_plain_retry_makes_none() {
         assert_eq!(times_asked(&nodes), [asked; 3]);
 
         let error = nodes.call().staged(later()).retry(retry).first().await.unwrap_err();
-        assert_eq!((error.kind(), times_asked(&nodes)), (QuorumErrorKind::Incomplete, vec![2 * asked; 3]));
+        assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+        assert_eq!(times_asked(&nodes), [2 * asked; 3]);
 
         each().staged(later()).retry(retry).first().await.unwrap_err();
         assert_eq!(times_asked(&nodes), [3 * asked; 3]);
-        nodes.forget();
+        nodes.clear_requests();
     }
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_round_follows_the_errors_that_a_failover_passes() {
+async fn rounds_retry_same_errors_that_trigger_failover() {
     let twice = Retry::up_to(2).rounds();
-    for (says, retry, [of_failover, of_staged]) in [
+    for (status_code, retry, [failover_requests, staged_requests]) in [
         (Code::FailedPrecondition, twice, [6, 6]),
         (Code::Aborted, twice, [6, 6]),
         (Code::Unimplemented, twice, [6, 6]),
         (Code::NotFound, twice, [1, 3]),
-        (Code::DeadlineExceeded, twice, [1, 3]), // it may have taken effect
+        (Code::DeadlineExceeded, twice, [1, 3]), // The request may have taken effect.
         (Code::Aborted, twice.only(|error| error.node() == 2), [4, 4]),
     ] {
-        let nodes = all_do(3, Does::Says(says)).await;
+        let nodes = nodes_with_action(3, Action::FailWith(status_code)).await;
         failover(&nodes, &READ).retry(retry).await.unwrap_err();
-        assert_eq!(nodes.requests(), of_failover, "{says:?}");
+        assert_eq!(nodes.requests(), failover_requests, "{status_code:?}");
         nodes.call().staged(later()).retry(retry).first().await.unwrap_err();
-        assert_eq!(nodes.requests(), of_failover + of_staged, "{says:?}");
+        assert_eq!(nodes.requests(), failover_requests + staged_requests, "{status_code:?}");
     }
 
-    let nodes = all_do(3, Does::Says(Code::FailedPrecondition)).await;
+    let nodes = nodes_with_action(3, Action::FailWith(Code::FailedPrecondition)).await;
     nodes.call().retry(twice).first().await.unwrap_err();
     assert_eq!(nodes.requests(), 3, "other calls retry only transient errors");
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_round_follows_hints() {
-    let nodes = all_do(3, Does::Fail(MS)).await;
-    nodes.set(1, Does::Says(Code::NotFound));
-    let mut heard = Vec::new();
+    let nodes = nodes_with_action(3, Action::Fail(MS)).await;
+    nodes.set(1, Action::FailWith(Code::NotFound));
+    let mut failed = Vec::new();
     let hint = |error: &NodeError| {
-        heard.push(error.node().get());
-        NodeId::new(if heard.len() < 4 { 1 } else { 3 })
+        failed.push(error.node().get());
+        NodeId::new(if failed.len() < 4 { 1 } else { 3 })
     };
 
     let rpc = nodes.configuration.nodes()[0].rpc(&READ, String::new()).retry(Retry::up_to(2).rounds());
     rpc.failover_with(&nodes.configuration, hint).await.unwrap_err();
 
-    assert_eq!(heard, [1, 2, 3, 1, 3, 2]);
+    assert_eq!(failed, [1, 2, 3, 1, 3, 2]);
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_attempt_timeout_bounds_each_node_and_keeps_the_doubt() {
+async fn attempt_timeout_applies_per_node_and_keeps_error_ambiguous() {
     let retry = rounds().attempt_timeout(100 * MS);
-    let nodes = all_do(3, Does::Fail(MS)).await;
-    nodes.set(1, Does::Hang);
+    let nodes = nodes_with_action(3, Action::Fail(MS)).await;
+    nodes.set(1, Action::Hang);
 
     let start = Instant::now();
     let error = failover(&nodes, &READ).retry(retry).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(), "{error}");
-    assert_eq!((start.elapsed(), order(&nodes)), (100 * MS, vec![1]), "it is not idempotent");
-    nodes.forget();
+    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
+    assert_eq!(start.elapsed(), 100 * MS);
+    assert_eq!(order(&nodes), [1], "a non-idempotent request must not be resent");
+    nodes.clear_requests();
 
     let thrice = Retry::up_to(3).rounds().attempt_timeout(100 * MS);
     let call = spawn(failover(&nodes, &SAFE).retry(thrice).send());
     sleep(101 * MS).await;
-    nodes.set(1, Does::Fail(MS));
+    nodes.set(1, Action::Fail(MS));
     let error = call.await.unwrap().unwrap_err();
-    assert_eq!(order(&nodes), [1, 2, 3, 2, 3, 1, 2, 3, 1], "a node that was silent comes last");
-    assert!(code(&error) == Some(Code::FailedPrecondition) && error.is_ambiguous(), "{error}");
-    assert_eq!(nodes.told(), [2, 0, 0]);
+    assert_eq!(order(&nodes), [1, 2, 3, 2, 3, 1, 2, 3, 1], "a node that timed out should be asked last");
+    assert_eq!(code(&error), Some(Code::FailedPrecondition), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
+    assert_eq!(nodes.cancellations(), [2, 0, 0]);
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn later_calls_avoid_a_node_whose_attempt_has_timed_out() {
+async fn later_calls_avoid_node_whose_attempt_timed_out() {
     let nodes = Nodes::measured(3).await;
-    nodes.set(1, Does::Fail(MS));
-    nodes.set(2, Does::Hang);
+    nodes.set(1, Action::Fail(MS));
+    nodes.set(2, Action::Hang);
 
     let call = || failover(&nodes, &READ).retry(rounds().attempt_timeout(2 * MS + SECOND / 100));
     assert_eq!(call().await.unwrap_err().node(), 2);
@@ -165,57 +169,61 @@ async fn later_calls_avoid_a_node_whose_attempt_has_timed_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_does_not_stop_the_rounds_of_the_others() {
+async fn hung_node_does_not_block_rounds_on_other_nodes() {
     for silent in [1, 3] {
-        let nodes = all_do(3, Does::Fail(MS)).await;
-        nodes.set(silent, Does::Hang);
+        let nodes = nodes_with_action(3, Action::Fail(MS)).await;
+        nodes.set(silent, Action::Hang);
 
         let call = spawn(failover(&nodes, &SAFE).retry(rounds()).send());
         sleep(2_600 * MS).await;
-        nodes.set(2, Does::Reply(MS));
+        nodes.set(2, Action::Reply(MS));
         assert_eq!(call.await.unwrap().unwrap(), 2);
-        assert_eq!(times_asked(&nodes)[silent - 1], 1, "it still has the request");
+        assert_eq!(times_asked(&nodes)[silent - 1], 1, "the hung node should not be asked again");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_staged_call_asks_again_only_if_it_needs_to() {
+async fn staged_call_retries_only_when_needed() {
     let nodes = Nodes::measured(3).await;
     let call = || nodes.call().staged(Stage::after(100 * MS).in_order()).retry(rounds()).majority();
 
-    nodes.set(1, Does::Fail(MS));
-    nodes.set(3, Does::Reply(80 * MS));
+    nodes.set(1, Action::Fail(MS));
+    nodes.set(3, Action::Reply(80 * MS));
     call().await.unwrap();
     assert_eq!(times_asked(&nodes), [1, 1, 1]);
-    nodes.forget();
+    nodes.clear_requests();
 
-    nodes.set(3, Does::Hang);
+    nodes.set(3, Action::Hang);
     let recover = async {
         sleep(300 * MS).await;
-        nodes.set(1, Does::Reply(MS));
+        nodes.set(1, Action::Reply(MS));
     };
-    tokio::join!(call(), recover).0.unwrap();
+    let (result, ()) = tokio::join!(call(), recover);
+    result.unwrap();
     assert!(matches!(times_asked(&nodes)[..], [first, 1, 1] if first > 2), "{:?}", times_asked(&nodes));
 }
 
 #[tokio::test(start_paused = true)]
-async fn at_the_deadline_each_node_has_its_last_error() {
-    let nodes = all_do(3, Does::Says(Code::FailedPrecondition)).await;
+async fn deadline_reports_last_error_from_each_node() {
+    let nodes = nodes_with_action(3, Action::FailWith(Code::FailedPrecondition)).await;
 
     let start = Instant::now();
     let error = failover(&nodes, &READ).retry(rounds()).await.unwrap_err();
-    assert_eq!((start.elapsed(), code(&error)), (5 * SECOND, Some(Code::FailedPrecondition)), "{error:#}");
-    assert!(!error.is_ambiguous() && error.node() == 3, "{error:#}");
+    assert_eq!(start.elapsed(), 5 * SECOND, "{error:#}");
+    assert_eq!(code(&error), Some(Code::FailedPrecondition), "{error:#}");
+    assert!(!error.is_ambiguous(), "{error:#}");
+    assert_eq!(error.node(), 3, "{error:#}");
 
     let error = nodes.call().staged(later()).retry(rounds()).majority().await.unwrap_err();
-    assert_eq!((error.kind(), error.is_ambiguous()), (QuorumErrorKind::DeadlineExceeded, false));
+    assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+    assert!(!error.is_ambiguous());
     assert_eq!(error.nodes().iter().map(code).collect::<Vec<_>>(), [Some(Code::FailedPrecondition); 3]);
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn endless_rounds_cost_two_a_second_and_end_with_the_configuration() {
-    let nodes = all_do(3, Does::Says(Code::Unavailable)).await;
+async fn endless_rounds_run_twice_per_second_and_stop_on_close() {
+    let nodes = nodes_with_action(3, Action::FailWith(Code::Unavailable)).await;
     let day = Duration::from_secs(24 * 3_600);
 
     let mut call = failover(&nodes, &READ).timeout(day).retry(rounds()).send();
@@ -232,48 +240,50 @@ async fn endless_rounds_cost_two_a_second_and_end_with_the_configuration() {
     nodes.configuration.close().await;
 
     let error = call.await.unwrap().unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::Closed) && error.earlier_errors().len() == 2, "{error:#}");
+    assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error:#}");
+    assert_eq!(error.earlier_errors().len(), 2, "{error:#}");
     staged.await.unwrap().unwrap_err();
     assert!(start.elapsed() < SECOND);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_failover_keeps_the_error_of_each_node() {
-    let mut nodes = all_do(4, Does::Fail(MS)).await;
-    nodes.set(1, Does::Says(Code::Aborted));
+async fn failed_failover_keeps_error_from_each_node() {
+    let mut nodes = nodes_with_action(4, Action::Fail(MS)).await;
+    nodes.set(1, Action::FailWith(Code::Aborted));
     kill(&mut nodes, &[4]).await;
 
     for retry in [Retry::up_to(1), Retry::up_to(5).rounds()] {
         let error = failover(&nodes, &READ).retry(retry).await.unwrap_err();
-        assert!(matches!(error.kind(), NodeErrorKind::Unavailable) && error.node() == 4, "{error:#}");
+        assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error:#}");
+        assert_eq!(error.node(), 4, "{error:#}");
 
         let earlier: Vec<_> =
             error.earlier_errors().iter().map(|error| (error.node().get(), code(error))).collect();
-        let refused = Some(Code::FailedPrecondition);
-        assert_eq!(earlier, [(1, Some(Code::Aborted)), (2, refused), (3, refused)]);
-        assert!(
-            format!("{error:#}").contains("Aborted: told to say so")
-                && !error.to_string().contains("Aborted")
-        );
+        let rejected = Some(Code::FailedPrecondition);
+        assert_eq!(earlier, [(1, Some(Code::Aborted)), (2, rejected), (3, rejected)]);
+        assert!(format!("{error:#}").contains("Aborted: told to say so"));
+        assert!(!error.to_string().contains("Aborted"));
     }
 
-    nodes.set(1, Does::Hang);
-    nodes.set(2, Does::Says(Code::NotFound));
+    nodes.set(1, Action::Hang);
+    nodes.set(2, Action::FailWith(Code::NotFound));
     let error = failover(&nodes, &SAFE).await.unwrap_err();
-    let [silent] = error.earlier_errors() else { panic!("nodes 3 and 4 were not asked: {error:#}") };
-    assert!(silent.node() == 1 && matches!(silent.kind(), NodeErrorKind::Cancelled), "{error:#}");
+    let [silent] = error.earlier_errors() else { panic!("nodes 3 and 4 should not be asked: {error:#}") };
+    assert_eq!(silent.node(), 1, "{error:#}");
+    assert!(matches!(silent.kind(), NodeErrorKind::Cancelled), "{error:#}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_deadline_does_not_hide_what_a_node_has_said_before() {
-    let nodes = all_do(1, Does::Fail(3 * SECOND)).await;
+async fn deadline_error_keeps_earlier_error_from_same_node() {
+    let nodes = nodes_with_action(1, Action::Fail(3 * SECOND)).await;
     let error = failover(&nodes, &READ).retry(rounds()).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(), "{error:#}");
+    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error:#}");
+    assert!(error.is_ambiguous(), "{error:#}");
     assert_eq!(error.earlier_errors().iter().map(code).collect::<Vec<_>>(), [Some(Code::FailedPrecondition)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_passes_a_node_that_has_been_down_for_longer_than_the_timeout() {
+async fn wait_for_ready_skips_node_that_has_been_down_longer_than_timeout() {
     let mut nodes = Nodes::measured(3).await;
     kill(&mut nodes, &[1]).await;
     let start = Instant::now();
@@ -284,7 +294,7 @@ async fn wait_for_ready_passes_a_node_that_has_been_down_for_longer_than_the_tim
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_wait_for_ready_passes_is_dialled_on_demand() {
+async fn node_skipped_by_wait_for_ready_is_dialled_on_demand() {
     let mut nodes = Nodes::measured(3).await;
 
     let mut calls = Vec::new();
@@ -300,18 +310,19 @@ async fn a_node_that_wait_for_ready_passes_is_dialled_on_demand() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_waits_for_that_node_if_no_other_answers() {
+async fn wait_for_ready_waits_for_down_node_if_no_other_succeeds() {
     for (method, key) in [(&READ, 0), (&READ, 1), (&SAFE, 0)] {
         for down in [&[1][..], &[1, 2], &[1, 2, 3]] {
-            let mut nodes = all_do(3, Does::Fail(MS)).await;
-            nodes.set(1, Does::Reply(MS));
+            let mut nodes = nodes_with_action(3, Action::Fail(MS)).await;
+            nodes.set(1, Action::Reply(MS));
             kill(&mut nodes, down).await;
 
             let call = || failover(&nodes, method).order_key(key).wait_for_ready(true);
             let start = Instant::now();
             let error = call().await.unwrap_err();
             assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error:#}");
-            assert_eq!((start.elapsed(), error.is_ambiguous()), (5 * SECOND, false), "{error:#}");
+            assert_eq!(start.elapsed(), 5 * SECOND, "{error:#}");
+            assert!(!error.is_ambiguous(), "{error:#}");
             assert_eq!(nodes.requests(), 3 - down.len());
             let refusals =
                 error.earlier_errors().iter().filter(|error| code(error) == Some(Code::FailedPrecondition));
@@ -327,7 +338,7 @@ async fn wait_for_ready_waits_for_that_node_if_no_other_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_does_not_wait_at_a_node_that_it_asks_instead() {
+async fn wait_for_ready_does_not_wait_for_substitute_node() {
     let mut nodes = Nodes::measured(3).await;
     kill(&mut nodes, &[1, 2]).await;
 
@@ -341,7 +352,7 @@ async fn wait_for_ready_does_not_wait_at_a_node_that_it_asks_instead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_waits_although_an_interceptor_has_skipped_the_first_node() {
+async fn wait_for_ready_still_waits_when_interceptor_skips_first_node() {
     struct SkipFirst;
     impl CallInterceptor<String, u64> for SkipFirst {
         fn request(&mut self, request: &mut NodeRequest<'_, String>) {
@@ -361,9 +372,9 @@ async fn wait_for_ready_waits_although_an_interceptor_has_skipped_the_first_node
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_keeps_the_order_of_requests_through_a_restart() {
-    let mut nodes = all_do(3, Does::Fail(MS)).await;
-    nodes.set(1, Does::Reply(MS));
+async fn wait_for_ready_preserves_request_order_across_restart() {
+    let mut nodes = nodes_with_action(3, Action::Fail(MS)).await;
+    nodes.set(1, Action::Reply(MS));
     nodes.cluster.kill(1).await;
 
     let mut calls = Vec::new();
@@ -383,9 +394,9 @@ async fn wait_for_ready_keeps_the_order_of_requests_through_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_sends_again_only_what_is_safe_after_a_crash() {
-    let mut nodes = all_do(2, Does::Fail(MS)).await;
-    nodes.set(1, Does::Hang);
+async fn wait_for_ready_resends_only_idempotent_requests_after_crash() {
+    let mut nodes = nodes_with_action(2, Action::Fail(MS)).await;
+    nodes.set(1, Action::Hang);
 
     let [lost, safe] =
         [&READ, &SAFE].map(|method| spawn(failover(&nodes, method).wait_for_ready(true).send()));
@@ -393,10 +404,11 @@ async fn wait_for_ready_sends_again_only_what_is_safe_after_a_crash() {
     nodes.cluster.kill(1).await;
 
     let error = lost.await.unwrap().unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost) && error.is_ambiguous(), "{error:#}");
+    assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error:#}");
+    assert!(error.is_ambiguous(), "{error:#}");
 
     sleep(SECOND).await;
-    nodes.set(1, Does::Reply(MS));
+    nodes.set(1, Action::Reply(MS));
     nodes.cluster.start(1).await;
     assert_eq!(safe.await.unwrap().unwrap(), 1);
     assert_eq!(times_asked(&nodes), [3, 0]);
@@ -404,7 +416,7 @@ async fn wait_for_ready_sends_again_only_what_is_safe_after_a_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn wait_for_ready_outlasts_any_number_of_restarts() {
-    let mut nodes = all_do(2, Does::Hang).await;
+    let mut nodes = nodes_with_action(2, Action::Hang).await;
     let call = spawn(failover(&nodes, &SAFE).wait_for_ready(true).timeout(3_600 * SECOND).send());
 
     for id in [1, 2].repeat(3) {
@@ -413,15 +425,15 @@ async fn wait_for_ready_outlasts_any_number_of_restarts() {
         nodes.cluster.start(id).await;
     }
 
-    nodes.set(2, Does::Reply(MS));
+    nodes.set(2, Action::Reply(MS));
     kill(&mut nodes, &[1]).await;
     assert_eq!(call.await.unwrap().unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn if_all_nodes_are_down_the_request_keeps_its_place_in_the_first_queue() {
+async fn request_stays_queued_for_first_node_when_all_nodes_are_down() {
     for ids in [&[1][..], &[1, 2, 3]] {
-        let mut nodes = all_do(ids.len() as u32, Does::Reply(MS)).await;
+        let mut nodes = nodes_with_action(ids.len() as u32, Action::Reply(MS)).await;
         kill(&mut nodes, ids).await;
 
         let unpolled = failover(&nodes, &READ).wait_for_ready(true).send();
@@ -434,24 +446,24 @@ async fn if_all_nodes_are_down_the_request_keeps_its_place_in_the_first_queue() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_finds_the_successor_of_a_dead_leader() {
+async fn wait_for_ready_finds_new_leader_after_crash() {
     let calls = [(&SAFE, Retry::up_to(1)), (&SAFE, rounds()), (&READ, rounds())];
     for ((method, retry), outage) in
         calls.into_iter().flat_map(|call| [(call, 500 * MS), (call, 60 * SECOND)])
     {
-        let mut nodes = all_do(3, Does::Fail(MS)).await;
+        let mut nodes = nodes_with_action(3, Action::Fail(MS)).await;
         nodes.cluster.kill(1).await;
         sleep(outage).await;
 
         let call = spawn(failover(&nodes, method).wait_for_ready(true).retry(retry).send());
         sleep(SECOND).await;
-        nodes.set(3, Does::Reply(MS));
+        nodes.set(3, Action::Reply(MS));
         assert_eq!(call.await.unwrap().unwrap(), 3);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn rounds_outlast_a_restart_of_all_nodes() {
+async fn rounds_outlast_restart_of_all_nodes() {
     let mut nodes = Nodes::measured(3).await;
     kill(&mut nodes, &[1, 2, 3]).await;
 

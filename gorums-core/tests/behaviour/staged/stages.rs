@@ -5,10 +5,10 @@ use std::time::Duration;
 use gorums_core::{Decision, MetadataMap, NodeReply, NodeState, QuorumFunction, ReplySet, Stage};
 use tokio::time::{Instant, advance, sleep};
 
-use crate::staged::cluster::{Does, MS, Nodes, later};
+use crate::staged::cluster::{Action, MS, Nodes, later};
 
 #[tokio::test(start_paused = true)]
-async fn a_fast_quorum_answers_and_the_others_never_see_the_request() {
+async fn fast_quorum_means_other_nodes_are_never_asked() {
     let nodes = Nodes::measured(5).await;
 
     let start = Instant::now();
@@ -22,42 +22,43 @@ async fn a_fast_quorum_answers_and_the_others_never_see_the_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_others_are_asked_exactly_after_the_delay_when_a_node_is_slow() {
+async fn slow_node_triggers_second_stage_exactly_after_delay() {
     let nodes = Nodes::measured(5).await;
-    nodes.set(2, Does::Hang);
+    nodes.set(2, Action::Hang);
 
     let start = Instant::now();
     let mut metadata = MetadataMap::new();
     metadata.insert("x-trace", "seven".parse().unwrap());
     nodes.call().metadata(metadata).staged(later()).majority().await.unwrap();
 
-    assert_eq!(start.elapsed(), 24 * MS, "node 4 was the third");
+    assert_eq!(start.elapsed(), 24 * MS, "node 4 should complete the quorum");
     assert_eq!(nodes.asked_after(start), [Some(0), Some(0), Some(0), Some(20), Some(20)]);
     for (peer, left) in nodes.peers.iter().zip([1_000, 1_000, 1_000, 980, 980]) {
         let asked = peer.asked.lock().unwrap().pop().unwrap();
-        assert_eq!((asked.request.as_str(), asked.trace.as_deref()), ("read", Some("seven")));
-        assert_eq!(asked.remaining, left * MS, "the deadline is the caller's");
+        assert_eq!(asked.request, "read");
+        assert_eq!(asked.trace.as_deref(), Some("seven"));
+        assert_eq!(asked.remaining, left * MS, "every stage should share the caller's deadline");
     }
 
     let latency = nodes.configuration.node(4).unwrap().latency().unwrap();
-    assert_eq!(latency, 4 * MS, "not from the start of the call");
+    assert_eq!(latency, 4 * MS, "latency should be measured from the start of the node's stage");
 
     sleep(1_000 * MS).await;
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_fails_is_replaced_at_once() {
+async fn failed_node_is_replaced_immediately() {
     let nodes = Nodes::measured(5).await;
-    nodes.set(1, Does::Fail(MS));
+    nodes.set(1, Action::Fail(MS));
 
     let start = Instant::now();
     assert_eq!(nodes.call().staged(later()).majority().await.unwrap(), 2);
     assert_eq!(start.elapsed(), 5 * MS);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(0), Some(0), Some(1), None]);
 
-    nodes.set(4, Does::Fail(MS));
-    nodes.forget();
+    nodes.set(4, Action::Fail(MS));
+    nodes.clear_requests();
     let start = Instant::now();
     nodes.call().staged(later()).majority().await.unwrap();
     assert_eq!(start.elapsed(), 7 * MS);
@@ -66,10 +67,10 @@ async fn a_node_that_fails_is_replaced_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_fail_together_are_replaced_by_as_many() {
+async fn failure_arriving_with_replies_adds_only_one_node() {
     let nodes = Nodes::measured(5).await;
-    nodes.set(3, Does::Fail(2 * MS));
-    nodes.set(1, Does::Reply(2 * MS));
+    nodes.set(3, Action::Fail(2 * MS));
+    nodes.set(1, Action::Reply(2 * MS));
 
     let start = Instant::now();
     nodes.call().staged(later()).majority().await.unwrap();
@@ -78,7 +79,7 @@ async fn nodes_that_fail_together_are_replaced_by_as_many() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_down_is_asked_last_and_replaced_when_it_is_needed() {
+async fn down_node_is_asked_last_and_only_when_needed() {
     let mut nodes = Nodes::measured(5).await;
     nodes.cluster.kill(2).await;
     while nodes.configuration.node(2).unwrap().state() != NodeState::Unreachable {
@@ -87,24 +88,24 @@ async fn a_node_that_is_down_is_asked_last_and_replaced_when_it_is_needed() {
 
     let start = Instant::now();
     nodes.call().staged(later()).majority().await.unwrap();
-    assert_eq!(
-        (nodes.asked_after(start), start.elapsed()),
-        (vec![Some(0), None, Some(0), Some(0), None], 4 * MS)
-    );
-    nodes.forget();
+    assert_eq!(nodes.asked_after(start), [Some(0), None, Some(0), Some(0), None]);
+    assert_eq!(start.elapsed(), 4 * MS);
+
+    nodes.clear_requests();
     let start = Instant::now();
     nodes.call().staged(later()).threshold(4).await.unwrap();
     assert_eq!(start.elapsed(), 5 * MS);
 
     let error = nodes.call().staged(later()).all().await.unwrap_err();
-    assert_eq!((error.needed(), error.nodes().len() + error.replies()), (5, 5), "{error}");
+    assert_eq!(error.needed(), 5, "{error}");
+    assert_eq!(error.nodes().len() + error.replies(), 5, "{error}");
 
     sleep(10 * MS).await;
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_terminal_asks_as_many_as_it_needs() {
+async fn each_terminal_asks_only_as_many_nodes_as_it_needs() {
     let nodes = Nodes::measured(5).await;
 
     let start = Instant::now();
@@ -113,17 +114,17 @@ async fn every_terminal_asks_as_many_as_it_needs() {
     nodes.call().staged(later()).threshold(2).await.unwrap();
     assert_eq!(nodes.requests(), 3);
     nodes.call().staged(later().size(4)).threshold(2).await.unwrap();
-    assert_eq!(nodes.requests(), 7, "more nodes than needed");
+    assert_eq!(nodes.requests(), 7, "an explicit size should override the number of nodes needed");
 
     sleep(10 * MS).await;
-    nodes.forget();
+    nodes.clear_requests();
     nodes.call().staged(later()).majority().await.unwrap();
     assert_eq!(nodes.requests(), 3);
 
-    nodes.forget();
+    nodes.clear_requests();
     let again = Instant::now();
     nodes.call().staged(later()).all().await.unwrap();
-    assert_eq!(nodes.asked_after(again), [Some(0); 5], "all degenerates to the plain call");
+    assert_eq!(nodes.asked_after(again), [Some(0); 5], "`all` should behave like a plain call");
     assert_eq!(again.elapsed(), 5 * MS);
     assert!(start.elapsed() < 30 * MS);
     nodes.finish().await;
@@ -138,20 +139,22 @@ fn sum(count: usize) -> impl FnMut(&mut ReplySet<u64>) -> Option<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quorum_function_decides_and_gets_the_rest_when_it_needs_more() {
+async fn undecided_quorum_function_triggers_next_stage() {
     let nodes = Nodes::measured(5).await;
 
     let start = Instant::now();
     assert_eq!(nodes.call().staged(later().size(2)).quorum(sum(2)).await.unwrap(), 3);
-    assert_eq!((nodes.requests(), start.elapsed()), (2, 2 * MS));
-    nodes.forget();
+    assert_eq!(nodes.requests(), 2);
+    assert_eq!(start.elapsed(), 2 * MS);
+
+    nodes.clear_requests();
     let start = Instant::now();
     assert_eq!(nodes.call().staged(later()).quorum(sum(4)).await.unwrap(), 10);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(0), Some(0), Some(3), Some(3)]);
 
     sleep(10 * MS).await;
-    nodes.set(1, Does::Fail(MS));
-    nodes.forget();
+    nodes.set(1, Action::Fail(MS));
+    nodes.clear_requests();
     let start = Instant::now();
     assert_eq!(nodes.call().staged(later().size(2)).quorum(sum(2)).await.unwrap(), 5);
     assert_eq!(nodes.asked_after(start), [Some(0), Some(0), Some(1), None, None]);
@@ -175,7 +178,7 @@ impl QuorumFunction<u64> for Taking {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quorum_function_may_take_replies_out_and_give_up() {
+async fn quorum_function_can_take_replies_and_give_up() {
     let nodes = Nodes::measured(5).await;
 
     let start = Instant::now();
@@ -183,24 +186,24 @@ async fn a_quorum_function_may_take_replies_out_and_give_up() {
     assert_eq!(start.elapsed(), 7 * MS);
 
     sleep(10 * MS).await;
-    nodes.set(1, Does::Fail(MS));
-    nodes.set(2, Does::Fail(MS));
-    nodes.forget();
+    nodes.set(1, Action::Fail(MS));
+    nodes.set(2, Action::Fail(MS));
+    nodes.clear_requests();
     let error = nodes.call().staged(later()).quorum(Taking(0)).await.unwrap_err();
     assert_eq!(error.nodes().len(), 5, "{error}");
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_were_never_measured_are_tried_once_and_then_the_fastest_are_asked() {
+async fn unmeasured_nodes_are_tried_once_before_fastest_are_preferred() {
     let nodes = Nodes::unmeasured(5).await;
-    nodes.set(1, Does::Reply(9 * MS));
+    nodes.set(1, Action::Reply(9 * MS));
 
     let start = Instant::now();
     for expected in
         [[true, true, true, false, false], [false, true, false, true, true], [false, true, true, true, false]]
     {
-        nodes.forget();
+        nodes.clear_requests();
         nodes.call().staged(later()).majority().await.unwrap();
         let asked: Vec<_> = nodes.asked_after(start).iter().map(Option::is_some).collect();
         assert_eq!(asked, expected);
@@ -209,9 +212,9 @@ async fn nodes_that_were_never_measured_are_tried_once_and_then_the_fastest_are_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_hangs_costs_the_delay_only_until_it_is_known_to_be_slow() {
+async fn hung_node_delays_calls_only_until_known_to_be_slow() {
     let nodes = Nodes::measured(5).await;
-    nodes.set(1, Does::Hang);
+    nodes.set(1, Action::Hang);
 
     let mut delayed = 0;
     for _ in 0..20 {
@@ -220,13 +223,13 @@ async fn a_node_that_hangs_costs_the_delay_only_until_it_is_known_to_be_slow() {
         delayed += u32::from(start.elapsed() >= 20 * MS);
     }
 
-    assert!((1..=2).contains(&delayed), "{delayed} calls of 20 had to wait");
+    assert!((1..=2).contains(&delayed), "{delayed} of 20 calls were delayed");
     sleep(1_000 * MS).await;
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_adaptive_delay_is_none_while_nothing_is_known() {
+async fn adaptive_delay_is_zero_without_measurements() {
     let nodes = Nodes::unmeasured(5).await;
 
     // Start between two timer ticks, so that even a zero-length sleep would show up as a delay.
@@ -236,12 +239,12 @@ async fn an_adaptive_delay_is_none_while_nothing_is_known() {
     sleep(10 * MS).await;
 
     let asked: Vec<_> = nodes.peers.iter().map(|peer| peer.asked.lock().unwrap()[0].at).collect();
-    assert_eq!(asked, [start; 5], "all at once");
+    assert_eq!(asked, [start; 5], "all nodes should be asked immediately");
     nodes.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_adaptive_delay_follows_the_latency_of_the_first_stage() {
+async fn adaptive_delay_follows_first_stage_latency() {
     for (stage, delay) in [
         (Stage::adaptive(), 9),
         (Stage::adaptive_within(2, 8 * MS..=1_000 * MS), 8),
@@ -250,8 +253,8 @@ async fn an_adaptive_delay_follows_the_latency_of_the_first_stage() {
         let nodes = Nodes::unmeasured(5).await;
         nodes.call().all().await.unwrap();
         sleep(10 * MS).await;
-        nodes.set(2, Does::Hang);
-        nodes.forget();
+        nodes.set(2, Action::Hang);
+        nodes.clear_requests();
 
         let start = Instant::now();
         nodes.call().staged(stage).majority().await.unwrap();
@@ -262,10 +265,10 @@ async fn an_adaptive_delay_follows_the_latency_of_the_first_stage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_delay_is_at_most_half_of_the_timeout() {
+async fn stage_delay_is_at_most_half_the_timeout() {
     for stage in [Stage::after(Duration::MAX), Stage::after(60 * MS)] {
         let nodes = Nodes::measured(3).await;
-        nodes.set(1, Does::Hang);
+        nodes.set(1, Action::Hang);
 
         let start = Instant::now();
         let call = nodes.call().staged(stage).timeout(100 * MS);
@@ -278,7 +281,7 @@ async fn the_delay_is_at_most_half_of_the_timeout() {
 
 /// Replies that are streamed from a plain call also provide latency measurements for later staged calls.
 #[tokio::test(start_paused = true)]
-async fn a_staged_call_after_plain_ones_takes_their_measurements() {
+async fn staged_call_uses_latencies_measured_by_plain_calls() {
     let nodes = Nodes::unmeasured(3).await;
 
     let mut replies = nodes.call().send();
@@ -286,7 +289,7 @@ async fn a_staged_call_after_plain_ones_takes_their_measurements() {
         result.unwrap();
     }
 
-    nodes.forget();
+    nodes.clear_requests();
     nodes.call().staged(later()).first().await.unwrap();
     assert_eq!(nodes.requests(), 1);
     nodes.finish().await;
