@@ -1,5 +1,5 @@
-//! Which settings of a server act on which requests. Each cell of the guide's tables is observed from outside, by running the same
-//! calls with and without the setting.
+//! Checks the guide's tables of which server settings apply to which request paths. Each cell is verified
+//! from the outside, by running the same calls with and without the setting.
 
 mod effect;
 mod rows;
@@ -16,7 +16,8 @@ use self::rows::Row;
 use self::scene::{Scene, Variant, Way};
 use self::work::Work;
 
-/// The cell of a row for one way, in the words of the guide.
+/// Observes the effect of a row's setting on one request path, and returns the text that the guide should
+/// have in that cell.
 fn observe(row: &Row, way: Way) -> &'static str {
     let has_effect = |variant| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -27,6 +28,7 @@ fn observe(row: &Row, way: Way) -> &'static str {
             Some(row.effect.is_seen(scene, &recorder).await)
         })
     };
+
     match (has_effect(Variant::Without), has_effect(Variant::OnServer)) {
         (Some(_), None) => "error",
         (Some(false), Some(true)) => "yes",
@@ -40,7 +42,8 @@ fn observe(row: &Row, way: Way) -> &'static str {
     }
 }
 
-/// The cells of each row of the table on a page, by the row's label. Rows without cells are headings.
+/// Parses the table on a page of the guide, and returns each row's cells by label. Skips headings, which are
+/// rows without cells.
 fn table(page: &str) -> BTreeMap<String, Vec<String>> {
     let text =
         std::fs::read_to_string(format!("{}/../docs/guide/src/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
@@ -48,6 +51,7 @@ fn table(page: &str) -> BTreeMap<String, Vec<String>> {
     let table = text.split("\n\n").find(|block| block.starts_with(&header));
     let rows =
         table.unwrap_or_else(|| panic!("{page} has no table that starts with {header}")).lines().skip(2);
+
     let row = |line: &str| {
         let mut cells =
             line.split('|').map(|cell| cell.trim().replace("**", "")).filter(|cell| !cell.is_empty());
@@ -65,6 +69,7 @@ fn assert_page_is_true(page: &str, rows: &[Row]) {
             wrong.push(format!("| {} | {} |", row.label, seen.join(" | ")));
         }
     }
+
     assert!(wrong.is_empty(), "{page} lacks these rows, as they were observed:\n{}", wrong.join("\n"));
     assert!(printed.is_empty(), "no test observes these rows of {page}: {printed:?}");
 }

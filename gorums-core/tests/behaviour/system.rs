@@ -1,4 +1,4 @@
-//! Members of a symmetric system. Names in comments are those of the tests of Go Gorums that check the same.
+//! Tests the members of a symmetric system. Where Go Gorums has an equivalent test, a comment names it.
 
 mod calls;
 mod life;
@@ -14,15 +14,15 @@ use gorums_core::{BoundSystem, Configuration, ServerContext, Status, System};
 
 #[gorums_macros::service(package = "test", crate = "::gorums_core")]
 trait Asks {
-    /// Asks all peers, clients, or members for an echo, and answers with how many have answered.
+    /// Sends an echo request to all peers, clients or members, and returns how many of them replied.
     #[quorumcall]
     async fn ask(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status>;
-    /// Has all peers or clients note a number.
+    /// Multicasts a number to all peers or clients, which record it.
     #[quorumcall]
     async fn tell(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status>;
 }
 
-/// A service that makes calls on the nodes around it.
+/// A service whose handlers call other nodes.
 struct Asker {
     members: Option<Configuration>,
     _alive: Arc<()>,
@@ -69,7 +69,7 @@ fn serve(bound: BoundSystem) -> Member {
     Member { system, test, alive: weak }
 }
 
-/// Members that are all connected with each other.
+/// Starts `size` members, and waits until they are all connected to each other.
 async fn cluster(size: u32) -> Vec<Member> {
     let members: Vec<_> = System::local_cluster(size).await.unwrap().into_iter().map(serve).collect();
     for member in &members {

@@ -1,4 +1,4 @@
-//! TLS and mutual TLS, the identity of nodes, and who may connect.
+//! Tests TLS, mutual TLS, node identity, and access control for connections.
 
 mod alpn;
 mod handshake;

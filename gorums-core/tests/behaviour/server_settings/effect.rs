@@ -1,4 +1,4 @@
-//! What a caller, or somebody who watches the network, can notice of a setting.
+//! The effects of server settings that can be observed by a caller or on the network.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub enum Effect {
     SilenceBreaksCall,
     /// The caller needs a new connection after a pause of this length.
     Reconnects(Duration),
-    /// The caller keeps its connection in a pause of this length.
+    /// The caller keeps its connection through a pause of this length.
     StaysConnected(Duration),
     TravelsInDataFrames,
     Counted,
@@ -41,6 +41,7 @@ impl Effect {
     pub async fn is_seen(self, scene: Scene, recorder: &DebuggingRecorder) -> bool {
         let caller = &scene.caller;
         let with_text = |len| Call { text: "x".repeat(len), ..Call::default() };
+
         match self {
             Self::Answered => is_answered(caller).await,
             Self::Refused => !is_answered(caller).await,
@@ -125,13 +126,16 @@ async fn reconnects(scene: &Scene, pause: Duration) -> bool {
     scene.wire.connections() > before
 }
 
-/// Bans every peer that a caller can be, and the member itself.
+/// Bans every identity that a caller can have, including the member's own, and returns whether the next call
+/// fails.
 async fn is_refused_after_ban(scene: &Scene) -> bool {
     assert!(is_answered(&scene.caller).await);
+
     let nodes = [1, DIALLED_ID].map(|id| NodeId::new(id).unwrap().into());
     for peer in nodes.into_iter().chain([PeerId::from(CLIENT_IP)]) {
         scene.system.server().ban(peer, MINUTE);
     }
     sleep(SECOND).await;
+
     !is_answered(&scene.caller).await
 }

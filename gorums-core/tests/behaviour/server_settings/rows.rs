@@ -1,4 +1,5 @@
-//! For each setting of a server, a value and the effect that it should have. A new setting does not compile without its row.
+//! A test value and the expected effect for each server setting. Adding a setting without a row is a compile
+//! error.
 
 use std::time::Duration;
 
@@ -22,17 +23,18 @@ pub struct Row {
     pub setting: Option<ServerSetting>,
     pub effect: Effect,
     pub on_server: OnServer,
-    /// The setting of the same name on the member's configuration, if there is one.
+    /// Applies the equivalent setting to the member's configuration, if there is one.
     pub on_configuration: Option<OnConfiguration>,
-    /// The cell for a way that shows the effect even without the setting; `None` if that would be a mistake.
+    /// The cell's text for a request path that shows the effect even without the setting. If this is `None`,
+    /// such a path fails the test.
     pub if_seen_anyway: Option<&'static str>,
-    /// Other settings that this one needs.
+    /// Applies the other settings that this one depends on.
     pub base: fn(ServerBuilder, Way) -> ServerBuilder,
-    /// Clients, and the host of a mount, use TLS. Clients show no certificate.
+    /// Whether clients, and the host server of a mount, use TLS. Clients present no certificate.
     pub uses_tls: bool,
-    /// Clients claim to be a member.
+    /// Whether clients claim to be a member.
     pub claims_id: bool,
-    /// The delay of the network, in each direction.
+    /// The network delay in each direction.
     pub delay: Option<Duration>,
 }
 
@@ -61,7 +63,7 @@ impl Row {
     }
 }
 
-/// The rows of a setting: one for each thing that it decides.
+/// Returns the rows for a setting, one for each behaviour that it controls.
 pub fn of(setting: ServerSetting) -> Vec<Row> {
     let mut rows = vec![main_row(setting)];
     if setting == ServerSetting::HandshakeTimeout {
@@ -71,7 +73,8 @@ pub fn of(setting: ServerSetting) -> Vec<Row> {
     rows.into_iter().map(|row| Row { setting: Some(setting), ..row }).collect()
 }
 
-/// The rows of the page on security: the checks, and what a check can know of a request.
+/// Returns the rows of the table on the security page: the access checks, and the request details that a
+/// check can use.
 pub fn of_checks() -> Vec<Row> {
     use ServerSetting::{Interceptor, Membership, OnConnect, Tls};
     let regardless = |label, effect| Row::new(label, effect, |server, _| server).if_seen_anyway("yes");

@@ -1,4 +1,5 @@
-//! A member of a system on a network in memory, and a caller that reaches it in one of the ways.
+//! The test fixture: a system member on an in-memory network, and a caller that reaches it by one of the
+//! request paths.
 
 use std::any::Any;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -24,14 +25,15 @@ use super::wire::Wire;
 use super::work::{TOKEN, WORK, Work};
 use crate::common::{OnNode, SECOND, Text, for_tonic, spawn, spawn_at};
 
-/// The member whose settings are observed has the id 1.
+/// The address of the member under test, whose id is 1.
 const MEMBER: &str = "member:1";
-/// A server that the member dials. It is no member, so that checks can refuse it.
+/// The address of a server that the member dials. This server is not a member, so access checks can reject
+/// it.
 const DIALLED: &str = "dialled:1";
 pub const DIALLED_ID: u32 = 2;
-/// The member that a caller claims to be, in the rows that need a claim.
+/// The member id that callers claim, in rows that set `claims_id`.
 const CLAIMED_ID: u32 = 3;
-/// The address that the member sees of all its clients.
+/// The IP address that all clients appear to connect from.
 pub const CLIENT_IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +58,7 @@ impl Way {
         Self::OwnPeer,
     ];
 
-    /// The title of its column in the guide.
+    /// Returns the title of this path's column in the guide.
     pub fn title(self) -> &'static str {
         match self {
             Self::Client => "client",
@@ -70,7 +72,7 @@ impl Way {
     }
 }
 
-/// Where the setting of a row is made.
+/// Where a row's setting is applied.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Variant {
     Without,
@@ -85,10 +87,10 @@ pub struct Scene {
     pub work: Work,
     /// The connections over which the caller's requests travel.
     pub wire: Wire,
-    /// The faults of all of the member's connections.
+    /// Injects faults into all of the member's connections.
     pub faults: Faults,
     pub network: Network,
-    /// What has to stay alive for the caller.
+    /// Keeps alive whatever the caller depends on.
     _kept: Box<dyn Any>,
 }
 
@@ -99,11 +101,11 @@ pub enum Caller {
         path: &'static str,
         metadata: MetadataMap,
     },
-    /// The member has not connected to the node that was to call it back.
+    /// There is no caller, because the member did not connect to the node that should call it back.
     Absent,
 }
 
-/// A call of [`WORK`].
+/// The parameters of a call to [`WORK`].
 #[derive(Clone)]
 pub struct Call {
     pub work: Duration,
@@ -126,11 +128,13 @@ impl Scene {
         let listener = network.listen(MEMBER);
         let faults = listener.faults();
         row.delay.inspect(|delay| faults.set_both(Traffic::Delay(*delay)));
+
         let member_wire = Wire::new(network.from(MEMBER), false);
         let mut configuration = Configuration::builder().connector(member_wire.clone()).metadata(token(1));
         if variant == Variant::OnConfiguration {
             configuration = row.on_configuration.unwrap()(configuration);
         }
+
         let mut member = System::builder().own(1).node(1, MEMBER).configuration(configuration);
         if row.claims_id {
             member = member.node(CLAIMED_ID, "absent:1");
@@ -167,6 +171,7 @@ impl Scene {
                 (Caller::Gorums(peers.node(1).unwrap().clone()), Box::new(()))
             }
         };
+
         sleep(Duration::from_millis(1)).await;
         Some(Self { way, system, caller, work, wire, faults, network, _kept: kept })
     }
@@ -177,7 +182,8 @@ fn server(row: &Row, way: Way, variant: Variant, work: &Work) -> ServerBuilder {
     if variant == Variant::OnServer {
         server = (row.on_server)(server, work);
     }
-    // What a way needs is added here, unless it is the subject of the row.
+
+    // Add what the request path needs, unless that is the setting under test.
     let present = ServerSetting::of(&server);
     let lacks = |setting| row.setting != Some(setting) && !present.contains(&setting);
     if lacks(ServerSetting::Services) {
@@ -189,19 +195,22 @@ fn server(row: &Row, way: Way, variant: Variant, work: &Work) -> ServerBuilder {
     if way == Way::Hosted && lacks(ServerSetting::GrpcServices) {
         server = server.add_grpc_service(work.clone());
     }
+
     server
 }
 
-/// Serves the member inside a server of tonic.
+/// Mounts the member in a tonic server.
 fn mount(member: SystemBuilder, listener: Listener, row: &Row) -> Option<BoundSystem> {
     let (bound, mounted) = member.mount().ok()?;
-    // A host on TCP reports the address of each connection. No row that counts connections opens two streams on one.
+    // Over TCP, the host server reports each connection's address. Giving each stream its own port is
+    // equivalent, because no row that counts connections opens two streams on one connection.
     let next_port = Arc::new(AtomicU16::new(1));
     let service = InterceptedService::new(mounted, move |mut request: tonic::Request<()>| {
         let address = SocketAddr::new(CLIENT_IP, next_port.fetch_add(1, SeqCst));
         request.extensions_mut().insert(GrpcPeer::new(Some(address)));
         Ok(request)
     });
+
     let host = tonic::transport::Server::builder().add_service(service);
     if row.uses_tls {
         spawn(host.serve_with_incoming(server_key().tls_incoming(for_tonic(listener))));
@@ -211,13 +220,15 @@ fn mount(member: SystemBuilder, listener: Listener, row: &Row) -> Option<BoundSy
     Some(bound)
 }
 
-/// A gorums client of the member, which may claim an id, and what has to stay alive for it.
+/// Creates a gorums client of the member, optionally claiming an id. Also returns a value that must be kept
+/// alive while the client is in use.
 pub fn client(connector: impl Connector, claim: Option<u32>) -> (Node, Box<dyn Any>) {
     let builder =
         Configuration::builder().connector(connector).cluster_id(callers_cluster()).metadata(token(1));
     let Some(id) = claim else {
         return (builder.node(1, MEMBER).connect_lazy().unwrap().node(1).unwrap().clone(), Box::new(()));
     };
+
     let system = System::builder().own(id).node(1, MEMBER).node(id, "client:1").configuration(builder);
     let bound = system.with_incoming(Network::new().listen("client:1")).unwrap();
     (bound.configuration().node(1).unwrap().clone(), Box::new(bound))
@@ -230,6 +241,7 @@ impl Caller {
             async { connecting.await.map(TokioIo::new) }
         });
         let channel = Endpoint::from_static("http://member:1").connect_with_connector_lazy(connector);
+
         let mut metadata = MetadataMap::new();
         if let Some(id) = claim {
             metadata.insert(gorums_core::wire::NODE_ID, id.into());
@@ -237,7 +249,7 @@ impl Caller {
         Self::Grpc { channel, path, metadata }
     }
 
-    /// The text of the reply; `None` if the call fails.
+    /// Makes the call, and returns the text of the reply, or `None` if the call fails.
     pub async fn call(&self, call: Call) -> Option<String> {
         let request = Text { text: call.text, number: call.work.as_millis() as u64 };
         let reply = match self {
@@ -249,6 +261,7 @@ impl Caller {
                 let mut request = tonic::Request::new(request);
                 *request.metadata_mut() = metadata.clone();
                 request.metadata_mut().insert(TOKEN, "x".repeat(call.metadata_len).parse().unwrap());
+
                 let mut client = tonic::client::Grpc::new(channel.clone());
                 let calling = async {
                     client.ready().await.ok()?;
@@ -275,7 +288,7 @@ pub fn server_key() -> PrivateKey {
     PrivateKey::ed25519([1; 32])
 }
 
-/// The cluster that callers expect, or belong to.
+/// Returns the id of the cluster that callers expect or belong to.
 fn callers_cluster() -> ClusterId {
     "1".repeat(32).parse().unwrap()
 }

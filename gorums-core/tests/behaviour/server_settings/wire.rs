@@ -1,4 +1,4 @@
-//! A connector that records its connections, and can encrypt them for callers of any kind.
+//! A connector that records its traffic, and can add TLS for any kind of caller.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -35,7 +35,7 @@ impl Wire {
         self.recordings.lock().unwrap().len()
     }
 
-    /// Whether this text has travelled in one of HTTP/2's own data frames.
+    /// Returns whether `text` was sent or received in a standard HTTP/2 DATA frame.
     pub fn has_data_frame_with(&self, text: &str) -> bool {
         self.recordings.lock().unwrap().iter().flatten().any(|bytes| {
             let mut rest = bytes.strip_prefix(PREFACE).unwrap_or(bytes);
@@ -54,6 +54,7 @@ impl Wire {
     fn record(&self, io: BoxedIo) -> BoxedIo {
         let index = self.connections();
         self.recordings.lock().unwrap().push(Default::default());
+
         let recorder = |direction: usize| {
             let recordings = self.recordings.clone();
             move |bytes: &[u8]| recordings.lock().unwrap()[index][direction].extend_from_slice(bytes)
@@ -83,7 +84,7 @@ fn anonymous_tls() -> TlsConnector {
     Arc::new(config).into()
 }
 
-/// The servers of these tests have keys that no CA has signed.
+/// A verifier that accepts any server, because no CA has signed the keys in these tests.
 #[derive(Debug)]
 struct AnyServer;
 

@@ -1,4 +1,4 @@
-//! One handler, as a gorums service and as a tonic service.
+//! A handler that is available both as a gorums service and as a tonic service.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,10 +14,11 @@ use tonic_prost::ProstCodec;
 
 use crate::common::{ServiceFn, Text, answering, text};
 
-/// Works for as many milliseconds as the request's number says. The reply names what the handler knows of its caller.
+/// Sleeps for the request's `number` of milliseconds. The reply lists what the handler knows about its
+/// caller.
 pub const WORK: Method<Text, Text> = Method::prost("test.Test.Work", CallType::Rpc).concurrent();
 pub const HAS_SENDER: &str = "sender";
-/// The key of the metadata that callers send, also for their connections.
+/// The metadata key that callers set on both their requests and their connections.
 pub const TOKEN: &str = "token";
 
 #[derive(Clone, Default)]

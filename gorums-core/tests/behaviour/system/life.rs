@@ -1,4 +1,4 @@
-//! How members begin and end.
+//! Tests how members start and stop.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::SeqCst;
@@ -16,7 +16,7 @@ async fn can_be_bound(address: SocketAddr) -> bool {
     TcpListener::bind(address).await.is_ok()
 }
 
-/// `TestWaitForConfig`
+/// Corresponds to Go's `TestWaitForConfig`.
 #[tokio::test]
 async fn waiting_for_peers_ends_with_the_system() {
     let mut members: Vec<_> = System::local_cluster(3).await.unwrap().into_iter().map(Some).collect();
@@ -26,15 +26,18 @@ async fn waiting_for_peers_ends_with_the_system() {
         within("itself", first.system.wait_for_peers(|peers| peers.len() == 1)).await.unwrap().len(),
         1
     );
+
     let mut changes = first.system.peer_changes();
     let waiting = spawn(async move { server.wait_for_peers(|peers| peers.len() == 3).await });
     let second = serve(members[1].take().unwrap());
     within("the second", first.system.wait_for_peers(|peers| peers.contains(2))).await.unwrap();
     assert!(!waiting.is_finished());
+
     within("stop", second.system.stop()).await.unwrap();
     within("its end", first.system.wait_for_peers(|peers| !peers.contains(2))).await.unwrap();
     within("stop", first.system.stop()).await.unwrap();
     assert!(waiting.await.unwrap().is_none(), "stopped");
+
     let mut last = None;
     while let Some(Some(peers)) = futures_util::FutureExt::now_or_never(changes.next()) {
         last = Some(peers.len());
@@ -42,7 +45,7 @@ async fn waiting_for_peers_ends_with_the_system() {
     assert_eq!(last, Some(0));
 }
 
-/// `TestSystemStopClosesRegisteredServices`, `TestSystemStopReturnsCloserError`
+/// Corresponds to Go's `TestSystemStopClosesRegisteredServices` and `TestSystemStopReturnsCloserError`.
 #[tokio::test]
 async fn stopping_closes_what_belongs_to_the_system() {
     let order = Arc::<Mutex<Vec<u32>>>::default();
@@ -50,9 +53,11 @@ async fn stopping_closes_what_belongs_to_the_system() {
         let order = order.clone();
         async move { order.lock().unwrap().push(number) }
     };
+
     let mut bound = System::local_cluster(1).await.unwrap();
     let bound = bound.remove(0);
     let address = bound.local_addr().unwrap();
+
     let [one, two, three] = [1, 2, 3].map(note);
     let bound = bound
         .on_stop(async {
@@ -67,17 +72,21 @@ async fn stopping_closes_what_belongs_to_the_system() {
             three.await;
             Err("not this one")
         });
+
     let Member { system, alive, .. } = serve(bound);
     system.configuration().ask(text("peers")).all().await.unwrap();
     assert!(alive.upgrade().is_some());
+
     let error = within("stop", system.stop()).await.unwrap_err();
+
     assert_eq!(format!("{error:#}"), "the system did not stop cleanly: the disk is full");
     assert_eq!(*order.lock().unwrap(), [1, 2, 3]);
     assert!(alive.upgrade().is_none(), "the service holds the configuration of its own system, and is gone");
     assert!(can_be_bound(address).await);
 }
 
-/// `TestSystemStopBeforeServeClosesListener`, `TestNewLocalSystemsStopBeforeServeClosesListeners`
+/// Corresponds to Go's `TestSystemStopBeforeServeClosesListener` and
+/// `TestNewLocalSystemsStopBeforeServeClosesListeners`.
 #[tokio::test]
 async fn members_that_never_served_release_their_listeners() {
     let systems = System::local_cluster(3).await.unwrap();
@@ -86,11 +95,13 @@ async fn members_that_never_served_release_their_listeners() {
         let own = system.configuration().node(system.id()).unwrap().clone();
         let waits = own.rpc(&ECHO, text("x")).send();
         assert!(!can_be_bound(addresses[index]).await);
+
         if index == 0 {
             drop(system);
         } else {
             within("stop", system.stop()).await.unwrap();
         }
+
         assert!(within("the call", waits).await.is_err());
         assert!(can_be_bound(addresses[index]).await);
     }
@@ -102,7 +113,9 @@ async fn dropping_a_system_ends_it() {
     let Member { system, alive, .. } = members.remove(0);
     let address = system.local_addr().unwrap();
     let mut peers = system.peer_changes();
+
     drop(system);
+
     within("its peers", async { while !peers.next().await.unwrap().is_empty() {} }).await;
     within("its end", members[0].system.wait_for_peers(|peers| !peers.contains(1))).await.unwrap();
     within("its listener", async {
@@ -117,26 +130,30 @@ async fn dropping_a_system_ends_it() {
         }
     })
     .await;
+
     stop(members).await;
 }
 
-/// Calls to a member that does not serve yet wait, from within the process and from without.
+/// Both local and remote calls wait for a member that has not started serving yet.
 #[tokio::test]
 async fn calls_wait_until_a_member_serves() {
     let mut systems = System::local_cluster(2).await.unwrap().into_iter();
     let first = serve(systems.next().unwrap());
     let second = systems.next().unwrap();
+
     let own = second.configuration().node(2).unwrap().rpc(&ECHO, text("x")).send();
     let from_first = first.system.configuration().node(2).unwrap().rpc(&ECHO, text("x")).send();
     tokio::task::yield_now().await;
+
     let second = serve(second);
+
     assert_eq!(within("own", own).await.unwrap().number, 2);
     assert_eq!(within("from first", from_first).await.unwrap().number, 2);
     stop(vec![first, second]).await;
 }
 
-/// A member that could not be dialled, and then connects by itself, is dialled at once, although the
-/// wait for the next dial would be for days.
+/// When an unreachable member connects to this one, it is redialled immediately, even though the back-off
+/// would last for days.
 #[tokio::test]
 async fn a_member_that_connects_is_dialled_at_once() {
     let long = Backoff { initial: Duration::from_secs(1_000_000), max: Duration::from_secs(1_000_000) };
@@ -147,25 +164,29 @@ async fn a_member_that_connects_is_dialled_at_once() {
     let addresses: Vec<_> =
         listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
     drop(listeners);
+
     let member = async |id: u32| {
         let configuration = Configuration::builder().backoff(long);
         let builder = System::builder().own(id).nodes(&addresses).configuration(configuration);
         serve(builder.bind().await.unwrap())
     };
+
     let first = member(1).await;
     let node = first.system.configuration().node(2).unwrap().clone();
     let mut states = node.states();
     within("a dial", async { while states.next().await != Some(NodeState::Unreachable) {} }).await;
+
     let second = member(2).await;
     within("peers", first.system.wait_for_peers(|peers| peers.len() == 2)).await.unwrap();
     assert_eq!(within("the call", node.rpc(&ECHO, text("x"))).await.unwrap().number, 2);
     stop(vec![first, second]).await;
 }
 
-/// Of Tokio or of the standard library, by a system or by a server.
+/// Both systems and servers accept a listener from either Tokio or the standard library.
 #[tokio::test]
 async fn listeners_are_taken_as_they_are() {
     const ANY: &str = "127.0.0.1:0";
+
     let (own, other) = (std::net::TcpListener::bind(ANY).unwrap(), TcpListener::bind(ANY).await.unwrap());
     let addresses = [own.local_addr().unwrap(), other.local_addr().unwrap()];
     let member = |id: u32| System::builder().nodes(addresses).own(id);
@@ -177,15 +198,18 @@ async fn listeners_are_taken_as_they_are() {
     let servers = [server(3).with_listener(own).unwrap(), server(4).with_listener(other).unwrap()];
     let addresses = addresses.into_iter().chain(servers.each_ref().map(BoundServer::local_addr));
     let all = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
+
     for server in servers {
         spawn(server.serve());
     }
+
     for node in &all {
         assert_eq!(
             within("a call", node.rpc(&ECHO, text("x"))).await.unwrap().number,
             u64::from(node.id().get())
         );
     }
+
     stop(members).await;
 }
 
@@ -196,19 +220,23 @@ fn a_listener_needs_a_runtime() {
     assert!(error.starts_with("cannot listen on the given listener: there is no reactor running"), "{error}");
 }
 
-/// The other members call back over the connections that a member makes, and find all of its services there.
+/// The other members call back over the connections that the restarted member opens, and can reach all of its
+/// services that way.
 #[tokio::test]
 async fn a_member_that_returns_takes_its_place() {
     let mut members = cluster(3).await;
+
     let gone = members.remove(2);
     let address = gone.system.address().to_owned();
     stop(vec![gone]).await;
     for member in &members {
         within("its end", member.system.wait_for_peers(|peers| peers.len() == 2)).await.unwrap();
     }
+
     let addresses: Vec<_> = members.iter().map(|member| member.system.address().to_owned()).collect();
     let bound = System::builder().nodes(addresses).node(3, address).own(3).bind().await.unwrap();
     let back = serve(bound);
+
     for member in &members {
         let peers = within("return", member.system.wait_for_peers(|peers| peers.len() == 3)).await.unwrap();
         let reply = peers.node(3).unwrap().rpc(&ECHO, text("x")).await.unwrap();
@@ -216,6 +244,7 @@ async fn a_member_that_returns_takes_its_place() {
         let replies: Vec<_> = peers.ask(text("members")).send().collect().await;
         assert_eq!(replies.len(), 3);
     }
+
     members.push(back);
     stop(members).await;
 }
@@ -230,19 +259,22 @@ async fn mistakes_are_named() {
         error.to_string(),
         "own id 3 is not among the nodes [1, 2]: add this member's own address to them"
     );
+
     let twice = Configuration::builder().nodes(["127.0.0.1:4003"]);
     let free = || nodes().own(1).listen("127.0.0.1:0");
     assert!(matches!(of(free().configuration(twice)).await, SystemError::NodesTwice));
     let error = of(free().node(2, "127.0.0.1:4004")).await;
     assert!(matches!(error, SystemError::Config(ConfigError::DuplicateId { .. })), "{error}");
+
     let error =
         of(System::builder().node(1 << 20, "127.0.0.1:4001").own(1 << 20).listen("127.0.0.1:0")).await;
     assert!(error.to_string().contains("from 1 to 1048575"), "{error}");
+
     let error = of(nodes().own(1).listen("256.0.0.1:1")).await;
     assert!(error.to_string().contains("256.0.0.1:1"), "{error}");
 }
 
-/// What a handler has detached is finished, whichever way its node was called.
+/// Work that a handler has detached runs to completion, whichever path its request took.
 #[tokio::test]
 async fn stopping_waits_for_detached_work() {
     for way in ["itself", "as a peer", "over the network"] {
@@ -254,9 +286,11 @@ async fn stopping_waits_for_detached_work() {
             "as a peer" => member.system.peers(),
             _ => other.system.peers(),
         };
+
         caller.node(id).unwrap().rpc(&ECHO, text("detach:200")).await.unwrap();
         drop(caller);
         within("stop", member.system.stop()).await.unwrap();
+
         assert!(member.test.seen.detached.load(SeqCst), "{way}");
         stop(vec![other]).await;
     }

@@ -1,4 +1,4 @@
-//! Members in a `testing::Cluster`, with faults between two of them.
+//! Tests members in a `testing::Cluster`, with faults on the links between them.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, MS, NOTE, OnConfiguration, OnNode, Test, Text, answering, number, spawn, text};
 
-/// Answers with the members that have answered this one within 100 ms.
+/// Calls all members, and returns the ids of those that reply within 100 ms.
 const REACH: Method<Text, Text> = Method::prost("test.Reach.Reach", CallType::QuorumCall);
 
 fn reach_service(nodes: Configuration) -> impl Service {
@@ -23,7 +23,8 @@ fn reach_service(nodes: Configuration) -> impl Service {
     })
 }
 
-/// Members that can be asked whom they reach, and what each has seen, also before a restart.
+/// Starts members that serve [`REACH`]. Also returns their test services, which keep their records across a
+/// restart.
 async fn cluster(size: u32) -> (Cluster, Vec<Test>) {
     let tests: Vec<_> = (1..=u64::from(size)).map(Test::new).collect();
     let services = tests.clone();
@@ -35,7 +36,7 @@ async fn cluster(size: u32) -> (Cluster, Vec<Test>) {
     (Cluster::of_systems(size, services).await, tests)
 }
 
-/// Whom each member reaches.
+/// Returns, for each member, the list of members that it can reach.
 async fn reached(clients: &Configuration) -> Vec<String> {
     let mut reached = Vec::new();
     for node in clients {
@@ -51,29 +52,33 @@ async fn faults_between_two_members_leave_the_others_alone() {
     let (mut cluster, _) = cluster(3).await;
     let client = cluster.configuration();
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
+
     cluster.between(2, 1).set_both(Traffic::Drop);
     assert_eq!(reached(&client).await, ["[1, 3]", "[2, 3]", "[1, 2, 3]"]);
+
     cluster.between(1, 2).set_both(Traffic::Forward);
     sleep(30_000 * MS).await;
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
 
-    // A node that is cut off is cut off from everybody, whoever has connected.
+    // A fault on a node isolates it from all others, regardless of which side opened the connection.
     cluster.faults(3).set_both(Traffic::Hold);
     let others = client.without([3]);
     assert_eq!(reached(&others).await, ["[1, 2]"; 2]);
     assert!(client.node(3).unwrap().rpc(&REACH, text("")).timeout(500 * MS).await.is_err());
+
     cluster.faults(3).set_both(Traffic::Forward);
     drop((client, others));
     cluster.finish().await;
 }
 
-/// Whoever has connected, what the first sends to the second is held, and nothing else.
+/// Only traffic from the first member to the second is held, regardless of which side opened the connection.
 #[tokio::test(start_paused = true)]
 async fn a_fault_may_have_one_direction() {
     let (cluster, tests) = cluster(2).await;
     for id in [1, 2] {
         cluster.system(id).wait_for_peers(|peers| peers.len() == 2).await.unwrap();
     }
+
     cluster.between(1, 2).set(Direction::ToServer, Traffic::Hold);
     let tell = async |from: u32, to: u32, note| {
         let system = cluster.system(from);
@@ -85,6 +90,7 @@ async fn a_fault_may_have_one_direction() {
         seen.sort_unstable();
         seen
     };
+
     assert_eq!(tell(2, 1, 10).await, [10, 11]);
     assert!(tell(1, 2, 20).await.is_empty());
     cluster.between(2, 1).set(Direction::ToClient, Traffic::Forward);
@@ -104,6 +110,7 @@ async fn a_member_that_restarts_is_made_anew() {
     let (mut cluster, tests) = cluster(3).await;
     let client = cluster.configuration();
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
+
     let hangs = client.node(2).unwrap().rpc(&ECHO, text("hang")).send();
     while !tests[1].seen.texts.lock().unwrap().contains(&"hang".to_owned()) {
         sleep(MS).await;
@@ -111,17 +118,19 @@ async fn a_member_that_restarts_is_made_anew() {
     cluster.kill(2).await;
     assert!(hangs.await.is_err());
     assert_eq!(reached(&client.without([2])).await, ["[1, 3]"; 2]);
+
     cluster.start(2).await;
     cluster.system(2).wait_for_peers(|peers| peers.len() == 3).await.unwrap();
     sleep(10_000 * MS).await;
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
+
     cluster.stop(1).await;
     assert!(cluster.server(1).is_none());
     drop(client);
     cluster.finish().await;
 }
 
-/// What happens, and when, while links fail and recover.
+/// Breaks and restores links between members, and returns a timestamped log of the resulting events.
 async fn course() -> Vec<(Duration, String)> {
     let log = Arc::new(Mutex::new(Vec::new()));
     let start = Instant::now();
@@ -130,6 +139,7 @@ async fn course() -> Vec<(Duration, String)> {
         let configuration = Configuration::builder().keepalive(300 * MS, 300 * MS).timeout(200 * MS);
         builder.server(server).configuration(configuration)
     };
+
     let seen = log.clone();
     let services = move |member: BoundSystem| {
         let (id, seen) = (member.id(), seen.clone());
@@ -146,8 +156,10 @@ async fn course() -> Vec<(Duration, String)> {
         let reach = reach_service(member.configuration().clone());
         member.add_service(Test::new(id.get().into())).add_service(reach)
     };
+
     let mut cluster = Cluster::of_systems_with(4, options, services).await;
     let client = cluster.configuration();
+
     for round in 0..12_u32 {
         let (one, other) = (round % 4 + 1, (round + 1 + round / 4) % 4 + 1);
         cluster.between(one, other).set_both(Traffic::Drop);
@@ -156,6 +168,7 @@ async fn course() -> Vec<(Duration, String)> {
         log.lock().unwrap().push((start.elapsed(), reached));
         cluster.between(one, other).set_both(Traffic::Forward);
     }
+
     drop(client);
     for id in 1..=4 {
         cluster.stop(id).await;
@@ -169,6 +182,7 @@ fn a_test_takes_the_same_course_each_time() {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_time().start_paused(true).build().unwrap().block_on(course())
     };
+
     let first = run();
     assert!(first.iter().filter(|(_, event)| event.contains("Unreachable")).count() > 20, "{first:#?}");
     for _ in 0..5 {

@@ -1,4 +1,5 @@
-//! What a member knows of itself: its latest token, and whether others can reach its address.
+//! Tests that the local node sees the latest token, and that a member warns if others cannot reach its
+//! address.
 
 use gorums_core::{CallType, Configuration, MetadataMap, Method, Node, System};
 use test_support::Log;
@@ -8,7 +9,8 @@ use tracing::Level;
 
 use crate::common::{OnNode, SECOND, answering};
 
-/// Replies with the token of the connection, as the handler sees it before and after a pause of so many seconds.
+/// Replies with the connection's token, as the handler sees it before and after sleeping for the requested
+/// number of seconds.
 const TOKENS: Method<u32, String> = Method::prost("test.Test.Tokens", CallType::Rpc);
 
 fn token(text: &str) -> MetadataMap {
@@ -25,6 +27,7 @@ fn own_node(tokens: watch::Receiver<MetadataMap>) -> Node {
         sleep(seconds * SECOND).await;
         Ok(format!("{before} {}", read()))
     });
+
     let nodes = Configuration::builder().metadata_from(tokens).local_node(1, service).connect_lazy().unwrap();
     nodes.node(1).unwrap().clone()
 }
@@ -33,8 +36,9 @@ fn own_node(tokens: watch::Receiver<MetadataMap>) -> Node {
 async fn the_next_call_has_the_renewed_token_on_every_order_key() {
     let (renew, tokens) = watch::channel(token("0"));
     let node = own_node(tokens);
+
     for round in 0..4 {
-        // Each round also opens the channel of a new key.
+        // Each round also opens a channel for a new order key.
         for key in 0..=round {
             assert_eq!(node.rpc(&TOKENS, 0).order_key(key).await.unwrap(), format!("{round} {round}"));
         }
@@ -48,7 +52,9 @@ async fn a_running_handler_keeps_the_token_that_it_has_seen() {
     let node = own_node(tokens);
     let running = node.rpc(&TOKENS, 2).send();
     sleep(SECOND).await;
+
     renew.send(token("new")).unwrap();
+
     assert_eq!(node.rpc(&TOKENS, 0).await.unwrap(), "new new");
     assert_eq!(running.await.unwrap(), "old old");
 }
@@ -58,21 +64,24 @@ async fn the_last_token_stays_when_its_source_has_ended() {
     let (renew, tokens) = watch::channel(token("old"));
     let node = own_node(tokens);
     assert_eq!(node.rpc(&TOKENS, 0).await.unwrap(), "old old");
+
     renew.send(token("last")).unwrap();
     drop(renew);
+
     for key in [0, 0, 1] {
         assert_eq!(node.rpc(&TOKENS, 0).order_key(key).await.unwrap(), "last last");
     }
 }
 
-/// No other test of this program may cause the warning, because it comes once in a process.
+/// The warning is logged only once per process, so no other test in this binary may trigger it.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_name_that_resolves_to_loopback_is_warned_of_once() {
-    // The resolver turns this into 127.0.0.1 without a query. To Rust, it is a name.
+    // Rust treats this as a host name, but the resolver turns it into 127.0.0.1 without a DNS query.
     const NAME: &str = "127.1:0";
     let (log, _guard) = Log::capture(Level::WARN);
     let member = |address| System::builder().own(1).node(1, address);
+
     for (builder, warnings) in [
         (member("localhost:0"), 0),
         (member("127.0.0.1:0"), 0),

@@ -1,4 +1,5 @@
-//! A graceful stop lets handlers make their calls, whoever has sent their requests, and takes no longer for that than it must.
+//! A graceful stop lets handlers finish their outgoing calls, regardless of who sent their requests, and
+//! takes no longer than necessary.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -13,9 +14,9 @@ use tokio::time::{Instant, sleep};
 use crate::common::{HOUR, MS, SECOND, eventually, spawn, spawn_at};
 
 const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
-/// The drain timeout of the members' configurations. That of their servers is much longer.
+/// The drain timeout of the members' configurations. Their servers have a much longer one.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The handlers get the drain timeout, and then the close does.
+/// A stop waits up to one drain timeout for the handlers, and up to another to close the configuration.
 const LONGEST_STOP: Duration = DRAIN_TIMEOUT.saturating_mul(2);
 /// How long a handler works before it makes its call.
 const WORK: Duration = Duration::from_millis(50);
@@ -125,7 +126,7 @@ impl Board for Member {
     }
 }
 
-/// Who calls the member that stops.
+/// The path by which requests reach the member that is stopping.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Caller {
     OtherMember,
@@ -143,15 +144,15 @@ impl Caller {
         Self::ItselfWithOrderKey,
         Self::ItselfOnPeers,
     ];
-    /// Those whose requests arrive over the member's configuration.
+    /// The callers whose requests arrive through the member's configuration, rather than its server.
     const OVER_CONFIGURATION: [Self; 3] = [Self::OtherMemberOnPeers, Self::Itself, Self::ItselfWithOrderKey];
 }
 
-/// Three connected members, of which the first is to stop.
+/// Three connected members. Each test stops the first one.
 struct Scene {
     network: Network,
     members: Vec<Member>,
-    /// The first member, as the caller reaches it.
+    /// The configuration through which the caller reaches the first member.
     target: Configuration,
 }
 
@@ -168,6 +169,7 @@ impl Scene {
             let builder = System::builder().nodes(ADDRESSES).own(id).configuration(dialling);
             let builder = builder.server(Server::builder().drain_timeout(HOUR));
             let bound = builder.with_incoming(network.listen(address)).unwrap();
+
             let member = Member {
                 members: bound.configuration().clone(),
                 pinned: Arc::default(),
@@ -179,6 +181,7 @@ impl Scene {
             members.push(member);
         }
         sleep(SECOND).await;
+
         let nodes = match caller {
             Caller::OtherMember => members[1].members.clone(),
             Caller::OtherMemberOnPeers => peers[1].peers(),
@@ -189,7 +192,7 @@ impl Scene {
         Self { network, members, target: nodes.only([1]) }
     }
 
-    /// Stops the first member, once the requests have arrived. Returns how long that takes.
+    /// Waits for the requests to arrive, stops the first member, and returns how long the stop took.
     async fn stop(&self) -> Duration {
         sleep(10 * MS).await;
         let start = Instant::now();
@@ -211,6 +214,7 @@ async fn handlers_of_every_kind_make_their_calls() {
                 "detached" => target.pin_detached().all().await.is_ok(),
                 _ => target.pin_streaming().send().next().await.unwrap().result.is_ok(),
             };
+
             let (answered, took) = tokio::join!(join_all((0..REQUESTS).map(|_| call())), scene.stop());
             assert_eq!(scene.members[0].pinned.load(SeqCst), REQUESTS, "{caller:?}, {kind}");
             assert_eq!(answered, [true; REQUESTS], "{caller:?}, {kind}");
@@ -229,6 +233,7 @@ async fn a_handler_outlives_the_connection_of_its_request() {
     scene.members[0].members.keep().wait_for_ready(true).all().await.ok();
     let pinned = &scene.members[0].pinned;
     assert_eq!(pinned.load(SeqCst), 0);
+
     scene.stop().await;
     assert_eq!(pinned.load(SeqCst), 1);
 }
@@ -238,12 +243,14 @@ async fn requests_that_keep_coming_do_not_delay_it() {
     for caller in Caller::OVER_CONFIGURATION {
         let scene = Scene::new(caller).await;
         let target = scene.target.clone();
+
         let load = spawn(async move {
             loop {
                 spawn(target.rest().all().into_future());
                 sleep(WORK / 10).await;
             }
         });
+
         let took = scene.stop().await;
         assert!(took < 3 * WORK, "{caller:?}: {took:?}");
         load.abort();
@@ -271,6 +278,7 @@ async fn a_hung_handler_and_a_hung_member_cost_a_bounded_time() {
         scene.network.between(ADDRESSES[0], ADDRESSES[2]).set_both(Traffic::Hold);
         let _calls = [&scene.target, &scene.members[0].members.only([3])]
             .map(|nodes| nodes.hang().no_timeout().send());
+
         let took = scene.stop().await;
         assert!((LONGEST_STOP..LONGEST_STOP + WORK).contains(&took), "{caller:?}: {took:?}");
     }
@@ -280,8 +288,10 @@ async fn a_hung_handler_and_a_hung_member_cost_a_bounded_time() {
 async fn a_handler_that_stops_its_own_member_is_dropped_at_the_drain_timeout() {
     for caller in Caller::OVER_CONFIGURATION {
         let scene = Scene::new(caller).await;
+
         let start = Instant::now();
         scene.target.stop_member().no_timeout().all().await.unwrap_err();
+
         assert!(start.elapsed() < LONGEST_STOP + WORK, "{caller:?}: {:?}", start.elapsed());
         sleep(WORK).await;
         assert_eq!(Arc::strong_count(&scene.members[0].pinned), 1, "{caller:?}: the service is left");
@@ -293,6 +303,7 @@ async fn calls_of_the_last_moment_finish_beside_a_hung_handler() {
     let scene = Scene::new(Caller::Itself).await;
     let _hung = scene.target.hang().no_timeout().send();
     let other = scene.members[0].members.node(2).unwrap().clone();
+
     let last_call = async {
         sleep(DRAIN_TIMEOUT).await;
         other.rest().await
@@ -313,13 +324,16 @@ async fn it_ends_under_a_load_that_keeps_the_clock_still() {
     const WRITERS: usize = 8;
     let scene = Scene::new(Caller::Itself).await;
     let pinned = scene.members[0].pinned.clone();
+
     let writers = [(); WRITERS].map(|()| {
         let (target, pinned) = (scene.target.clone(), pinned.clone());
         spawn(async move { while target.relay().all().await.is_ok() && pinned.load(SeqCst) < 1_000 {} })
     });
     eventually("the writers are busy", || pinned.load(SeqCst) > WRITERS).await;
+
     let before = pinned.load(SeqCst);
     scene.members[0].take_system().stop().await.unwrap();
     join_all(writers).await;
+
     assert!(pinned.load(SeqCst) < before + 10 * WRITERS, "{pinned:?}");
 }

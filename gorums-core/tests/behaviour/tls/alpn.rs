@@ -1,4 +1,4 @@
-//! Both ends insist on HTTP/2 within TLS.
+//! Both ends require HTTP/2 to be negotiated during the TLS handshake.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,17 +31,20 @@ async fn a_client_of_another_protocol() {
         Server::builder().add_service(Test::new(1)).tls(tls).with_incoming(network.listen("node1:1"));
     let handle = server.handle();
     let serving = spawn(async move { server.serve().await.unwrap() });
+
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).unwrap()).unwrap();
     let client =
         ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
     let client = client.with_root_certificates(roots).with_no_client_auth();
+
     for (protocols, expected) in
         [(vec![], "has not agreed on HTTP/2"), (vec![b"http/1.1".to_vec()], "protocol")]
     {
         let mut client = client.clone();
         client.alpn_protocols = protocols;
         let io = network.connect("node1:1".into()).await.unwrap();
+
         let start = Instant::now();
         if let Ok(mut stream) =
             TlsConnector::from(Arc::new(client)).connect("node1".try_into().unwrap(), io).await
@@ -51,10 +54,12 @@ async fn a_client_of_another_protocol() {
             assert!(received.is_empty(), "{received:?}");
         }
         assert!(start.elapsed() < Duration::from_secs(2));
+
         tokio::time::sleep(Duration::from_secs(2)).await;
         let lines = log.take_lines("refused a connection");
         assert!(lines.len() == 1 && lines[0].contains(expected), "{lines:?}");
     }
+
     handle.shutdown().await;
     serving.await.unwrap();
 }
@@ -69,12 +74,14 @@ async fn a_server_of_another_protocol() {
         ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
     let server = server.with_no_client_auth().with_single_cert(vec![certificate], key).unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(server));
+
     let (accept, mut accepted) = tokio::sync::mpsc::channel::<tokio::io::DuplexStream>(1);
     let serving = spawn(async move {
         while let Some(io) = accepted.recv().await {
             let _ = acceptor.accept(io).await;
         }
     });
+
     let connector = move |_: Arc<str>| -> futures_util::future::BoxFuture<'static, _> {
         let accept = accept.clone();
         Box::pin(async move {
@@ -85,8 +92,10 @@ async fn a_server_of_another_protocol() {
     };
     let configuration = Configuration::builder().nodes(["node1:1"]).connector(connector).tls(ca.client());
     let configuration = configuration.connect_lazy().unwrap();
+
     let error = configuration.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap_err();
     assert!(format!("{error:#}").contains("has not agreed on HTTP/2"), "{error}");
+
     configuration.abort().await;
     serving.abort();
 }

@@ -1,4 +1,4 @@
-//! Who is taken, and how those learn of it who are not.
+//! Tests which peers the TLS handshake accepts, and how both ends report a rejection.
 
 use gorums_core::ClientTls;
 use test_support::Ca;
@@ -17,12 +17,14 @@ async fn tls_over_tcp() {
     let serving = spawn(server.serve());
     let configuration =
         gorums_core::Configuration::builder().nodes([address]).tls(ca.client()).connect().await.unwrap();
-    // Larger than a TLS record, an HTTP/2 frame and a window.
+
+    // The message is larger than a TLS record, an HTTP/2 frame and a flow-control window.
     let large = "x".repeat(3 << 20);
     for _ in 0..4 {
         let reply = configuration.quorum_call(&ECHO, text(&large)).all().await.unwrap();
         assert_eq!(reply.text, large);
     }
+
     configuration.close().await;
     handle.shutdown().await;
     serving.await.unwrap().unwrap();
@@ -41,7 +43,8 @@ async fn tls_and_mutual_tls() {
         let mut scene = Scene::with_tls(server, client.clone()).await;
         let another = scene.configure(|builder| builder.tls(client));
         another.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
-        // The connection is lost and made again with the same certificates.
+
+        // After a restart, the client reconnects with the same certificates.
         scene.cluster.restart(1).await;
         another.node(1).unwrap().rpc(&ECHO, text("x")).wait_for_ready(true).await.unwrap();
         assert_eq!(another.node(1).unwrap().stats().connections, 2);
@@ -69,6 +72,7 @@ async fn wrong_ca_of_the_client() {
     let (ca, other) = (Ca::new("ca"), Ca::new("other"));
     let scene = Scene::with_tls(ca.mutual(&["node1"]), ca.client_named(&["client"])).await;
     let client = ca.client_as(&other.issue(&["client"]));
+
     scene
         .refuses(
             &|builder| builder.tls(client.clone()),
@@ -85,6 +89,7 @@ async fn expired_certificate_of_the_server() {
     let scene = Scene::with_tls(server.clone(), ca.client()).await;
     let expired = ca.issue_expired(&["node1"]);
     server.replace_pem(&expired.certificate, &expired.key).unwrap();
+
     scene
         .refuses(
             &|builder| builder.tls(ca.client()),
@@ -99,6 +104,7 @@ async fn expired_certificate_of_the_client() {
     let ca = Ca::new("ca");
     let scene = Scene::with_tls(ca.mutual(&["node1"]), ca.client_named(&["client"])).await;
     let client = ca.client_as(&ca.issue_expired(&["client"]));
+
     scene
         .refuses(
             &|builder| builder.tls(client.clone()),
@@ -129,6 +135,7 @@ async fn certificate_of_another_node() {
     let scene = Scene::with_tls(server.clone(), ca.client()).await;
     let other = ca.issue(&["node1", "gorums://node/2"]);
     server.replace_pem(&other.certificate, &other.key).unwrap();
+
     scene
         .refuses(
             &|builder| builder.tls(ca.client()),
@@ -185,7 +192,7 @@ async fn client_with_tls_to_a_plain_server() {
         .await;
 }
 
-/// The same over TCP, where a socket that is closed too early takes the reason with it.
+/// Over TCP, closing the socket too early could discard the reason before the client reads it.
 #[tokio::test]
 async fn the_reason_arrives_over_tcp() {
     let (ca, other) = (Ca::new("ca"), Ca::new("other"));
@@ -196,6 +203,7 @@ async fn the_reason_arrives_over_tcp() {
         (Some(wrong), "the server does not trust the CA of this client's certificate"),
         (None, "the peer speaks TLS"),
     ];
+
     let tls = ca.mutual(&["127.0.0.1"]);
     let server = crate::common::faulty(Transport::Tcp, 1).await;
     server.0.finish().await;
@@ -204,6 +212,7 @@ async fn the_reason_arrives_over_tcp() {
     let address = server.local_addr().to_string();
     let handle = server.handle();
     let serving = spawn(server.serve());
+
     for (client, told) in cases {
         for _ in 0..20 {
             let mut builder = gorums_core::Configuration::builder().nodes([address.clone()]);
@@ -214,6 +223,7 @@ async fn the_reason_arrives_over_tcp() {
             assert!(error.to_string().contains(told), "{error}");
         }
     }
+
     handle.shutdown().await;
     serving.await.unwrap().unwrap();
 }

@@ -1,4 +1,4 @@
-//! Hooks that decide who may connect.
+//! Tests connect hooks, which decide who may connect.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ fn with(builder: ConfigurationBuilder, key: &'static str, value: &'static str) -
     builder.metadata(metadata)
 }
 
-/// Takes who says so, in one way or the other.
+/// A connect hook that accepts, rejects, hangs or panics, depending on the client's `mood` metadata.
 async fn hook(client: ConnectRequest) -> Result<(), Status> {
     match client.metadata().get("mood").map(|mood| mood.to_str().unwrap()) {
         Some("good") => Ok(()),
@@ -48,6 +48,7 @@ async fn a_hook_that_panics_refuses() {
     let refused = scene.configure(|builder| with(builder, "mood", "panic"));
     let error = scene.undisturbed(failure(refused.node(1).unwrap())).await;
     assert!(format!("{error:#}").contains("the connect hook of the server panicked"), "{error}");
+
     drop(refused);
     scene.cluster.finish().await;
 }
@@ -66,26 +67,30 @@ async fn a_hook_may_take_its_time_but_not_for_ever() {
     let error = scene.undisturbed(async { call.await.unwrap_err() }).await;
     assert!(format!("{error:#}").contains("the connect hook of the server took over 5s"), "{error}");
     assert!(start.elapsed() < Duration::from_secs(6));
+
     drop((slow, stuck));
     scene.cluster.finish().await;
 }
 
-/// A hook that is stuck holds nothing for a client that has gone.
+/// A stuck hook does not keep a stream open after its client has disconnected.
 #[tokio::test(start_paused = true)]
 async fn a_hook_ends_with_its_client() {
     let mut scene = scene().await;
     let stuck = scene.configure(|builder| with(builder, "mood", "stuck"));
     tokio::time::timeout(Duration::from_secs(1), stuck.wait_connected()).await.expect_err("not accepted yet");
     let server = scene.cluster.server(1).unwrap().clone();
+
     sleep(Duration::from_millis(100)).await;
     assert_eq!(server.stats().streams, 2);
+
     stuck.abort().await;
     sleep(Duration::from_millis(100)).await;
     assert_eq!(server.stats().streams, 1);
+
     scene.cluster.finish().await;
 }
 
-/// A client that is refused pauses longer and longer.
+/// A rejected client waits longer and longer between connection attempts.
 #[tokio::test(start_paused = true)]
 async fn a_client_that_is_refused_backs_off() {
     let asked = Arc::new(AtomicUsize::new(0));
@@ -99,16 +104,20 @@ async fn a_client_that_is_refused_backs_off() {
     };
     let mut scene = Scene::new(server, |builder| with(builder, "mood", "good")).await;
     let refused = scene.configure(|builder| builder.jitter_seed(1));
+
     asked.store(0, Relaxed);
     failure(refused.node(1).unwrap()).await;
     sleep(Duration::from_secs(600)).await;
+
     let attempts = asked.load(Relaxed);
     assert!((100..500).contains(&attempts), "{attempts} attempts in 10 minutes");
+
     drop(refused);
     scene.cluster.finish().await;
 }
 
-/// A node that knew what a client calls itself to others could open a stream there in its name, and so end the client's.
+/// If a node knew the name that a client uses with other nodes, it could open a stream to them under that
+/// name, which would end the client's own stream.
 #[tokio::test(start_paused = true)]
 async fn a_client_has_another_name_at_each_node() {
     let names: Arc<Mutex<Vec<String>>> = Arc::default();
@@ -123,7 +132,9 @@ async fn a_client_has_another_name_at_each_node() {
         })
     })
     .await;
+
     cluster.configuration().wait_connected().await.unwrap();
+
     {
         let names = names.lock().unwrap();
         assert_eq!(names.len(), 2);
@@ -151,6 +162,7 @@ async fn a_hook_sees_who_connects() {
             async { Ok(()) }
         })
     };
+
     let two = ca.client_named(&["gorums://node/2"]);
     let healthy = |builder: ConfigurationBuilder| {
         let mut metadata = MetadataMap::new();
@@ -160,6 +172,7 @@ async fn a_hook_sees_who_connects() {
     };
     let scene = Scene::new(server, healthy).await;
     scene.healthy().rpc(&ECHO, text("x")).await.unwrap();
+
     let expected = (NodeId::new(2), "gorums://node/2".to_owned(), Some("good".to_owned()));
     assert_eq!(*seen.lock().unwrap(), [expected]);
     scene.cluster.finish().await;

@@ -1,4 +1,4 @@
-//! What a server bounds.
+//! Tests a server's limits on metadata, requests, streams and idle connections.
 
 use std::time::Duration;
 
@@ -23,7 +23,9 @@ fn metadata(entries: usize, len: usize) -> MetadataMap {
 async fn metadata_of_a_request() {
     let scene = Scene::new(|builder| builder, |builder| builder).await;
     let node = scene.healthy();
-    // 7 bytes of key, 4 of encoding, 32 for the entry; the deadline takes some too.
+
+    // Each entry also counts 7 bytes for its key, 4 for its encoding and 32 of fixed overhead. The deadline
+    // takes some space too.
     for (entries, len, fits) in [(1, 16_000, true), (1, 16_384, false), (350, 0, true), (400, 0, false)] {
         let call = node.rpc(&ECHO, text("x")).metadata(metadata(entries, len));
         match call.await {
@@ -35,7 +37,8 @@ async fn metadata_of_a_request() {
             }
         }
     }
-    // A one-way message is dropped, and what follows is handled.
+
+    // An oversized one-way message is dropped, and the next request is still handled.
     node.unicast(&NOTE, number(7)).metadata(metadata(400, 0)).await.unwrap();
     node.rpc(&ECHO, text("x")).await.unwrap();
     assert_eq!(node.stats().connections, 1);
@@ -54,6 +57,7 @@ async fn metadata_of_a_connection() {
     fits.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
     let call = fits.node(1).unwrap().rpc(&ECHO, text("x")).metadata(metadata(1, 1000));
     assert_eq!(call.await.unwrap_err().status().unwrap().code(), Code::OutOfRange);
+
     drop((refused, fits));
     scene.cluster.finish().await;
 }
@@ -68,25 +72,28 @@ async fn requests_in_progress() {
     .await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
+
     let calls: Vec<_> = (0..9).map(|_| node.rpc(&ECHO, text("release-sleep:1000")).send()).collect();
     sleep(Duration::from_millis(500)).await;
+
     for expected in [3, 6, 9] {
         assert_eq!(test.seen.texts.lock().unwrap().len(), expected);
         assert_eq!(cluster.server(1).unwrap().stats().handlers, 3);
         sleep(Duration::from_secs(1)).await;
     }
+
     for call in calls {
         call.await.unwrap();
     }
     cluster.finish().await;
 }
 
-/// A byte stream to the server of a scene.
+/// Opens a raw byte stream to the server at `node1:1`.
 async fn dial(network: &gorums_core::testing::Network) -> gorums_core::BoxedIo {
     network.connect("node1:1".into()).await.unwrap()
 }
 
-/// Serves on a network in memory, with TLS or without.
+/// Starts a server on an in-memory network, with or without TLS.
 fn served(
     tls: bool,
 ) -> (gorums_core::testing::Network, gorums_core::ServerHandle, tokio::task::JoinHandle<()>) {
@@ -101,7 +108,7 @@ fn served(
     (network, handle, serving)
 }
 
-/// The time until the server ends a connection on which these bytes were sent.
+/// Writes `sent` to the connection, and returns how long the server takes to close it.
 async fn lasts(io: &mut gorums_core::BoxedIo, sent: &[u8]) -> Duration {
     let start = Instant::now();
     io.write_all(sent).await.unwrap();
@@ -120,7 +127,7 @@ async fn connections_that_come_to_nothing_end_soon() {
     for (tls, sent) in [
         (false, &b""[..]),
         (false, &PREFACE[..10]),
-        // HTTP/2, and then nothing: not even answers to pings, which is known after 6 s.
+        // The client starts HTTP/2 and then goes silent. Its unanswered pings are detected after 6 s.
         (false, &begun),
         (true, &b""[..]),
         (true, &hello),
@@ -128,8 +135,10 @@ async fn connections_that_come_to_nothing_end_soon() {
         let (network, handle, serving) = served(tls);
         let mut io = dial(&network).await;
         let took = lasts(&mut io, sent).await;
+
         let bound = Duration::from_secs(5)..Duration::from_millis(6100);
         assert!(bound.contains(&took), "{took:?} for {sent:?}, TLS {tls}");
+
         drop(io);
         handle.abort().await;
         serving.await.unwrap();
@@ -142,6 +151,7 @@ async fn a_silent_client_does_not_hold_up_a_shutdown() {
         let (network, handle, serving) = served(tls);
         let _silent = dial(&network).await;
         eventually("the connection", || handle.stats().connections == 1).await;
+
         let start = Instant::now();
         handle.shutdown().await;
         assert_eq!(start.elapsed(), Duration::ZERO, "TLS {tls}");
@@ -149,29 +159,35 @@ async fn a_silent_client_does_not_hold_up_a_shutdown() {
     }
 }
 
-/// A client that is refused is read out, so that what it still sends does not tear away the reason; but not for long.
+/// The server briefly drains a rejected client's input, because closing with unread data could discard the
+/// TLS alert that explains the rejection.
 #[tokio::test(start_paused = true)]
 async fn a_refused_client_is_read_out() {
     let (network, handle, serving) = served(true);
     let mut io = dial(&network).await;
+
     io.write_all(PREFACE).await.unwrap();
     sleep(Duration::from_millis(500)).await;
     io.write_all(&vec![0; 1 << 20]).await.unwrap();
+
     let mut alert = Vec::new();
     io.read_to_end(&mut alert).await.unwrap();
     assert_eq!(alert.first(), Some(&0x15), "{alert:?}");
     assert_eq!(handle.stats().connections, 1);
+
     sleep(Duration::from_millis(600)).await;
     assert_eq!(handle.stats().connections, 0);
+
     handle.abort().await;
     serving.await.unwrap();
 }
 
-/// Requests for something else than a node stream do not keep a connection.
+/// Only node streams keep a connection open. Requests for other paths do not.
 #[tokio::test(start_paused = true)]
 async fn requests_for_nothing_do_not_keep_a_connection() {
     let (network, handle, serving) = served(false);
     let (mut requests, connection) = h2::client::handshake(dial(&network).await).await.unwrap();
+
     let start = Instant::now();
     let asks = async {
         loop {
@@ -183,6 +199,7 @@ async fn requests_for_nothing_do_not_keep_a_connection() {
             assert_eq!(response.headers()["grpc-status"], "12");
         }
     };
+
     let _ = tokio::join!(connection, asks);
     assert!(start.elapsed() < Duration::from_secs(7), "{:?}", start.elapsed());
     handle.abort().await;
@@ -195,15 +212,17 @@ async fn streams_of_a_connection() {
     let server = gorums_core::Server::builder().max_streams(3).with_incoming(network.listen("node1:1"));
     let handle = server.handle();
     let serving = spawn(async move { server.serve().await.unwrap() });
+
     let (_requests, mut connection) = h2::client::handshake(dial(&network).await).await.unwrap();
     let told = tokio::time::timeout(Duration::from_secs(1), &mut connection).await;
     assert!(told.is_err(), "the connection has ended");
     assert_eq!(connection.max_concurrent_send_streams(), 3);
+
     handle.abort().await;
     serving.await.unwrap();
 }
 
-/// 10,000 connections that come to nothing, while another client works.
+/// A healthy client keeps working while 10,000 other connections stall in the TLS handshake.
 #[tokio::test(start_paused = true)]
 async fn half_open_connections_disturb_nobody() {
     let ca = Ca::new("ca");
@@ -212,6 +231,7 @@ async fn half_open_connections_disturb_nobody() {
     let server = builder.with_incoming(network.listen("node1:1"));
     let handle = server.handle();
     let serving = spawn(async move { server.serve().await.unwrap() });
+
     let configuration = gorums_core::Configuration::builder()
         .nodes(["node1:1"])
         .connector(network.clone())
@@ -220,6 +240,7 @@ async fn half_open_connections_disturb_nobody() {
         .await
         .unwrap();
     let node = configuration.node(1).unwrap();
+
     let mut open = Vec::new();
     for each in 0..10_000 {
         let mut io = dial(&network).await;
@@ -229,11 +250,13 @@ async fn half_open_connections_disturb_nobody() {
             node.rpc(&ECHO, text("x")).timeout(Duration::from_secs(1)).await.unwrap();
         }
     }
+
     assert!(handle.stats().connections > 9_000, "{:?}", handle.stats());
     sleep(Duration::from_secs(7)).await;
     node.rpc(&ECHO, text("x")).await.unwrap();
     assert_eq!(handle.stats().connections, 1);
     assert_eq!(node.stats().connections, 1);
+
     drop(open);
     configuration.close().await;
     handle.shutdown().await;

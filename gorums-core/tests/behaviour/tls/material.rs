@@ -1,4 +1,4 @@
-//! Errors in certificates and keys say what is wrong, and where.
+//! Errors about certificates and keys describe the problem and name the input that has it.
 
 use gorums_core::{ClientTls, ServerTls, TlsError};
 use test_support::Ca;
@@ -16,6 +16,7 @@ fn what_is_wrong_and_where() {
     let no_certificate = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     let bad_key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
     let encrypted = one.key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+
     for (error, expected) in [
         (server_error("", &one.key), "the PEM given as certificate contains no certificate"),
         (server_error(&one.key, &one.key), "the PEM given as certificate contains no certificate"),
@@ -47,7 +48,7 @@ fn what_is_wrong_and_where() {
     }
 }
 
-/// The certificate of a key on the curve P-256, and the key as Go's `x509.MarshalECPrivateKey` encodes it.
+/// A certificate for a P-256 key. [`SEC1`] holds that key, as encoded by Go's `x509.MarshalECPrivateKey`.
 const CERTIFICATE: &str = "\
 -----BEGIN CERTIFICATE-----
 MIIBcTCCARegAwIBAgIUHwjudXxFqtrvWH1XtxQ1mFG3NMMwCgYIKoZIzj0EAwIw
@@ -65,7 +66,7 @@ MHcCAQEEIGq75bOLe0teL/aurQyFhSRBiqE24VK/VHbFNA+rwXqmoAoGCCqGSM49
 AwEHoUQDQgAEN29Egbx3ji7ishuPtKHrVIl8jD5Q3536dsVb95cmd1DUzMcHXxAn
 n2oE9JKmDt/WF09pNOv7x/78dSqJQOpY1Q==";
 
-/// Go's tools label keys in more ways than one, and its servers take each key for what it is.
+/// Go's tools use several PEM labels for keys, and Go servers detect the format from the key's contents.
 #[test]
 fn a_key_may_have_any_label() {
     let issued = Ca::new("ca").issue(&["one"]);
@@ -73,7 +74,8 @@ fn a_key_may_have_any_label() {
         for end in ["\n", "\r\n"] {
             let key = format!("-----BEGIN {label}-----\n{SEC1}\n-----END {label}-----\n").replace('\n', end);
             assert!(ServerTls::from_pem(CERTIFICATE, &key).is_ok(), "{label}");
-            // In PKCS #8.
+
+            // The same labels also work for a PKCS #8 key.
             let key = issued.key.replace("PRIVATE KEY", label).replace('\n', end);
             assert!(ServerTls::from_pem(&issued.certificate, &key).is_ok(), "{label}");
         }
@@ -87,10 +89,12 @@ fn keys_are_not_shown() {
     let secret = issued.key.lines().nth(1).unwrap();
     let damaged = issued.key.replacen(&secret[..4], "!!!!", 1);
     let spoiled = issued.key.replace("-----BEGIN PRIVATE KEY-----\n", "-----BEGIN PRIVATE KEY");
+
     for key in [&damaged, &spoiled] {
         let error = server_error(&issued.certificate, key);
         assert!(!format!("{error} {error:?}").contains(&secret[8..24]), "{error:?}");
     }
+
     let (server, client) = (issued.server(), ca.client_as(&issued));
     assert!(!format!("{server:?} {client:?}").contains(&secret[8..24]));
 }

@@ -1,4 +1,4 @@
-//! Services for members of the system only.
+//! Tests `MembersOnly` services, which only members of the system may call.
 
 use gorums_core::{
     ClientTls, Code, Configuration, MembersOnly, NodeError, Server, ServerBuilder, ServerTls, System,
@@ -15,7 +15,7 @@ fn denied(error: &NodeError, why: &str) {
     assert!(status.message().contains(why), "{status}");
 }
 
-/// A server whose only service is for members 1 to 3.
+/// Starts a server whose only service is restricted to members 1 to 3.
 async fn scene(test: &Test, tls: Option<ServerTls>, client: Option<ClientTls>) -> Scene {
     let test = test.clone();
     let server = move |_| {
@@ -33,9 +33,11 @@ async fn a_certificate_has_to_name_a_member() {
     let mut scene = scene(&test, Some(ca.mutual(&["node1"])), Some(ca.client_named(&["app"]))).await;
     let why = "is for members of the system only, but the caller's certificate names none (gorums://node/<id>), \
                only: ";
+
     let client = scene.healthy().clone();
     denied(&client.rpc(&ECHO, text("x")).await.unwrap_err(), &format!("test.Test.Echo {why}app"));
-    // Nor do other kinds of calls get through.
+
+    // Other call types are rejected too.
     client.unicast(&NOTE, number(1)).await.unwrap();
     let nine = scene.configure(|builder| builder.tls(ca.client_named(&["gorums://node/9"])));
     let update = nine.streaming_call(&COUNT, number(1)).send().next().await.unwrap();
@@ -50,6 +52,7 @@ async fn a_certificate_has_to_name_a_member() {
     ] {
         assert_eq!(configuration.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap().number, 1);
     }
+
     drop((client, nine));
     scene.cluster.finish().await;
 }
@@ -62,17 +65,21 @@ async fn without_tls_members_are_believed_and_clients_refused() {
         &scene.healthy().rpc(&ECHO, text("x")).await.unwrap_err(),
         "the caller has not shown that it is one",
     );
+
     let client = scene.configure(|builder| builder.serve_callbacks(MembersOnly(Test::new(9))));
     denied(&client.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap_err(), "has not shown that it is one");
+
     let clients =
         within("client", scene.cluster.server(1).unwrap().wait_for_clients(|clients| clients.len() == 1));
     let back = clients.await.unwrap().nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
     denied(&back, "this process is in none: make it a `System`");
+
     drop(client);
     scene.cluster.finish().await;
 }
 
-/// Members reach each other's services on every way: as they dial, over the connections of others, and in process.
+/// Members can call each other's services by every path: over connections that they dialled, over connections
+/// that others dialled, and locally.
 #[tokio::test]
 async fn members_call_one_another() {
     let ca = Ca::new("ca");
@@ -88,16 +95,19 @@ async fn members_call_one_another() {
         bound.add_service(MembersOnly(test)).serve()
     };
     let systems: Vec<_> = bound.into_iter().map(serve).collect();
+
     for system in &systems {
         let peers = within("peers", system.wait_for_peers(|peers| peers.len() == 3)).await.unwrap();
         for members in [system.configuration(), &peers] {
             within("all", members.quorum_call(&ECHO, text("x")).all()).await.unwrap();
         }
     }
+
     let stranger = Configuration::builder().nodes([systems[0].address()]).tls(ca.client_named(&["app"]));
     let stranger = stranger.connect_lazy().unwrap();
     let error = within("refusal", stranger.node(1).unwrap().rpc(&ECHO, text("x"))).await.unwrap_err();
     denied(&error, "only: app");
+
     for system in systems {
         within("stop", system.stop()).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Certificates that are replaced while they are in use.
+//! Tests replacing certificates while they are in use.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use test_support::{Ca, Issued};
 use crate::common::{ECHO, OnNode, text};
 use crate::tls::scene::{Scene, failure};
 
-/// A directory of files for one test.
+/// A temporary directory for one test's files.
 struct Files(tempfile::TempDir);
 
 impl Files {
@@ -38,16 +38,20 @@ async fn new_connections_use_the_new_certificate_and_old_ones_stay() {
     files.write_identity(&old.issue(&["node1"]));
     let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
     let mut scene = Scene::with_tls(server.clone(), old.client()).await;
+
     files.write_identity(&new.issue(&["node1"]));
     let with_old = scene.configure(|builder| builder.tls(old.client()));
     with_old.node(1).unwrap().rpc(&ECHO, text("not reloaded yet")).await.unwrap();
+
     server.reload().unwrap();
     let with_new = scene.configure(|builder| builder.tls(new.client()));
     scene.undisturbed(async { with_new.wait_connected().await.unwrap() }).await;
     with_old.node(1).unwrap().rpc(&ECHO, text("the connection stays")).await.unwrap();
+
     let with_old = scene.configure(|builder| builder.tls(old.client()));
     let error = failure(with_old.node(1).unwrap()).await;
     assert!(format!("{error:#}").contains("is not from a CA that this client trusts"), "{error}");
+
     drop((with_new, with_old));
     scene.cluster.finish().await;
 }
@@ -59,11 +63,13 @@ async fn a_reload_that_fails_changes_nothing() {
     let good = ca.issue(&["node1"]);
     files.write_identity(&good);
     files.write("ca.pem", &ca.pem);
+
     let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
     let server = server.client_ca_file(files.path("ca.pem")).unwrap();
     let client = ClientTls::from_ca_file(files.path("ca.pem")).unwrap();
     let client = client.identity_files(files.path("node.pem"), files.path("node.key")).unwrap();
     let mut scene = Scene::with_tls(server.clone(), client.clone()).await;
+
     let breaks: [(&str, String); 5] = [
         ("node.pem", "-----BEGIN CERTIFICATE-----\nAAAA".into()),
         ("node.pem", ca.issue(&["node1"]).certificate),
@@ -76,13 +82,16 @@ async fn a_reload_that_fails_changes_nothing() {
         for error in [server.reload().unwrap_err(), client.reload().unwrap_err()] {
             assert!(error.to_string().contains(file), "{error}");
         }
+
         let another = scene.configure(|builder| builder.tls(client.clone()));
         another.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
+
         files.write_identity(&good);
         files.write("ca.pem", &ca.pem);
         server.reload().unwrap();
         client.reload().unwrap();
     }
+
     let other = ca.issue(&["node1"]);
     let error = server.replace_pem(&other.certificate, &good.key).unwrap_err();
     assert!(matches!(error, TlsError::KeyMismatch { .. }), "{error}");
@@ -103,6 +112,7 @@ async fn a_client_takes_new_certificates_when_it_dials_again() {
     scene.cluster.faults(1).reset();
     let error = scene.healthy().rpc(&ECHO, text("with the old certificates")).wait_for_ready(true).await;
     assert!(error.is_err());
+
     client.replace_ca_pem(&new.pem).unwrap();
     client.replace_identity_pem(&named.certificate, &named.key).unwrap();
     scene.healthy().rpc(&ECHO, text("with the new ones")).wait_for_ready(true).await.unwrap();
@@ -119,6 +129,7 @@ async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
     let server = server.client_ca_pem(&root.pem).unwrap();
     let client = root.client().identity_files(files.path("node.pem"), files.path("node.key")).unwrap();
     let mut scene = Scene::with_tls(server.clone(), client.clone()).await;
+
     let with = |change: fn(&mut CertificateParams)| root.issue_with(&names, change);
     for (issued, reason) in [
         (root.issue_expired(&names), "it expired"),
@@ -132,14 +143,17 @@ async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
         (root.issue(&["node1"]), "does not name gorums://node/1"),
     ] {
         files.write_identity(&issued);
-        // A new CA has the other files read again, too.
+        // Replacing the CA also rereads the other files.
         for result in [server.reload(), client.reload(), client.replace_ca_pem(&root.pem)] {
             let error = result.expect_err(reason).to_string();
             assert!(error.contains("node.pem") && error.contains(reason), "{reason}: {error}");
         }
+
         let another = scene.configure(|builder| builder.tls(client.clone()));
         another.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
     }
+
+    // A partially written file is rejected, wherever it is cut off.
     for (file, whole) in [("node.pem", &good.certificate), ("node.key", &good.key)] {
         files.write_identity(&good);
         for written in 0..whole.trim_end().len() {
@@ -147,6 +161,7 @@ async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
             assert!(server.reload().is_err(), "{written} bytes of {file}");
         }
     }
+
     for fit in [ca.issue(&names).followed_by(&expired_ca).followed_by(&ca), root.issue(&names)] {
         files.write_identity(&fit);
         server.reload().unwrap();
@@ -159,6 +174,7 @@ async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
 fn the_file_of_a_server_has_to_keep_one_of_its_hosts() {
     let (ca, files) = (Ca::new("ca"), Files::new());
     let issue = |names: &str| ca.issue(&names.split(' ').collect::<Vec<_>>());
+
     for (old, new, is_taken) in [
         ("a", "b", false),
         ("a gorums://node/1", "b gorums://node/1", false),
@@ -170,6 +186,7 @@ fn the_file_of_a_server_has_to_keep_one_of_its_hosts() {
     ] {
         files.write_identity(&issue(old));
         let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
+
         let issued = issue(new);
         files.write_identity(&issued);
         assert_eq!(server.reload().is_ok(), is_taken, "{old} to {new}");
@@ -184,9 +201,11 @@ fn only_a_certificate_that_works_is_protected() {
     let files = Files::new();
     files.write_identity(&expired);
     let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
+
     server.replace_client_ca_pem(&ca.pem).unwrap();
     files.write_identity(&good);
     server.reload().unwrap();
+
     files.write_identity(&expired);
     let error = server.reload().unwrap_err();
     assert!(matches!(error, TlsError::BadCertificate { .. }), "{error}");

@@ -1,4 +1,5 @@
-//! The guide's procedure for revoking a node, on every request path, for standalone and mounted servers.
+//! Tests the guide's procedure for revoking a node on every request path, with both standalone and mounted
+//! servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -85,6 +86,7 @@ impl World {
         let nodes = |last: u32| (1..=last).map(|id| (id, address(id)));
         let builder = System::builder().own(id).node_map(nodes(id.max(3))).configuration(self.dialler(id));
         let server = Server::builder().plain_grpc(true);
+
         let bound = if self.is_mounted {
             let (bound, mounted) = builder.server(server).mount().unwrap();
             let tls = ServerTlsConfig::new().identity(Identity::from_pem(own.certificate, own.key));
@@ -97,9 +99,11 @@ impl World {
             let server = server.health(&Health::new()).tls(own.server().client_ca_pem(&self.ca.pem).unwrap());
             builder.server(server).with_incoming(listener).unwrap()
         };
+
         if let Some(revoked) = revoked {
             bound.server().ban(revoked, Duration::MAX);
         }
+
         let view = if id <= 3 { View::first(nodes(3)) } else { View::default() };
         let member = Member::open(id, Members::new(bound.configuration().clone()), Memory::default(), view);
         bound
@@ -108,7 +112,7 @@ impl World {
             .serve()
     }
 
-    /// Every gorums path that node 1 or node 2 can open to the other.
+    /// Returns a configuration for every gorums path that nodes 1 and 2 can open to each other.
     fn dialled_paths(&self, first: &System, second: &System) -> Vec<Configuration> {
         let client = || self.dialler(1).node(2, address(2));
         let paths = [
@@ -123,7 +127,7 @@ impl World {
             .collect()
     }
 
-    /// A plain gRPC channel to node 2, with node 1's identity.
+    /// Returns a plain gRPC channel to node 2 that uses node 1's identity.
     fn grpc_channel(&self) -> Channel {
         let (own, network) = (self.certificate(1), self.network.clone());
         let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&self.ca.pem));
@@ -136,15 +140,18 @@ impl World {
     async fn assert_closed(&self, paths: &[Configuration], channel: &Channel) {
         let before = self.activity.0.load(SeqCst);
         sleep(MINUTE).await;
+
         for (index, path) in paths.iter().enumerate() {
             assert!(path.vote(()).all().await.is_err(), "path {index} is open");
         }
+
         let vote = tonic_client::call(channel, "/test.Replica/Vote", Request::new(vec![()])).await;
         assert_eq!(vote.unwrap_err().code(), Code::PermissionDenied);
         if !self.is_mounted {
             let check = HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await;
             assert_eq!(check.unwrap_err().code(), Code::PermissionDenied);
         }
+
         assert_eq!(self.activity.0.load(SeqCst), before, "a handler has run");
     }
 }
@@ -157,7 +164,7 @@ fn revoke_first(system: &System) {
     system.server().ban(NodeId::new(1).unwrap(), Duration::MAX);
 }
 
-/// Reads a streaming call until it ends.
+/// Starts a streaming call, and spawns a task that reads it to the end.
 fn open_stream(path: &Configuration) -> JoinHandle<usize> {
     tokio::spawn(StreamExt::count(path.tail(()).no_timeout().send()))
 }
@@ -170,6 +177,7 @@ async fn a_ban_ends_open_streams_and_closes_every_path() {
         for path in &paths {
             path.vote(()).all().await.unwrap();
         }
+
         paths.extend([first.peers().only([2]), second.peers().only([1]), second.server().clients()]);
         let mut streams: Vec<_> = paths.iter().map(open_stream).collect();
         let plain =
@@ -204,6 +212,7 @@ async fn a_node_that_is_banned_at_startup_stays_out_and_can_be_replaced() {
         members.change(Change::replace(1, 4, address(4)), MINUTE).await.unwrap();
         members.call(|nodes| nodes.vote(())).majority().await.unwrap();
         world.assert_closed(&paths, &channel).await;
+
         assert!(first.peers().node_ids().eq([first.id()]), "a member has dialled the revoked node");
         let change = Members::new(first.configuration().clone()).change(Change::leave(2), MINUTE).await;
         change.expect_err("the revoked node has changed the members");
@@ -216,9 +225,11 @@ async fn a_removed_member_keeps_its_stream_until_it_is_banned() {
         let [first, second, _third] = [1, 2, 3].map(|id| world.start(id, None));
         let stream = open_stream(&first.configuration().only([2]));
         sleep(SECOND).await;
+
         Members::new(second.configuration().clone()).change(Change::leave(1), MINUTE).await.unwrap();
         sleep(MINUTE).await;
         assert!(!stream.is_finished());
+
         revoke_first(&second);
         sleep(SECOND).await;
         assert!(stream.is_finished());

@@ -1,4 +1,4 @@
-//! A server, a client that is well, and one that is not.
+//! The test fixture: a server and a healthy client, which must keep working while other clients are rejected.
 
 use std::future::Future;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tracing::subscriber::DefaultGuard;
 use crate::common::Servers;
 use crate::common::{ECHO, OnNode, Test, text};
 
-/// In which a client has to learn that it is refused.
+/// The time limit for a client to learn that it was rejected.
 const BOUND: Duration = Duration::from_secs(2);
 /// A call of the client that is well takes no longer.
 const PROMPT: Duration = Duration::from_millis(100);
@@ -29,7 +29,7 @@ pub(crate) struct Scene {
 }
 
 impl Scene {
-    /// One server in memory, at `node1`.
+    /// Starts one in-memory server at `node1`, and connects the healthy client to it.
     pub(crate) async fn new(
         server: impl Fn(ServerBuilder) -> ServerBuilder + Send + Sync + 'static,
         healthy: impl FnOnce(ConfigurationBuilder) -> ConfigurationBuilder,
@@ -38,6 +38,7 @@ impl Scene {
         let test = Test::new(1);
         let server: Servers = Box::new(move |_| server(Server::builder().add_service(test.clone())));
         let mut cluster = Cluster::in_memory(1, server).await;
+
         let healthy = cluster.configure(healthy).unwrap();
         healthy.wait_connected().await.unwrap();
         Self { cluster, log, healthy, _capturing: capturing }
@@ -58,7 +59,7 @@ impl Scene {
         self.healthy.node(1).unwrap()
     }
 
-    /// While something goes on, the client that is well makes calls, all of which succeed at once.
+    /// Runs `work` while the healthy client keeps making calls, and asserts that they all succeed promptly.
     pub(crate) async fn undisturbed<T>(&self, what: impl Future<Output = T>) -> T {
         let node = self.healthy();
         let calls = async {
@@ -69,17 +70,20 @@ impl Scene {
                 sleep(Duration::from_millis(5)).await;
             }
         };
+
         let connections = node.stats().connections;
         let result = tokio::select! {
             result = what => result,
             () = calls => unreachable!(),
         };
+
         assert_eq!(node.stats().connections, connections, "the client that is well has lost its connection");
         result
     }
 
-    /// A client with these options fails at once as `Unavailable`, again and again, with `told` in the error and one
-    /// line with `logged` in the server's log for each attempt, while others are undisturbed.
+    /// Asserts that every call from a client with these options fails promptly as `Unavailable`, with
+    /// `reported` in the error. Each attempt must add one line containing `logged` to the server's log, and
+    /// must not disturb the healthy client.
     pub(crate) async fn refuses(
         mut self,
         options: &dyn Fn(ConfigurationBuilder) -> ConfigurationBuilder,
@@ -94,23 +98,26 @@ impl Scene {
             assert!(format!("{error:#}").contains(told), "{error}");
             assert!(!error.is_ambiguous(), "{error}");
         }
+
         refused.abort().await;
         self.undisturbed(sleep(Duration::from_secs(5))).await;
         let all = self.log.take_lines("");
         let lines = all.iter().filter(|line| line.contains(logged)).count();
         assert!(lines > 0 && lines == all.len(), "{all:#?}");
-        // A new client makes one attempt, and there is one more line.
+
+        // A new client's first call logs one line for each of its connection attempts.
         let once = self.configure(options);
         let node = once.node(1).unwrap();
         let error = self.undisturbed(failure(node)).await;
         let attempts = self.log.take_lines("refused a connection").len();
         assert!((1..=2).contains(&attempts), "{attempts} lines for {error}");
+
         drop(once);
         self.cluster.finish().await;
     }
 }
 
-/// The error of a call, in bounded time.
+/// Makes a call, asserts that it fails within [`REJECTION_LIMIT`], and returns the error.
 pub(crate) async fn failure(node: &Node) -> NodeError {
     let start = Instant::now();
     let error = node.rpc(&ECHO, text("x")).await.unwrap_err();

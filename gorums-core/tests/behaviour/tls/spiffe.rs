@@ -1,4 +1,5 @@
-//! Servers whose certificates have a URI and no hostname. The guide's tests run a whole cluster with such certificates.
+//! Tests servers whose certificates have a URI but no hostname. The guide's tests run a whole cluster with
+//! such certificates.
 
 use gorums_core::testing::Network;
 use gorums_core::{ClientTls, Configuration, NodeId, PeerCertificates, Server};
@@ -20,6 +21,7 @@ async fn check(address: &str, server: &Issued, client: &ClientTls, rejection: Op
     tokio::spawn(server.serve_with_incoming(network.listen(address)));
     let nodes = Configuration::builder().node(1, address).connector(network).tls(client.clone());
     let nodes = nodes.connect_lazy().unwrap();
+
     match (nodes.nodes()[0].rpc(&ECHO, text("x")).await.map_err(|error| format!("{error:#}")), rejection) {
         (Ok(_), None) => {}
         (Err(error), Some(reason)) if error.contains(reason) => {}
@@ -32,6 +34,7 @@ async fn skipping_the_hostname_check_is_explicit_and_requires_the_node_id() {
     let ca = Ca::new("ca");
     let (identifies, skips) = (ca.client().identify(node_id), ca.client().skip_hostname_check());
     let both = skips.clone().identify(node_id);
+
     for (client, names, rejection) in [
         (&ca.client(), &[FIRST][..], Some("`skip_hostname_check`")),
         (&identifies, &[FIRST], Some("`skip_hostname_check`")),
@@ -48,6 +51,7 @@ async fn skipping_the_hostname_check_is_explicit_and_requires_the_node_id() {
     ] {
         check("node1:1", &ca.issue(names), client, rejection).await;
     }
+
     check("-not-a-dns-name:1", &ca.issue(&[FIRST]), &both, None).await;
 }
 
@@ -57,6 +61,7 @@ async fn the_chain_and_the_dates_are_still_verified() {
     let client = ca.client().identify(node_id).skip_hostname_check();
     let below = |ca: Ca| ca.issue(&[FIRST]).followed_by(&ca);
     let client_only = vec![ExtendedKeyUsagePurpose::ClientAuth];
+
     for (server, rejection) in [
         (below(ca.intermediate(2999)), None),
         (below(ca.intermediate(2021)), Some("expired")),
@@ -74,6 +79,7 @@ async fn the_chain_and_the_dates_are_still_verified() {
     ] {
         check("node1:1", &server, &client, rejection).await;
     }
+
     client.replace_ca_pem(&other.pem).unwrap();
     check("node1:1", &other.issue(&[FIRST]), &client, None).await;
     check("node1:1", &other.issue(&["node1"]), &client, Some("to no node")).await;

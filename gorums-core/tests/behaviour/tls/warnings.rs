@@ -1,4 +1,4 @@
-//! Mistakes in renewing or revoking certificates are logged, with their fixes.
+//! Mistakes in renewing or revoking certificates are logged, along with how to fix them.
 
 use std::fs;
 use std::net::IpAddr;
@@ -25,12 +25,14 @@ fn reload_warns_while_the_certificate_in_use_has_expired() {
     let (file, expired_ca) = (directory.path().join("node.pem"), ca.intermediate(2021));
     let pem = |issued: Issued| issued.certificate + &issued.key;
     let valid = pem(ca.issue(&["node1"]));
+
     for expired in
         [ca.issue_expired(&["node1"]), expired_ca.issue(&["node1"]).followed_by(&expired_ca)].map(pem)
     {
         fs::write(&file, &expired).unwrap();
         let server = ServerTls::from_files(&file, &file).unwrap();
         let client = ca.client().identity_files(&file, &file).unwrap();
+
         for (contents, is_ok, warnings) in
             [(&*expired, true, 2), ("", false, 2), (&valid, true, 0), (&expired, false, 0)]
         {
@@ -48,6 +50,7 @@ fn a_revocation_list_in_a_ca_file_is_reported() {
     let file = directory.path().join("ca.pem");
     let load =
         || (ca.server(&["node1"]).client_ca_file(&file).unwrap(), ClientTls::from_ca_file(&file).unwrap());
+
     fs::write(&file, &ca.pem).unwrap();
     let (server, client) = load();
     assert_logged(&log, 0, &[]);
@@ -63,7 +66,8 @@ async fn banning_or_disconnecting_a_client_by_its_id_is_reported() {
     let scene = Scene::new(|server| server, |client| client.serve_callbacks(Test::new(9))).await;
     let server = scene.cluster.server(1).unwrap();
     let client = server.wait_for_clients(|clients| clients.len() == 1).await.unwrap().nodes()[0].id();
-    // A certificate may name any of these.
+
+    // These ids cause no warning, because a certificate could name either of them.
     for node in [2, u32::MAX] {
         server.ban(NodeId::new(node).unwrap(), SECOND);
     }
@@ -73,6 +77,7 @@ async fn banning_or_disconnecting_a_client_by_its_id_is_reported() {
     server.disconnect(client);
     server.ban(client, SECOND);
     assert_logged(&scene.log, 2, &[&client.to_string(), "`ctx.sender()`"]);
+
     for _ in 0..100 {
         server.disconnect(client);
     }
