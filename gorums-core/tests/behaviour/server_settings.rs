@@ -13,19 +13,19 @@ use gorums_core::Server;
 use gorums_core::testing::catalog::ServerSetting;
 
 use self::rows::Row;
-use self::scene::{Scene, Variant, Way};
+use self::scene::{Fixture, RequestPath, Variant};
 use self::work::Work;
 
 /// Observes the effect of a row's setting on one request path, and returns the text that the guide should
 /// have in that cell.
-fn observe(row: &Row, way: Way) -> &'static str {
+fn observe(row: &Row, path: RequestPath) -> &'static str {
     let has_effect = |variant| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let recorder = metrics_util::debugging::DebuggingRecorder::new();
         let _recording = metrics::set_default_local_recorder(&recorder);
         runtime.unwrap().block_on(async {
-            let scene = Scene::start(row, way, variant).await?;
-            Some(row.effect.is_seen(scene, &recorder).await)
+            let fixture = Fixture::start(row, path, variant).await?;
+            Some(row.effect.is_seen(fixture, &recorder).await)
         })
     };
 
@@ -33,21 +33,23 @@ fn observe(row: &Row, way: Way) -> &'static str {
         (Some(_), None) => "error",
         (Some(false), Some(true)) => "yes",
         (Some(false), Some(false)) => {
-            let follows =
+            let follows_configuration =
                 row.on_configuration.is_some() && has_effect(Variant::OnConfiguration) == Some(true);
-            if follows { "config" } else { "no" }
+            if follows_configuration { "config" } else { "no" }
         }
         (Some(true), Some(true)) if row.if_seen_anyway.is_some() => row.if_seen_anyway.unwrap(),
-        seen => panic!("{}, {way:?}: {:?} without and with the setting: {seen:?}", row.label, row.effect),
+        observed => {
+            panic!("{}, {path:?}: {:?} without and with the setting: {observed:?}", row.label, row.effect)
+        }
     }
 }
 
 /// Parses the table on a page of the guide, and returns each row's cells by label. Skips headings, which are
 /// rows without cells.
 fn table(page: &str) -> BTreeMap<String, Vec<String>> {
-    let text =
-        std::fs::read_to_string(format!("{}/../docs/guide/src/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    let header = format!("| | {} |", Way::ALL.map(Way::title).join(" | "));
+    let file = format!("{}/../docs/guide/src/{page}", env!("CARGO_MANIFEST_DIR"));
+    let text = std::fs::read_to_string(file).unwrap();
+    let header = format!("| | {} |", RequestPath::ALL.map(RequestPath::title).join(" | "));
     let table = text.split("\n\n").find(|block| block.starts_with(&header));
     let rows =
         table.unwrap_or_else(|| panic!("{page} has no table that starts with {header}")).lines().skip(2);
@@ -60,33 +62,33 @@ fn table(page: &str) -> BTreeMap<String, Vec<String>> {
     rows.map(row).filter(|(_, cells)| !cells.is_empty()).collect()
 }
 
-fn assert_page_is_true(page: &str, rows: &[Row]) {
-    let mut printed = table(page);
-    let mut wrong = Vec::new();
+fn assert_page_matches(page: &str, rows: &[Row]) {
+    let mut documented = table(page);
+    let mut mismatches = Vec::new();
     for row in rows {
-        let seen = Way::ALL.map(|way| observe(row, way));
-        if printed.remove(row.label).is_none_or(|cells| cells != seen) {
-            wrong.push(format!("| {} | {} |", row.label, seen.join(" | ")));
+        let observed = RequestPath::ALL.map(|path| observe(row, path));
+        if documented.remove(row.label).is_none_or(|cells| cells != observed) {
+            mismatches.push(format!("| {} | {} |", row.label, observed.join(" | ")));
         }
     }
 
-    assert!(wrong.is_empty(), "{page} lacks these rows, as they were observed:\n{}", wrong.join("\n"));
-    assert!(printed.is_empty(), "no test observes these rows of {page}: {printed:?}");
+    assert!(mismatches.is_empty(), "{page} is missing these observed rows:\n{}", mismatches.join("\n"));
+    assert!(documented.is_empty(), "no test covers these rows of {page}: {documented:?}");
 }
 
 #[test]
-fn the_table_of_settings_is_true() {
+fn guide_table_of_settings_matches_behaviour() {
     let rows: Vec<_> = ServerSetting::ALL.iter().flat_map(|setting| rows::of(*setting)).collect();
-    assert_page_is_true("symmetric.md", &rows);
+    assert_page_matches("symmetric.md", &rows);
 }
 
 #[test]
-fn the_table_of_checks_is_true() {
-    assert_page_is_true("security.md", &rows::of_checks());
+fn guide_table_of_access_checks_matches_behaviour() {
+    assert_page_matches("security.md", &rows::of_checks());
 }
 
 #[test]
-fn each_row_sets_its_setting() {
+fn each_row_applies_its_setting() {
     for setting in ServerSetting::ALL {
         for row in rows::of(*setting) {
             let server = (row.on_server)(Server::builder(), &Work::default());

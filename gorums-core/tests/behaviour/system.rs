@@ -29,7 +29,7 @@ struct Asker {
 }
 
 impl Asker {
-    fn whom(&self, ctx: &ServerContext, text: &str) -> Result<Configuration, Status> {
+    fn targets(&self, ctx: &ServerContext, text: &str) -> Result<Configuration, Status> {
         match text {
             "peers" => Ok(ctx.peers()),
             "clients" => Ok(ctx.clients()),
@@ -41,16 +41,16 @@ impl Asker {
 
 impl Asks for Asker {
     async fn ask(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status> {
-        let whom = self.whom(ctx, &request.text)?;
-        let replies = whom.quorum_call(&ECHO, text("")).send();
+        let targets = self.targets(ctx, &request.text)?;
+        let replies = targets.quorum_call(&ECHO, text("")).send();
         let answered = replies.filter(|reply| std::future::ready(reply.result.is_ok())).count().await;
         Ok(number(answered as u64))
     }
 
     async fn tell(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status> {
-        let whom = self.whom(ctx, &request.text)?;
-        whom.multicast(&NOTE, number(request.number)).all().await?;
-        Ok(number(whom.len() as u64))
+        let targets = self.targets(ctx, &request.text)?;
+        targets.multicast(&NOTE, number(request.number)).all().await?;
+        Ok(number(targets.len() as u64))
     }
 }
 

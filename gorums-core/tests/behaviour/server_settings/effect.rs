@@ -8,22 +8,22 @@ use gorums_core::{NodeId, PeerId};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use tokio::time::{Instant, sleep};
 
-use super::scene::{CLIENT_IP, Call, Caller, DIALLED_ID, Scene, Way, client};
+use super::scene::{CLIENT_IP, Call, Caller, DIALLED_ID, Fixture, RequestPath, client};
 use crate::common::{KIB, MIB, MINUTE, MS, SECOND};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
     Answered,
-    Refused,
-    /// The handler's reply has this word.
-    Knows(&'static str),
-    RefusedAfterBan,
-    /// Another client with the same identity has connected first.
-    RefusedAsSecond,
-    BurstRefused,
-    LongRequestRefused,
+    Rejected,
+    /// The handler's reply contains this word.
+    ReplyContains(&'static str),
+    RejectedAfterBan,
+    /// The caller is rejected if another client with the same identity connected first.
+    RejectedAsSecond,
+    BurstRejected,
+    LongRequestRejected,
     LongRequestDelayed,
-    LongMetadataRefused,
+    LongMetadataRejected,
     /// Two calls with these order keys do not run at the same time.
     NotConcurrent([u8; 2]),
     AbandonedHandlerDropped,
@@ -38,30 +38,30 @@ pub enum Effect {
 }
 
 impl Effect {
-    pub async fn is_seen(self, scene: Scene, recorder: &DebuggingRecorder) -> bool {
-        let caller = &scene.caller;
+    pub async fn is_seen(self, fixture: Fixture, recorder: &DebuggingRecorder) -> bool {
+        let caller = &fixture.caller;
         let with_text = |len| Call { text: "x".repeat(len), ..Call::default() };
 
         match self {
             Self::Answered => is_answered(caller).await,
-            Self::Refused => !is_answered(caller).await,
-            Self::Knows(word) => caller.call(Call::default()).await.unwrap().contains(word),
-            Self::RefusedAfterBan => is_refused_after_ban(&scene).await,
-            Self::RefusedAsSecond => {
-                let claim = (scene.way == Way::Dialled).then_some(DIALLED_ID);
-                let (first, _kept) = client(scene.network.clone(), claim);
+            Self::Rejected => !is_answered(caller).await,
+            Self::ReplyContains(word) => caller.call(Call::default()).await.unwrap().contains(word),
+            Self::RejectedAfterBan => is_rejected_after_ban(&fixture).await,
+            Self::RejectedAsSecond => {
+                let claim = (fixture.path == RequestPath::Dialled).then_some(DIALLED_ID);
+                let (first, _kept) = client(fixture.network.clone(), claim);
                 let first = Caller::Gorums(first);
-                assert!(is_answered(&first).await, "the first client is refused");
+                assert!(is_answered(&first).await, "the first client should be accepted");
                 !is_answered(caller).await
             }
-            Self::BurstRefused => join_all((0..20).map(|_| is_answered(caller))).await.contains(&false),
-            Self::LongRequestRefused => caller.call(with_text(MIB)).await.is_none(),
+            Self::BurstRejected => join_all((0..20).map(|_| is_answered(caller))).await.contains(&false),
+            Self::LongRequestRejected => caller.call(with_text(MIB)).await.is_none(),
             Self::LongRequestDelayed => {
                 let start = Instant::now();
                 caller.call(Call { timeout: MINUTE, ..with_text(MIB) }).await.unwrap();
                 start.elapsed() > SECOND
             }
-            Self::LongMetadataRefused => {
+            Self::LongMetadataRejected => {
                 assert!(is_answered(caller).await);
                 caller.call(Call { metadata_len: 4 * KIB, ..Call::default() }).await.is_none()
             }
@@ -74,31 +74,33 @@ impl Effect {
             Self::AbandonedHandlerDropped => {
                 assert_eq!(caller.call(Call { timeout: 100 * MS, ..working(SECOND) }).await, None);
                 sleep(2 * SECOND).await;
-                !scene.work.has_finished()
+                !fixture.work.has_finished()
             }
             Self::SlowHandlerOutlivesStop => {
                 let stop = async {
                     sleep(100 * MS).await;
-                    scene.system.stop().await.unwrap();
+                    fixture.system.stop().await.unwrap();
                 };
-                join(caller.call(working(3 * SECOND)), stop).await.0.is_some()
+                let (reply, ()) = join(caller.call(working(3 * SECOND)), stop).await;
+                reply.is_some()
             }
             Self::SilenceBreaksCall => {
                 let silence = async {
                     sleep(50 * MS).await;
-                    scene.faults.set_both(Traffic::Hold);
+                    fixture.faults.set_both(Traffic::Hold);
                     sleep(2 * SECOND).await;
-                    scene.faults.set_both(Traffic::Forward);
+                    fixture.faults.set_both(Traffic::Forward);
                 };
-                join(caller.call(working(3 * SECOND)), silence).await.0.is_none()
+                let (reply, ()) = join(caller.call(working(3 * SECOND)), silence).await;
+                reply.is_none()
             }
-            Self::Reconnects(pause) => reconnects(&scene, pause).await,
-            Self::StaysConnected(pause) => !reconnects(&scene, pause).await,
+            Self::Reconnects(pause) => reconnects(&fixture, pause).await,
+            Self::StaysConnected(pause) => !reconnects(&fixture, pause).await,
             Self::TravelsInDataFrames => {
                 const MARK: &str = "the request";
                 assert!(is_answered(caller).await);
                 caller.call(Call { text: MARK.into(), ..Call::default() }).await.unwrap();
-                scene.wire.has_data_frame_with(MARK)
+                fixture.wire.has_data_frame_with(MARK)
             }
             Self::Counted => {
                 assert!(is_answered(caller).await);
@@ -118,24 +120,26 @@ async fn is_answered(caller: &Caller) -> bool {
     caller.call(Call::default()).await.is_some()
 }
 
-async fn reconnects(scene: &Scene, pause: Duration) -> bool {
-    assert!(is_answered(&scene.caller).await);
-    let before = scene.wire.connections();
+async fn reconnects(fixture: &Fixture, pause: Duration) -> bool {
+    assert!(is_answered(&fixture.caller).await);
+
+    let before = fixture.wire.connections();
     sleep(pause).await;
-    assert!(is_answered(&scene.caller).await);
-    scene.wire.connections() > before
+    assert!(is_answered(&fixture.caller).await);
+
+    fixture.wire.connections() > before
 }
 
 /// Bans every identity that a caller can have, including the member's own, and returns whether the next call
 /// fails.
-async fn is_refused_after_ban(scene: &Scene) -> bool {
-    assert!(is_answered(&scene.caller).await);
+async fn is_rejected_after_ban(fixture: &Fixture) -> bool {
+    assert!(is_answered(&fixture.caller).await);
 
     let nodes = [1, DIALLED_ID].map(|id| NodeId::new(id).unwrap().into());
     for peer in nodes.into_iter().chain([PeerId::from(CLIENT_IP)]) {
-        scene.system.server().ban(peer, MINUTE);
+        fixture.system.server().ban(peer, MINUTE);
     }
     sleep(SECOND).await;
 
-    !is_answered(&scene.caller).await
+    !is_answered(&fixture.caller).await
 }

@@ -10,7 +10,7 @@ use gorums_core::{
 };
 
 use super::effect::Effect;
-use super::scene::{Way, server_key};
+use super::scene::{RequestPath, server_key};
 use super::work::{HAS_SENDER, TOKEN, WORK, Work};
 use crate::common::{KIB, MINUTE, MS, SECOND};
 
@@ -29,7 +29,7 @@ pub struct Row {
     /// such a path fails the test.
     pub if_seen_anyway: Option<&'static str>,
     /// Applies the other settings that this one depends on.
-    pub base: fn(ServerBuilder, Way) -> ServerBuilder,
+    pub base: fn(ServerBuilder, RequestPath) -> ServerBuilder,
     /// Whether clients, and the host server of a mount, use TLS. Clients present no certificate.
     pub uses_tls: bool,
     /// Whether clients claim to be a member.
@@ -67,7 +67,7 @@ impl Row {
 pub fn of(setting: ServerSetting) -> Vec<Row> {
     let mut rows = vec![main_row(setting)];
     if setting == ServerSetting::HandshakeTimeout {
-        let row = Row::new("`handshake_timeout`, for hooks", Effect::Refused, rows[0].on_server);
+        let row = Row::new("`handshake_timeout`, for hooks", Effect::Rejected, rows[0].on_server);
         rows.push(Row { base: with_slow_hook, ..row });
     }
     rows.into_iter().map(|row| Row { setting: Some(setting), ..row }).collect()
@@ -80,14 +80,14 @@ pub fn of_checks() -> Vec<Row> {
     let regardless = |label, effect| Row::new(label, effect, |server, _| server).if_seen_anyway("yes");
     let mut rows = Vec::from([Tls, OnConnect, Interceptor, Membership].map(main_row));
     rows.extend([
-        regardless("`ban`", Effect::RefusedAfterBan),
-        regardless("`ctx.sender()`", Effect::Knows(HAS_SENDER)),
-        regardless("`ctx.connection_metadata()`", Effect::Knows(TOKEN)),
+        regardless("`ban`", Effect::RejectedAfterBan),
+        regardless("`ctx.sender()`", Effect::ReplyContains(HAS_SENDER)),
+        regardless("`ctx.connection_metadata()`", Effect::ReplyContains(TOKEN)),
     ]);
     rows
 }
 
-#[expect(clippy::too_many_lines, reason = "a table")]
+#[expect(clippy::too_many_lines, reason = "a table with one entry per setting")]
 fn main_row(setting: ServerSetting) -> Row {
     use Effect::*;
     use ServerSetting as S;
@@ -111,7 +111,7 @@ fn main_row(setting: ServerSetting) -> Row {
             Row::new("`metrics` of handlers", Counted, |server, _| server.metrics("member", MINUTE))
         }
 
-        S::Tls => Row::new("`tls`", Refused, |server, _| server.tls(tls_for_any_client()))
+        S::Tls => Row::new("`tls`", Rejected, |server, _| server.tls(tls_for_any_client()))
             .or_configuration(|nodes| nodes.tls(ClientTls::pinned_anonymous(&PinnedKeys::default()))),
         S::AllowAnonymousClients => Row {
             base: |server, _| server.tls(ServerTls::pinned(&server_key(), &PinnedKeys::default())),
@@ -120,29 +120,33 @@ fn main_row(setting: ServerSetting) -> Row {
                 .if_seen_anyway("no")
         },
         S::TrustClaimedIds => Row {
-            base: |server, way| if way == Way::Mount { server } else { server.tls(tls_for_any_client()) },
+            base: |server, path| {
+                if path == RequestPath::Mount { server } else { server.tls(tls_for_any_client()) }
+            },
             uses_tls: true,
             claims_id: true,
             ..Row::new("`trust_claimed_ids`", Answered, |server, _| server.trust_claimed_ids())
                 .if_seen_anyway("no")
         },
-        S::OnConnect => Row::new("`on_connect`", Refused, |server, _| {
+        S::OnConnect => Row::new("`on_connect`", Rejected, |server, _| {
             server.on_connect(async |_| Err(Status::permission_denied("nobody")))
         }),
-        S::Interceptor => Row::new("`interceptor`", Refused, |server, _| {
+        S::Interceptor => Row::new("`interceptor`", Rejected, |server, _| {
             server.interceptor(|_: ServerCall, _: Next| async { Err(Status::permission_denied("nobody")) })
         }),
-        S::Membership => Row::new("`MembersOnly`, with `membership`", Refused, |server, work| {
+        S::Membership => Row::new("`MembersOnly`, with `membership`", Rejected, |server, work| {
             server.membership(1, [1]).unwrap().add_service(MembersOnly(work.gorums_service()))
         }),
-        S::NodeId => Row::new("`node_id`", Refused, |server, _| server.node_id(NodeId::new(7).unwrap())),
-        S::ClusterId => Row::new("`cluster_id`", Refused, |server, _| server.cluster_id(ClusterId::random())),
-
-        S::MaxMessageSize => {
-            Row::new("`max_message_size`", LongRequestRefused, |server, _| server.max_message_size(256 * KIB))
-                .or_configuration(|nodes| nodes.max_message_size(256 * KIB))
+        S::NodeId => Row::new("`node_id`", Rejected, |server, _| server.node_id(NodeId::new(7).unwrap())),
+        S::ClusterId => {
+            Row::new("`cluster_id`", Rejected, |server, _| server.cluster_id(ClusterId::random()))
         }
-        S::MaxMetadataSize => Row::new("`max_metadata_size`", LongMetadataRefused, |server, _| {
+
+        S::MaxMessageSize => Row::new("`max_message_size`", LongRequestRejected, |server, _| {
+            server.max_message_size(256 * KIB)
+        })
+        .or_configuration(|nodes| nodes.max_message_size(256 * KIB)),
+        S::MaxMetadataSize => Row::new("`max_metadata_size`", LongMetadataRejected, |server, _| {
             server.max_metadata_size(2 * KIB)
         }),
         S::MaxConcurrentRequests => {
@@ -166,26 +170,26 @@ fn main_row(setting: ServerSetting) -> Row {
                 .or_configuration(|nodes| nodes.drain_timeout(5 * SECOND))
         }
 
-        S::RequestsPerSecond => Row::new("`peer_limits`: requests", BurstRefused, |server, _| {
+        S::RequestsPerSecond => Row::new("`peer_limits`: requests", BurstRejected, |server, _| {
             server.peer_limits(PeerLimits::new().requests_per_second(5))
         }),
         S::BytesPerSecond => Row::new("`peer_limits`: bytes", LongRequestDelayed, |server, _| {
             server.peer_limits(PeerLimits::new().bytes_per_second(128 << 10))
         }),
-        S::PeerConnections => Row::new("`peer_limits`: connections", RefusedAsSecond, |server, _| {
+        S::PeerConnections => Row::new("`peer_limits`: connections", RejectedAsSecond, |server, _| {
             server.peer_limits(PeerLimits::new().connections(1))
         }),
         S::MaxPeerMemory => {
-            Row::new("`max_peer_memory`", LongRequestRefused, |server, _| server.max_peer_memory(512 * KIB))
+            Row::new("`max_peer_memory`", LongRequestRejected, |server, _| server.max_peer_memory(512 * KIB))
         }
 
         S::MaxConnections => {
-            Row::new("`max_connections`", RefusedAsSecond, |server, _| server.max_connections(1))
+            Row::new("`max_connections`", RejectedAsSecond, |server, _| server.max_connections(1))
         }
         S::MaxStreams => Row::new("`max_streams`", NotConcurrent([0, 1]), |server, _| server.max_streams(1)),
         S::HandshakeTimeout => Row {
             delay: Some(200 * MS),
-            ..Row::new("`handshake_timeout`, for handshakes", Refused, |server, _| {
+            ..Row::new("`handshake_timeout`, for handshakes", Rejected, |server, _| {
                 server.handshake_timeout(100 * MS)
             })
         },
@@ -207,7 +211,7 @@ fn tls_for_any_client() -> ServerTls {
     ServerTls::from_rustls(server_key().server_config(), |_| None)
 }
 
-fn with_slow_hook(server: ServerBuilder, _: Way) -> ServerBuilder {
+fn with_slow_hook(server: ServerBuilder, _: RequestPath) -> ServerBuilder {
     server.on_connect(async |_| {
         tokio::time::sleep(SECOND).await;
         Ok(())

@@ -37,25 +37,25 @@ const CLAIMED_ID: u32 = 3;
 pub const CLIENT_IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum RequestPath {
     Client,
     Mount,
     PlainGrpc,
     Hosted,
     Dialled,
-    OwnNode,
-    OwnPeer,
+    LocalNode,
+    LocalPeer,
 }
 
-impl Way {
+impl RequestPath {
     pub const ALL: [Self; 7] = [
         Self::Client,
         Self::Mount,
         Self::PlainGrpc,
         Self::Hosted,
         Self::Dialled,
-        Self::OwnNode,
-        Self::OwnPeer,
+        Self::LocalNode,
+        Self::LocalPeer,
     ];
 
     /// Returns the title of this path's column in the guide.
@@ -66,8 +66,8 @@ impl Way {
             Self::PlainGrpc => "plain gRPC",
             Self::Hosted => "tonic service",
             Self::Dialled => "dialled",
-            Self::OwnNode => "local node",
-            Self::OwnPeer => "local peer",
+            Self::LocalNode => "local node",
+            Self::LocalPeer => "local peer",
         }
     }
 }
@@ -80,8 +80,8 @@ pub enum Variant {
     OnConfiguration,
 }
 
-pub struct Scene {
-    pub way: Way,
+pub struct Fixture {
+    pub path: RequestPath,
     pub system: System,
     pub caller: Caller,
     pub work: Work,
@@ -98,7 +98,7 @@ pub enum Caller {
     Gorums(Node),
     Grpc {
         channel: Channel,
-        path: &'static str,
+        method: &'static str,
         metadata: MetadataMap,
     },
     /// There is no caller, because the member did not connect to the node that should call it back.
@@ -121,10 +121,11 @@ impl Default for Call {
     }
 }
 
-impl Scene {
-    /// `None` if the builder refuses the setting.
-    pub async fn start(row: &Row, way: Way, variant: Variant) -> Option<Self> {
-        let (network, work) = (Network::new(), Work::default());
+impl Fixture {
+    /// Starts the member and its caller. Returns `None` if the builder rejects the setting.
+    pub async fn start(row: &Row, path: RequestPath, variant: Variant) -> Option<Self> {
+        let network = Network::new();
+        let work = Work::default();
         let listener = network.listen(MEMBER);
         let faults = listener.faults();
         row.delay.inspect(|delay| faults.set_both(Traffic::Delay(*delay)));
@@ -139,8 +140,9 @@ impl Scene {
         if row.claims_id {
             member = member.node(CLAIMED_ID, "absent:1");
         }
-        let member = member.server(server(row, way, variant, &work));
-        let bound = if way == Way::Mount {
+        let member = member.server(server(row, path, variant, &work));
+
+        let bound = if path == RequestPath::Mount {
             mount(member, listener, row)?
         } else {
             let with_address =
@@ -149,36 +151,40 @@ impl Scene {
         };
         let system = bound.serve();
 
-        let wire = if way == Way::Dialled { member_wire } else { Wire::new(network.clone(), row.uses_tls) };
+        let wire =
+            if path == RequestPath::Dialled { member_wire } else { Wire::new(network.clone(), row.uses_tls) };
         let claim = row.claims_id.then_some(CLAIMED_ID);
-        let (caller, kept): (Caller, Box<dyn Any>) = match way {
-            Way::Client | Way::Mount => {
+        let (caller, kept): (Caller, Box<dyn Any>) = match path {
+            RequestPath::Client | RequestPath::Mount => {
                 let (node, kept) = client(wire.clone(), claim);
                 (Caller::Gorums(node), kept)
             }
-            Way::PlainGrpc => (Caller::grpc(wire.clone(), "/test.Test/Work", claim), Box::new(())),
-            Way::Hosted => (Caller::grpc(wire.clone(), "/test.Hosted/Work", claim), Box::new(())),
-            Way::Dialled => {
+            RequestPath::PlainGrpc => (Caller::grpc(wire.clone(), "/test.Test/Work", claim), Box::new(())),
+            RequestPath::Hosted => (Caller::grpc(wire.clone(), "/test.Hosted/Work", claim), Box::new(())),
+            RequestPath::Dialled => {
                 let server = Server::builder().membership(DIALLED_ID, [1, DIALLED_ID]).unwrap();
                 let server = spawn_at(server.cluster_id(callers_cluster()), &network, DIALLED);
                 let nodes = system.configuration().extend([(DIALLED_ID, DIALLED)]).unwrap();
                 let _ = nodes.only([DIALLED_ID]).wait_connected().await;
-                (server.peers().node(1).cloned().map_or(Caller::Absent, Caller::Gorums), Box::new(nodes))
+                let caller = server.peers().node(1).cloned().map_or(Caller::Absent, Caller::Gorums);
+                (caller, Box::new(nodes))
             }
-            Way::OwnNode => (Caller::Gorums(system.configuration().node(1).unwrap().clone()), Box::new(())),
-            Way::OwnPeer => {
+            RequestPath::LocalNode => {
+                (Caller::Gorums(system.configuration().node(1).unwrap().clone()), Box::new(()))
+            }
+            RequestPath::LocalPeer => {
                 let peers = system.wait_for_peers(|peers| peers.contains(1)).await.unwrap();
                 (Caller::Gorums(peers.node(1).unwrap().clone()), Box::new(()))
             }
         };
 
         sleep(Duration::from_millis(1)).await;
-        Some(Self { way, system, caller, work, wire, faults, network, _kept: kept })
+        Some(Self { path, system, caller, work, wire, faults, network, _kept: kept })
     }
 }
 
-fn server(row: &Row, way: Way, variant: Variant, work: &Work) -> ServerBuilder {
-    let mut server = (row.base)(Server::builder(), way);
+fn server(row: &Row, path: RequestPath, variant: Variant, work: &Work) -> ServerBuilder {
+    let mut server = (row.base)(Server::builder(), path);
     if variant == Variant::OnServer {
         server = (row.on_server)(server, work);
     }
@@ -189,10 +195,10 @@ fn server(row: &Row, way: Way, variant: Variant, work: &Work) -> ServerBuilder {
     if lacks(ServerSetting::Services) {
         server = server.add_service(work.gorums_service());
     }
-    if way == Way::PlainGrpc && lacks(ServerSetting::PlainGrpc) {
+    if path == RequestPath::PlainGrpc && lacks(ServerSetting::PlainGrpc) {
         server = server.plain_grpc(true);
     }
-    if way == Way::Hosted && lacks(ServerSetting::GrpcServices) {
+    if path == RequestPath::Hosted && lacks(ServerSetting::GrpcServices) {
         server = server.add_grpc_service(work.clone());
     }
 
@@ -235,7 +241,7 @@ pub fn client(connector: impl Connector, claim: Option<u32>) -> (Node, Box<dyn A
 }
 
 impl Caller {
-    fn grpc(wire: Wire, path: &'static str, claim: Option<u32>) -> Self {
+    fn grpc(wire: Wire, method: &'static str, claim: Option<u32>) -> Self {
         let connector = tower::service_fn(move |_| {
             let connecting = wire.connect(MEMBER.into());
             async { connecting.await.map(TokioIo::new) }
@@ -246,7 +252,7 @@ impl Caller {
         if let Some(id) = claim {
             metadata.insert(gorums_core::wire::NODE_ID, id.into());
         }
-        Self::Grpc { channel, path, metadata }
+        Self::Grpc { channel, method, metadata }
     }
 
     /// Makes the call, and returns the text of the reply, or `None` if the call fails.
@@ -257,7 +263,7 @@ impl Caller {
                 let options = CallOptions::new().metadata(token(call.metadata_len)).timeout(call.timeout);
                 node.rpc(&WORK, request).options(options.order_key(call.order_key)).await.ok()?
             }
-            Self::Grpc { channel, path, metadata } => {
+            Self::Grpc { channel, method, metadata } => {
                 let mut request = tonic::Request::new(request);
                 *request.metadata_mut() = metadata.clone();
                 request.metadata_mut().insert(TOKEN, "x".repeat(call.metadata_len).parse().unwrap());
@@ -266,7 +272,7 @@ impl Caller {
                 let calling = async {
                     client.ready().await.ok()?;
                     client
-                        .unary(request, path.parse().unwrap(), ProstCodec::<Text, Text>::default())
+                        .unary(request, method.parse().unwrap(), ProstCodec::<Text, Text>::default())
                         .await
                         .ok()
                 };

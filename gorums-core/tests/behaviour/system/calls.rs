@@ -76,14 +76,14 @@ async fn handlers_call_peers_members_and_clients() {
         within("clients", member.system.wait_for_clients(|clients| clients.len() == 2)).await.unwrap();
     }
 
-    for (whom, count) in [("peers", 3), ("members", 3), ("clients", 2)] {
-        let replies: Vec<_> = client.ask(text(whom)).send().collect().await;
+    for (targets, count) in [("peers", 3), ("members", 3), ("clients", 2)] {
+        let replies: Vec<_> = client.ask(text(targets)).send().collect().await;
         for reply in replies {
-            assert_eq!(reply.result.unwrap().number, count, "{whom}");
+            assert_eq!(reply.result.unwrap().number, count, "{targets}");
         }
 
-        let told = Text { text: whom.into(), number: 1000 + count };
-        client.tell(told).all().await.unwrap();
+        let request = Text { text: targets.into(), number: 1000 + count };
+        client.tell(request).all().await.unwrap();
     }
 
     // All three members have multicast to both clients. Requests are handled in order, so once this call
@@ -92,8 +92,8 @@ async fn handlers_call_peers_members_and_clients() {
         member.system.clients().quorum_call(&ECHO, text("x")).all().await.unwrap();
     }
     for test in &tests {
-        let told = test.seen.numbers.lock().unwrap().iter().filter(|&&number| number == 1002).count();
-        assert_eq!(told, 3);
+        let received = test.seen.numbers.lock().unwrap().iter().filter(|&&number| number == 1002).count();
+        assert_eq!(received, 3);
     }
 
     stop(members).await;
@@ -106,18 +106,18 @@ async fn nested_calls_to_all_never_deadlock() {
     let members = cluster(3).await;
     let client = client_of(&members);
     let limit = Duration::from_secs(if std::env::var_os("GORUMS_SOAK").is_some() { 60 } else { 3 });
-    let ends = std::time::Instant::now() + limit;
+    let deadline = std::time::Instant::now() + limit;
 
     let callers = (0..64).map(|caller| {
         let client = client.clone();
         spawn(async move {
             let mut calls = 0_u64;
-            while std::time::Instant::now() < ends {
-                let whom = if (caller + calls).is_multiple_of(2) { "peers" } else { "members" };
-                let replies: Vec<_> = client.ask(text(whom)).send().collect().await;
+            while std::time::Instant::now() < deadline {
+                let targets = if (caller + calls).is_multiple_of(2) { "peers" } else { "members" };
+                let replies: Vec<_> = client.ask(text(targets)).send().collect().await;
                 assert_eq!(replies.len(), 3);
                 for reply in replies {
-                    assert_eq!(reply.result.unwrap().number, 3, "incomplete");
+                    assert_eq!(reply.result.unwrap().number, 3, "every member should answer the nested call");
                 }
                 calls += 1;
             }
@@ -142,7 +142,7 @@ async fn nested_calls_to_all_never_deadlock() {
 }
 
 #[tokio::test]
-async fn unknown_methods_are_refused_on_every_way() {
+async fn unknown_method_is_unimplemented_over_either_configuration() {
     let members = cluster(2).await;
 
     for configuration in [members[0].system.configuration().clone(), members[0].system.peers()] {
@@ -159,7 +159,7 @@ async fn unknown_methods_are_refused_on_every_way() {
 /// A slow local handler does not keep the other nodes from forming a quorum, and calls to the local node stay
 /// in order.
 #[tokio::test]
-async fn a_slow_local_handler_delays_only_itself() {
+async fn slow_local_handler_does_not_delay_quorum() {
     let members = cluster(3).await;
     let system = &members[0].system;
     for configuration in [system.configuration().clone(), system.peers()] {

@@ -18,25 +18,25 @@ async fn can_be_bound(address: SocketAddr) -> bool {
 
 /// Corresponds to Go's `TestWaitForConfig`.
 #[tokio::test]
-async fn waiting_for_peers_ends_with_the_system() {
+async fn wait_for_peers_returns_when_system_stops() {
     let mut members: Vec<_> = System::local_cluster(3).await.unwrap().into_iter().map(Some).collect();
     let first = serve(members[0].take().unwrap());
     let server = first.system.server().clone();
-    assert_eq!(
-        within("itself", first.system.wait_for_peers(|peers| peers.len() == 1)).await.unwrap().len(),
-        1
-    );
+    let initial =
+        within("the local peer", first.system.wait_for_peers(|peers| peers.len() == 1)).await.unwrap();
+    assert_eq!(initial.len(), 1);
+    drop(initial);
 
     let mut changes = first.system.peer_changes();
     let waiting = spawn(async move { server.wait_for_peers(|peers| peers.len() == 3).await });
     let second = serve(members[1].take().unwrap());
-    within("the second", first.system.wait_for_peers(|peers| peers.contains(2))).await.unwrap();
+    within("the second member", first.system.wait_for_peers(|peers| peers.contains(2))).await.unwrap();
     assert!(!waiting.is_finished());
 
     within("stop", second.system.stop()).await.unwrap();
     within("its end", first.system.wait_for_peers(|peers| !peers.contains(2))).await.unwrap();
     within("stop", first.system.stop()).await.unwrap();
-    assert!(waiting.await.unwrap().is_none(), "stopped");
+    assert!(waiting.await.unwrap().is_none(), "the wait should end when the system stops");
 
     let mut last = None;
     while let Some(Some(peers)) = futures_util::FutureExt::now_or_never(changes.next()) {
@@ -47,7 +47,7 @@ async fn waiting_for_peers_ends_with_the_system() {
 
 /// Corresponds to Go's `TestSystemStopClosesRegisteredServices` and `TestSystemStopReturnsCloserError`.
 #[tokio::test]
-async fn stopping_closes_what_belongs_to_the_system() {
+async fn stop_runs_hooks_in_order_and_releases_resources() {
     let order = Arc::<Mutex<Vec<u32>>>::default();
     let note = |number| {
         let order = order.clone();
@@ -81,7 +81,10 @@ async fn stopping_closes_what_belongs_to_the_system() {
 
     assert_eq!(format!("{error:#}"), "the system did not stop cleanly: the disk is full");
     assert_eq!(*order.lock().unwrap(), [1, 2, 3]);
-    assert!(alive.upgrade().is_none(), "the service holds the configuration of its own system, and is gone");
+    assert!(
+        alive.upgrade().is_none(),
+        "the service should be dropped even though it holds the system's configuration"
+    );
     assert!(can_be_bound(address).await);
 }
 
@@ -92,8 +95,8 @@ async fn members_that_never_served_release_their_listeners() {
     let systems = System::local_cluster(3).await.unwrap();
     let addresses: Vec<_> = systems.iter().map(|system| system.local_addr().unwrap()).collect();
     for (index, system) in systems.into_iter().enumerate() {
-        let own = system.configuration().node(system.id()).unwrap().clone();
-        let waits = own.rpc(&ECHO, text("x")).send();
+        let local = system.configuration().node(system.id()).unwrap().clone();
+        let call = local.rpc(&ECHO, text("x")).send();
         assert!(!can_be_bound(addresses[index]).await);
 
         if index == 0 {
@@ -102,13 +105,13 @@ async fn members_that_never_served_release_their_listeners() {
             within("stop", system.stop()).await.unwrap();
         }
 
-        assert!(within("the call", waits).await.is_err());
+        assert!(within("the call", call).await.is_err());
         assert!(can_be_bound(addresses[index]).await);
     }
 }
 
 #[tokio::test]
-async fn dropping_a_system_ends_it() {
+async fn dropping_system_shuts_it_down() {
     let mut members = cluster(2).await;
     let Member { system, alive, .. } = members.remove(0);
     let address = system.local_addr().unwrap();
@@ -136,26 +139,26 @@ async fn dropping_a_system_ends_it() {
 
 /// Both local and remote calls wait for a member that has not started serving yet.
 #[tokio::test]
-async fn calls_wait_until_a_member_serves() {
+async fn calls_wait_until_member_starts_serving() {
     let mut systems = System::local_cluster(2).await.unwrap().into_iter();
     let first = serve(systems.next().unwrap());
     let second = systems.next().unwrap();
 
-    let own = second.configuration().node(2).unwrap().rpc(&ECHO, text("x")).send();
+    let local = second.configuration().node(2).unwrap().rpc(&ECHO, text("x")).send();
     let from_first = first.system.configuration().node(2).unwrap().rpc(&ECHO, text("x")).send();
     tokio::task::yield_now().await;
 
     let second = serve(second);
 
-    assert_eq!(within("own", own).await.unwrap().number, 2);
-    assert_eq!(within("from first", from_first).await.unwrap().number, 2);
+    assert_eq!(within("the local call", local).await.unwrap().number, 2);
+    assert_eq!(within("the remote call", from_first).await.unwrap().number, 2);
     stop(vec![first, second]).await;
 }
 
 /// When an unreachable member connects to this one, it is redialled immediately, even though the back-off
 /// would last for days.
 #[tokio::test]
-async fn a_member_that_connects_is_dialled_at_once() {
+async fn member_that_connects_is_redialled_immediately() {
     let long = Backoff { initial: Duration::from_secs(1_000_000), max: Duration::from_secs(1_000_000) };
     let mut listeners = Vec::new();
     for _ in 0..2 {
@@ -184,18 +187,22 @@ async fn a_member_that_connects_is_dialled_at_once() {
 
 /// Both systems and servers accept a listener from either Tokio or the standard library.
 #[tokio::test]
-async fn listeners_are_taken_as_they_are() {
+async fn accepts_std_and_tokio_listeners() {
     const ANY: &str = "127.0.0.1:0";
 
-    let (own, other) = (std::net::TcpListener::bind(ANY).unwrap(), TcpListener::bind(ANY).await.unwrap());
-    let addresses = [own.local_addr().unwrap(), other.local_addr().unwrap()];
+    let std_listener = std::net::TcpListener::bind(ANY).unwrap();
+    let tokio_listener = TcpListener::bind(ANY).await.unwrap();
+    let addresses = [std_listener.local_addr().unwrap(), tokio_listener.local_addr().unwrap()];
     let member = |id: u32| System::builder().nodes(addresses).own(id);
-    let members =
-        [member(1).with_listener(own).unwrap(), member(2).with_listener(other).unwrap()].map(serve).into();
+    let bound =
+        [member(1).with_listener(std_listener).unwrap(), member(2).with_listener(tokio_listener).unwrap()];
+    let members = bound.map(serve).into();
 
-    let (own, other) = (std::net::TcpListener::bind(ANY).unwrap(), TcpListener::bind(ANY).await.unwrap());
+    let std_listener = std::net::TcpListener::bind(ANY).unwrap();
+    let tokio_listener = TcpListener::bind(ANY).await.unwrap();
     let server = |id| Server::builder().add_service(Test::new(id));
-    let servers = [server(3).with_listener(own).unwrap(), server(4).with_listener(other).unwrap()];
+    let servers =
+        [server(3).with_listener(std_listener).unwrap(), server(4).with_listener(tokio_listener).unwrap()];
     let addresses = addresses.into_iter().chain(servers.each_ref().map(BoundServer::local_addr));
     let all = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
 
@@ -204,17 +211,15 @@ async fn listeners_are_taken_as_they_are() {
     }
 
     for node in &all {
-        assert_eq!(
-            within("a call", node.rpc(&ECHO, text("x"))).await.unwrap().number,
-            u64::from(node.id().get())
-        );
+        let reply = within("a call", node.rpc(&ECHO, text("x"))).await.unwrap();
+        assert_eq!(reply.number, u64::from(node.id().get()));
     }
 
     stop(members).await;
 }
 
 #[test]
-fn a_listener_needs_a_runtime() {
+fn with_listener_fails_outside_runtime() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let error = format!("{:#}", Server::builder().with_listener(listener).unwrap_err());
     assert!(error.starts_with("cannot listen on the given listener: there is no reactor running"), "{error}");
@@ -223,7 +228,7 @@ fn a_listener_needs_a_runtime() {
 /// The other members call back over the connections that the restarted member opens, and can reach all of its
 /// services that way.
 #[tokio::test]
-async fn a_member_that_returns_takes_its_place() {
+async fn restarted_member_rejoins_its_peers() {
     let mut members = cluster(3).await;
 
     let gone = members.remove(2);
@@ -238,7 +243,9 @@ async fn a_member_that_returns_takes_its_place() {
     let back = serve(bound);
 
     for member in &members {
-        let peers = within("return", member.system.wait_for_peers(|peers| peers.len() == 3)).await.unwrap();
+        let peers = within("the restarted member", member.system.wait_for_peers(|peers| peers.len() == 3))
+            .await
+            .unwrap();
         let reply = peers.node(3).unwrap().rpc(&ECHO, text("x")).await.unwrap();
         assert_eq!(reply.number, 3);
         let replies: Vec<_> = peers.ask(text("members")).send().collect().await;
@@ -250,11 +257,12 @@ async fn a_member_that_returns_takes_its_place() {
 }
 
 #[tokio::test]
-async fn mistakes_are_named() {
-    let of = |builder: gorums_core::SystemBuilder| async { builder.bind().await.unwrap_err() };
+async fn bind_reports_configuration_errors() {
+    let bind_error = |builder: gorums_core::SystemBuilder| async { builder.bind().await.unwrap_err() };
     let nodes = || System::builder().nodes(["127.0.0.1:4001", "127.0.0.1:4002"]);
-    assert!(matches!(of(nodes()).await, SystemError::NoOwnId));
-    let error = of(nodes().own(3)).await;
+    assert!(matches!(bind_error(nodes()).await, SystemError::NoOwnId));
+
+    let error = bind_error(nodes().own(3)).await;
     assert_eq!(
         error.to_string(),
         "own id 3 is not among the nodes [1, 2]: add this member's own address to them"
@@ -262,26 +270,29 @@ async fn mistakes_are_named() {
 
     let twice = Configuration::builder().nodes(["127.0.0.1:4003"]);
     let free = || nodes().own(1).listen("127.0.0.1:0");
-    assert!(matches!(of(free().configuration(twice)).await, SystemError::NodesTwice));
-    let error = of(free().node(2, "127.0.0.1:4004")).await;
+    assert!(matches!(bind_error(free().configuration(twice)).await, SystemError::NodesTwice));
+
+    let error = bind_error(free().node(2, "127.0.0.1:4004")).await;
     assert!(matches!(error, SystemError::Config(ConfigError::DuplicateId { .. })), "{error}");
 
     let error =
-        of(System::builder().node(1 << 20, "127.0.0.1:4001").own(1 << 20).listen("127.0.0.1:0")).await;
+        bind_error(System::builder().node(1 << 20, "127.0.0.1:4001").own(1 << 20).listen("127.0.0.1:0"))
+            .await;
     assert!(error.to_string().contains("from 1 to 1048575"), "{error}");
 
-    let error = of(nodes().own(1).listen("256.0.0.1:1")).await;
+    let error = bind_error(nodes().own(1).listen("256.0.0.1:1")).await;
     assert!(error.to_string().contains("256.0.0.1:1"), "{error}");
 }
 
 /// Work that a handler has detached runs to completion, whichever path its request took.
 #[tokio::test]
 async fn stopping_waits_for_detached_work() {
-    for way in ["itself", "as a peer", "over the network"] {
+    for path in ["itself", "as a peer", "over the network"] {
         let mut members = cluster(2).await;
-        let (other, member) = (members.pop().unwrap(), members.pop().unwrap());
+        let other = members.pop().unwrap();
+        let member = members.pop().unwrap();
         let id = member.system.id();
-        let caller = match way {
+        let caller = match path {
             "itself" => member.system.configuration().clone(),
             "as a peer" => member.system.peers(),
             _ => other.system.peers(),
@@ -291,7 +302,7 @@ async fn stopping_waits_for_detached_work() {
         drop(caller);
         within("stop", member.system.stop()).await.unwrap();
 
-        assert!(member.test.seen.detached.load(SeqCst), "{way}");
+        assert!(member.test.seen.detached.load(SeqCst), "{path}");
         stop(vec![other]).await;
     }
 }

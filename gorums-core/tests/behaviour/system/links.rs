@@ -40,15 +40,14 @@ async fn cluster(size: u32) -> (Cluster, Vec<Test>) {
 async fn reached(clients: &Configuration) -> Vec<String> {
     let mut reached = Vec::new();
     for node in clients {
-        reached.push(
-            node.rpc(&REACH, text("")).await.map_or_else(|error| error.to_string(), |reply| reply.text),
-        );
+        let result = node.rpc(&REACH, text("")).await;
+        reached.push(result.map_or_else(|error| error.to_string(), |reply| reply.text));
     }
     reached
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_between_two_members_leave_the_others_alone() {
+async fn fault_between_two_members_does_not_affect_others() {
     let (mut cluster, _) = cluster(3).await;
     let client = cluster.configuration();
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
@@ -73,17 +72,17 @@ async fn faults_between_two_members_leave_the_others_alone() {
 
 /// Only traffic from the first member to the second is held, regardless of which side opened the connection.
 #[tokio::test(start_paused = true)]
-async fn a_fault_may_have_one_direction() {
+async fn fault_can_affect_one_direction_only() {
     let (cluster, tests) = cluster(2).await;
     for id in [1, 2] {
         cluster.system(id).wait_for_peers(|peers| peers.len() == 2).await.unwrap();
     }
 
     cluster.between(1, 2).set(Direction::ToServer, Traffic::Hold);
-    let tell = async |from: u32, to: u32, note| {
+    let send_notes = async |from: u32, to: u32, note| {
         let system = cluster.system(from);
-        for (way, note) in [(system.configuration(), note), (&system.peers(), note + 1)] {
-            way.node(to).unwrap().unicast(&NOTE, number(note)).await.unwrap();
+        for (nodes, note) in [(system.configuration(), note), (&system.peers(), note + 1)] {
+            nodes.node(to).unwrap().unicast(&NOTE, number(note)).await.unwrap();
         }
         sleep(MS).await;
         let mut seen = tests[to as usize - 1].seen.numbers.lock().unwrap().clone();
@@ -91,10 +90,10 @@ async fn a_fault_may_have_one_direction() {
         seen
     };
 
-    assert_eq!(tell(2, 1, 10).await, [10, 11]);
-    assert!(tell(1, 2, 20).await.is_empty());
+    assert_eq!(send_notes(2, 1, 10).await, [10, 11]);
+    assert!(send_notes(1, 2, 20).await.is_empty());
     cluster.between(2, 1).set(Direction::ToClient, Traffic::Forward);
-    assert_eq!(tell(1, 2, 30).await, [20, 21, 30, 31]);
+    assert_eq!(send_notes(1, 2, 30).await, [20, 21, 30, 31]);
 
     cluster.between(1, 2).set(Direction::ToServer, Traffic::Delay(40 * MS));
     for (id, other) in [(1, 2), (2, 1)] {
@@ -106,7 +105,7 @@ async fn a_fault_may_have_one_direction() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_restarts_is_made_anew() {
+async fn killed_member_is_recreated_on_restart() {
     let (mut cluster, tests) = cluster(3).await;
     let client = cluster.configuration();
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
@@ -131,7 +130,7 @@ async fn a_member_that_restarts_is_made_anew() {
 }
 
 /// Breaks and restores links between members, and returns a timestamped log of the resulting events.
-async fn course() -> Vec<(Duration, String)> {
+async fn event_log() -> Vec<(Duration, String)> {
     let log = Arc::new(Mutex::new(Vec::new()));
     let start = Instant::now();
     let options = |_: NodeId, builder: SystemBuilder| {
@@ -140,9 +139,10 @@ async fn course() -> Vec<(Duration, String)> {
         builder.server(server).configuration(configuration)
     };
 
-    let seen = log.clone();
+    let shared_log = log.clone();
     let services = move |member: BoundSystem| {
-        let (id, seen) = (member.id(), seen.clone());
+        let id = member.id();
+        let log = shared_log.clone();
         let changes = member.configuration().iter().map(|node| {
             let other = node.id();
             node.states().map(move |state| format!("{id} finds {other} {state:?}"))
@@ -150,7 +150,7 @@ async fn course() -> Vec<(Duration, String)> {
         let mut changes = futures_util::stream::select_all(changes);
         spawn(async move {
             while let Some(change) = changes.next().await {
-                seen.lock().unwrap().push((start.elapsed(), change));
+                log.lock().unwrap().push((start.elapsed(), change));
             }
         });
         let reach = reach_service(member.configuration().clone());
@@ -161,7 +161,8 @@ async fn course() -> Vec<(Duration, String)> {
     let client = cluster.configuration();
 
     for round in 0..12_u32 {
-        let (one, other) = (round % 4 + 1, (round + 1 + round / 4) % 4 + 1);
+        let one = round % 4 + 1;
+        let other = (round + 1 + round / 4) % 4 + 1;
         cluster.between(one, other).set_both(Traffic::Drop);
         sleep(1_000 * MS).await;
         let reached = reached(&client).await.join(" ");
@@ -177,10 +178,10 @@ async fn course() -> Vec<(Duration, String)> {
 }
 
 #[test]
-fn a_test_takes_the_same_course_each_time() {
+fn in_memory_cluster_is_deterministic() {
     let run = || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_time().start_paused(true).build().unwrap().block_on(course())
+        runtime.enable_time().start_paused(true).build().unwrap().block_on(event_log())
     };
 
     let first = run();

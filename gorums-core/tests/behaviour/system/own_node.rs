@@ -19,7 +19,7 @@ fn token(text: &str) -> MetadataMap {
     metadata
 }
 
-fn own_node(tokens: watch::Receiver<MetadataMap>) -> Node {
+fn local_node(tokens: watch::Receiver<MetadataMap>) -> Node {
     let service = answering(&TOKENS, (), async |_, ctx, seconds| {
         let read = || ctx.connection_metadata().get("token").unwrap().to_str().unwrap();
         let before = read();
@@ -33,9 +33,9 @@ fn own_node(tokens: watch::Receiver<MetadataMap>) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_call_has_the_renewed_token_on_every_order_key() {
+async fn next_call_uses_renewed_token_on_every_order_key() {
     let (renew, tokens) = watch::channel(token("0"));
-    let node = own_node(tokens);
+    let node = local_node(tokens);
 
     for round in 0..4 {
         // Each round also opens a channel for a new order key.
@@ -47,9 +47,9 @@ async fn the_next_call_has_the_renewed_token_on_every_order_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_running_handler_keeps_the_token_that_it_has_seen() {
+async fn running_handler_keeps_its_original_token() {
     let (renew, tokens) = watch::channel(token("old"));
-    let node = own_node(tokens);
+    let node = local_node(tokens);
     let running = node.rpc(&TOKENS, 2).send();
     sleep(SECOND).await;
 
@@ -60,9 +60,9 @@ async fn a_running_handler_keeps_the_token_that_it_has_seen() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_token_stays_when_its_source_has_ended() {
+async fn last_token_is_kept_after_sender_is_dropped() {
     let (renew, tokens) = watch::channel(token("old"));
-    let node = own_node(tokens);
+    let node = local_node(tokens);
     assert_eq!(node.rpc(&TOKENS, 0).await.unwrap(), "old old");
 
     renew.send(token("last")).unwrap();
@@ -76,7 +76,7 @@ async fn the_last_token_stays_when_its_source_has_ended() {
 /// The warning is logged only once per process, so no other test in this binary may trigger it.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_name_that_resolves_to_loopback_is_warned_of_once() {
+async fn warns_once_about_name_that_resolves_to_loopback() {
     // Rust treats this as a host name, but the resolver turns it into 127.0.0.1 without a DNS query.
     const NAME: &str = "127.1:0";
     let (log, _guard) = Log::capture(Level::WARN);

@@ -149,20 +149,22 @@ impl Caller {
 }
 
 /// Three connected members. Each test stops the first one.
-struct Scene {
+struct Fixture {
     network: Network,
     members: Vec<Member>,
     /// The configuration through which the caller reaches the first member.
     target: Configuration,
 }
 
-impl Scene {
+impl Fixture {
     async fn new(caller: Caller) -> Self {
         Self::with_drain_timeout(caller, DRAIN_TIMEOUT).await
     }
 
     async fn with_drain_timeout(caller: Caller, drain_timeout: Duration) -> Self {
-        let (network, mut members, mut peers) = (Network::new(), Vec::new(), Vec::new());
+        let network = Network::new();
+        let mut members = Vec::new();
+        let mut peers = Vec::new();
         for (id, address) in (1..).zip(ADDRESSES) {
             let dialling =
                 Configuration::builder().connector(network.from(address)).drain_timeout(drain_timeout);
@@ -202,11 +204,11 @@ impl Scene {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handlers_of_every_kind_make_their_calls() {
+async fn stop_lets_every_kind_of_handler_finish_its_calls() {
     for caller in Caller::ALL {
         for kind in ["concurrent", "in turn", "one-way", "detached", "streaming"] {
-            let scene = Scene::new(caller).await;
-            let target = &scene.target;
+            let fixture = Fixture::new(caller).await;
+            let target = &fixture.target;
             let call = async || match kind {
                 "concurrent" => target.pin().all().await.is_ok(),
                 "in turn" => target.pin_in_turn().all().await.is_ok(),
@@ -215,8 +217,9 @@ async fn handlers_of_every_kind_make_their_calls() {
                 _ => target.pin_streaming().send().next().await.unwrap().result.is_ok(),
             };
 
-            let (answered, took) = tokio::join!(join_all((0..REQUESTS).map(|_| call())), scene.stop());
-            assert_eq!(scene.members[0].pinned.load(SeqCst), REQUESTS, "{caller:?}, {kind}");
+            let (answered, took) = tokio::join!(join_all((0..REQUESTS).map(|_| call())), fixture.stop());
+
+            assert_eq!(fixture.members[0].pinned.load(SeqCst), REQUESTS, "{caller:?}, {kind}");
             assert_eq!(answered, [true; REQUESTS], "{caller:?}, {kind}");
             assert!(took < DRAIN_TIMEOUT / 2, "{caller:?}, {kind}: {took:?}");
         }
@@ -224,25 +227,26 @@ async fn handlers_of_every_kind_make_their_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_outlives_the_connection_of_its_request() {
-    let scene = Scene::new(Caller::OtherMemberOnPeers).await;
-    scene.target.pin_one_way().all().await.unwrap();
+async fn stop_waits_for_handler_whose_connection_was_lost() {
+    let fixture = Fixture::new(Caller::OtherMemberOnPeers).await;
+    fixture.target.pin_one_way().all().await.unwrap();
     sleep(MS).await;
-    scene.network.between(ADDRESSES[0], ADDRESSES[1]).reset();
-    // The member connects again before its handler makes the call.
-    scene.members[0].members.keep().wait_for_ready(true).all().await.ok();
-    let pinned = &scene.members[0].pinned;
+    fixture.network.between(ADDRESSES[0], ADDRESSES[1]).reset();
+
+    // The member reconnects before its handler makes the call.
+    fixture.members[0].members.keep().wait_for_ready(true).all().await.ok();
+    let pinned = &fixture.members[0].pinned;
     assert_eq!(pinned.load(SeqCst), 0);
 
-    scene.stop().await;
+    fixture.stop().await;
     assert_eq!(pinned.load(SeqCst), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_that_keep_coming_do_not_delay_it() {
+async fn continuous_requests_do_not_delay_stop() {
     for caller in Caller::OVER_CONFIGURATION {
-        let scene = Scene::new(caller).await;
-        let target = scene.target.clone();
+        let fixture = Fixture::new(caller).await;
+        let target = fixture.target.clone();
 
         let load = spawn(async move {
             loop {
@@ -251,88 +255,97 @@ async fn requests_that_keep_coming_do_not_delay_it() {
             }
         });
 
-        let took = scene.stop().await;
+        let took = fixture.stop().await;
         assert!(took < 3 * WORK, "{caller:?}: {took:?}");
         load.abort();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_endless_stream_does_not_delay_it() {
+async fn endless_stream_does_not_delay_stop() {
     for caller in Caller::ALL {
-        let scene = Scene::new(caller).await;
-        let _replies = scene.target.follow().no_timeout().send();
-        let took = scene.stop().await;
+        let fixture = Fixture::new(caller).await;
+        let _replies = fixture.target.follow().no_timeout().send();
+        let took = fixture.stop().await;
         assert!(took < WORK, "{caller:?}: {took:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hung_handler_and_a_hung_member_cost_a_bounded_time() {
+async fn stop_is_bounded_despite_hung_handler_and_hung_member() {
     for caller in Caller::OVER_CONFIGURATION {
-        let scene = Scene::new(caller).await;
-        // A hung member that has dialled the first one would also delay its server.
-        drop(scene.members[2].take_system());
-        let _hung_member = spawn_at(Server::builder(), &scene.network, ADDRESSES[2]);
+        let fixture = Fixture::new(caller).await;
+        // Replace the third member with a plain server. A hung member that had dialled the first member would
+        // also delay that member's server.
+        drop(fixture.members[2].take_system());
+        let _hung_member = spawn_at(Server::builder(), &fixture.network, ADDRESSES[2]);
         sleep(10 * SECOND).await;
-        scene.network.between(ADDRESSES[0], ADDRESSES[2]).set_both(Traffic::Hold);
-        let _calls = [&scene.target, &scene.members[0].members.only([3])]
+        fixture.network.between(ADDRESSES[0], ADDRESSES[2]).set_both(Traffic::Hold);
+
+        let _calls = [&fixture.target, &fixture.members[0].members.only([3])]
             .map(|nodes| nodes.hang().no_timeout().send());
 
-        let took = scene.stop().await;
+        let took = fixture.stop().await;
         assert!((LONGEST_STOP..LONGEST_STOP + WORK).contains(&took), "{caller:?}: {took:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_stops_its_own_member_is_dropped_at_the_drain_timeout() {
+async fn handler_that_stops_its_own_member_is_dropped_at_drain_timeout() {
     for caller in Caller::OVER_CONFIGURATION {
-        let scene = Scene::new(caller).await;
+        let fixture = Fixture::new(caller).await;
 
         let start = Instant::now();
-        scene.target.stop_member().no_timeout().all().await.unwrap_err();
+        fixture.target.stop_member().no_timeout().all().await.unwrap_err();
 
         assert!(start.elapsed() < LONGEST_STOP + WORK, "{caller:?}: {:?}", start.elapsed());
         sleep(WORK).await;
-        assert_eq!(Arc::strong_count(&scene.members[0].pinned), 1, "{caller:?}: the service is left");
+        assert_eq!(
+            Arc::strong_count(&fixture.members[0].pinned),
+            1,
+            "{caller:?}: the service was not dropped"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_of_the_last_moment_finish_beside_a_hung_handler() {
-    let scene = Scene::new(Caller::Itself).await;
-    let _hung = scene.target.hang().no_timeout().send();
-    let other = scene.members[0].members.node(2).unwrap().clone();
+async fn last_moment_call_finishes_despite_hung_handler() {
+    let fixture = Fixture::new(Caller::Itself).await;
+    let _hung = fixture.target.hang().no_timeout().send();
+    let other = fixture.members[0].members.node(2).unwrap().clone();
 
     let last_call = async {
         sleep(DRAIN_TIMEOUT).await;
         other.rest().await
     };
-    tokio::join!(last_call, scene.stop()).0.unwrap();
+    let (result, _) = tokio::join!(last_call, fixture.stop());
+
+    result.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_only_the_close_ends_does_not_use_up_a_long_drain_timeout() {
-    let scene = Scene::with_drain_timeout(Caller::Itself, HOUR).await;
-    let _call = scene.target.insist().no_timeout().send();
-    let took = scene.stop().await;
+async fn handler_that_loops_until_close_does_not_use_up_long_drain_timeout() {
+    let fixture = Fixture::with_drain_timeout(Caller::Itself, HOUR).await;
+    let _call = fixture.target.insist().no_timeout().send();
+    let took = fixture.stop().await;
     assert!(took < 11 * SECOND, "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_ends_under_a_load_that_keeps_the_clock_still() {
+async fn stop_finishes_under_load_that_keeps_paused_clock_from_advancing() {
     const WRITERS: usize = 8;
-    let scene = Scene::new(Caller::Itself).await;
-    let pinned = scene.members[0].pinned.clone();
+    let fixture = Fixture::new(Caller::Itself).await;
+    let pinned = fixture.members[0].pinned.clone();
 
     let writers = [(); WRITERS].map(|()| {
-        let (target, pinned) = (scene.target.clone(), pinned.clone());
+        let target = fixture.target.clone();
+        let pinned = pinned.clone();
         spawn(async move { while target.relay().all().await.is_ok() && pinned.load(SeqCst) < 1_000 {} })
     });
     eventually("the writers are busy", || pinned.load(SeqCst) > WRITERS).await;
 
     let before = pinned.load(SeqCst);
-    scene.members[0].take_system().stop().await.unwrap();
+    fixture.members[0].take_system().stop().await.unwrap();
     join_all(writers).await;
 
     assert!(pinned.load(SeqCst) < before + 10 * WRITERS, "{pinned:?}");

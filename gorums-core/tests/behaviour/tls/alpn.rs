@@ -23,9 +23,10 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_of_another_protocol() {
+async fn server_rejects_client_that_does_not_negotiate_http2() {
     let (log, _capturing) = Log::capture(Level::WARN);
-    let (ca, network) = (Ca::new("ca"), Network::new());
+    let ca = Ca::new("ca");
+    let network = Network::new();
     let tls = ca.server(&["node1"]);
     let server =
         Server::builder().add_service(Test::new(1)).tls(tls).with_incoming(network.listen("node1:1"));
@@ -57,7 +58,8 @@ async fn a_client_of_another_protocol() {
 
         tokio::time::sleep(Duration::from_secs(2)).await;
         let lines = log.take_lines("refused a connection");
-        assert!(lines.len() == 1 && lines[0].contains(expected), "{lines:?}");
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        assert!(lines[0].contains(expected), "{lines:?}");
     }
 
     handle.shutdown().await;
@@ -65,7 +67,7 @@ async fn a_client_of_another_protocol() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_of_another_protocol() {
+async fn client_rejects_server_that_does_not_negotiate_http2() {
     let ca = Ca::new("ca");
     let issued = ca.issue(&["node1"]);
     let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();

@@ -4,10 +4,10 @@ use gorums_core::ClientTls;
 use test_support::Ca;
 
 use crate::common::{ECHO, OnConfiguration, OnNode, Test, Transport, spawn, text};
-use crate::tls::scene::Scene;
+use crate::tls::scene::Fixture;
 
 #[tokio::test]
-async fn tls_over_tcp() {
+async fn large_messages_work_with_tls_over_tcp() {
     let ca = Ca::new("ca");
     let tls = ca.server(&["127.0.0.1"]);
     let test = Test::new(1);
@@ -31,7 +31,7 @@ async fn tls_over_tcp() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tls_and_mutual_tls() {
+async fn connects_and_reconnects_with_tls_and_mutual_tls() {
     let ca = Ca::new("ca");
     for (server, client) in [
         (ca.server(&["node1"]), ca.client()),
@@ -40,41 +40,44 @@ async fn tls_and_mutual_tls() {
         (ca.mutual(&["node1"]), ca.client_named(&["client"])),
         (ca.mutual(&["node1", "gorums://node/7", "gorums://node/1"]), ca.client_named(&[])),
     ] {
-        let mut scene = Scene::with_tls(server, client.clone()).await;
-        let another = scene.configure(|builder| builder.tls(client));
+        let mut fixture = Fixture::with_tls(server, client.clone()).await;
+        let another = fixture.configure(|builder| builder.tls(client));
         another.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
 
         // After a restart, the client reconnects with the same certificates.
-        scene.cluster.restart(1).await;
+        fixture.cluster.restart(1).await;
         another.node(1).unwrap().rpc(&ECHO, text("x")).wait_for_ready(true).await.unwrap();
         assert_eq!(another.node(1).unwrap().stats().connections, 2);
-        assert!(scene.log.take_lines("").is_empty());
-        scene.cluster.finish().await;
+        assert!(fixture.log.take_lines("").is_empty());
+        fixture.cluster.finish().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn wrong_ca_of_the_server() {
-    let (ca, other) = (Ca::new("ca"), Ca::new("other"));
-    let scene = Scene::with_tls(ca.server(&["node1"]), ca.client()).await;
-    let told = "the certificate of the server is not from a CA that this client trusts";
-    scene
-        .refuses(
+async fn rejects_server_from_untrusted_ca() {
+    let ca = Ca::new("ca");
+    let other = Ca::new("other");
+    let fixture = Fixture::with_tls(ca.server(&["node1"]), ca.client()).await;
+    let reported = "the certificate of the server is not from a CA that this client trusts";
+
+    fixture
+        .assert_rejects(
             &|builder| builder.tls(other.client()),
-            told,
+            reported,
             "the client does not trust the CA of this server's certificate",
         )
         .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn wrong_ca_of_the_client() {
-    let (ca, other) = (Ca::new("ca"), Ca::new("other"));
-    let scene = Scene::with_tls(ca.mutual(&["node1"]), ca.client_named(&["client"])).await;
+async fn rejects_client_from_untrusted_ca() {
+    let ca = Ca::new("ca");
+    let other = Ca::new("other");
+    let fixture = Fixture::with_tls(ca.mutual(&["node1"]), ca.client_named(&["client"])).await;
     let client = ca.client_as(&other.issue(&["client"]));
 
-    scene
-        .refuses(
+    fixture
+        .assert_rejects(
             &|builder| builder.tls(client.clone()),
             "the server does not trust the CA of this client's certificate",
             "the certificate of the client is not from a CA that this server trusts",
@@ -83,15 +86,15 @@ async fn wrong_ca_of_the_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expired_certificate_of_the_server() {
+async fn rejects_expired_server_certificate() {
     let ca = Ca::new("ca");
     let server = ca.server(&["node1"]);
-    let scene = Scene::with_tls(server.clone(), ca.client()).await;
+    let fixture = Fixture::with_tls(server.clone(), ca.client()).await;
     let expired = ca.issue_expired(&["node1"]);
     server.replace_pem(&expired.certificate, &expired.key).unwrap();
 
-    scene
-        .refuses(
+    fixture
+        .assert_rejects(
             &|builder| builder.tls(ca.client()),
             "the certificate of the server is not valid: certificate expired",
             "the client says that this server's certificate has expired",
@@ -100,13 +103,13 @@ async fn expired_certificate_of_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expired_certificate_of_the_client() {
+async fn rejects_expired_client_certificate() {
     let ca = Ca::new("ca");
-    let scene = Scene::with_tls(ca.mutual(&["node1"]), ca.client_named(&["client"])).await;
+    let fixture = Fixture::with_tls(ca.mutual(&["node1"]), ca.client_named(&["client"])).await;
     let client = ca.client_as(&ca.issue_expired(&["client"]));
 
-    scene
-        .refuses(
+    fixture
+        .assert_rejects(
             &|builder| builder.tls(client.clone()),
             "the server says that this client's certificate has expired",
             "the certificate of the client is not valid: certificate expired",
@@ -115,12 +118,13 @@ async fn expired_certificate_of_the_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn certificate_of_another_host() {
+async fn rejects_certificate_for_another_host() {
     let ca = Ca::new("ca");
     let healthy = ca.client().server_name("elsewhere").unwrap();
-    let scene = Scene::with_tls(ca.server(&["elsewhere"]), healthy).await;
-    scene
-        .refuses(
+    let fixture = Fixture::with_tls(ca.server(&["elsewhere"]), healthy).await;
+
+    fixture
+        .assert_rejects(
             &|builder| builder.tls(ca.client()),
             "certificate not valid for name \"node1\"",
             "the client rejected this server's certificate",
@@ -129,15 +133,15 @@ async fn certificate_of_another_host() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn certificate_of_another_node() {
+async fn rejects_certificate_for_another_node() {
     let ca = Ca::new("ca");
     let server = ca.server(&["node1"]);
-    let scene = Scene::with_tls(server.clone(), ca.client()).await;
+    let fixture = Fixture::with_tls(server.clone(), ca.client()).await;
     let other = ca.issue(&["node1", "gorums://node/2"]);
     server.replace_pem(&other.certificate, &other.key).unwrap();
 
-    scene
-        .refuses(
+    fixture
+        .assert_rejects(
             &|builder| builder.tls(ca.client()),
             "does not name node 1 by gorums://node/1, but has: gorums://node/2, node1",
             "the client rejected this server's certificate",
@@ -146,11 +150,12 @@ async fn certificate_of_another_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn certificate_of_no_node_where_one_is_required() {
+async fn require_node_id_rejects_certificate_without_node_id() {
     let ca = Ca::new("ca");
-    let scene = Scene::with_tls(ca.server(&["node1"]), ca.client()).await;
-    scene
-        .refuses(
+    let fixture = Fixture::with_tls(ca.server(&["node1"]), ca.client()).await;
+
+    fixture
+        .assert_rejects(
             &|builder| builder.tls(ca.client().require_node_id()),
             "does not name node 1 by gorums://node/1, but has: node1",
             "the client rejected this server's certificate",
@@ -159,11 +164,12 @@ async fn certificate_of_no_node_where_one_is_required() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_without_a_certificate() {
+async fn mutual_tls_rejects_client_without_certificate() {
     let ca = Ca::new("ca");
-    let scene = Scene::with_tls(ca.mutual(&["node1"]), ca.client_named(&["client"])).await;
-    scene
-        .refuses(
+    let fixture = Fixture::with_tls(ca.mutual(&["node1"]), ca.client_named(&["client"])).await;
+
+    fixture
+        .assert_rejects(
             &|builder| builder.tls(ca.client()),
             "the server requires a certificate from this client",
             "the client sent no certificate, but needs one",
@@ -172,19 +178,20 @@ async fn client_without_a_certificate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn plain_client_to_a_server_with_tls() {
+async fn tls_server_rejects_plaintext_client() {
     let ca = Ca::new("ca");
-    let scene = Scene::with_tls(ca.server(&["node1"]), ca.client()).await;
-    let told = "the peer speaks TLS and this end does not: set `.tls(..)`";
-    scene.refuses(&|builder| builder, told, "the client does not use TLS").await;
+    let fixture = Fixture::with_tls(ca.server(&["node1"]), ca.client()).await;
+    let reported = "the peer speaks TLS and this end does not: set `.tls(..)`";
+    fixture.assert_rejects(&|builder| builder, reported, "the client does not use TLS").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_with_tls_to_a_plain_server() {
+async fn plaintext_server_rejects_tls_client() {
     let ca = Ca::new("ca");
-    let scene = Scene::new(|builder| builder, |builder| builder).await;
-    scene
-        .refuses(
+    let fixture = Fixture::new(|builder| builder, |builder| builder).await;
+
+    fixture
+        .assert_rejects(
             &|builder| builder.tls(ca.client()),
             "the server does not use TLS",
             "the peer speaks TLS and this end does not",
@@ -194,8 +201,9 @@ async fn client_with_tls_to_a_plain_server() {
 
 /// Over TCP, closing the socket too early could discard the reason before the client reads it.
 #[tokio::test]
-async fn the_reason_arrives_over_tcp() {
-    let (ca, other) = (Ca::new("ca"), Ca::new("other"));
+async fn rejection_reason_reaches_client_over_tcp() {
+    let ca = Ca::new("ca");
+    let other = Ca::new("other");
     let none = ca.client();
     let wrong = ca.client_as(&other.issue(&["client"]));
     let cases: [(Option<ClientTls>, &str); 3] = [
@@ -213,14 +221,14 @@ async fn the_reason_arrives_over_tcp() {
     let handle = server.handle();
     let serving = spawn(server.serve());
 
-    for (client, told) in cases {
+    for (client, reported) in cases {
         for _ in 0..20 {
             let mut builder = gorums_core::Configuration::builder().nodes([address.clone()]);
             if let Some(client) = &client {
                 builder = builder.tls(client.clone());
             }
             let error = builder.connect().await.unwrap_err();
-            assert!(error.to_string().contains(told), "{error}");
+            assert!(error.to_string().contains(reported), "{error}");
         }
     }
 

@@ -10,9 +10,13 @@ use test_support::Ca;
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, OnNode, text};
-use crate::tls::scene::{Scene, failure};
+use crate::tls::scene::{Fixture, failure};
 
-fn with(builder: ConfigurationBuilder, key: &'static str, value: &'static str) -> ConfigurationBuilder {
+fn with_metadata(
+    builder: ConfigurationBuilder,
+    key: &'static str,
+    value: &'static str,
+) -> ConfigurationBuilder {
     let mut metadata = MetadataMap::new();
     metadata.insert(key, value.parse().unwrap());
     builder.metadata(metadata)
@@ -32,53 +36,58 @@ async fn hook(client: ConnectRequest) -> Result<(), Status> {
     }
 }
 
-async fn scene() -> Scene {
-    Scene::new(|builder| builder.on_connect(hook), |builder| with(builder, "mood", "good")).await
+async fn fixture() -> Fixture {
+    Fixture::new(|builder| builder.on_connect(hook), |builder| with_metadata(builder, "mood", "good")).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hook_refuses_with_a_status() {
-    let what = "Unauthenticated: no good mood";
-    scene().await.refuses(&|builder| builder, what, what).await;
+async fn hook_rejects_client_with_status() {
+    let reason = "Unauthenticated: no good mood";
+    fixture().await.assert_rejects(&|builder| builder, reason, reason).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hook_that_panics_refuses() {
-    let mut scene = scene().await;
-    let refused = scene.configure(|builder| with(builder, "mood", "panic"));
-    let error = scene.undisturbed(failure(refused.node(1).unwrap())).await;
+async fn panicking_hook_rejects_client() {
+    let mut fixture = fixture().await;
+    let refused = fixture.configure(|builder| with_metadata(builder, "mood", "panic"));
+
+    let error = fixture.undisturbed(failure(refused.node(1).unwrap())).await;
     assert!(format!("{error:#}").contains("the connect hook of the server panicked"), "{error}");
 
     drop(refused);
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hook_may_take_its_time_but_not_for_ever() {
-    let mut scene = scene().await;
-    let slow = scene.configure(|builder| with(builder, "mood", "slow"));
+async fn slow_hook_succeeds_but_stuck_hook_times_out() {
+    let mut fixture = fixture().await;
+
+    let slow = fixture.configure(|builder| with_metadata(builder, "mood", "slow"));
     let start = Instant::now();
     let call = slow.node(1).unwrap().rpc(&ECHO, text("x"));
-    scene.undisturbed(async { call.await.unwrap() }).await;
-    assert!(start.elapsed() >= Duration::from_secs(3), "handled before the hook had decided");
-    let stuck = scene.configure(|builder| with(builder, "mood", "stuck"));
+    fixture.undisturbed(async { call.await.unwrap() }).await;
+    assert!(start.elapsed() >= Duration::from_secs(3), "the call was handled before the hook finished");
+
+    let stuck = fixture.configure(|builder| with_metadata(builder, "mood", "stuck"));
     let start = Instant::now();
     let call = stuck.node(1).unwrap().rpc(&ECHO, text("x")).timeout(Duration::from_secs(60));
-    let error = scene.undisturbed(async { call.await.unwrap_err() }).await;
+    let error = fixture.undisturbed(async { call.await.unwrap_err() }).await;
     assert!(format!("{error:#}").contains("the connect hook of the server took over 5s"), "{error}");
     assert!(start.elapsed() < Duration::from_secs(6));
 
     drop((slow, stuck));
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 /// A stuck hook does not keep a stream open after its client has disconnected.
 #[tokio::test(start_paused = true)]
-async fn a_hook_ends_with_its_client() {
-    let mut scene = scene().await;
-    let stuck = scene.configure(|builder| with(builder, "mood", "stuck"));
-    tokio::time::timeout(Duration::from_secs(1), stuck.wait_connected()).await.expect_err("not accepted yet");
-    let server = scene.cluster.server(1).unwrap().clone();
+async fn hook_is_cancelled_when_client_disconnects() {
+    let mut fixture = fixture().await;
+    let stuck = fixture.configure(|builder| with_metadata(builder, "mood", "stuck"));
+    tokio::time::timeout(Duration::from_secs(1), stuck.wait_connected())
+        .await
+        .expect_err("the client should not be accepted yet");
+    let server = fixture.cluster.server(1).unwrap().clone();
 
     sleep(Duration::from_millis(100)).await;
     assert_eq!(server.stats().streams, 2);
@@ -87,12 +96,12 @@ async fn a_hook_ends_with_its_client() {
     sleep(Duration::from_millis(100)).await;
     assert_eq!(server.stats().streams, 1);
 
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 /// A rejected client waits longer and longer between connection attempts.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_is_refused_backs_off() {
+async fn rejected_client_backs_off() {
     let asked = Arc::new(AtomicUsize::new(0));
     let counts = asked.clone();
     let server = move |builder: gorums_core::ServerBuilder| {
@@ -102,8 +111,8 @@ async fn a_client_that_is_refused_backs_off() {
             hook(client)
         })
     };
-    let mut scene = Scene::new(server, |builder| with(builder, "mood", "good")).await;
-    let refused = scene.configure(|builder| builder.jitter_seed(1));
+    let mut fixture = Fixture::new(server, |builder| with_metadata(builder, "mood", "good")).await;
+    let refused = fixture.configure(|builder| builder.jitter_seed(1));
 
     asked.store(0, Relaxed);
     failure(refused.node(1).unwrap()).await;
@@ -113,21 +122,20 @@ async fn a_client_that_is_refused_backs_off() {
     assert!((100..500).contains(&attempts), "{attempts} attempts in 10 minutes");
 
     drop(refused);
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 /// If a node knew the name that a client uses with other nodes, it could open a stream to them under that
 /// name, which would end the client's own stream.
 #[tokio::test(start_paused = true)]
-async fn a_client_has_another_name_at_each_node() {
+async fn client_uses_different_name_with_each_node() {
     let names: Arc<Mutex<Vec<String>>> = Arc::default();
     let seen = names.clone();
     let mut cluster = Cluster::in_memory(2, move |_| {
         let seen = seen.clone();
         Server::builder().on_connect(move |client| {
-            seen.lock()
-                .unwrap()
-                .push(client.metadata().get("gorums-client").unwrap().to_str().unwrap().into());
+            let name = client.metadata().get("gorums-client").unwrap().to_str().unwrap();
+            seen.lock().unwrap().push(name.into());
             async { Ok(()) }
         })
     })
@@ -146,18 +154,19 @@ async fn a_client_has_another_name_at_each_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hook_sees_who_connects() {
+async fn hook_sees_client_id_certificates_and_metadata() {
     type Seen = (Option<NodeId>, String, Option<String>);
     let ca = Ca::new("ca");
     let seen: Arc<Mutex<Vec<Seen>>> = Arc::default();
-    let (witness, tls) = (seen.clone(), ca.mutual(&["node1"]));
+    let witness = seen.clone();
+    let tls = ca.mutual(&["node1"]);
     let server = move |builder: gorums_core::ServerBuilder| {
         let witness = witness.clone();
         let builder = builder.tls(tls.clone()).membership(1, [1, 2]).unwrap();
         builder.on_connect(|_| async { Ok(()) }).on_connect(move |client| {
             let mood = client.metadata().get("mood").map(|mood| mood.to_str().unwrap().to_owned());
             let certificates = client.peer_certificates().unwrap().to_string();
-            assert!(client.peer_addr().is_none(), "in memory");
+            assert!(client.peer_addr().is_none(), "in-memory connections have no address");
             witness.lock().unwrap().push((client.claimed_id(), certificates, mood));
             async { Ok(()) }
         })
@@ -170,10 +179,11 @@ async fn a_hook_sees_who_connects() {
         metadata.insert("mood", "good".parse().unwrap());
         builder.tls(two).metadata(metadata)
     };
-    let scene = Scene::new(server, healthy).await;
-    scene.healthy().rpc(&ECHO, text("x")).await.unwrap();
+    let fixture = Fixture::new(server, healthy).await;
+
+    fixture.healthy().rpc(&ECHO, text("x")).await.unwrap();
 
     let expected = (NodeId::new(2), "gorums://node/2".to_owned(), Some("good".to_owned()));
     assert_eq!(*seen.lock().unwrap(), [expected]);
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, NOTE, OnNode, Test, eventually, number, spawn, text};
-use crate::tls::scene::{Scene, failure};
+use crate::tls::scene::{Fixture, failure};
 
 fn metadata(entries: usize, len: usize) -> MetadataMap {
     let mut metadata = MetadataMap::new();
@@ -20,9 +20,9 @@ fn metadata(entries: usize, len: usize) -> MetadataMap {
 }
 
 #[tokio::test(start_paused = true)]
-async fn metadata_of_a_request() {
-    let scene = Scene::new(|builder| builder, |builder| builder).await;
-    let node = scene.healthy();
+async fn rejects_oversized_request_metadata() {
+    let fixture = Fixture::new(|builder| builder, |builder| builder).await;
+    let node = fixture.healthy();
 
     // Each entry also counts 7 bytes for its key, 4 for its encoding and 32 of fixed overhead. The deadline
     // takes some space too.
@@ -42,28 +42,29 @@ async fn metadata_of_a_request() {
     node.unicast(&NOTE, number(7)).metadata(metadata(400, 0)).await.unwrap();
     node.rpc(&ECHO, text("x")).await.unwrap();
     assert_eq!(node.stats().connections, 1);
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn metadata_of_a_connection() {
-    let scene = Scene::new(|builder| builder.max_metadata_size(1000), |builder| builder).await;
-    let told = "the metadata of the configuration is larger than the server's `max_metadata_size`";
-    let mut scene = scene;
-    let refused = scene.configure(|builder| builder.metadata(metadata(1, 1000)));
-    let error = scene.undisturbed(failure(refused.node(1).unwrap())).await;
-    assert!(format!("{error:#}").contains(told), "{error}");
-    let fits = scene.configure(|builder| builder.metadata(metadata(1, 300)));
+async fn rejects_oversized_connection_metadata() {
+    let mut fixture = Fixture::new(|builder| builder.max_metadata_size(1000), |builder| builder).await;
+
+    let reported = "the metadata of the configuration is larger than the server's `max_metadata_size`";
+    let refused = fixture.configure(|builder| builder.metadata(metadata(1, 1000)));
+    let error = fixture.undisturbed(failure(refused.node(1).unwrap())).await;
+    assert!(format!("{error:#}").contains(reported), "{error}");
+
+    let fits = fixture.configure(|builder| builder.metadata(metadata(1, 300)));
     fits.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
     let call = fits.node(1).unwrap().rpc(&ECHO, text("x")).metadata(metadata(1, 1000));
     assert_eq!(call.await.unwrap_err().status().unwrap().code(), Code::OutOfRange);
 
     drop((refused, fits));
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_in_progress() {
+async fn max_concurrent_requests_limits_running_handlers() {
     let test = Test::new(1);
     let service = test.clone();
     let mut cluster = Cluster::in_memory(1, move |_| {
@@ -94,7 +95,7 @@ async fn dial(network: &gorums_core::testing::Network) -> gorums_core::BoxedIo {
 }
 
 /// Starts a server on an in-memory network, with or without TLS.
-fn served(
+fn start_server(
     tls: bool,
 ) -> (gorums_core::testing::Network, gorums_core::ServerHandle, tokio::task::JoinHandle<()>) {
     let network = gorums_core::testing::Network::new();
@@ -109,7 +110,7 @@ fn served(
 }
 
 /// Writes `sent` to the connection, and returns how long the server takes to close it.
-async fn lasts(io: &mut gorums_core::BoxedIo, sent: &[u8]) -> Duration {
+async fn time_until_closed(io: &mut gorums_core::BoxedIo, sent: &[u8]) -> Duration {
     let start = Instant::now();
     io.write_all(sent).await.unwrap();
     let mut received = Vec::new();
@@ -121,7 +122,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
 #[tokio::test(start_paused = true)]
-async fn connections_that_come_to_nothing_end_soon() {
+async fn stalled_connections_are_closed_after_timeout() {
     let hello = [0x16, 3, 1, 2, 0];
     let begun = [PREFACE, SETTINGS].concat();
     for (tls, sent) in [
@@ -132,9 +133,9 @@ async fn connections_that_come_to_nothing_end_soon() {
         (true, &b""[..]),
         (true, &hello),
     ] {
-        let (network, handle, serving) = served(tls);
+        let (network, handle, serving) = start_server(tls);
         let mut io = dial(&network).await;
-        let took = lasts(&mut io, sent).await;
+        let took = time_until_closed(&mut io, sent).await;
 
         let bound = Duration::from_secs(5)..Duration::from_millis(6100);
         assert!(bound.contains(&took), "{took:?} for {sent:?}, TLS {tls}");
@@ -146,9 +147,9 @@ async fn connections_that_come_to_nothing_end_soon() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_client_does_not_hold_up_a_shutdown() {
+async fn silent_client_does_not_delay_shutdown() {
     for tls in [false, true] {
-        let (network, handle, serving) = served(tls);
+        let (network, handle, serving) = start_server(tls);
         let _silent = dial(&network).await;
         eventually("the connection", || handle.stats().connections == 1).await;
 
@@ -162,8 +163,8 @@ async fn a_silent_client_does_not_hold_up_a_shutdown() {
 /// The server briefly drains a rejected client's input, because closing with unread data could discard the
 /// TLS alert that explains the rejection.
 #[tokio::test(start_paused = true)]
-async fn a_refused_client_is_read_out() {
-    let (network, handle, serving) = served(true);
+async fn rejected_connection_is_drained_briefly_before_closing() {
+    let (network, handle, serving) = start_server(true);
     let mut io = dial(&network).await;
 
     io.write_all(PREFACE).await.unwrap();
@@ -184,12 +185,12 @@ async fn a_refused_client_is_read_out() {
 
 /// Only node streams keep a connection open. Requests for other paths do not.
 #[tokio::test(start_paused = true)]
-async fn requests_for_nothing_do_not_keep_a_connection() {
-    let (network, handle, serving) = served(false);
+async fn unimplemented_requests_do_not_keep_connection_open() {
+    let (network, handle, serving) = start_server(false);
     let (mut requests, connection) = h2::client::handshake(dial(&network).await).await.unwrap();
 
     let start = Instant::now();
-    let asks = async {
+    let send_requests = async {
         loop {
             sleep(Duration::from_secs(1)).await;
             let request = http::Request::post("http://node1:1/test.Test/Echo");
@@ -200,22 +201,23 @@ async fn requests_for_nothing_do_not_keep_a_connection() {
         }
     };
 
-    let _ = tokio::join!(connection, asks);
+    let _ = tokio::join!(connection, send_requests);
     assert!(start.elapsed() < Duration::from_secs(7), "{:?}", start.elapsed());
     handle.abort().await;
     serving.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_of_a_connection() {
+async fn max_streams_is_advertised_to_client() {
     let network = gorums_core::testing::Network::new();
     let server = gorums_core::Server::builder().max_streams(3).with_incoming(network.listen("node1:1"));
     let handle = server.handle();
     let serving = spawn(async move { server.serve().await.unwrap() });
 
     let (_requests, mut connection) = h2::client::handshake(dial(&network).await).await.unwrap();
-    let told = tokio::time::timeout(Duration::from_secs(1), &mut connection).await;
-    assert!(told.is_err(), "the connection has ended");
+    let ended = tokio::time::timeout(Duration::from_secs(1), &mut connection).await;
+
+    assert!(ended.is_err(), "the connection should stay open");
     assert_eq!(connection.max_concurrent_send_streams(), 3);
 
     handle.abort().await;
@@ -224,7 +226,7 @@ async fn streams_of_a_connection() {
 
 /// A healthy client keeps working while 10,000 other connections stall in the TLS handshake.
 #[tokio::test(start_paused = true)]
-async fn half_open_connections_disturb_nobody() {
+async fn half_open_connections_do_not_affect_other_clients() {
     let ca = Ca::new("ca");
     let network = gorums_core::testing::Network::new();
     let builder = gorums_core::Server::builder().add_service(Test::new(1)).tls(ca.server(&["node1"]));
@@ -242,11 +244,11 @@ async fn half_open_connections_disturb_nobody() {
     let node = configuration.node(1).unwrap();
 
     let mut open = Vec::new();
-    for each in 0..10_000 {
+    for index in 0..10_000 {
         let mut io = dial(&network).await;
         io.write_all(&[0x16, 3, 1, 2, 0]).await.unwrap();
         open.push(io);
-        if each % 100 == 0 {
+        if index % 100 == 0 {
             node.rpc(&ECHO, text("x")).timeout(Duration::from_secs(1)).await.unwrap();
         }
     }

@@ -8,9 +8,10 @@ fn server_error(certificates: &str, key: &str) -> TlsError {
 }
 
 #[test]
-fn what_is_wrong_and_where() {
+fn errors_name_problem_and_input() {
     let ca = Ca::new("ca");
-    let (one, two) = (ca.issue(&["one"]), ca.issue(&["two"]));
+    let one = ca.issue(&["one"]);
+    let two = ca.issue(&["two"]);
     let damaged = one.certificate.replacen("MII", "!!!", 1);
     let cut = one.certificate.replace("-----END CERTIFICATE-----", "");
     let no_certificate = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
@@ -68,7 +69,7 @@ n2oE9JKmDt/WF09pNOv7x/78dSqJQOpY1Q==";
 
 /// Go's tools use several PEM labels for keys, and Go servers detect the format from the key's contents.
 #[test]
-fn a_key_may_have_any_label() {
+fn accepts_key_with_any_pem_label() {
     let issued = Ca::new("ca").issue(&["one"]);
     for label in ["PRIVATE KEY", "EC PRIVATE KEY", "ECDSA PRIVATE KEY"] {
         for end in ["\n", "\r\n"] {
@@ -83,7 +84,7 @@ fn a_key_may_have_any_label() {
 }
 
 #[test]
-fn keys_are_not_shown() {
+fn errors_and_debug_output_do_not_leak_keys() {
     let ca = Ca::new("ca");
     let issued = ca.issue(&["one"]);
     let secret = issued.key.lines().nth(1).unwrap();
@@ -95,6 +96,7 @@ fn keys_are_not_shown() {
         assert!(!format!("{error} {error:?}").contains(&secret[8..24]), "{error:?}");
     }
 
-    let (server, client) = (issued.server(), ca.client_as(&issued));
+    let server = issued.server();
+    let client = ca.client_as(&issued);
     assert!(!format!("{server:?} {client:?}").contains(&secret[8..24]));
 }

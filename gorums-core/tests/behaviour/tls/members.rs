@@ -7,81 +7,85 @@ use test_support::Ca;
 
 use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, number, text, within};
 use crate::tls::identity::claims;
-use crate::tls::scene::Scene;
+use crate::tls::scene::Fixture;
 
-fn denied(error: &NodeError, why: &str) {
+fn assert_denied(error: &NodeError, why: &str) {
     let status = error.status().unwrap();
     assert_eq!(status.code(), Code::PermissionDenied);
     assert!(status.message().contains(why), "{status}");
 }
 
 /// Starts a server whose only service is restricted to members 1 to 3.
-async fn scene(test: &Test, tls: Option<ServerTls>, client: Option<ClientTls>) -> Scene {
+async fn fixture(test: &Test, tls: Option<ServerTls>, client: Option<ClientTls>) -> Fixture {
     let test = test.clone();
     let server = move |_| {
         let server =
             Server::builder().add_service(MembersOnly(test.clone())).membership(1, [1, 2, 3]).unwrap();
         tls.iter().cloned().fold(server, ServerBuilder::tls)
     };
-    Scene::new(server, |builder| client.into_iter().fold(builder, gorums_core::ConfigurationBuilder::tls))
+    Fixture::new(server, |builder| client.into_iter().fold(builder, gorums_core::ConfigurationBuilder::tls))
         .await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_certificate_has_to_name_a_member() {
-    let (ca, test) = (Ca::new("ca"), Test::new(1));
-    let mut scene = scene(&test, Some(ca.mutual(&["node1"])), Some(ca.client_named(&["app"]))).await;
+async fn members_only_requires_certificate_that_names_member() {
+    let ca = Ca::new("ca");
+    let test = Test::new(1);
+    let mut fixture = fixture(&test, Some(ca.mutual(&["node1"])), Some(ca.client_named(&["app"]))).await;
     let why = "is for members of the system only, but the caller's certificate names none (gorums://node/<id>), \
                only: ";
 
-    let client = scene.healthy().clone();
-    denied(&client.rpc(&ECHO, text("x")).await.unwrap_err(), &format!("test.Test.Echo {why}app"));
+    let client = fixture.healthy().clone();
+    assert_denied(&client.rpc(&ECHO, text("x")).await.unwrap_err(), &format!("test.Test.Echo {why}app"));
 
     // Other call types are rejected too.
     client.unicast(&NOTE, number(1)).await.unwrap();
-    let nine = scene.configure(|builder| builder.tls(ca.client_named(&["gorums://node/9"])));
+    let nine = fixture.configure(|builder| builder.tls(ca.client_named(&["gorums://node/9"])));
     let update = nine.streaming_call(&COUNT, number(1)).send().next().await.unwrap();
-    denied(&update.result.unwrap_err(), &format!("test.Test.Count {why}gorums://node/9"));
+    assert_denied(&update.result.unwrap_err(), &format!("test.Test.Count {why}gorums://node/9"));
     client.rpc(&ECHO, text("behind the note")).await.unwrap_err();
-    assert!(test.seen.numbers.lock().unwrap().is_empty(), "a handler has run");
+    assert!(test.seen.numbers.lock().unwrap().is_empty(), "no handler should have run");
 
     let three = ca.client_named(&["gorums://node/3"]);
     for configuration in [
-        scene.configure(|builder| builder.tls(three.clone())),
-        scene.configure(|builder| claims(builder, 3, &three)),
+        fixture.configure(|builder| builder.tls(three.clone())),
+        fixture.configure(|builder| claims(builder, 3, &three)),
     ] {
         assert_eq!(configuration.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap().number, 1);
     }
 
     drop((client, nine));
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_tls_members_are_believed_and_clients_refused() {
+async fn members_only_rejects_non_members_without_tls() {
     let test = Test::new(1);
-    let mut scene = scene(&test, None, None).await;
-    denied(
-        &scene.healthy().rpc(&ECHO, text("x")).await.unwrap_err(),
+    let mut fixture = fixture(&test, None, None).await;
+    assert_denied(
+        &fixture.healthy().rpc(&ECHO, text("x")).await.unwrap_err(),
         "the caller has not shown that it is one",
     );
 
-    let client = scene.configure(|builder| builder.serve_callbacks(MembersOnly(Test::new(9))));
-    denied(&client.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap_err(), "has not shown that it is one");
+    let client = fixture.configure(|builder| builder.serve_callbacks(MembersOnly(Test::new(9))));
+    assert_denied(
+        &client.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap_err(),
+        "has not shown that it is one",
+    );
 
     let clients =
-        within("client", scene.cluster.server(1).unwrap().wait_for_clients(|clients| clients.len() == 1));
+        within("client", fixture.cluster.server(1).unwrap().wait_for_clients(|clients| clients.len() == 1));
     let back = clients.await.unwrap().nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
-    denied(&back, "this process is in none: make it a `System`");
+    assert_denied(&back, "this process is in none: make it a `System`");
 
     drop(client);
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 /// Members can call each other's services by every path: over connections that they dialled, over connections
 /// that others dialled, and locally.
 #[tokio::test]
-async fn members_call_one_another() {
+async fn members_can_call_each_other_but_strangers_cannot() {
     let ca = Ca::new("ca");
     let mut ids = 1..;
     let options = |builder: gorums_core::SystemBuilder| {
@@ -106,7 +110,7 @@ async fn members_call_one_another() {
     let stranger = Configuration::builder().nodes([systems[0].address()]).tls(ca.client_named(&["app"]));
     let stranger = stranger.connect_lazy().unwrap();
     let error = within("refusal", stranger.node(1).unwrap().rpc(&ECHO, text("x"))).await.unwrap_err();
-    denied(&error, "only: app");
+    assert_denied(&error, "only: app");
 
     for system in systems {
         within("stop", system.stop()).await.unwrap();

@@ -7,7 +7,7 @@ use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, 
 use test_support::{Ca, Issued};
 
 use crate::common::{ECHO, OnNode, text};
-use crate::tls::scene::{Scene, failure};
+use crate::tls::scene::{Fixture, failure};
 
 /// A temporary directory for one test's files.
 struct Files(tempfile::TempDir);
@@ -32,32 +32,33 @@ impl Files {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_connections_use_the_new_certificate_and_old_ones_stay() {
-    let (old, new) = (Ca::new("old"), Ca::new("new"));
+async fn reload_affects_only_new_connections() {
+    let old = Ca::new("old");
+    let new = Ca::new("new");
     let files = Files::new();
     files.write_identity(&old.issue(&["node1"]));
     let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
-    let mut scene = Scene::with_tls(server.clone(), old.client()).await;
+    let mut fixture = Fixture::with_tls(server.clone(), old.client()).await;
 
     files.write_identity(&new.issue(&["node1"]));
-    let with_old = scene.configure(|builder| builder.tls(old.client()));
+    let with_old = fixture.configure(|builder| builder.tls(old.client()));
     with_old.node(1).unwrap().rpc(&ECHO, text("not reloaded yet")).await.unwrap();
 
     server.reload().unwrap();
-    let with_new = scene.configure(|builder| builder.tls(new.client()));
-    scene.undisturbed(async { with_new.wait_connected().await.unwrap() }).await;
+    let with_new = fixture.configure(|builder| builder.tls(new.client()));
+    fixture.undisturbed(async { with_new.wait_connected().await.unwrap() }).await;
     with_old.node(1).unwrap().rpc(&ECHO, text("the connection stays")).await.unwrap();
 
-    let with_old = scene.configure(|builder| builder.tls(old.client()));
+    let with_old = fixture.configure(|builder| builder.tls(old.client()));
     let error = failure(with_old.node(1).unwrap()).await;
     assert!(format!("{error:#}").contains("is not from a CA that this client trusts"), "{error}");
 
     drop((with_new, with_old));
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reload_that_fails_changes_nothing() {
+async fn failed_reload_keeps_current_certificates() {
     let ca = Ca::new("ca");
     let files = Files::new();
     let good = ca.issue(&["node1"]);
@@ -68,7 +69,7 @@ async fn a_reload_that_fails_changes_nothing() {
     let server = server.client_ca_file(files.path("ca.pem")).unwrap();
     let client = ClientTls::from_ca_file(files.path("ca.pem")).unwrap();
     let client = client.identity_files(files.path("node.pem"), files.path("node.key")).unwrap();
-    let mut scene = Scene::with_tls(server.clone(), client.clone()).await;
+    let mut fixture = Fixture::with_tls(server.clone(), client.clone()).await;
 
     let breaks: [(&str, String); 5] = [
         ("node.pem", "-----BEGIN CERTIFICATE-----\nAAAA".into()),
@@ -83,7 +84,7 @@ async fn a_reload_that_fails_changes_nothing() {
             assert!(error.to_string().contains(file), "{error}");
         }
 
-        let another = scene.configure(|builder| builder.tls(client.clone()));
+        let another = fixture.configure(|builder| builder.tls(client.clone()));
         another.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
 
         files.write_identity(&good);
@@ -96,39 +97,46 @@ async fn a_reload_that_fails_changes_nothing() {
     let error = server.replace_pem(&other.certificate, &good.key).unwrap_err();
     assert!(matches!(error, TlsError::KeyMismatch { .. }), "{error}");
     server.reload().unwrap();
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_takes_new_certificates_when_it_dials_again() {
-    let (old, new) = (Ca::new("old"), Ca::new("new"));
+async fn client_uses_new_certificates_when_it_redials() {
+    let old = Ca::new("old");
+    let new = Ca::new("new");
     let server = old.mutual(&["node1"]);
     let client = old.client_named(&["client"]);
-    let scene = Scene::with_tls(server.clone(), client.clone()).await;
-    let (renewed, named) = (new.issue(&["node1"]), new.issue(&["client"]));
-    server.replace_pem(&renewed.certificate, &renewed.key).unwrap();
+    let fixture = Fixture::with_tls(server.clone(), client.clone()).await;
+
+    let server_identity = new.issue(&["node1"]);
+    let client_identity = new.issue(&["client"]);
+    server.replace_pem(&server_identity.certificate, &server_identity.key).unwrap();
     server.replace_client_ca_pem(&new.pem).unwrap();
-    scene.healthy().rpc(&ECHO, text("over the old connection")).await.unwrap();
-    scene.cluster.faults(1).reset();
-    let error = scene.healthy().rpc(&ECHO, text("with the old certificates")).wait_for_ready(true).await;
+    fixture.healthy().rpc(&ECHO, text("over the old connection")).await.unwrap();
+
+    fixture.cluster.faults(1).reset();
+    let error = fixture.healthy().rpc(&ECHO, text("with the old certificates")).wait_for_ready(true).await;
     assert!(error.is_err());
 
     client.replace_ca_pem(&new.pem).unwrap();
-    client.replace_identity_pem(&named.certificate, &named.key).unwrap();
-    scene.healthy().rpc(&ECHO, text("with the new ones")).wait_for_ready(true).await.unwrap();
-    scene.cluster.finish().await;
+    client.replace_identity_pem(&client_identity.certificate, &client_identity.key).unwrap();
+    fixture.healthy().rpc(&ECHO, text("with the new ones")).wait_for_ready(true).await.unwrap();
+    fixture.cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
-    let (root, files, names) = (Ca::new("root"), Files::new(), ["node1", "gorums://node/1"]);
-    let (ca, expired_ca) = (root.intermediate(4000), root.intermediate(2021));
+async fn reload_rejects_unusable_replacement_for_working_certificate() {
+    let root = Ca::new("root");
+    let files = Files::new();
+    let names = ["node1", "gorums://node/1"];
+    let ca = root.intermediate(4000);
+    let expired_ca = root.intermediate(2021);
     let good = ca.issue(&names).followed_by(&ca);
     files.write_identity(&good);
     let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
     let server = server.client_ca_pem(&root.pem).unwrap();
     let client = root.client().identity_files(files.path("node.pem"), files.path("node.key")).unwrap();
-    let mut scene = Scene::with_tls(server.clone(), client.clone()).await;
+    let mut fixture = Fixture::with_tls(server.clone(), client.clone()).await;
 
     let with = |change: fn(&mut CertificateParams)| root.issue_with(&names, change);
     for (issued, reason) in [
@@ -146,10 +154,11 @@ async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
         // Replacing the CA also rereads the other files.
         for result in [server.reload(), client.reload(), client.replace_ca_pem(&root.pem)] {
             let error = result.expect_err(reason).to_string();
-            assert!(error.contains("node.pem") && error.contains(reason), "{reason}: {error}");
+            assert!(error.contains("node.pem"), "{reason}: {error}");
+            assert!(error.contains(reason), "{reason}: {error}");
         }
 
-        let another = scene.configure(|builder| builder.tls(client.clone()));
+        let another = fixture.configure(|builder| builder.tls(client.clone()));
         another.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
     }
 
@@ -162,20 +171,21 @@ async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
         }
     }
 
-    for fit in [ca.issue(&names).followed_by(&expired_ca).followed_by(&ca), root.issue(&names)] {
-        files.write_identity(&fit);
+    for usable in [ca.issue(&names).followed_by(&expired_ca).followed_by(&ca), root.issue(&names)] {
+        files.write_identity(&usable);
         server.reload().unwrap();
         client.reload().unwrap();
     }
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 #[test]
-fn the_file_of_a_server_has_to_keep_one_of_its_hosts() {
-    let (ca, files) = (Ca::new("ca"), Files::new());
+fn reloaded_server_certificate_must_keep_one_hostname() {
+    let ca = Ca::new("ca");
+    let files = Files::new();
     let issue = |names: &str| ca.issue(&names.split(' ').collect::<Vec<_>>());
 
-    for (old, new, is_taken) in [
+    for (old, new, is_accepted) in [
         ("a", "b", false),
         ("a gorums://node/1", "b gorums://node/1", false),
         ("10.0.0.1", "10.0.0.2", false),
@@ -189,15 +199,16 @@ fn the_file_of_a_server_has_to_keep_one_of_its_hosts() {
 
         let issued = issue(new);
         files.write_identity(&issued);
-        assert_eq!(server.reload().is_ok(), is_taken, "{old} to {new}");
+        assert_eq!(server.reload().is_ok(), is_accepted, "{old} to {new}");
         server.replace_pem(&issued.certificate, &issued.key).unwrap();
     }
 }
 
 #[test]
-fn only_a_certificate_that_works_is_protected() {
+fn expired_certificate_is_rejected_only_when_replacing_valid_one() {
     let ca = Ca::new("ca");
-    let (expired, good) = (ca.issue_expired(&["node1"]), ca.issue(&["node1"]));
+    let expired = ca.issue_expired(&["node1"]);
+    let good = ca.issue(&["node1"]);
     let files = Files::new();
     files.write_identity(&expired);
     let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
@@ -212,7 +223,7 @@ fn only_a_certificate_that_works_is_protected() {
 }
 
 #[test]
-fn bytes_cannot_be_reloaded() {
+fn reload_fails_if_not_loaded_from_files() {
     let ca = Ca::new("ca");
     assert!(matches!(ca.mutual(&["node1"]).reload(), Err(TlsError::NoFiles)));
     assert!(matches!(ca.client_named(&["client"]).reload(), Err(TlsError::NoFiles)));

@@ -82,21 +82,23 @@ impl World {
 
     /// Starts a node. Nodes 1 to 3 are the initial members.
     fn start(&self, id: u32, revoked: Option<NodeId>) -> System {
-        let (own, listener) = (self.certificate(id), self.network.listen(address(id)));
+        let identity = self.certificate(id);
+        let listener = self.network.listen(address(id));
         let nodes = |last: u32| (1..=last).map(|id| (id, address(id)));
         let builder = System::builder().own(id).node_map(nodes(id.max(3))).configuration(self.dialler(id));
         let server = Server::builder().plain_grpc(true);
 
         let bound = if self.is_mounted {
             let (bound, mounted) = builder.server(server).mount().unwrap();
-            let tls = ServerTlsConfig::new().identity(Identity::from_pem(own.certificate, own.key));
+            let tls = ServerTlsConfig::new().identity(Identity::from_pem(identity.certificate, identity.key));
             let host = transport::Server::builder()
                 .tls_config(tls.client_ca_root(Certificate::from_pem(&self.ca.pem)));
             let host = host.unwrap().add_service(mounted.plain_service::<ReplicaServer<Activity>>());
             tokio::spawn(host.add_service(mounted).serve_with_incoming(for_tonic(listener)));
             bound
         } else {
-            let server = server.health(&Health::new()).tls(own.server().client_ca_pem(&self.ca.pem).unwrap());
+            let server =
+                server.health(&Health::new()).tls(identity.server().client_ca_pem(&self.ca.pem).unwrap());
             builder.server(server).with_incoming(listener).unwrap()
         };
 
@@ -129,10 +131,11 @@ impl World {
 
     /// Returns a plain gRPC channel to node 2 that uses node 1's identity.
     fn grpc_channel(&self) -> Channel {
-        let (own, network) = (self.certificate(1), self.network.clone());
+        let identity = self.certificate(1);
+        let network = self.network.clone();
         let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&self.ca.pem));
         let endpoint = Endpoint::from_static("https://node2:1")
-            .tls_config(tls.identity(Identity::from_pem(own.certificate, own.key)));
+            .tls_config(tls.identity(Identity::from_pem(identity.certificate, identity.key)));
         let connector = tower::service_fn(move |_| network.connect(address(2).into()).map_ok(TokioIo::new));
         endpoint.unwrap().connect_with_connector_lazy(connector)
     }
@@ -152,7 +155,7 @@ impl World {
             assert_eq!(check.unwrap_err().code(), Code::PermissionDenied);
         }
 
-        assert_eq!(self.activity.0.load(SeqCst), before, "a handler has run");
+        assert_eq!(self.activity.0.load(SeqCst), before, "no handler should have run");
     }
 }
 
@@ -170,10 +173,11 @@ fn open_stream(path: &Configuration) -> JoinHandle<usize> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ban_ends_open_streams_and_closes_every_path() {
+async fn ban_ends_open_streams_and_closes_every_path() {
     for world in World::standalone_and_mounted() {
         let [first, second, third] = [1, 2, 3].map(|id| world.start(id, None));
-        let (mut paths, channel) = (world.dialled_paths(&first, &second), world.grpc_channel());
+        let mut paths = world.dialled_paths(&first, &second);
+        let channel = world.grpc_channel();
         for path in &paths {
             path.vote(()).all().await.unwrap();
         }
@@ -194,18 +198,19 @@ async fn a_ban_ends_open_streams_and_closes_every_path() {
 
         second.configuration().vote(()).majority().await.unwrap();
         third.stop().await.unwrap();
-        second.configuration().vote(()).majority().await.expect_err("the revoked node has voted");
+        second.configuration().vote(()).majority().await.expect_err("the revoked node should not vote");
         let separate = world.dialler(2).node(1, address(1)).connect_lazy().unwrap();
-        separate.vote(()).all().await.expect("a ban does not cover other configurations");
+        separate.vote(()).all().await.expect("a ban should not affect other configurations");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_banned_at_startup_stays_out_and_can_be_replaced() {
+async fn node_banned_at_startup_stays_out_and_can_be_replaced() {
     for world in World::standalone_and_mounted() {
         let first = world.start(1, None);
         let [second, _third, _fourth] = [2, 3, 4].map(|id| world.start(id, NodeId::new(1)));
-        let (paths, channel) = (world.dialled_paths(&first, &second), world.grpc_channel());
+        let paths = world.dialled_paths(&first, &second);
+        let channel = world.grpc_channel();
         world.assert_closed(&paths, &channel).await;
 
         let members = Members::new(second.configuration().clone());
@@ -213,14 +218,14 @@ async fn a_node_that_is_banned_at_startup_stays_out_and_can_be_replaced() {
         members.call(|nodes| nodes.vote(())).majority().await.unwrap();
         world.assert_closed(&paths, &channel).await;
 
-        assert!(first.peers().node_ids().eq([first.id()]), "a member has dialled the revoked node");
+        assert!(first.peers().node_ids().eq([first.id()]), "no member should dial the revoked node");
         let change = Members::new(first.configuration().clone()).change(Change::leave(2), MINUTE).await;
-        change.expect_err("the revoked node has changed the members");
+        change.expect_err("the revoked node should not be able to change the membership");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_member_keeps_its_stream_until_it_is_banned() {
+async fn removed_member_keeps_its_stream_until_banned() {
     for world in World::standalone_and_mounted() {
         let [first, second, _third] = [1, 2, 3].map(|id| world.start(id, None));
         let stream = open_stream(&first.configuration().only([2]));

@@ -17,18 +17,18 @@ use crate::common::Servers;
 use crate::common::{ECHO, OnNode, Test, text};
 
 /// The time limit for a client to learn that it was rejected.
-const BOUND: Duration = Duration::from_secs(2);
-/// A call of the client that is well takes no longer.
-const PROMPT: Duration = Duration::from_millis(100);
+const REJECTION_LIMIT: Duration = Duration::from_secs(2);
+/// The maximum latency of the healthy client's calls.
+const MAX_LATENCY: Duration = Duration::from_millis(100);
 
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub(crate) cluster: Cluster,
     pub(crate) log: Log,
     healthy: Configuration,
     _capturing: DefaultGuard,
 }
 
-impl Scene {
+impl Fixture {
     /// Starts one in-memory server at `node1`, and connects the healthy client to it.
     pub(crate) async fn new(
         server: impl Fn(ServerBuilder) -> ServerBuilder + Send + Sync + 'static,
@@ -60,34 +60,38 @@ impl Scene {
     }
 
     /// Runs `work` while the healthy client keeps making calls, and asserts that they all succeed promptly.
-    pub(crate) async fn undisturbed<T>(&self, what: impl Future<Output = T>) -> T {
+    pub(crate) async fn undisturbed<T>(&self, work: impl Future<Output = T>) -> T {
         let node = self.healthy();
         let calls = async {
             loop {
                 let start = Instant::now();
                 node.rpc(&ECHO, text("x")).await.unwrap();
-                assert!(start.elapsed() < PROMPT, "disturbed for {:?}", start.elapsed());
+                assert!(
+                    start.elapsed() < MAX_LATENCY,
+                    "the healthy client's call took {:?}",
+                    start.elapsed()
+                );
                 sleep(Duration::from_millis(5)).await;
             }
         };
 
         let connections = node.stats().connections;
         let result = tokio::select! {
-            result = what => result,
+            result = work => result,
             () = calls => unreachable!(),
         };
 
-        assert_eq!(node.stats().connections, connections, "the client that is well has lost its connection");
+        assert_eq!(node.stats().connections, connections, "the healthy client lost its connection");
         result
     }
 
     /// Asserts that every call from a client with these options fails promptly as `Unavailable`, with
     /// `reported` in the error. Each attempt must add one line containing `logged` to the server's log, and
     /// must not disturb the healthy client.
-    pub(crate) async fn refuses(
+    pub(crate) async fn assert_rejects(
         mut self,
         options: &dyn Fn(ConfigurationBuilder) -> ConfigurationBuilder,
-        told: &str,
+        reported: &str,
         logged: &str,
     ) {
         let refused = self.configure(options);
@@ -95,15 +99,15 @@ impl Scene {
         for _ in 0..10 {
             let error = self.undisturbed(failure(node)).await;
             assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
-            assert!(format!("{error:#}").contains(told), "{error}");
+            assert!(format!("{error:#}").contains(reported), "{error}");
             assert!(!error.is_ambiguous(), "{error}");
         }
 
         refused.abort().await;
         self.undisturbed(sleep(Duration::from_secs(5))).await;
-        let all = self.log.take_lines("");
-        let lines = all.iter().filter(|line| line.contains(logged)).count();
-        assert!(lines > 0 && lines == all.len(), "{all:#?}");
+        let lines = self.log.take_lines("");
+        assert!(!lines.is_empty(), "{lines:#?}");
+        assert!(lines.iter().all(|line| line.contains(logged)), "{lines:#?}");
 
         // A new client's first call logs one line for each of its connection attempts.
         let once = self.configure(options);
@@ -121,6 +125,6 @@ impl Scene {
 pub(crate) async fn failure(node: &Node) -> NodeError {
     let start = Instant::now();
     let error = node.rpc(&ECHO, text("x")).await.unwrap_err();
-    assert!(start.elapsed() < BOUND, "{:?} until {error}", start.elapsed());
+    assert!(start.elapsed() < REJECTION_LIMIT, "the call took {:?} to fail with {error}", start.elapsed());
     error
 }

@@ -22,7 +22,8 @@ async fn check(address: &str, server: &Issued, client: &ClientTls, rejection: Op
     let nodes = Configuration::builder().node(1, address).connector(network).tls(client.clone());
     let nodes = nodes.connect_lazy().unwrap();
 
-    match (nodes.nodes()[0].rpc(&ECHO, text("x")).await.map_err(|error| format!("{error:#}")), rejection) {
+    let result = nodes.nodes()[0].rpc(&ECHO, text("x")).await.map_err(|error| format!("{error:#}"));
+    match (result, rejection) {
         (Ok(_), None) => {}
         (Err(error), Some(reason)) if error.contains(reason) => {}
         (result, _) => panic!("expected {rejection:?}, got {result:?}"),
@@ -32,7 +33,8 @@ async fn check(address: &str, server: &Issued, client: &ClientTls, rejection: Op
 #[tokio::test(start_paused = true)]
 async fn skipping_the_hostname_check_is_explicit_and_requires_the_node_id() {
     let ca = Ca::new("ca");
-    let (identifies, skips) = (ca.client().identify(node_id), ca.client().skip_hostname_check());
+    let identifies = ca.client().identify(node_id);
+    let skips = ca.client().skip_hostname_check();
     let both = skips.clone().identify(node_id);
 
     for (client, names, rejection) in [
@@ -56,8 +58,9 @@ async fn skipping_the_hostname_check_is_explicit_and_requires_the_node_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_chain_and_the_dates_are_still_verified() {
-    let (ca, other) = (Ca::new("ca"), Ca::new("other"));
+async fn chain_and_dates_are_verified_without_hostname_check() {
+    let ca = Ca::new("ca");
+    let other = Ca::new("other");
     let client = ca.client().identify(node_id).skip_hostname_check();
     let below = |ca: Ca| ca.issue(&[FIRST]).followed_by(&ca);
     let client_only = vec![ExtendedKeyUsagePurpose::ClientAuth];

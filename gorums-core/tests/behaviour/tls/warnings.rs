@@ -8,7 +8,7 @@ use test_support::{Ca, Issued, Log};
 use tracing::Level;
 
 use crate::common::{SECOND, Test};
-use crate::tls::scene::Scene;
+use crate::tls::scene::Fixture;
 
 /// Asserts that `count` lines were logged since the last check, and that each contains all of `parts`.
 #[track_caller]
@@ -21,8 +21,10 @@ fn assert_logged(log: &Log, count: usize, parts: &[&str]) {
 #[test]
 fn reload_warns_while_the_certificate_in_use_has_expired() {
     let (log, _guard) = Log::capture(Level::WARN);
-    let (ca, directory) = (Ca::new("ca"), tempfile::tempdir().unwrap());
-    let (file, expired_ca) = (directory.path().join("node.pem"), ca.intermediate(2021));
+    let ca = Ca::new("ca");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("node.pem");
+    let expired_ca = ca.intermediate(2021);
     let pem = |issued: Issued| issued.certificate + &issued.key;
     let valid = pem(ca.issue(&["node1"]));
 
@@ -44,9 +46,10 @@ fn reload_warns_while_the_certificate_in_use_has_expired() {
 }
 
 #[test]
-fn a_revocation_list_in_a_ca_file_is_reported() {
+fn warns_about_revocation_list_in_ca_file() {
     let (log, _guard) = Log::capture(Level::WARN);
-    let (ca, directory) = (Ca::new("ca"), tempfile::tempdir().unwrap());
+    let ca = Ca::new("ca");
+    let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("ca.pem");
     let load =
         || (ca.server(&["node1"]).client_ca_file(&file).unwrap(), ClientTls::from_ca_file(&file).unwrap());
@@ -62,9 +65,9 @@ fn a_revocation_list_in_a_ca_file_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn banning_or_disconnecting_a_client_by_its_id_is_reported() {
-    let scene = Scene::new(|server| server, |client| client.serve_callbacks(Test::new(9))).await;
-    let server = scene.cluster.server(1).unwrap();
+async fn warns_about_banning_or_disconnecting_client_by_its_id() {
+    let fixture = Fixture::new(|server| server, |client| client.serve_callbacks(Test::new(9))).await;
+    let server = fixture.cluster.server(1).unwrap();
     let client = server.wait_for_clients(|clients| clients.len() == 1).await.unwrap().nodes()[0].id();
 
     // These ids cause no warning, because a certificate could name either of them.
@@ -72,14 +75,14 @@ async fn banning_or_disconnecting_a_client_by_its_id_is_reported() {
         server.ban(NodeId::new(node).unwrap(), SECOND);
     }
     server.disconnect(IpAddr::from([127, 0, 0, 9]));
-    assert_logged(&scene.log, 0, &[]);
+    assert_logged(&fixture.log, 0, &[]);
 
     server.disconnect(client);
     server.ban(client, SECOND);
-    assert_logged(&scene.log, 2, &[&client.to_string(), "`ctx.sender()`"]);
+    assert_logged(&fixture.log, 2, &[&client.to_string(), "`ctx.sender()`"]);
 
     for _ in 0..100 {
         server.disconnect(client);
     }
-    assert_logged(&scene.log, 18, &[]);
+    assert_logged(&fixture.log, 18, &[]);
 }
