@@ -1,4 +1,5 @@
-//! A loop lets other tasks run although each of its awaits is ready at once. `cooperation` has the calls that fail.
+//! A loop lets other tasks run even if every future that it awaits is immediately ready. See `cooperation`
+//! for loops of failing calls.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -23,7 +24,7 @@ trait Feed {
     async fn note(&self);
     #[quorumcall(stream)]
     async fn count(&self, updates: Updates<u64>) -> Result<(), Status>;
-    /// Returns whether a loop gives way: one that reads on after the end, or one that waits for a past cancellation.
+    /// Keeps reading after the requests have ended, and returns whether another task ran in the meantime.
     #[quorumcall(upload)]
     async fn read_on(&self, chunks: Requests<u64>) -> Result<bool, Status>;
 }
@@ -44,6 +45,7 @@ impl Feed for () {
 
     async fn read_on(&self, mut chunks: Requests<u64>) -> Result<bool, Status> {
         chunks.message().await?;
+
         let other = spawn(async {});
         for _ in 0..ROUNDS {
             chunks.message().await?;
@@ -52,13 +54,14 @@ impl Feed for () {
     }
 }
 
-/// Whether another task on this thread gets to run during `work`.
+/// Returns whether another task on this thread gets to run during `work`.
 async fn gives_way<T>(work: impl IntoFuture<Output = T>) -> bool {
     let other = spawn(async {});
     work.await;
     other.is_finished()
 }
 
+/// Returns whether another task on this thread gets to run while `round` is called in a loop.
 async fn repeat<T>(mut round: impl AsyncFnMut() -> T) -> bool {
     gives_way(async {
         for _ in 0..ROUNDS {
@@ -68,7 +71,7 @@ async fn repeat<T>(mut round: impl AsyncFnMut() -> T) -> bool {
     .await
 }
 
-/// Returns what was sent, once its replies have arrived.
+/// Waits until the replies to `sent` have arrived, and then returns it.
 async fn answered<T>(sent: T) -> T {
     sleep(Duration::from_secs(1)).await;
     sent
@@ -91,6 +94,7 @@ async fn reading_replies_that_have_arrived_gives_way() {
     let (_cluster, nodes) = serve().await;
     let stream = || FeedClient::count(&nodes);
     let node = &nodes.nodes()[0];
+
     let rpcs = RefCell::new(answered((0..ROUNDS).map(|_| node.ping().send()).collect::<Vec<_>>()).await);
     let calls = RefCell::new(answered((0..ROUNDS).map(|_| nodes.ping().send()).collect::<Vec<_>>()).await);
     let (next_rpc, next_call) = (|| rpcs.borrow_mut().pop().unwrap(), || calls.borrow_mut().pop().unwrap());
@@ -108,6 +112,7 @@ async fn reading_replies_that_have_arrived_gives_way() {
 async fn awaiting_what_is_settled_gives_way() {
     let (cluster, nodes) = serve().await;
     let (none, server) = (nodes.take(0), cluster.server(1).unwrap());
+
     let mut correctable = nodes.ping().send().correctable(1);
     correctable.done().await.unwrap();
     let mut ended = nodes.ping().send();
@@ -116,6 +121,7 @@ async fn awaiting_what_is_settled_gives_way() {
     let ((), mut stragglers) = each().all().with_stragglers().await.unwrap();
     let context = gorums_core::testing::TestContext::new();
     context.cancel();
+
     assert_all(&[
         ("a quorum of none", repeat(async || nodes.ping().threshold(0).await).await),
         ("a multicast to none", repeat(async || none.note().all().await).await),
@@ -138,8 +144,9 @@ async fn the_runtime_polls_its_timers_and_sockets_when_a_loop_gives_way() {
     let (_cluster, nodes) = serve().await;
     for is_stream in [false, true] {
         let (none, mut replies) = (nodes.take(0), answered(FeedClient::count(&nodes).send()).await);
+
         let looping = spawn(async move {
-            // Tokio resumes this task when it has polled them.
+            // Tokio resumes a task that calls `yield_now` only after polling its timers and sockets.
             let (polled, mut rounds) = (spawn(tokio::task::yield_now()), 0);
             while !polled.is_finished() {
                 if is_stream {
@@ -151,6 +158,7 @@ async fn the_runtime_polls_its_timers_and_sockets_when_a_loop_gives_way() {
             }
             rounds
         });
+
         let rounds = looping.await.unwrap();
         assert!(rounds < ROUNDS, "{is_stream}: {rounds}");
     }
@@ -164,12 +172,15 @@ async fn a_busy_neighbour_in_the_same_task_starves_no_call() {
         while replies.next().await.is_some() {}
         nodes.each(|_: Node| async { Ok::<_, Status>(()) }).all().await.unwrap();
     });
+
     for _ in 0..4 * ROUNDS {
+        // Use up the task's budget, as a busy future in the same task would.
         while tokio::task::coop::consume_budget().now_or_never().is_some() {}
         if (&mut read).now_or_never().is_some() {
             return;
         }
     }
+
     panic!("without a budget, the calls get nowhere");
 }
 
@@ -182,6 +193,7 @@ async fn a_busy_neighbour_costs_a_batch_of_calls_few_polls() {
             call.all().await.unwrap();
         }
     });
+
     let is_done = (0..2 * ROUNDS).any(|_| {
         while tokio::task::coop::consume_budget().now_or_never().is_some() {}
         (&mut read).now_or_never().is_some()
@@ -196,7 +208,8 @@ async fn a_call_that_is_repeated_inside_a_set_of_futures_gives_way() {
     assert!(repeat(async || beside_idle_futures(call()).await).await);
 }
 
-/// Runs `work` in a set whose other futures are waiting. Such a set polls a future that wakes itself again at once.
+/// Runs `work` in a `FuturesUnordered` whose other futures are pending. If `work` wakes itself, the set polls
+/// it again immediately.
 fn beside_idle_futures(work: LocalBoxFuture<'_, ()>) -> LocalBoxFuture<'_, ()> {
     async {
         let mut set: FuturesUnordered<_> = (0..4).map(|_| pending().boxed_local()).collect();

@@ -1,4 +1,4 @@
-//! Whatever ends a call or a stream reaches the caller with its reason.
+//! When a call or a stream ends, the caller learns the reason.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,9 @@ async fn the_metadata_of_a_status_arrives_or_its_loss_is_told() {
         let refuse = move |_: ServerCall, _: Next| std::future::ready(Err(status.clone()));
         let server = move |_| Server::builder().add_service(Test::new(1)).interceptor(refuse.clone());
         let mut cluster = Cluster::in_memory(1, server).await;
+
         let error = cluster.configuration().nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
+
         let status = error.status().unwrap();
         assert_eq!(status.metadata().get("leader").is_some_and(|found| *found == leader), leader.len() == 1);
         assert_eq!(status.message().contains("metadata left out"), leader.len() > 1);
@@ -38,8 +40,10 @@ async fn a_refusal_of_any_length_arrives() {
         let refuse = move |_| async move { Err(with_leader(Status::unauthenticated("é".repeat(len)), "3")) };
         let mut cluster = Cluster::in_memory(1, move |_| Server::builder().on_connect(refuse)).await;
         let nodes = cluster.configuration();
+
         for key in [0, 1] {
             let error = nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(key).await.unwrap_err();
+
             let status = error.stream_status().unwrap();
             assert!(
                 status.code() == Code::Unauthenticated
@@ -51,7 +55,7 @@ async fn a_refusal_of_any_length_arrives() {
     }
 }
 
-/// A client of a plain HTTP/2 server, which runs `serve` for each stream.
+/// Returns a client of a plain HTTP/2 server that runs `serve` for each stream.
 fn client_of<F>(serve: fn(h2::RecvStream, h2::server::SendResponse<Bytes>) -> F) -> Configuration
 where
     F: Future<Output = ()> + Send + 'static,
@@ -66,6 +70,7 @@ where
         });
         Ok::<DuplexStream, _>(near)
     };
+
     Configuration::builder().nodes(["node"]).connector(connect).connect_lazy().unwrap()
 }
 
@@ -74,14 +79,17 @@ async fn a_status_in_trailers_arrives_and_its_request_is_not_sent_for_ever() {
     let nodes = client_of(|mut body, mut respond| async move {
         let mut sink = respond.send_response(Response::new(()), false).unwrap();
         while body.data().await.is_some_and(|data| data.is_ok_and(|data| data.len() < 100)) {}
+
         let mut trailers = HeaderMap::new();
         Status::resource_exhausted("too large").add_header(&mut trailers).unwrap();
         trailers.insert("grpc-status-details-bin", "not base64!".parse().unwrap());
         let _ = sink.send_trailers(trailers);
     });
     let node = &nodes.nodes()[0];
+
     for (method, connections) in [(&ECHO, 1), (&SAFE, 3)] {
         let error = node.rpc(method, text(&"x".repeat(200_000))).await.unwrap_err();
+
         assert_eq!(error.stream_status().map(Status::message), Some("too large"), "{error:#}");
         assert!(error.is_ambiguous());
         assert_eq!(node.stats().connections, connections);
@@ -94,12 +102,13 @@ async fn a_hop_that_only_answers_pings_is_no_node() {
         let _open = (body, respond);
         pending::<()>().await;
     });
+
     let error = nodes.wait_connected().await.unwrap_err();
     assert!(format!("{error:#}").contains("no node accepted the stream"), "{error:#}");
     assert!(!nodes.nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err().is_ambiguous());
 }
 
-/// As a Go node behind a proxy.
+/// A Go node behind a proxy sends no response headers until it receives a message.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_silent_until_its_first_message_is_found() {
     let nodes = client_of(|mut body, mut respond| async move {
@@ -107,6 +116,7 @@ async fn a_node_that_is_silent_until_its_first_message_is_found() {
         let _sink = respond.send_response(Response::new(()), false);
         pending::<()>().await;
     });
+
     nodes.wait_connected().await.unwrap();
 }
 
@@ -116,9 +126,11 @@ async fn a_request_that_is_not_grpc_gets_415() {
     spawn(Server::builder().serve_with_incoming(futures_util::stream::iter([Ok(far)])));
     let (mut client, connection) = h2::client::handshake(near).await.unwrap();
     spawn(connection);
+
     let json =
         Request::post("http://node/stream.Gorums/NodeStream").header("content-type", "application/json");
     let web = Request::post("http://node/a.B/C").header("content-type", "application/grpc-web");
+
     for request in [Request::get("http://node/ready"), Request::post("http://node/ready"), json, web] {
         let (response, _) = client.send_request(request.body(()).unwrap(), true).unwrap();
         assert_eq!(response.await.unwrap().status(), 415);
@@ -138,9 +150,11 @@ fn a_call_says_that_its_runtime_is_gone() {
             }
             (cluster, nodes)
         });
+
         for (node, key) in nodes.iter().flat_map(|node| [(node, 0), (node, 1)]) {
             let error =
                 runtime().block_on(async { node.rpc(&ECHO, text("x")).order_key(key).await.unwrap_err() });
+
             assert!(
                 matches!(error.kind(), NodeErrorKind::Closed) && format!("{error:#}").contains("runtime"),
                 "{error:#}"
@@ -149,22 +163,26 @@ fn a_call_says_that_its_runtime_is_gone() {
     }
 }
 
-/// A restarted server reuses the ids of its calls.
+/// A restarted server reuses its call ids, so a reply from before the restart could be matched to the wrong
+/// call.
 #[tokio::test(start_paused = true)]
 async fn a_reply_never_leaves_on_a_later_stream() {
     let network = gorums_core::testing::Network::new();
     let client =
         Configuration::builder().nodes(["node"]).connector(network.clone()).serve_callbacks(Test::new(1));
     let client = client.connect_lazy().unwrap();
+
     for (request, is_last) in [("release-sleep:2000", false), ("release-sleep:3000", true)] {
         let handle = spawn_at(Server::builder(), &network, "node");
         let _ = client.wait_connected().await;
         let clients = handle.wait_for_clients(|clients| clients.len() == 1).await.unwrap();
+
         let call = clients.nodes()[0].rpc(&ECHO, text(request)).send();
         sleep(Duration::from_millis(10)).await;
         if is_last {
             assert_eq!(call.await.unwrap().text, request);
         }
+
         handle.abort().await;
     }
 }

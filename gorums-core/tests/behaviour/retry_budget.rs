@@ -1,4 +1,4 @@
-//! Rounds keep to the retry budget, so that they do not multiply the load of a node that is overloaded.
+//! Failover rounds respect the retry budget, so that they do not multiply the load on an overloaded node.
 
 use futures_util::future::join_all;
 use gorums_core::testing::Cluster;
@@ -9,7 +9,7 @@ use crate::common::{MS, SECOND, spawn};
 
 const LEADER: u32 = 1;
 const CALLS: usize = 20;
-/// The retries that the budget has saved up, and those that the calls earn.
+/// The number of retries allowed: the budget's initial balance, plus one for every ten calls.
 const BUDGET: usize = 10 + CALLS / 10;
 
 #[gorums_macros::service(crate = "::gorums_core")]
@@ -18,7 +18,8 @@ trait Log {
     async fn append(&self) -> Result<(), Status>;
 }
 
-/// The leader refuses each request after some work, during which the others wait for their turn.
+/// A replica that rejects every request. The leader does some work first, which makes other requests wait for
+/// their turn.
 struct Replica(NodeId);
 
 impl Log for Replica {
@@ -36,6 +37,7 @@ async fn failovers_stop_their_rounds_at_an_overloaded_leader() {
     let mut cluster =
         Cluster::in_memory(3, |id| Server::builder().add_service(LogServer::new(Replica(id)))).await;
     let nodes = cluster.configuration();
+
     let leader = nodes.node(LEADER).unwrap().clone();
     let flood = spawn(async move {
         loop {
@@ -55,8 +57,10 @@ async fn failovers_stop_their_rounds_at_an_overloaded_leader() {
         append.retry(Retry::until_deadline().rounds()).failover_with(&nodes, hint).await.unwrap_err();
         answers
     };
+
     let start = Instant::now();
     let answers: usize = join_all((0..CALLS).map(|_| answers_of_leader())).await.into_iter().sum();
+
     assert!((CALLS + 1..=CALLS + BUDGET).contains(&answers), "{answers}");
     assert!(start.elapsed() < 10 * SECOND, "the calls do not go on among the followers");
     flood.abort();

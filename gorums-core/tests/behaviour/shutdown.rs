@@ -1,4 +1,4 @@
-//! Running handlers and their calls, when a server stops or a caller closes.
+//! Tests what happens to running handlers and their calls when a server stops or a caller closes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::common::*;
 use gorums_core::*;
 
-/// This limit only turns a hang into a failure.
+/// A generous timeout whose only purpose is to turn a hang into a test failure.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[tokio::test(start_paused = true)]
@@ -17,6 +17,7 @@ async fn a_shutdown_with_the_defaults_lets_running_handlers_reply() {
     let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:300")).send();
     tokio::time::sleep(10 * MS).await;
     assert_eq!(nodes[0].seen.texts.lock().unwrap().len(), 1);
+
     let (reply, ()) = tokio::join!(call, cluster.stop(1));
     assert!(reply.is_ok(), "{}", reply.unwrap_err());
 }
@@ -29,11 +30,12 @@ async fn graceful_shutdown_lets_running_handlers_reply() {
     let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
     let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:300")).timeout(PATIENCE).send();
     soon("seen", PATIENCE, || test.seen.texts.lock().unwrap().len() == 1).await;
+
     let (reply, ()) = tokio::join!(call, server.shutdown());
     assert!(reply.is_ok(), "{}", reply.unwrap_err());
 }
 
-/// Says what it was asked, and then nothing until it is told to end.
+/// Returns a service that echoes the request once, and then waits until it is cancelled.
 fn watched() -> ServiceFn {
     service_fn(|methods| {
         methods.streaming(&COUNT, &Arc::new(()), |_, ctx, request: Text, mut updates| async move {
@@ -46,14 +48,16 @@ fn watched() -> ServiceFn {
     })
 }
 
-/// Watches nodes, and gives how that ends when `close` is done.
+/// Starts two streaming calls on `nodes`, awaits `close`, and returns the errors that end the calls.
 async fn watch(nodes: &Configuration, close: impl Future<Output = ()>) -> Vec<NodeErrorKind> {
     let watch = |how| nodes.streaming_call(&COUNT, text(how)).no_timeout().send();
     let mut watches = [watch("end"), watch("fail")];
     for watch in &mut watches {
         watch.next().await.unwrap().result.unwrap();
     }
+
     within("closing", close).await;
+
     let mut ends = Vec::new();
     for mut watch in watches {
         let end = watch.next().await.expect("an error, as there may be more");
@@ -62,28 +66,32 @@ async fn watch(nodes: &Configuration, close: impl Future<Output = ()>) -> Vec<No
     ends
 }
 
-/// The handler of a stream may have no end of its own: a shutdown would always take the whole drain timeout.
+/// A streaming handler may never finish by itself. If shutdown waited for it, every shutdown would take the
+/// full drain timeout.
 #[tokio::test(start_paused = true)]
 async fn streams_without_end_do_not_hold_up_a_shutdown() {
     const HOUR: Duration = Duration::from_secs(3600);
     let server = |_| Server::builder().add_service(watched()).drain_timeout(HOUR);
     let mut cluster = gorums_core::testing::Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
+
     let ends = watch(&configuration, cluster.stop(1)).await;
     assert!(matches!(ends[..], [NodeErrorKind::ConnectionLost, NodeErrorKind::ConnectionLost]), "{ends:?}");
 
-    // The same for those of a client that its server calls back, and of a node in this process.
+    // The same holds for a client's callback handlers, and for the local node's handlers.
     cluster.start(1).await;
     let client = cluster.configure(|builder| builder.serve_callbacks(watched()).drain_timeout(HOUR)).unwrap();
     client.wait_connected().await.unwrap();
     let clients = cluster.server(1).unwrap().wait_for_clients(|clients| clients.len() == 1).await.unwrap();
     watch(&clients, client.close()).await;
+
     let local = Configuration::builder().local_node(1, watched()).drain_timeout(HOUR).connect_lazy().unwrap();
     let ends = watch(&local, local.close()).await;
     assert!(matches!(ends[..], [NodeErrorKind::Closed, NodeErrorKind::Closed]), "{ends:?}");
 }
 
-/// A server that stops lets its handlers finish, however long ago their callers have begun to close.
+/// A stopping server gives its handlers the full drain timeout, however long ago their callers started to
+/// close.
 #[tokio::test(start_paused = true)]
 async fn a_handler_has_its_time_although_its_caller_closes() {
     const SECOND: Duration = Duration::from_secs(1);
@@ -94,6 +102,7 @@ async fn a_handler_has_its_time_although_its_caller_closes() {
     let configuration = cluster.configure(|builder| builder.drain_timeout(60 * SECOND)).unwrap();
     let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:12000")).timeout(60 * SECOND).send();
     eventually("the handler", || !test.seen.texts.lock().unwrap().is_empty()).await;
+
     let stop = async {
         tokio::time::sleep(10 * SECOND).await;
         cluster.stop(1).await;
@@ -112,11 +121,15 @@ async fn drain_without_limit() {
         .connect_lazy()
         .unwrap();
     configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
+
     let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:100000")).no_timeout().send();
     soon("seen", PATIENCE, || cluster.seen(0).len() == 2).await;
+
+    // Aborting the server makes the client check whether it has finished draining.
     cluster.handles[0].abort().await; // so that the loop looks whether it is finished
     let c2 = configuration.clone();
     within("close", c2.close()).await;
+
     call.await.unwrap_err();
     let error = configuration.nodes()[0].rpc(&ECHO, text("x")).timeout(PATIENCE).send().await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error:?}");
@@ -126,7 +139,7 @@ async fn drain_without_limit() {
     );
 }
 
-/// A caller that closes with calls in flight ends its direction of the stream, waits, and then resets the stream.
+/// A caller that closes with calls in flight half-closes the stream, waits, and then resets the stream.
 #[tokio::test]
 async fn a_handler_is_told_that_its_caller_has_closed() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
@@ -135,7 +148,9 @@ async fn a_handler_is_told_that_its_caller_has_closed() {
     let call = configuration.nodes()[0].rpc(&ECHO, text("hang")).timeout(Duration::from_secs(60)).send();
     let told = || nodes[0].seen.cancelled.load(std::sync::atomic::Ordering::SeqCst);
     eventually("the handler", || !nodes[0].seen.texts.lock().unwrap().is_empty()).await;
+
     within("close", configuration.close()).await;
+
     let error = within("the call", call).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
     eventually("the handler is told", || told() == 1).await;
@@ -150,16 +165,21 @@ async fn a_congested_stream_notices_that_its_peer_has_gone() {
         .drain_timeout(50 * MS)
         .connect_lazy()
         .unwrap();
+
     let call = configuration.nodes()[0].rpc(&ECHO, text("hang")).timeout(Duration::from_secs(3600)).send();
     soon("seen", PATIENCE, || cluster.seen(0).len() == 1).await;
+
+    // These messages pile up behind the hung handler.
     for _ in 0..1500 {
         configuration.multicast(&NOTE, text("note")).overflow(Overflow::Wait).all().await.unwrap();
     }
     tokio::time::sleep(200 * MS).await;
+
     let d = configuration.close();
     d.await;
     drop(call);
     drop(configuration);
+
     soon("the handler is told", Duration::from_secs(10), || {
         cluster.nodes[0].seen.cancelled.load(Ordering::SeqCst) == 1
     })

@@ -1,4 +1,4 @@
-//! How streaming calls end, at the caller and at the node, and what they leave behind.
+//! Tests how streaming calls end at the caller and at the node, and that their handlers stop.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 use crate::common::*;
 use gorums_core::*;
 
-/// This limit only turns a hang into a failure.
+/// A generous timeout whose only purpose is to turn a hang into a test failure.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Waits until the server counts no handlers. The service's own count of updates then has to confirm that.
+/// Waits until the server reports no running handlers, and then asserts that the service has stopped sending
+/// updates.
 async fn assert_updates_end(cluster: &Cluster) {
     soon("all handlers end", PATIENCE, || cluster.handles[0].stats().handlers == 0).await;
+
     let before = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
     tokio::time::sleep(500 * MS).await;
     let after = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
@@ -23,8 +25,10 @@ async fn an_overrun_call_is_given_up_at_the_nodes() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
+
     let mut replies =
         configuration.streaming_call(&COUNT, number(0)).no_timeout().mailbox(4, MailboxOverflow::Fail).send();
+
     let mut overrun = false;
     let read_slowly = async {
         while let Some(r) = replies.next().await {
@@ -34,6 +38,7 @@ async fn an_overrun_call_is_given_up_at_the_nodes() {
     };
     within("the overrun", read_slowly).await;
     assert!(overrun);
+
     drop(replies);
     assert_updates_end(&cluster).await;
 }
@@ -43,6 +48,7 @@ async fn streams_dropped_at_any_moment_end_at_the_server() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
+
     for round in 0..300_u64 {
         let calls: Vec<_> = (0..64)
             .map(|_| {
@@ -55,16 +61,19 @@ async fn streams_dropped_at_any_moment_end_at_the_server() {
                 )
             })
             .collect();
+
         let start = Instant::now();
         while start.elapsed() < Duration::from_micros(round % 100) {
             std::hint::spin_loop();
         }
         drop(calls);
+
         if round % 10 == 0 {
             tokio::time::sleep(20 * MS).await;
         }
     }
-    // Its reply shows that all earlier requests have had their turns.
+
+    // The reply to this call shows that all earlier requests have had their turn.
     configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
     assert_updates_end(&cluster).await;
 }
@@ -79,6 +88,7 @@ async fn a_streaming_call_ends_with_its_connection() {
     let often = Backoff { initial: 5 * MS, max: 5 * MS };
     let configuration =
         Configuration::builder().nodes([address.to_string()]).backoff(often).connect_lazy().unwrap();
+
     let mut replies = configuration
         .streaming_call(&WATCH, number(0))
         .wait_for_ready(true)
@@ -89,10 +99,12 @@ async fn a_streaming_call_ends_with_its_connection() {
     for _ in 0..200 {
         last = last.max(replies.next().await.unwrap().result.unwrap().number);
     }
+
     cluster.handles[0].abort().await;
     let test = Test::new(1);
     let server = Server::builder().add_service(test).bind(address).await.unwrap();
     spawn(server.serve());
+
     let end = async {
         loop {
             match replies.next().await.expect("an error before the end").result {
@@ -112,6 +124,7 @@ async fn updates_of_a_long_watch_are_no_latency() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
+
     let mut replies = configuration
         .streaming_call(&COUNT, number(0))
         .no_timeout()
@@ -119,6 +132,7 @@ async fn updates_of_a_long_watch_are_no_latency() {
         .send();
     replies.next().await.unwrap().result.unwrap();
     let latency = configuration.nodes()[0].latency().unwrap();
+
     for _ in 0..1_000 {
         replies.next().await.unwrap().result.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Messages that are too long for the other end cost their own call, and nothing else.
+//! A message that is too long for its receiver fails only its own call.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ async fn a_request_that_the_node_does_not_take() {
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
     let other = node.rpc(&ECHO, text("release-sleep:500")).send();
+
     for method in [&ECHO, &SAFE] {
         let error =
             node.rpc(method, text(&"x".repeat(2 * KIB))).timeout(Duration::from_secs(60)).await.unwrap_err();
@@ -27,15 +28,18 @@ async fn a_request_that_the_node_does_not_take() {
         assert!(!error.is_ambiguous() && !error.is_transient());
     }
     node.unicast(&NOTE, text(&"x".repeat(2 * KIB))).await.unwrap();
+
     assert!(node.rpc(&ECHO, text("x")).await.is_ok());
     assert!(other.await.is_ok(), "no other call is touched");
     assert_eq!(node.stats().connections, 1);
     assert_eq!(*seen.texts.lock().unwrap(), ["release-sleep:500", "x"]);
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// G5: the refusal of a message that is too long names no method, and may arrive after many later calls have ended.
+/// G5: the rejection of an oversized message does not name the method, and may arrive after many later calls
+/// have ended.
 #[tokio::test(start_paused = true)]
 async fn a_late_refusal_counts_as_missed_only_for_a_one_way_message() {
     let server = |_| Server::builder().max_message_size(KIB).add_service(Test::new(1));
@@ -44,6 +48,7 @@ async fn a_late_refusal_counts_as_missed_only_for_a_one_way_message() {
     let [slow, other] = [1, 2].map(|id| configuration.node(id).unwrap());
     let long = || text(&"x".repeat(2 * KIB));
     configuration.multicast(&NOTE, text("x")).await.unwrap();
+
     for is_one_way in [false, true] {
         cluster.faults(1).set(Direction::ToClient, Traffic::StopReading);
         if is_one_way {
@@ -51,21 +56,23 @@ async fn a_late_refusal_counts_as_missed_only_for_a_one_way_message() {
         } else {
             slow.rpc(&ECHO, long()).timeout(Duration::from_millis(100)).await.unwrap_err();
         }
+
         for _ in 0..100 {
             other.rpc(&ECHO, text("x")).await.unwrap();
         }
+
         cluster.faults(1).set(Direction::ToClient, Traffic::Forward);
         slow.rpc(&ECHO, text("after the refusal")).await.unwrap();
         assert_eq!(slow.stats().missed, u64::from(is_one_way));
     }
 }
 
-/// Replies with a text of the length that it is asked for.
+/// Returns a service that replies with a text of the requested length.
 fn long_replies() -> impl Service {
     answering(&ECHO, (), |_, _, request: Text| async move { Ok(text(&"x".repeat(request.number as usize))) })
 }
 
-/// G3: a caller that reads slowly is told of its refused requests, too.
+/// G3: even a caller that reads slowly learns that its requests were rejected.
 #[tokio::test(start_paused = true)]
 async fn requests_that_are_refused_while_replies_wait() {
     let server = |_| Server::builder().max_message_size(2 * KIB * KIB).add_service(long_replies());
@@ -74,16 +81,19 @@ async fn requests_that_are_refused_while_replies_wait() {
     let node = configuration.node(1).unwrap();
     let call = |request| node.rpc(&ECHO, request).timeout(Duration::from_secs(60));
     call(text("warm up")).await.unwrap();
+
     cluster.faults(1).set(Direction::ToClient, Traffic::StopReading);
     let mut replies = Vec::new();
     for _ in 0..5 {
         replies.push(call(number(2_000_000)).send());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     let mut metadata = MetadataMap::new();
     metadata.insert("x-client", "x".repeat(17 * KIB).parse().unwrap());
     let refused = [call(text(&"x".repeat(3 * KIB * KIB))).send(), call(text("x")).metadata(metadata).send()];
     tokio::time::sleep(Duration::from_secs(1)).await;
+
     cluster.faults(1).set(Direction::ToClient, Traffic::Forward);
     for reply in replies {
         assert_eq!(reply.await.unwrap().text.len(), 2_000_000);
@@ -91,6 +101,7 @@ async fn requests_that_are_refused_while_replies_wait() {
     for refused in refused {
         assert_eq!(refused.await.unwrap_err().status().unwrap().code(), Code::OutOfRange);
     }
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -103,19 +114,23 @@ async fn a_reply_that_the_caller_does_not_take() {
     let small = cluster.configure(|builder| builder.max_message_size(KIB).metadata(long)).unwrap();
     let node = small.node(1).unwrap();
     let other = node.rpc(&ECHO, text("release-sleep:500")).send();
+
     for method in [&ECHO, &SAFE] {
         let error = node.rpc(method, text("connection-meta")).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::Decode) && error.is_ambiguous(), "{error}");
         assert!(format!("{error:#}").contains("longer than the limit of 1024"), "{error}");
     }
+
     assert!(node.rpc(&ECHO, text("x")).await.is_ok());
     assert!(other.await.is_ok(), "no other call is touched");
     assert_eq!((node.stats().connections, small.pending()), (1, 0));
+
     drop(small);
     cluster.finish().await;
 }
 
-/// Sends an update that is too long, and has no end of its own.
+/// Returns a service whose handler sends an oversized update, and never finishes unless it fails or is
+/// cancelled.
 fn endless() -> impl Service {
     service_fn(|methods| {
         methods.streaming(&COUNT, &Arc::new(()), |_, ctx, request: Text, mut updates| async move {
@@ -130,12 +145,13 @@ fn endless() -> impl Service {
     })
 }
 
-/// The caller has got an error, and does not tell the node to stop.
+/// A caller that has received an error does not send a cancellation, so the node must end the handler itself.
 #[tokio::test(start_paused = true)]
 async fn an_update_that_is_too_long_ends_its_handler() {
     let server = |_| Server::builder().max_message_size(KIB).add_service(endless());
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
+
     for how in ["sends", "listens"] {
         let mut updates = configuration.streaming_call(&COUNT, text(how)).no_timeout().send();
         let error = updates.next().await.unwrap().result.unwrap_err();
@@ -144,6 +160,7 @@ async fn an_update_that_is_too_long_ends_its_handler() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(cluster.server(1).unwrap().stats().handlers, 0, "{how}");
     }
+
     drop(configuration);
     cluster.finish().await;
 }

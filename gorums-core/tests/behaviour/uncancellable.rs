@@ -1,4 +1,4 @@
-//! The requests of an uncancellable call continue, whatever happens to the call.
+//! An uncancellable call's requests keep running, no matter what happens to the call.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
@@ -36,6 +36,7 @@ async fn each_way_to_fail_reaches_the_live_nodes() {
     cluster.kill(2).await;
     cluster.kill(3).await;
     sleep(SECOND).await;
+
     let call = |value| nodes.quorum_call(&ECHO, number(value)).uncancellable();
     let errors: [QuorumError; 7] = [
         call(0).all().await.unwrap_err(),
@@ -47,12 +48,15 @@ async fn each_way_to_fail_reaches_the_live_nodes() {
         call(6).majority().with_stragglers().await.unwrap_err(),
     ];
     call(7).quorum(|_: &mut ReplySet<_>| None::<()>).await.unwrap_err();
+
     for error in errors {
         assert!(error.is_ambiguous() && error.nodes()[0].is_ambiguous(), "{error}");
         assert!(!error.nodes()[0].to_string().contains("not asked"), "{error}");
     }
-    // The default does not change.
+
+    // An ordinary call still fails unambiguously.
     assert!(!nodes.quorum_call(&ECHO, number(8)).all().await.unwrap_err().is_ambiguous());
+
     sleep(SECOND).await;
     assert_eq!(numbers(&services[0]), (0..8).collect::<Vec<_>>());
     assert_eq!((missed(&nodes), nodes.pending()), (vec![0, 8, 8], 0));
@@ -65,15 +69,17 @@ async fn dropping_the_call_cancels_nothing_and_keeps_the_order() {
     for (nodes, service) in [(nodes, &remote[0]), (own, &local)] {
         let request = |number| Text { number, ..text("sleep:100") };
         let call = |number| nodes.quorum_call(&ECHO, request(number));
+
         drop(call(0).uncancellable().send());
         let ordinary = call(1).send();
         drop(nodes.nodes()[0].rpc(&ECHO, request(2)).uncancellable().send());
         assert!(call(3).uncancellable().all().now_or_never().is_none());
         timeout(10 * MS, call(4).uncancellable().all()).await.unwrap_err();
-        // It has not started.
+        // This call is never polled, so it never starts.
         drop(call(9).uncancellable().all());
         ordinary.all().await.unwrap();
         call(5).all().await.unwrap();
+
         assert_eq!(numbers(service), (0..6).collect::<Vec<_>>());
         assert_eq!((service.seen.cancelled.load(SeqCst), missed(&nodes)), (0, vec![0]));
     }
@@ -81,20 +87,23 @@ async fn dropping_the_call_cancels_nothing_and_keeps_the_order() {
 
 #[tokio::test(start_paused = true)]
 async fn only_idempotent_requests_are_resent_after_a_reconnect() {
-    // The second pause lets the stream free its spare memory first.
+    // The longer pause gives the stream time to free its spare memory before the reconnect.
     for pause in [MS, 11 * SECOND] {
         let (mut cluster, services) = faulty(Transport::Memory, 1).await;
         let nodes = cluster.configure(|builder| builder.keepalive(60 * SECOND, 60 * SECOND)).unwrap();
         nodes.wait_connected().await.unwrap();
+
         cluster.faults(1).set(Direction::ToServer, Traffic::Hold);
         for (method, value) in [(&SAFE, 0), (&ECHO, 1), (&SAFE, 2)] {
             drop(nodes.quorum_call(method, number(value)).no_timeout().uncancellable().send());
         }
         let later = nodes.quorum_call(&SAFE, number(3)).no_timeout().send();
         sleep(pause).await;
+
         cluster.faults(1).reset();
         cluster.faults(1).set_both(Traffic::Forward);
         later.all().await.unwrap();
+
         assert_eq!((numbers(&services[0]), missed(&nodes)), (vec![0, 2, 3], vec![1]), "{pause:?}");
     }
 }
@@ -104,12 +113,14 @@ async fn its_own_timeout_ends_a_request() {
     let (mut cluster, services, nodes) = connected(2).await;
     cluster.kill(2).await;
     sleep(SECOND).await;
+
     let call = |request| nodes.quorum_call(&SAFE, request).wait_for_ready(true).uncancellable();
     drop(call(text("hang")).timeout(SECOND).send());
     drop(call(number(1)).timeout(60 * SECOND).send());
     sleep(10 * SECOND).await;
     cluster.start(2).await;
     sleep(10 * SECOND).await;
+
     assert_eq!((numbers(&services[0]), numbers(&services[1])), (vec![0, 1], vec![1]));
     assert_eq!((services[0].seen.cancelled.load(SeqCst), missed(&nodes)), (1, vec![1, 1]));
 }
@@ -119,6 +130,7 @@ async fn retries_end_with_the_call_and_an_attempt_timeout_is_ignored() {
     let (mut cluster, services, nodes) = connected(2).await;
     cluster.kill(2).await;
     sleep(SECOND).await;
+
     drop(nodes.quorum_call(&ECHO, number(1)).retry(Retry::until_deadline()).uncancellable().send());
     let retry = Retry::up_to(1).attempt_timeout(100 * MS);
     let call = nodes.quorum_call(&ECHO, Text { number: 2, ..text("sleep:500") }).wait_for_ready(true);
@@ -127,6 +139,7 @@ async fn retries_end_with_the_call_and_an_attempt_timeout_is_ignored() {
         cluster.start(2).await;
     };
     tokio::join!(call.retry(retry).uncancellable().all(), restart).0.unwrap();
+
     assert_eq!(missed(&nodes), [0, 1]);
     assert_eq!((numbers(&services[0]), numbers(&services[1])), (vec![1, 2], vec![2]));
     assert!(services.iter().all(|service| service.seen.cancelled.load(SeqCst) == 0));
@@ -139,6 +152,7 @@ async fn closing_waits_for_it_up_to_the_drain_timeout() {
         let (nodes, start) = (cluster.configure(|builder| builder).unwrap(), Instant::now());
         drop(nodes.quorum_call(&ECHO, text(request)).uncancellable().send());
         nodes.close().await;
+
         assert!((expected..expected + 100 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
         assert_eq!((numbers(&services[0]).len(), missed(&nodes)), (1, vec![u64::from(request == "hang")]));
     }
@@ -151,15 +165,18 @@ async fn requests_beyond_the_queue_limit_are_missed() {
     let (mut cluster, services) = faulty(Transport::Memory, 1).await;
     let nodes = cluster.configure(|builder| builder.queue_limit(LIMIT).timeout(60 * SECOND)).unwrap();
     nodes.wait_connected().await.unwrap();
+
     cluster.faults(1).set(Direction::ToServer, Traffic::Hold);
     for number in 0..CALLS {
         drop(nodes.quorum_call(&SAFE, Text { number, text: "x".repeat(16 * KIB) }).uncancellable().send());
         sleep(MS).await;
         assert!(nodes.nodes()[0].stats().queue.queued_bytes as usize <= LIMIT);
     }
+
     cluster.faults(1).reset();
     cluster.faults(1).set_both(Traffic::Forward);
     sleep(SECOND).await;
+
     let handled = numbers(&services[0]);
     assert!(handled.is_sorted() && (1..=LIMIT / (16 * KIB) + 1).contains(&handled.len()), "{handled:?}");
     assert_eq!(missed(&nodes), [CALLS - handled.len() as u64]);
@@ -171,6 +188,7 @@ async fn a_request_that_fits_reaches_a_node_that_lags_or_holds_other_calls_up() 
     let nodes = cluster.configure(|builder| builder.queue_limit(1_100 * KIB).timeout(60 * SECOND)).unwrap();
     nodes.wait_connected().await.unwrap();
     cluster.faults(3).set(Direction::ToServer, Traffic::Hold);
+
     let bulk = tokio::spawn({
         let nodes = nodes.clone();
         async move {
@@ -179,6 +197,7 @@ async fn a_request_that_fits_reaches_a_node_that_lags_or_holds_other_calls_up() 
             }
         }
     });
+
     let call = |value| nodes.quorum_call(&ECHO, number(value)).uncancellable();
     let mut sent = 0;
     while !bulk.is_finished() {
@@ -188,8 +207,10 @@ async fn a_request_that_fits_reaches_a_node_that_lags_or_holds_other_calls_up() 
     }
     drop(call(sent + 1).send());
     call(sent + 2).majority().await.unwrap();
+
     cluster.faults(3).set_both(Traffic::Forward);
     sleep(SECOND).await;
+
     let small: Vec<_> = numbers(&services[2]).into_iter().filter(|number| *number > 0).collect();
     assert_eq!(small, (1..=sent + 2).collect::<Vec<_>>());
 }
@@ -202,6 +223,7 @@ async fn a_failing_call_waits_for_room_in_the_backlog() {
     nodes.wait_connected().await.unwrap();
     cluster.kill(2).await;
     sleep(SECOND).await;
+
     for number in 0..CALLS {
         let call = nodes.quorum_call(&ECHO, Text { number, text: "x".repeat(16 * KIB) }).uncancellable();
         if number < CALLS / 2 {
@@ -210,6 +232,7 @@ async fn a_failing_call_waits_for_room_in_the_backlog() {
             call.correctable(2).done().await.unwrap_err();
         }
     }
+
     sleep(SECOND).await;
     assert_eq!((numbers(&services[0]), missed(&nodes)), ((0..CALLS).collect::<Vec<_>>(), vec![0, CALLS]));
 }
@@ -221,6 +244,7 @@ async fn a_staged_call_or_a_failover_is_rejected() {
     let rpc = || nodes.nodes()[0].rpc(&SAFE, text("x"));
     let first = |error: QuorumError| error.nodes()[0].clone();
     let anything = |_: &mut ReplySet<Text>| Some(());
+
     for (error, name) in [
         (first(call().uncancellable().staged(Stage::adaptive()).majority().await.unwrap_err()), "staged"),
         (first(call().staged(Stage::adaptive()).uncancellable().send().first().await.unwrap_err()), "staged"),
@@ -235,15 +259,16 @@ async fn a_staged_call_or_a_failover_is_rejected() {
         assert_eq!(error.status().map(Status::code), Some(Code::InvalidArgument));
         assert!(error.to_string().contains(name) && !error.is_ambiguous(), "{error}");
     }
+
     sleep(SECOND).await;
     assert!(services.iter().all(|service| numbers(service).is_empty()));
 }
 
 #[gorums_macros::service(crate = "::gorums_core")]
 trait Front {
-    /// Makes an uncancellable call after its own caller has gone.
+    /// Waits until its own call is cancelled, and then makes uncancellable calls.
     async fn call_late(&self, ctx: &ServerContext) -> Result<(), Status>;
-    /// Waits for an uncancellable call to its own node, without releasing its turn.
+    /// Waits for an uncancellable call to the local node, without releasing its turn.
     async fn call_self(&self, is_nested: bool) -> Result<(), Status>;
 }
 
@@ -288,9 +313,11 @@ async fn it_inherits_neither_the_deadline_nor_the_cancellation_of_a_handler() {
     let mut front =
         Cluster::in_memory(1, move |_| Server::builder().add_service(FrontServer::new(served.clone()))).await;
     let front = front.configuration();
+
     front.nodes()[0].call_late().timeout(SECOND).await.unwrap_err();
     timeout(SECOND, front.nodes()[0].call_late()).await.unwrap_err();
     sleep(SECOND).await;
+
     assert_eq!(*gateway.results.lock().unwrap(), [true, true]);
     assert_eq!((numbers(&services[0]).len(), services[0].seen.cancelled.load(SeqCst)), (4, 0));
 }
@@ -301,7 +328,9 @@ async fn a_handler_that_waits_for_its_own_turn_fails_but_its_request_runs() {
     let nodes =
         Configuration::builder().local_node(1, FrontServer::new(gateway.clone())).connect_lazy().unwrap();
     *gateway.nodes.lock().unwrap() = Some(nodes.clone());
+
     nodes.nodes()[0].call_self(false).await.unwrap();
     sleep(SECOND).await;
+
     assert_eq!(*gateway.results.lock().unwrap(), [false, true]);
 }

@@ -1,4 +1,5 @@
-//! Another transport needs no change of gorums: a connector, and what is accepted. Here both are of Unix sockets.
+//! A custom transport needs no changes to gorums, only a connector and a stream of incoming connections.
+//! These tests use Unix sockets.
 #![cfg(unix)]
 
 use std::io;
@@ -10,7 +11,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 use crate::common::{OnConfiguration, SAFE, Test, spawn, text, within};
 
-/// A folder of its own for the sockets of a test.
+/// A temporary directory for one test's sockets.
 struct Sockets(tempfile::TempDir);
 
 impl Sockets {
@@ -44,11 +45,14 @@ async fn calls_and_reconnects() {
         handle
     };
     let servers = [1, 2, 3].map(serve);
+
     let nodes = Configuration::builder().nodes([1, 2, 3].map(|node| sockets.path(node)));
     let nodes = over_unix_sockets(nodes).connect().await.unwrap();
     assert_eq!(nodes.quorum_call(&SAFE, text("a")).all().await.unwrap().text, "a");
+
     servers[0].abort().await;
     assert_eq!(nodes.quorum_call(&SAFE, text("b")).majority().await.unwrap().text, "b");
+
     serve(1);
     within("the node that is back", nodes.wait_connected()).await.unwrap();
     assert_eq!(nodes.quorum_call(&SAFE, text("c")).all().await.unwrap().text, "c");
@@ -63,6 +67,7 @@ async fn members_of_a_system_call_one_another() {
         let system = system.configuration(over_unix_sockets(Configuration::builder()));
         system.with_incoming(sockets.listen(node)).unwrap().add_service(Test::new(node.into())).serve()
     });
+
     for system in &systems {
         let peers = within("both members", system.wait_for_peers(|peers| peers.len() == 2)).await.unwrap();
         assert_eq!(peers.quorum_call(&SAFE, text("a")).all().await.unwrap().text, "a");

@@ -1,11 +1,12 @@
-//! A reply that its node cannot send, because it is too long or panics while it is encoded, hurts no other call.
+//! If a node cannot send a reply, because it is too long or panics during encoding, other calls are
+//! unaffected.
 
 use std::time::Duration;
 
 use crate::common::*;
 use gorums_core::*;
 
-/// This limit only turns a hang into a failure.
+/// A generous timeout whose only purpose is to turn a hang into a test failure.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const BIG: Method<Text, Text> = Method::prost("test.Big.Big", CallType::Rpc);
@@ -19,12 +20,14 @@ fn big_replies() -> impl Service {
     })
 }
 
+/// Sends `request` to [`BIG`] while another call is running, and returns the results of both calls.
 async fn big(request: Text) -> (Result<Text, NodeError>, Result<Text, NodeError>) {
     let test = Test::new(1);
     let (address, _) =
         spawn_tcp(Server::builder().add_service(big_replies()).add_service(test.clone())).await;
     let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
     let node = &configuration.nodes()[0];
+
     let other = node.rpc(&ECHO, text("release-sleep:500")).send();
     soon("seen", PATIENCE, || test.seen.texts.lock().unwrap().len() == 1).await;
     let big = node.rpc(&BIG, request).send().await;
@@ -43,6 +46,7 @@ async fn a_long_status_fails_alone() {
     assert!(other.is_ok(), "another call was hurt: {:?}; the big one: {:?}", other.err(), big.err());
 }
 
+/// A message that panics when it is encoded.
 #[derive(Debug, Default, Clone, PartialEq)]
 struct Bomb;
 
@@ -50,6 +54,7 @@ impl prost::Message for Bomb {
     fn encode_raw(&self, _: &mut impl bytes::BufMut) {
         panic!("cannot encode")
     }
+
     fn merge_field(
         &mut self,
         _: u32,
@@ -59,9 +64,11 @@ impl prost::Message for Bomb {
     ) -> Result<(), prost::DecodeError> {
         Ok(())
     }
+
     fn encoded_len(&self) -> usize {
         10
     }
+
     fn clear(&mut self) {}
 }
 
@@ -78,10 +85,12 @@ async fn a_reply_that_panics_while_it_is_encoded_hurts_nobody_else() {
         spawn_tcp(Server::builder().add_service(bomb_service()).add_service(test.clone())).await;
     let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
     let node = &configuration.nodes()[0];
+
     let other = node.rpc(&ECHO, text("release-sleep:300")).send();
     soon("seen", PATIENCE, || test.seen.texts.lock().unwrap().len() == 1).await;
     let bomb = node.rpc(&BOMB, text("")).send().await.unwrap_err();
     let other = other.await;
+
     assert!(other.is_ok(), "{:?} (bomb: {bomb:?})", other.err());
     assert!(matches!(bomb.kind(), NodeErrorKind::Status(s) if s.code() == Code::Internal), "{bomb:?}");
 }

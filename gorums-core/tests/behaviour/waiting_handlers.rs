@@ -1,4 +1,5 @@
-//! Handlers that go on after an await: they use all threads, and hold up neither their stream nor finished replies.
+//! Handlers that continue after an await can use all threads, and delay neither their stream nor finished
+//! replies.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -14,10 +15,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, OnConfiguration, Text, answering, number, spawn, spawn_at, within};
 
-/// More calls than those beside which a reply is written at once.
+/// Enough concurrent calls that replies are batched instead of being written immediately.
 const MANY: u64 = 40;
 
-/// Runs a function for each request, with its number.
+/// Returns a service that calls `function` with each request's number.
 fn handler<Fut>(function: impl Fn(ServerContext, u64) -> Fut + Send + Sync + 'static) -> impl Service
 where
     Fut: Future<Output = ()> + Send + 'static,
@@ -35,7 +36,7 @@ async fn serve(service: impl Service) -> (Configuration, ServerHandle) {
     (builder.connect().await.unwrap(), handle)
 }
 
-/// Sends all calls at once, and returns a future for the number in each reply.
+/// Sends one call per number without waiting, and returns a future for the number in each reply.
 fn send(
     node: &Configuration,
     numbers: impl Iterator<Item = u64>,
@@ -44,7 +45,7 @@ fn send(
     numbers.map(call).map(|reply| async { reply.await.map(|reply| reply.number) }).collect()
 }
 
-/// A counter for which threads can block.
+/// A counter that threads can block on.
 #[derive(Default)]
 struct Latch(Mutex<u64>, Condvar);
 
@@ -54,7 +55,8 @@ impl Latch {
         self.1.notify_all();
     }
 
-    /// Blocks the current task and its thread. Tokio is told, or else the timers and deferred tasks of this thread might never run.
+    /// Blocks the current thread until the counter reaches `count`. Without `block_in_place`, this thread's
+    /// timers and deferred tasks might never run.
     fn block_until(&self, count: u64) {
         let limit = Duration::from_secs(60);
         let wait = || self.1.wait_timeout_while(self.0.lock().unwrap(), limit, |now| *now < count).unwrap().1;
@@ -63,8 +65,8 @@ impl Latch {
     }
 }
 
-/// Sleeps so that the handler is really suspended. On a busy machine, a short timer can expire before its first poll, and the
-/// handler would then go on in the task of its stream.
+/// Sleeps until the handler has actually been suspended. On a busy machine, a short timer can expire before
+/// its first poll, and the handler would then continue in its stream's task.
 async fn suspend() {
     let mut was_suspended = false;
     while !was_suspended {
@@ -91,7 +93,8 @@ async fn handlers_of_one_client_compute_on_several_threads() {
         }
     }))
     .await;
-    // From the second round on, tasks are used again.
+
+    // Every round after the first reuses the worker tasks.
     for round in 1..=5 {
         assert_eq!(try_join_all(send(&node, [round; 2].into_iter())).await.unwrap(), [round; 2]);
     }
@@ -117,11 +120,13 @@ async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
             }
         }))
         .await;
+
         let mut replies: Vec<_> = send(&node, 0..2 * MANY).into_iter().zip(0..).collect();
         let waits = |value| value == MANY || value > MANY && !is_concurrent;
         for (reply, value) in replies.extract_if(.., |(_, value)| !waits(*value)) {
             assert_eq!(within("a reply beside the blocked handler", reply).await.unwrap(), value);
         }
+
         latch.count_up();
         for (reply, value) in replies {
             assert_eq!(reply.await.unwrap(), value);
@@ -137,6 +142,7 @@ async fn a_finished_reply_does_not_wait_for_a_slow_successor() {
         drop(ctx);
     }))
     .await;
+
     let start = Instant::now();
     for (reply, handlers) in send(&node, 0..MANY).into_iter().zip(1..) {
         reply.await.unwrap();
@@ -154,10 +160,12 @@ async fn the_tasks_of_handlers_end_when_their_stream_rests() {
     let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     sleep(Duration::from_secs(30)).await;
     let at_rest = alive();
+
     for _ in 0..3 {
         try_join_all(send(&node, 0..MANY)).await.unwrap();
     }
     sleep(Duration::from_secs(30)).await;
+
     assert_eq!(alive(), at_rest);
 }
 
@@ -181,10 +189,12 @@ async fn an_abort_drops_handlers_whose_tasks_have_served_others() {
         }
     }))
     .await;
+
     try_join_all(send(&node, (0..MANY).map(|_| 1))).await.unwrap();
     let _hanging = send(&node, (0..MANY).map(|_| 1_000));
     sleep(Duration::from_secs(1)).await;
     assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (MANY as usize, MANY));
+
     server.abort().await;
     assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (0, 2 * MANY));
 }
@@ -199,6 +209,7 @@ async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() 
         async { finished.await.unwrap() }
     }))
     .await;
+
     let actor = spawn(async move {
         let mut longest_queue = 0;
         for _ in 0..1_000 {
@@ -207,6 +218,7 @@ async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() 
         }
         longest_queue
     });
+
     assert_eq!(try_join_all(send(&node, 0..1_000)).await.unwrap(), (0..1_000).collect::<Vec<_>>());
     let longest_queue = actor.await.unwrap();
     assert!(longest_queue < 64, "{longest_queue} handlers have started before the first could finish");

@@ -1,4 +1,4 @@
-//! The wire format against the recorded bytes of Go Gorums, and against what is nearly, or not at all, it.
+//! Tests the wire format against bytes recorded from Go Gorums, and against corrupted and arbitrary input.
 
 use bytes::{BufMut, Bytes};
 use gorums_core::wire::{Cut, DecodeError, Entry, Envelope, FrameError, Messages, RpcStatus};
@@ -11,7 +11,7 @@ use crate::vectors::{Payload, Vector, recorded};
 
 const LIMIT: usize = 4 << 20;
 
-/// The message behind the prefix of a vector.
+/// Passes a vector through the frame reader, and returns the message without its length prefix.
 fn cut(vector: &Vector) -> Bytes {
     let mut messages = Messages::new(LIMIT);
     messages.add(vector.framed().into());
@@ -30,10 +30,12 @@ fn entries(vector: &Vector) -> Vec<Entry> {
 fn the_recording_is_whole() {
     let vectors = recorded();
     assert_eq!(vectors.len(), 55);
+
     let mut sections: Vec<_> = vectors.iter().map(|vector| vector.section).collect();
     sections.dedup();
     let without_messages = [1, 16, 17, 22, 24];
     assert_eq!(sections, (1..=24).filter(|section| !without_messages.contains(section)).collect::<Vec<_>>());
+
     assert_eq!(vectors.iter().filter(|vector| vector.by_client).count(), 28);
     assert_eq!(vectors.iter().map(|vector| vector.bytes.len()).max(), Some(40_049));
 }
@@ -44,13 +46,16 @@ fn every_recorded_message_decodes_to_its_fields() {
         let envelope = Envelope::from_message(cut(&vector)).unwrap();
         assert_eq!(envelope.message_seq_no, vector.seq, "{vector:?}");
         assert_eq!(envelope.method_name(), vector.method);
+
         let status = envelope.status.as_ref().map(|status| {
             assert_eq!(status.details, Vec::<Bytes>::new());
             (status.code, String::from_utf8(status.message.to_vec()).unwrap())
         });
         assert_eq!(status, vector.status);
+
         assert_eq!(envelope.entry, entries(&vector));
         assert_eq!(envelope.timeout(), None);
+
         match &vector.payload {
             None => assert!(envelope.payload.is_empty()),
             Some(text) => {
@@ -83,8 +88,10 @@ fn every_recorded_message_encodes_to_its_bytes() {
             entry: entries(&vector),
             payload: decoded.payload.clone(),
         };
+
         assert_eq!(built, decoded);
         assert_eq!(built.encode_to_vec(), vector.bytes);
+
         let mut framed = vec![0];
         framed.put_u32(built.encoded_len() as u32);
         built.encode(&mut framed).unwrap();
@@ -99,7 +106,9 @@ fn decoding_copies_no_payload() {
         let range = framed.as_ptr_range();
         let mut messages = Messages::new(LIMIT);
         messages.add(framed.clone());
+
         let envelope = Envelope::from_message(messages.next_message().unwrap().unwrap()).unwrap();
+
         assert!(range.contains(&envelope.payload.as_ptr()) && range.contains(&envelope.method.as_ptr()));
     }
 }
@@ -115,6 +124,7 @@ fn recorded_statuses_are_statuses() {
         assert_eq!(RpcStatus::from_status(&status), rpc_status);
         codes.push(status.code());
     }
+
     let numbers: Vec<_> = codes.into_iter().map(|code: Code| code as i32).collect();
     assert_eq!(numbers, [5, 2, 12, 12, 2, 5, 5]);
 }
@@ -133,6 +143,7 @@ fn recorded_entries_are_metadata() {
             recorded().into_iter().find(|vector| vector.section == section && !vector.entries.is_empty());
         Envelope::metadata(&Envelope::from_message(vector.unwrap().bytes).unwrap().entry)
     };
+
     assert_eq!(of(14).get_all("x-trace").iter().collect::<Vec<_>>(), ["abc", "def"]);
     assert_eq!(of(21).get("x-back").unwrap(), "yes");
 }
@@ -158,14 +169,17 @@ fn ids_tell_who_called() {
 fn what_the_format_allows_is_read() {
     let decode = |bytes: &'static [u8]| Envelope::from_message(Bytes::from_static(bytes));
     assert_eq!(decode(b"").unwrap(), Envelope::default());
-    // Fields in another order, the last of a repeated scalar, and fields of a later version.
+
+    // Fields may be out of order, the last value of a repeated scalar wins, and unknown fields are ignored.
     let envelope = decode(b"\x2a\x01x\x12\x01m\x08\x01\x08\x02\x32\x01?\x38\x07\x3d\0\0\0\0").unwrap();
     assert_eq!((envelope.message_seq_no, envelope.method_name(), &*envelope.payload), (2, "m", &b"x"[..]));
-    // An OK status that is there, as at the end of a streaming call, is not an absent one.
+
+    // An explicit OK status, which ends a streaming call, is distinct from a missing status.
     let end = decode(b"\x08\x01\x1a\0").unwrap();
     assert_eq!(end.status, Some(RpcStatus::default()));
     assert_eq!(end.encode_to_vec(), b"\x08\x01\x1a\0");
-    // A code that gRPC does not know.
+
+    // A code that gRPC does not define becomes `Unknown`.
     assert_eq!(decode(b"\x1a\x02\x08\x63").unwrap().status.unwrap().to_status().code(), Code::Unknown);
 }
 
@@ -192,13 +206,16 @@ fn what_is_no_envelope_is_refused() {
         let decoded = Envelope::from_message(Bytes::from_static(bytes));
         assert!(matches!(decoded, Err(DecodeError::Malformed(_))), "{what}: {decoded:?}");
     }
+
     let decoded = Envelope::from_message(Bytes::from_static(b"\x12\x02\xff\xfe"));
     assert_eq!(decoded, Err(DecodeError::Method));
-    // Deeply nested groups end in an error, not in a stack overflow.
+
+    // Deeply nested groups cause an error rather than a stack overflow.
     assert!(Envelope::from_message(vec![0x3b; 1 << 20].into()).is_err());
 }
 
-/// Reads a message in every way the runtime does. True if it is an envelope.
+/// Decodes a message and accesses it in every way that the runtime does. Returns whether it is a valid
+/// envelope.
 fn is_read(message: Bytes) -> bool {
     let Ok(envelope) = Envelope::from_message(message) else {
         return false;
@@ -207,13 +224,14 @@ fn is_read(message: Bytes) -> bool {
     if let Some(status) = &envelope.status {
         let _ = RpcStatus::from_status(&status.to_status());
     }
-    // What was read can be written, and is the same when it is read again.
+
+    // A decoded envelope survives being encoded and decoded again.
     assert_eq!(Envelope::from_message(envelope.encode_to_vec().into()), Ok(envelope));
     true
 }
 
-/// The messages in pieces of a stream.
-/// A message that is too long is skipped, wherever the data is cut, and those around it are read.
+/// An oversized message is skipped and its neighbours are still read, however the stream is split into
+/// pieces.
 #[test]
 fn what_is_too_long_is_skipped() {
     let framed = |len: usize, byte: u8| {
@@ -222,9 +240,11 @@ fn what_is_too_long_is_skipped() {
         data.resize(5 + len, byte);
         data
     };
+
     let limit = 100;
     let stream =
         [framed(3, 1), framed(limit + 1, 2), framed(limit, 3), framed(1_000, 4), framed(0, 0)].concat();
+
     for piece in [1, 4, 5, 6, 69, 70, 71, 200, 5_000] {
         let mut messages = Messages::new(limit);
         let (mut whole, mut skipped) = (Vec::new(), Vec::new());
@@ -238,17 +258,20 @@ fn what_is_too_long_is_skipped() {
                 }
             }
         }
+
         assert_eq!(
             (whole, skipped),
             (vec![3, 100, 0], vec![(64, 2, 101), (64, 4, 1_000)]),
             "pieces of {piece}"
         );
     }
+
     let mut messages = Messages::new(2);
     messages.add(framed(7, 9).into());
     let cut = messages.next_cut().unwrap().unwrap();
     assert_eq!(cut, Cut::TooLong { head: Bytes::from_static(&[9; 7]), len: 7, limit: 2 });
     assert_eq!(messages.next_cut(), Ok(None));
+
     messages.add(framed(128, 0).into());
     assert_eq!(messages.next_cut(), Err(FrameError::TooLong { len: 128, limit: 2 }));
 }
@@ -267,7 +290,7 @@ fn read_stream(pieces: impl IntoIterator<Item = Bytes>) -> Result<Vec<Bytes>, Fr
 
 fn short_vectors() -> impl Strategy<Value = Vector> {
     select(recorded()).prop_map(|mut vector| {
-        // The long message only makes a failing case hard to look at.
+        // Truncate the long message, which would only make a failing case hard to read.
         vector.bytes.truncate(vector.bytes.len().min(200));
         vector.prefix[1..].copy_from_slice(&(vector.bytes.len() as u32).to_be_bytes());
         vector
@@ -336,7 +359,9 @@ fn every_truncation_is_an_error_or_an_envelope() {
             );
         }
     }
-    // A cut between fields leaves an envelope: each message has some such places and more others.
+
+    // Truncating between two fields leaves a valid envelope. Each message has a few such positions, and many
+    // more that are invalid.
     assert!(envelopes > 100 && errors > 10 * envelopes, "{envelopes} {errors}");
 }
 
@@ -375,6 +400,7 @@ proptest! {
         for mutation in &mutations {
             mutation.apply(&mut stream);
         }
+
         let whole = read_stream([Bytes::from(stream.clone())]);
         let pieces = read_stream(cut_up(stream.into(), &cuts));
         if let Ok(messages) = &whole {
@@ -382,7 +408,8 @@ proptest! {
                 is_read(message.clone());
             }
         }
-        // However it came, the same is read, and the same is wrong.
+
+        // The messages and errors do not depend on how the stream was split.
         prop_assert_eq!(whole, pieces);
     }
 

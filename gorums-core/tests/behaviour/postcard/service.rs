@@ -1,4 +1,4 @@
-//! A service of plain serde types, by hand, and messages that are not what they should be.
+//! A handwritten service that uses plain serde types, and messages that fail to encode or decode.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use gorums_core::{CallType, Method, Methods, ServerContext, Service, Status, Updates, Versioned};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A message of what prost cannot have: a variant with a value, a map with optional values.
+/// A message that prost cannot represent: it has an enum variant with data, and a map with optional values.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
     pub key: String,
@@ -35,14 +35,14 @@ pub fn entry(key: &str) -> Entry {
     Entry { key: key.to_owned(), ..Entry::default() }
 }
 
-/// A message that behaves as it is told when it is encoded.
+/// A message whose variant determines what happens when it is encoded.
 #[derive(Clone, Debug)]
 pub enum Wrong {
-    /// It is encoded as this.
+    /// Encodes as this number.
     Fine(u32),
     Fails,
     Panics,
-    /// It is longer each time.
+    /// Produces a longer encoding each time it is encoded.
     Grows(Arc<AtomicU32>),
 }
 
@@ -71,14 +71,16 @@ pub static RPC: Method<Entry, Entry> = Method::postcard("test.Tests.Rpc", CallTy
 pub static TELL: Method<Entry, ()> = Method::postcard("test.Tests.Tell", CallType::Unicast);
 pub static NOTE: Method<Entry, ()> = Method::postcard("test.Tests.Note", CallType::Multicast);
 pub static WATCH: Method<Entry, Entry> = Method::postcard("test.Tests.Watch", CallType::StreamingQuorumCall);
-/// Replies as the number says: 1 fails, 2 panics, and any other is the reply itself.
+/// Echoes the request, except that the reply to 1 fails to encode, and the reply to 2 panics when it is
+/// encoded.
 pub static WRONG: Method<Wrong, Wrong> = Method::postcard("test.Tests.Wrong", CallType::QuorumCall);
-/// The same as a stream, of twice the reply.
+/// Streams a valid reply, followed by the reply that [`WRONG`] would return.
 pub static WRONGS: Method<Wrong, Wrong> =
     Method::postcard("test.Tests.Wrongs", CallType::StreamingQuorumCall);
 pub static WRONG_NOTE: Method<Wrong, ()> = Method::postcard("test.Tests.WrongNote", CallType::Multicast);
 
-/// The same methods, called with what is too long or too short for them.
+/// This method and the next three call [`WRONG`] with mismatched types, so that the request or the reply is
+/// too long or too short.
 pub static LONG: Method<(u32, u32), Wrong> = Method::postcard("test.Tests.Wrong", CallType::QuorumCall);
 pub static SHORT: Method<(), Wrong> = Method::postcard("test.Tests.Wrong", CallType::QuorumCall);
 pub static LONG_REPLY: Method<Wrong, (u32, u32)> = Method::postcard("test.Tests.Wrong", CallType::QuorumCall);
@@ -97,17 +99,20 @@ impl Service for Tests {
         let service = Arc::new(self);
         methods.two_way(&ECHO, &service, |_, _, entry| async move { Ok(entry) });
         methods.two_way(&RPC, &service, |_, _, entry| async move { Ok(entry) });
+
         let tell = |service: Arc<Self>, _: ServerContext, entry| async move {
             service.told.lock().unwrap().push(entry);
         };
         methods.one_way(&TELL, &service, tell);
         methods.one_way(&NOTE, &service, tell);
+
         methods.streaming(&WATCH, &service, |_, _, entry, mut updates: Updates<Entry>| async move {
             for number in 0..3 {
                 updates.send(Entry { number, ..entry.clone() }).await?;
             }
             Ok(())
         });
+
         methods.two_way(&WRONG, &service, |_, _, request| async move { Ok(answer(&request)) });
         methods.streaming(&WRONGS, &service, |_, _, request, mut updates: Updates<Wrong>| async move {
             updates.send(Wrong::Fine(7)).await?;

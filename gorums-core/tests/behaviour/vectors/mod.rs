@@ -1,4 +1,4 @@
-//! The recorded messages, and the messages of the storage service that they carry.
+//! Messages recorded from Go Gorums, and the storage service types that they carry.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -6,11 +6,11 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use prost::Message;
 
-/// One recorded message with the fields that it is known to have.
+/// A recorded message, with the expected values of its fields.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Vector {
     pub(crate) section: u32,
-    /// `node1` is the first connection to node 1, `node1/2` the second.
+    /// The connection's name: `node1` is the first connection to node 1, and `node1/2` is the second.
     pub(crate) connection: String,
     pub(crate) by_client: bool,
     pub(crate) prefix: Vec<u8>,
@@ -19,18 +19,18 @@ pub(crate) struct Vector {
     pub(crate) method: String,
     pub(crate) status: Option<(i32, String)>,
     pub(crate) entries: Vec<(String, String)>,
-    /// As Go prints it.
+    /// The payload, formatted as Go prints it.
     pub(crate) payload: Option<String>,
 }
 
 impl Vector {
-    /// The message behind its prefix, as on the wire.
+    /// Returns the message with its length prefix, as it appears on the wire.
     pub(crate) fn framed(&self) -> Vec<u8> {
         [&self.prefix, &*self.bytes].concat()
     }
 }
 
-/// All recorded messages.
+/// Returns all recorded messages.
 pub(crate) fn recorded() -> Vec<Vector> {
     static RECORDED: LazyLock<Vec<Vector>> = LazyLock::new(|| parse(include_str!("recorded.txt")));
     RECORDED.clone()
@@ -42,6 +42,7 @@ fn parse(recording: &str) -> Vec<Vector> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
+
         let (key, value) = line.split_once(' ').unwrap();
         if key == "message" {
             let [section, connection, sender] = value.split(' ').collect::<Vec<_>>().try_into().unwrap();
@@ -58,7 +59,7 @@ fn parse(recording: &str) -> Vec<Vector> {
     vectors
 }
 
-/// The messages of one connection and direction in some sections, in order.
+/// Returns the messages in `sections` that were sent in one direction on `connection`, in order.
 pub(crate) fn conversation(sections: &[u32], connection: &str, by_client: bool) -> Vec<Vector> {
     let mut vectors = recorded();
     vectors.retain(|vector| {
@@ -87,7 +88,7 @@ fn set(vector: &mut Vector, key: &str, value: &str) {
     }
 }
 
-/// Hexadecimal digits, in words; `78*3` is `787878`.
+/// Parses space-separated groups of hex digits. A `*` repeats a group, so `78*3` means `787878`.
 fn bytes(words: &str) -> Vec<u8> {
     let word = |word: &str| {
         let (digits, times) = word.split_once('*').unwrap_or((word, "1"));
@@ -149,19 +150,19 @@ pub(crate) fn read(key: &str) -> ReadRequest {
     ReadRequest { key: key.into() }
 }
 
-/// What the recorded clients write.
+/// Returns a write request like those that the recorded clients send.
 pub(crate) fn write(value: &str) -> WriteRequest {
     let time = Timestamp { seconds: 1_700_000_000, nanos: 0 };
     WriteRequest { key: "k".into(), value: value.into(), time: Some(time) }
 }
 
-/// What the recorded servers reply with.
+/// Returns a read response like those that the recorded servers send.
 pub(crate) fn found(value: &str) -> ReadResponse {
     let time = Timestamp { seconds: 1_700_000_000, nanos: 5_000 };
     ReadResponse { ok: true, value: value.into(), time: Some(time) }
 }
 
-/// A message with these fields, as Go prints it.
+/// Formats a message with these fields the way Go prints it.
 fn print(f: &mut fmt::Formatter<'_>, name: &str, fields: &[(&str, Option<String>)]) -> fmt::Result {
     let set =
         |(field, value): &(&str, Option<String>)| value.as_ref().map(|value| format!("{field}:{value}"));
@@ -210,7 +211,7 @@ impl WriteResponse {
     }
 }
 
-/// A payload of the storage service, of the type that its method and direction say.
+/// A storage service payload, whose type depends on the method and the direction.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Payload {
     ReadRequest(ReadRequest),
@@ -221,8 +222,8 @@ pub(crate) enum Payload {
 }
 
 impl Payload {
-    /// What is not of the type that is expected, and all that is sent to a method that nobody knows, is
-    /// given as it is.
+    /// Decodes a payload. Returns the raw bytes as `Other` if the method is unknown, or if the payload does
+    /// not have the expected type.
     pub(crate) fn decode(method: &str, is_reply: bool, payload: Bytes) -> Self {
         let name = method.trim_start_matches("proto.Storage.");
         let decoded = if name.starts_with("Read") && is_reply {
