@@ -18,13 +18,13 @@ use service::{ECHO, Entry, Kind, NOTE, RPC, TELL, Tests, WATCH, entry};
 async fn nodes() -> (Cluster, Configuration, Vec<Tests>) {
     let tests: Vec<_> = (0..3).map(|_| Tests::default()).collect();
     let mut cluster = cluster_of(&tests[..2]).await;
-    let own = tests[2].clone();
-    let configuration = cluster.configure(|builder| builder.local_node(3, own)).unwrap();
+    let local = tests[2].clone();
+    let configuration = cluster.configure(|builder| builder.local_node(3, local)).unwrap();
     (cluster, configuration, tests)
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_call_type() {
+async fn every_call_type_supports_serde_messages() {
     let (cluster, configuration, tests) = nodes().await;
 
     let all = configuration.quorum_call(&ECHO, entry("all")).send();
@@ -45,7 +45,7 @@ async fn every_call_type() {
     configuration.multicast(&NOTE, entry("each")).all().await.unwrap();
     configuration.quorum_call(&ECHO, entry("all")).all().await.unwrap();
     for tests in &tests {
-        assert_eq!(*tests.told.lock().unwrap(), [entry("one"), entry("each")]);
+        assert_eq!(*tests.received.lock().unwrap(), [entry("one"), entry("each")]);
     }
 
     let updates = configuration.streaming_call(&WATCH, entry("w")).send();
@@ -60,16 +60,16 @@ async fn every_call_type() {
 
 /// The payload follows postcard's documented wire format, inside the same envelope that other methods use.
 #[tokio::test(start_paused = true)]
-async fn the_payload_is_plain_postcard() {
-    let seen = Arc::new(Mutex::new(Vec::new()));
-    let keep = seen.clone();
+async fn payload_is_plain_postcard() {
+    let payloads = Arc::new(Mutex::new(Vec::new()));
+    let recorded = payloads.clone();
     let server = move |_| {
-        let keep = keep.clone();
-        let look = move |call: ServerCall, next: Next| {
-            keep.lock().unwrap().push(call.payload().clone());
+        let recorded = recorded.clone();
+        let record = move |call: ServerCall, next: Next| {
+            recorded.lock().unwrap().push(call.payload().clone());
             next.run(call)
         };
-        Server::builder().add_service(Tests::default()).interceptor(look)
+        Server::builder().add_service(Tests::default()).interceptor(record)
     };
 
     let mut cluster = Cluster::in_memory(1, server).await;
@@ -79,7 +79,7 @@ async fn the_payload_is_plain_postcard() {
     configuration.quorum_call(&ECHO, entry).all().await.unwrap();
 
     // The fields are a string, a varint, a variant that holds a string, and a map with one entry.
-    assert_eq!(*seen.lock().unwrap(), [&[1, b'k', 0, 1, 1, b'n', 1, 1, 0][..]]);
+    assert_eq!(*payloads.lock().unwrap(), [&[1, b'k', 0, 1, 1, b'n', 1, 1, 0][..]]);
 
     drop(configuration);
     cluster.finish().await;
@@ -87,22 +87,22 @@ async fn the_payload_is_plain_postcard() {
 
 /// Server interceptors read and write typed messages, regardless of the codec.
 #[tokio::test(start_paused = true)]
-async fn interceptors_see_the_messages() {
+async fn interceptors_can_read_and_replace_messages() {
     async fn change(mut call: ServerCall, next: Next) -> Result<Reply, Status> {
         let request: Entry = call.message()?;
         assert_eq!(call.message::<u64>().unwrap_err().code(), Code::Internal);
         call.set_message(&Entry { number: request.number + 1, ..request })?;
 
         let mut reply = next.run(call).await?;
-        let seen: Entry = reply.message()?;
-        reply.set_message(&Entry { number: seen.number * 10, ..seen })?;
+        let response: Entry = reply.message()?;
+        reply.set_message(&Entry { number: response.number * 10, ..response })?;
         Ok(reply)
     }
 
     let server = |_| Server::builder().add_service(Tests::default()).interceptor(change);
-    let own = Methods::new().add_service(Tests::default()).interceptor(change);
+    let local = Methods::new().add_service(Tests::default()).interceptor(change);
     let mut cluster = Cluster::in_memory(1, server).await;
-    let configuration = cluster.configure(|builder| builder.local_node(2, own)).unwrap();
+    let configuration = cluster.configure(|builder| builder.local_node(2, local)).unwrap();
 
     let replies = configuration.quorum_call(&ECHO, entry("k")).send();
     let numbers: Vec<_> = replies.map(|reply| reply.result.unwrap().number).collect().await;

@@ -55,15 +55,15 @@ impl Feed for () {
 }
 
 /// Returns whether another task on this thread gets to run during `work`.
-async fn gives_way<T>(work: impl IntoFuture<Output = T>) -> bool {
+async fn yields<T>(work: impl IntoFuture<Output = T>) -> bool {
     let other = spawn(async {});
     work.await;
     other.is_finished()
 }
 
 /// Returns whether another task on this thread gets to run while `round` is called in a loop.
-async fn repeat<T>(mut round: impl AsyncFnMut() -> T) -> bool {
-    gives_way(async {
+async fn loop_yields<T>(mut round: impl AsyncFnMut() -> T) -> bool {
+    yields(async {
         for _ in 0..ROUNDS {
             round().await;
         }
@@ -77,9 +77,9 @@ async fn answered<T>(sent: T) -> T {
     sent
 }
 
-fn assert_all(loops: &[(&str, bool)]) {
-    let greedy: Vec<_> = loops.iter().filter(|(_, gives_way)| !gives_way).map(|(name, _)| name).collect();
-    assert!(greedy.is_empty(), "these loops keep their thread: {greedy:?}");
+fn assert_all_yield(loops: &[(&str, bool)]) {
+    let greedy: Vec<_> = loops.iter().filter(|(_, has_yielded)| !has_yielded).map(|(name, _)| name).collect();
+    assert!(greedy.is_empty(), "these loops never yield: {greedy:?}");
 }
 
 async fn serve() -> (Cluster, Configuration) {
@@ -90,28 +90,31 @@ async fn serve() -> (Cluster, Configuration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reading_replies_that_have_arrived_gives_way() {
+async fn reading_buffered_replies_yields() {
     let (_cluster, nodes) = serve().await;
     let stream = || FeedClient::count(&nodes);
     let node = &nodes.nodes()[0];
 
     let rpcs = RefCell::new(answered((0..ROUNDS).map(|_| node.ping().send()).collect::<Vec<_>>()).await);
     let calls = RefCell::new(answered((0..ROUNDS).map(|_| nodes.ping().send()).collect::<Vec<_>>()).await);
-    let (next_rpc, next_call) = (|| rpcs.borrow_mut().pop().unwrap(), || calls.borrow_mut().pop().unwrap());
-    assert_all(&[
-        ("rpcs", repeat(async || next_rpc().await.unwrap()).await),
-        ("quorum calls", repeat(async || next_call().all().await.unwrap()).await),
-        ("stream", gives_way(answered(stream().send()).await.count()).await),
-        ("successes", gives_way(answered(stream().send()).await.successes().count()).await),
-        ("first_n", gives_way(answered(stream().send()).await.first_n(ROUNDS)).await),
-        ("correctable", gives_way(answered(stream().send()).await.correctable(ROUNDS).done()).await),
+    let next_rpc = || rpcs.borrow_mut().pop().unwrap();
+    let next_call = || calls.borrow_mut().pop().unwrap();
+
+    assert_all_yield(&[
+        ("rpcs", loop_yields(async || next_rpc().await.unwrap()).await),
+        ("quorum calls", loop_yields(async || next_call().all().await.unwrap()).await),
+        ("stream", yields(answered(stream().send()).await.count()).await),
+        ("successes", yields(answered(stream().send()).await.successes().count()).await),
+        ("first_n", yields(answered(stream().send()).await.first_n(ROUNDS)).await),
+        ("correctable", yields(answered(stream().send()).await.correctable(ROUNDS).done()).await),
     ]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn awaiting_what_is_settled_gives_way() {
+async fn awaiting_ready_futures_yields() {
     let (cluster, nodes) = serve().await;
-    let (none, server) = (nodes.take(0), cluster.server(1).unwrap());
+    let none = nodes.take(0);
+    let server = cluster.server(1).unwrap();
 
     let mut correctable = nodes.ping().send().correctable(1);
     correctable.done().await.unwrap();
@@ -122,32 +125,37 @@ async fn awaiting_what_is_settled_gives_way() {
     let context = gorums_core::testing::TestContext::new();
     context.cancel();
 
-    assert_all(&[
-        ("a quorum of none", repeat(async || nodes.ping().threshold(0).await).await),
-        ("a multicast to none", repeat(async || none.note().all().await).await),
-        ("queued for none", repeat(async || none.note().queued().await).await),
-        ("a skipped multicast", repeat(async || nodes.note().map_request(|(), _| None).all().await).await),
-        ("each", repeat(async || each().all().await.unwrap()).await),
-        ("its stragglers", repeat(async || stragglers.next().await).await),
-        ("a reached level", repeat(async || correctable.done().await.is_ok()).await),
-        ("ended replies", repeat(async || ended.next().await).await),
+    assert_all_yield(&[
+        ("a quorum of none", loop_yields(async || nodes.ping().threshold(0).await).await),
+        ("a multicast to none", loop_yields(async || none.note().all().await).await),
+        ("queued for none", loop_yields(async || none.note().queued().await).await),
+        (
+            "a skipped multicast",
+            loop_yields(async || nodes.note().map_request(|(), _| None).all().await).await,
+        ),
+        ("each", loop_yields(async || each().all().await.unwrap()).await),
+        ("its stragglers", loop_yields(async || stragglers.next().await).await),
+        ("a reached level", loop_yields(async || correctable.done().await.is_ok()).await),
+        ("ended replies", loop_yields(async || ended.next().await).await),
         ("ended requests", nodes.read_on(futures_util::stream::empty::<u64>()).all().await.unwrap()),
-        ("a past cancellation", repeat(async || ServerContext::cancelled(&context).await).await),
-        ("wait_connected", repeat(async || nodes.wait_connected().await).await),
-        ("wait_for_peers", repeat(async || server.wait_for_peers(|_| true).await).await),
-        ("states", repeat(async || nodes.nodes()[0].states().next().await).await),
+        ("a past cancellation", loop_yields(async || ServerContext::cancelled(&context).await).await),
+        ("wait_connected", loop_yields(async || nodes.wait_connected().await).await),
+        ("wait_for_peers", loop_yields(async || server.wait_for_peers(|_| true).await).await),
+        ("states", loop_yields(async || nodes.nodes()[0].states().next().await).await),
     ]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_runtime_polls_its_timers_and_sockets_when_a_loop_gives_way() {
+async fn yielding_loop_lets_runtime_poll_timers_and_sockets() {
     let (_cluster, nodes) = serve().await;
     for is_stream in [false, true] {
-        let (none, mut replies) = (nodes.take(0), answered(FeedClient::count(&nodes).send()).await);
+        let none = nodes.take(0);
+        let mut replies = answered(FeedClient::count(&nodes).send()).await;
 
         let looping = spawn(async move {
             // Tokio resumes a task that calls `yield_now` only after polling its timers and sockets.
-            let (polled, mut rounds) = (spawn(tokio::task::yield_now()), 0);
+            let polled = spawn(tokio::task::yield_now());
+            let mut rounds = 0;
             while !polled.is_finished() {
                 if is_stream {
                     drop(replies.next().await);
@@ -165,7 +173,7 @@ async fn the_runtime_polls_its_timers_and_sockets_when_a_loop_gives_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_busy_neighbour_in_the_same_task_starves_no_call() {
+async fn calls_progress_when_task_budget_is_exhausted() {
     let (_cluster, nodes) = serve().await;
     let mut replies = answered(FeedClient::count(&nodes).send()).await;
     let mut read = std::pin::pin!(async {
@@ -181,11 +189,11 @@ async fn a_busy_neighbour_in_the_same_task_starves_no_call() {
         }
     }
 
-    panic!("without a budget, the calls get nowhere");
+    panic!("the calls make no progress once the task's budget is exhausted");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_busy_neighbour_costs_a_batch_of_calls_few_polls() {
+async fn batch_of_calls_needs_few_polls_when_task_budget_is_exhausted() {
     let (_cluster, nodes) = serve().await;
     let calls = answered((0..ROUNDS).map(|_| nodes.ping().send()).collect::<Vec<_>>()).await;
     let mut read = std::pin::pin!(async {
@@ -202,15 +210,15 @@ async fn a_busy_neighbour_costs_a_batch_of_calls_few_polls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_repeated_inside_a_set_of_futures_gives_way() {
+async fn call_repeated_inside_futures_unordered_yields() {
     let (_cluster, nodes) = serve().await;
     let call = || nodes.ping().threshold(0).into_future().map(drop).boxed_local();
-    assert!(repeat(async || beside_idle_futures(call()).await).await);
+    assert!(loop_yields(async || among_idle_futures(call()).await).await);
 }
 
 /// Runs `work` in a `FuturesUnordered` whose other futures are pending. If `work` wakes itself, the set polls
 /// it again immediately.
-fn beside_idle_futures(work: LocalBoxFuture<'_, ()>) -> LocalBoxFuture<'_, ()> {
+fn among_idle_futures(work: LocalBoxFuture<'_, ()>) -> LocalBoxFuture<'_, ()> {
     async {
         let mut set: FuturesUnordered<_> = (0..4).map(|_| pending().boxed_local()).collect();
         assert!(set.next().now_or_never().is_none());

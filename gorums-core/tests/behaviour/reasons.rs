@@ -19,11 +19,11 @@ fn with_leader(mut status: Status, leader: &str) -> Status {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_metadata_of_a_status_arrives_or_its_loss_is_told() {
+async fn status_metadata_is_delivered_or_reported_as_omitted() {
     for leader in ["3".to_owned(), "3".repeat(20_000)] {
         let status = with_leader(Status::failed_precondition("not me"), &leader);
-        let refuse = move |_: ServerCall, _: Next| std::future::ready(Err(status.clone()));
-        let server = move |_| Server::builder().add_service(Test::new(1)).interceptor(refuse.clone());
+        let reject = move |_: ServerCall, _: Next| std::future::ready(Err(status.clone()));
+        let server = move |_| Server::builder().add_service(Test::new(1)).interceptor(reject.clone());
         let mut cluster = Cluster::in_memory(1, server).await;
 
         let error = cluster.configuration().nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
@@ -35,21 +35,19 @@ async fn the_metadata_of_a_status_arrives_or_its_loss_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_of_any_length_arrives() {
+async fn rejection_of_any_length_reaches_caller() {
     for len in [1, 9_000, 30_000, 1 << 20] {
-        let refuse = move |_| async move { Err(with_leader(Status::unauthenticated("é".repeat(len)), "3")) };
-        let mut cluster = Cluster::in_memory(1, move |_| Server::builder().on_connect(refuse)).await;
+        let reject = move |_| async move { Err(with_leader(Status::unauthenticated("é".repeat(len)), "3")) };
+        let mut cluster = Cluster::in_memory(1, move |_| Server::builder().on_connect(reject)).await;
         let nodes = cluster.configuration();
 
         for key in [0, 1] {
             let error = nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(key).await.unwrap_err();
 
             let status = error.stream_status().unwrap();
-            assert!(
-                status.code() == Code::Unauthenticated
-                    && status.message().starts_with('é')
-                    && !error.is_ambiguous()
-            );
+            assert_eq!(status.code(), Code::Unauthenticated);
+            assert!(status.message().starts_with('é'));
+            assert!(!error.is_ambiguous());
             assert_eq!(status.metadata().get("leader").unwrap(), "3");
         }
     }
@@ -75,7 +73,7 @@ where
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_status_in_trailers_arrives_and_its_request_is_not_sent_for_ever() {
+async fn status_in_trailers_reaches_caller_and_resends_are_bounded() {
     let nodes = client_of(|mut body, mut respond| async move {
         let mut sink = respond.send_response(Response::new(()), false).unwrap();
         while body.data().await.is_some_and(|data| data.is_ok_and(|data| data.len() < 100)) {}
@@ -97,7 +95,7 @@ async fn a_status_in_trailers_arrives_and_its_request_is_not_sent_for_ever() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hop_that_only_answers_pings_is_no_node() {
+async fn proxy_that_only_answers_pings_does_not_count_as_connected() {
     let nodes = client_of(|body, respond| async move {
         let _open = (body, respond);
         pending::<()>().await;
@@ -110,7 +108,7 @@ async fn a_hop_that_only_answers_pings_is_no_node() {
 
 /// A Go node behind a proxy sends no response headers until it receives a message.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_silent_until_its_first_message_is_found() {
+async fn connects_to_node_that_is_silent_until_first_message() {
     let nodes = client_of(|mut body, mut respond| async move {
         body.data().await;
         let _sink = respond.send_response(Response::new(()), false);
@@ -121,7 +119,7 @@ async fn a_node_that_is_silent_until_its_first_message_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_not_grpc_gets_415() {
+async fn non_grpc_request_gets_http_415() {
     let (near, far) = duplex(1 << 16);
     spawn(Server::builder().serve_with_incoming(futures_util::stream::iter([Ok(far)])));
     let (mut client, connection) = h2::client::handshake(near).await.unwrap();
@@ -138,7 +136,7 @@ async fn a_request_that_is_not_grpc_gets_415() {
 }
 
 #[test]
-fn a_call_says_that_its_runtime_is_gone() {
+fn call_reports_that_its_runtime_has_shut_down() {
     let runtime =
         || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     for was_used in [false, true] {
@@ -155,10 +153,8 @@ fn a_call_says_that_its_runtime_is_gone() {
             let error =
                 runtime().block_on(async { node.rpc(&ECHO, text("x")).order_key(key).await.unwrap_err() });
 
-            assert!(
-                matches!(error.kind(), NodeErrorKind::Closed) && format!("{error:#}").contains("runtime"),
-                "{error:#}"
-            );
+            assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error:#}");
+            assert!(format!("{error:#}").contains("runtime"), "{error:#}");
         }
     }
 }
@@ -166,7 +162,7 @@ fn a_call_says_that_its_runtime_is_gone() {
 /// A restarted server reuses its call ids, so a reply from before the restart could be matched to the wrong
 /// call.
 #[tokio::test(start_paused = true)]
-async fn a_reply_never_leaves_on_a_later_stream() {
+async fn reply_is_never_sent_on_later_stream() {
     let network = gorums_core::testing::Network::new();
     let client =
         Configuration::builder().nodes(["node"]).connector(network.clone()).serve_callbacks(Test::new(1));

@@ -33,7 +33,7 @@ impl Log for Replica {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failovers_stop_their_rounds_at_an_overloaded_leader() {
+async fn retry_budget_limits_failover_rounds_at_overloaded_leader() {
     let mut cluster =
         Cluster::in_memory(3, |id| Server::builder().add_service(LogServer::new(Replica(id)))).await;
     let nodes = cluster.configuration();
@@ -47,7 +47,7 @@ async fn failovers_stop_their_rounds_at_an_overloaded_leader() {
     });
     sleep(5 * SECOND).await;
 
-    let answers_of_leader = async || {
+    let count_leader_answers = async || {
         let mut answers = 0;
         let hint = |error: &NodeError| {
             answers += usize::from(error.node() == LEADER);
@@ -59,9 +59,9 @@ async fn failovers_stop_their_rounds_at_an_overloaded_leader() {
     };
 
     let start = Instant::now();
-    let answers: usize = join_all((0..CALLS).map(|_| answers_of_leader())).await.into_iter().sum();
+    let answers: usize = join_all((0..CALLS).map(|_| count_leader_answers())).await.into_iter().sum();
 
     assert!((CALLS + 1..=CALLS + BUDGET).contains(&answers), "{answers}");
-    assert!(start.elapsed() < 10 * SECOND, "the calls do not go on among the followers");
+    assert!(start.elapsed() < 10 * SECOND, "the calls should not keep retrying the followers");
     flood.abort();
 }

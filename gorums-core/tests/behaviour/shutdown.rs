@@ -11,7 +11,7 @@ use gorums_core::*;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_with_the_defaults_lets_running_handlers_reply() {
+async fn default_shutdown_lets_running_handlers_reply() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
     let configuration = cluster.configuration();
     let call = configuration.nodes()[0].rpc(&ECHO, text("sleep:300")).send();
@@ -60,7 +60,7 @@ async fn watch(nodes: &Configuration, close: impl Future<Output = ()>) -> Vec<No
 
     let mut ends = Vec::new();
     for mut watch in watches {
-        let end = watch.next().await.expect("an error, as there may be more");
+        let end = watch.next().await.expect("an interrupted stream should end with an error");
         ends.push(end.result.unwrap_err().kind().clone());
     }
     ends
@@ -69,7 +69,7 @@ async fn watch(nodes: &Configuration, close: impl Future<Output = ()>) -> Vec<No
 /// A streaming handler may never finish by itself. If shutdown waited for it, every shutdown would take the
 /// full drain timeout.
 #[tokio::test(start_paused = true)]
-async fn streams_without_end_do_not_hold_up_a_shutdown() {
+async fn endless_streams_do_not_delay_shutdown() {
     const HOUR: Duration = Duration::from_secs(3600);
     let server = |_| Server::builder().add_service(watched()).drain_timeout(HOUR);
     let mut cluster = gorums_core::testing::Cluster::in_memory(1, server).await;
@@ -93,7 +93,7 @@ async fn streams_without_end_do_not_hold_up_a_shutdown() {
 /// A stopping server gives its handlers the full drain timeout, however long ago their callers started to
 /// close.
 #[tokio::test(start_paused = true)]
-async fn a_handler_has_its_time_although_its_caller_closes() {
+async fn handler_gets_full_drain_timeout_while_caller_is_closing() {
     const SECOND: Duration = Duration::from_secs(1);
     let test = Test::new(1);
     let service = test.clone();
@@ -113,7 +113,7 @@ async fn a_handler_has_its_time_although_its_caller_closes() {
 }
 
 #[tokio::test]
-async fn drain_without_limit() {
+async fn close_with_unlimited_drain_timeout_finishes_after_server_aborts() {
     let cluster = Cluster::start(1).await;
     let configuration = Configuration::builder()
         .nodes(cluster.addresses.iter().map(ToString::to_string))
@@ -126,39 +126,40 @@ async fn drain_without_limit() {
     soon("seen", PATIENCE, || cluster.seen(0).len() == 2).await;
 
     // Aborting the server makes the client check whether it has finished draining.
-    cluster.handles[0].abort().await; // so that the loop looks whether it is finished
-    let c2 = configuration.clone();
-    within("close", c2.close()).await;
+    cluster.handles[0].abort().await;
+    let cloned = configuration.clone();
+    within("close", cloned.close()).await;
 
     call.await.unwrap_err();
     let error = configuration.nodes()[0].rpc(&ECHO, text("x")).timeout(PATIENCE).send().await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error:?}");
     assert!(!configuration.nodes()[0].is_connected());
+    let error = configuration.wait_connected().await.unwrap_err();
     assert!(
-        matches!(configuration.wait_connected().await.unwrap_err(), ConfigError::Connect(e) if matches!(e[0].kind(), NodeErrorKind::Closed))
+        matches!(error, ConfigError::Connect(errors) if matches!(errors[0].kind(), NodeErrorKind::Closed))
     );
 }
 
 /// A caller that closes with calls in flight half-closes the stream, waits, and then resets the stream.
 #[tokio::test]
-async fn a_handler_is_told_that_its_caller_has_closed() {
+async fn handler_is_cancelled_when_caller_closes() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 1).await;
     let configuration =
         cluster.configure(|builder| builder.drain_timeout(Duration::from_millis(10))).unwrap();
     let call = configuration.nodes()[0].rpc(&ECHO, text("hang")).timeout(Duration::from_secs(60)).send();
-    let told = || nodes[0].seen.cancelled.load(std::sync::atomic::Ordering::SeqCst);
+    let cancellations = || nodes[0].seen.cancelled.load(std::sync::atomic::Ordering::SeqCst);
     eventually("the handler", || !nodes[0].seen.texts.lock().unwrap().is_empty()).await;
 
     within("close", configuration.close()).await;
 
     let error = within("the call", call).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
-    eventually("the handler is told", || told() == 1).await;
+    eventually("the handler is cancelled", || cancellations() == 1).await;
     cluster.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_congested_stream_notices_that_its_peer_has_gone() {
+async fn congested_stream_detects_closed_peer() {
     let cluster = Cluster::start(1).await;
     let configuration = Configuration::builder()
         .nodes(cluster.addresses.iter().map(ToString::to_string))
@@ -175,12 +176,11 @@ async fn a_congested_stream_notices_that_its_peer_has_gone() {
     }
     tokio::time::sleep(200 * MS).await;
 
-    let d = configuration.close();
-    d.await;
+    configuration.close().await;
     drop(call);
     drop(configuration);
 
-    soon("the handler is told", Duration::from_secs(10), || {
+    soon("the handler is cancelled", Duration::from_secs(10), || {
         cluster.nodes[0].seen.cancelled.load(Ordering::SeqCst) == 1
     })
     .await;

@@ -17,11 +17,11 @@ async fn assert_updates_end(cluster: &Cluster) {
     let before = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
     tokio::time::sleep(500 * MS).await;
     let after = cluster.nodes[0].seen.updates.load(Ordering::SeqCst);
-    assert_eq!(before, after, "handlers of callers that have gone still send");
+    assert_eq!(before, after, "handlers are still sending after their callers have gone");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_overrun_call_is_given_up_at_the_nodes() {
+async fn mailbox_overrun_cancels_handler() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
@@ -31,8 +31,8 @@ async fn an_overrun_call_is_given_up_at_the_nodes() {
 
     let mut overrun = false;
     let read_slowly = async {
-        while let Some(r) = replies.next().await {
-            overrun |= matches!(r.result, Err(e) if matches!(e.kind(), NodeErrorKind::Overrun));
+        while let Some(reply) = replies.next().await {
+            overrun |= matches!(reply.result, Err(error) if matches!(error.kind(), NodeErrorKind::Overrun));
             tokio::time::sleep(50 * MS).await;
         }
     };
@@ -44,7 +44,7 @@ async fn an_overrun_call_is_given_up_at_the_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_dropped_at_any_moment_end_at_the_server() {
+async fn dropping_stream_at_any_point_stops_its_handler() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
@@ -82,12 +82,12 @@ const WATCH: Method<Text, Text> =
     Method::prost("test.Test.Count", CallType::StreamingQuorumCall).idempotent();
 
 #[tokio::test]
-async fn a_streaming_call_ends_with_its_connection() {
+async fn streaming_call_ends_when_connection_is_lost() {
     let cluster = Cluster::start(1).await;
     let address = cluster.addresses[0];
-    let often = Backoff { initial: 5 * MS, max: 5 * MS };
+    let backoff = Backoff { initial: 5 * MS, max: 5 * MS };
     let configuration =
-        Configuration::builder().nodes([address.to_string()]).backoff(often).connect_lazy().unwrap();
+        Configuration::builder().nodes([address.to_string()]).backoff(backoff).connect_lazy().unwrap();
 
     let mut replies = configuration
         .streaming_call(&WATCH, number(0))
@@ -107,9 +107,9 @@ async fn a_streaming_call_ends_with_its_connection() {
 
     let end = async {
         loop {
-            match replies.next().await.expect("an error before the end").result {
+            match replies.next().await.expect("the stream should end with an error").result {
                 Ok(reply) => {
-                    assert!(reply.number > last, "update {} again, after {last}", reply.number);
+                    assert!(reply.number > last, "update {} was repeated after {last}", reply.number);
                     last = reply.number;
                 }
                 Err(error) => break error,
@@ -120,7 +120,7 @@ async fn a_streaming_call_ends_with_its_connection() {
 }
 
 #[tokio::test]
-async fn updates_of_a_long_watch_are_no_latency() {
+async fn only_first_stream_update_affects_latency() {
     let cluster = Cluster::start(1).await;
     let configuration = cluster.configuration();
     configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();

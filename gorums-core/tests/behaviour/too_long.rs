@@ -11,7 +11,7 @@ use gorums_core::testing::{Cluster, Direction, Traffic};
 use gorums_core::{Code, MetadataMap, NodeErrorKind, Server, Service};
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_the_node_does_not_take() {
+async fn oversized_request_fails_only_its_own_call() {
     let test = Test::new(1);
     let seen = test.seen.clone();
     let server = move |_| Server::builder().max_message_size(KIB).add_service(test.clone());
@@ -25,12 +25,13 @@ async fn a_request_that_the_node_does_not_take() {
             node.rpc(method, text(&"x".repeat(2 * KIB))).timeout(Duration::from_secs(60)).await.unwrap_err();
         assert_eq!(error.status().unwrap().code(), Code::OutOfRange, "{error}");
         assert!(error.to_string().contains("longer than the limit of 1024"), "{error}");
-        assert!(!error.is_ambiguous() && !error.is_transient());
+        assert!(!error.is_ambiguous());
+        assert!(!error.is_transient());
     }
     node.unicast(&NOTE, text(&"x".repeat(2 * KIB))).await.unwrap();
 
     assert!(node.rpc(&ECHO, text("x")).await.is_ok());
-    assert!(other.await.is_ok(), "no other call is touched");
+    assert!(other.await.is_ok(), "other calls should be unaffected");
     assert_eq!(node.stats().connections, 1);
     assert_eq!(*seen.texts.lock().unwrap(), ["release-sleep:500", "x"]);
 
@@ -41,7 +42,7 @@ async fn a_request_that_the_node_does_not_take() {
 /// G5: the rejection of an oversized message does not name the method, and may arrive after many later calls
 /// have ended.
 #[tokio::test(start_paused = true)]
-async fn a_late_refusal_counts_as_missed_only_for_a_one_way_message() {
+async fn late_rejection_counts_as_missed_only_for_one_way_message() {
     let server = |_| Server::builder().max_message_size(KIB).add_service(Test::new(1));
     let mut cluster = Cluster::in_memory(2, server).await;
     let configuration = cluster.configuration();
@@ -74,7 +75,7 @@ fn long_replies() -> impl Service {
 
 /// G3: even a caller that reads slowly learns that its requests were rejected.
 #[tokio::test(start_paused = true)]
-async fn requests_that_are_refused_while_replies_wait() {
+async fn oversized_requests_are_rejected_while_replies_are_backed_up() {
     let server = |_| Server::builder().max_message_size(2 * KIB * KIB).add_service(long_replies());
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
@@ -91,15 +92,15 @@ async fn requests_that_are_refused_while_replies_wait() {
 
     let mut metadata = MetadataMap::new();
     metadata.insert("x-client", "x".repeat(17 * KIB).parse().unwrap());
-    let refused = [call(text(&"x".repeat(3 * KIB * KIB))).send(), call(text("x")).metadata(metadata).send()];
+    let rejected = [call(text(&"x".repeat(3 * KIB * KIB))).send(), call(text("x")).metadata(metadata).send()];
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     cluster.faults(1).set(Direction::ToClient, Traffic::Forward);
     for reply in replies {
         assert_eq!(reply.await.unwrap().text.len(), 2_000_000);
     }
-    for refused in refused {
-        assert_eq!(refused.await.unwrap_err().status().unwrap().code(), Code::OutOfRange);
+    for rejected in rejected {
+        assert_eq!(rejected.await.unwrap_err().status().unwrap().code(), Code::OutOfRange);
     }
 
     drop(configuration);
@@ -107,7 +108,7 @@ async fn requests_that_are_refused_while_replies_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_that_the_caller_does_not_take() {
+async fn oversized_reply_fails_only_its_own_call() {
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Test::new(1))).await;
     let mut long = MetadataMap::new();
     long.insert("x-client", "x".repeat(2 * KIB).parse().unwrap());
@@ -117,13 +118,15 @@ async fn a_reply_that_the_caller_does_not_take() {
 
     for method in [&ECHO, &SAFE] {
         let error = node.rpc(method, text("connection-meta")).await.unwrap_err();
-        assert!(matches!(error.kind(), NodeErrorKind::Decode) && error.is_ambiguous(), "{error}");
+        assert!(matches!(error.kind(), NodeErrorKind::Decode), "{error}");
+        assert!(error.is_ambiguous(), "{error}");
         assert!(format!("{error:#}").contains("longer than the limit of 1024"), "{error}");
     }
 
     assert!(node.rpc(&ECHO, text("x")).await.is_ok());
-    assert!(other.await.is_ok(), "no other call is touched");
-    assert_eq!((node.stats().connections, small.pending()), (1, 0));
+    assert!(other.await.is_ok(), "other calls should be unaffected");
+    assert_eq!(node.stats().connections, 1);
+    assert_eq!(small.pending(), 0);
 
     drop(small);
     cluster.finish().await;
@@ -147,7 +150,7 @@ fn endless() -> impl Service {
 
 /// A caller that has received an error does not send a cancellation, so the node must end the handler itself.
 #[tokio::test(start_paused = true)]
-async fn an_update_that_is_too_long_ends_its_handler() {
+async fn oversized_update_ends_its_handler() {
     let server = |_| Server::builder().max_message_size(KIB).add_service(endless());
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();

@@ -31,7 +31,7 @@ fn missed(nodes: &Configuration) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_way_to_fail_reaches_the_live_nodes() {
+async fn requests_reach_live_nodes_however_call_fails() {
     let (mut cluster, services, nodes) = connected(3).await;
     cluster.kill(2).await;
     cluster.kill(3).await;
@@ -50,7 +50,8 @@ async fn each_way_to_fail_reaches_the_live_nodes() {
     call(7).quorum(|_: &mut ReplySet<_>| None::<()>).await.unwrap_err();
 
     for error in errors {
-        assert!(error.is_ambiguous() && error.nodes()[0].is_ambiguous(), "{error}");
+        assert!(error.is_ambiguous(), "{error}");
+        assert!(error.nodes()[0].is_ambiguous(), "{error}");
         assert!(!error.nodes()[0].to_string().contains("not asked"), "{error}");
     }
 
@@ -59,14 +60,17 @@ async fn each_way_to_fail_reaches_the_live_nodes() {
 
     sleep(SECOND).await;
     assert_eq!(numbers(&services[0]), (0..8).collect::<Vec<_>>());
-    assert_eq!((missed(&nodes), nodes.pending()), (vec![0, 8, 8], 0));
+    assert_eq!(missed(&nodes), [0, 8, 8]);
+    assert_eq!(nodes.pending(), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_the_call_cancels_nothing_and_keeps_the_order() {
-    let ((_cluster, remote, nodes), local) = (connected(1).await, Test::new(1));
-    let own = Configuration::builder().local_node(1, local.clone()).connect_lazy().unwrap();
-    for (nodes, service) in [(nodes, &remote[0]), (own, &local)] {
+async fn dropped_call_still_runs_its_requests_in_order() {
+    let (_cluster, remote, nodes) = connected(1).await;
+    let local = Test::new(1);
+    let local_nodes = Configuration::builder().local_node(1, local.clone()).connect_lazy().unwrap();
+
+    for (nodes, service) in [(nodes, &remote[0]), (local_nodes, &local)] {
         let request = |number| Text { number, ..text("sleep:100") };
         let call = |number| nodes.quorum_call(&ECHO, request(number));
 
@@ -81,7 +85,8 @@ async fn dropping_the_call_cancels_nothing_and_keeps_the_order() {
         call(5).all().await.unwrap();
 
         assert_eq!(numbers(service), (0..6).collect::<Vec<_>>());
-        assert_eq!((service.seen.cancelled.load(SeqCst), missed(&nodes)), (0, vec![0]));
+        assert_eq!(service.seen.cancelled.load(SeqCst), 0);
+        assert_eq!(missed(&nodes), [0]);
     }
 }
 
@@ -104,12 +109,13 @@ async fn only_idempotent_requests_are_resent_after_a_reconnect() {
         cluster.faults(1).set_both(Traffic::Forward);
         later.all().await.unwrap();
 
-        assert_eq!((numbers(&services[0]), missed(&nodes)), (vec![0, 2, 3], vec![1]), "{pause:?}");
+        assert_eq!(numbers(&services[0]), [0, 2, 3], "{pause:?}");
+        assert_eq!(missed(&nodes), [1], "{pause:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn its_own_timeout_ends_a_request() {
+async fn uncancellable_request_still_ends_at_its_timeout() {
     let (mut cluster, services, nodes) = connected(2).await;
     cluster.kill(2).await;
     sleep(SECOND).await;
@@ -121,12 +127,14 @@ async fn its_own_timeout_ends_a_request() {
     cluster.start(2).await;
     sleep(10 * SECOND).await;
 
-    assert_eq!((numbers(&services[0]), numbers(&services[1])), (vec![0, 1], vec![1]));
-    assert_eq!((services[0].seen.cancelled.load(SeqCst), missed(&nodes)), (1, vec![1, 1]));
+    assert_eq!(numbers(&services[0]), [0, 1]);
+    assert_eq!(numbers(&services[1]), [1]);
+    assert_eq!(services[0].seen.cancelled.load(SeqCst), 1);
+    assert_eq!(missed(&nodes), [1, 1]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn retries_end_with_the_call_and_an_attempt_timeout_is_ignored() {
+async fn retries_end_with_call_and_attempt_timeout_is_ignored() {
     let (mut cluster, services, nodes) = connected(2).await;
     cluster.kill(2).await;
     sleep(SECOND).await;
@@ -138,23 +146,28 @@ async fn retries_end_with_the_call_and_an_attempt_timeout_is_ignored() {
         sleep(SECOND).await;
         cluster.start(2).await;
     };
-    tokio::join!(call.retry(retry).uncancellable().all(), restart).0.unwrap();
+    let (result, ()) = tokio::join!(call.retry(retry).uncancellable().all(), restart);
+    result.unwrap();
 
     assert_eq!(missed(&nodes), [0, 1]);
-    assert_eq!((numbers(&services[0]), numbers(&services[1])), (vec![1, 2], vec![2]));
+    assert_eq!(numbers(&services[0]), [1, 2]);
+    assert_eq!(numbers(&services[1]), [2]);
     assert!(services.iter().all(|service| service.seen.cancelled.load(SeqCst) == 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn closing_waits_for_it_up_to_the_drain_timeout() {
+async fn close_waits_for_uncancellable_request_up_to_drain_timeout() {
     for (request, expected) in [("sleep:300", 300 * MS), ("hang", SECOND)] {
         let (mut cluster, services) = faulty(Transport::Memory, 1).await;
-        let (nodes, start) = (cluster.configure(|builder| builder).unwrap(), Instant::now());
+        let nodes = cluster.configure(|builder| builder).unwrap();
+
+        let start = Instant::now();
         drop(nodes.quorum_call(&ECHO, text(request)).uncancellable().send());
         nodes.close().await;
 
         assert!((expected..expected + 100 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
-        assert_eq!((numbers(&services[0]).len(), missed(&nodes)), (1, vec![u64::from(request == "hang")]));
+        assert_eq!(numbers(&services[0]).len(), 1);
+        assert_eq!(missed(&nodes), [u64::from(request == "hang")]);
     }
 }
 
@@ -178,12 +191,13 @@ async fn requests_beyond_the_queue_limit_are_missed() {
     sleep(SECOND).await;
 
     let handled = numbers(&services[0]);
-    assert!(handled.is_sorted() && (1..=LIMIT / (16 * KIB) + 1).contains(&handled.len()), "{handled:?}");
+    assert!(handled.is_sorted(), "{handled:?}");
+    assert!((1..=LIMIT / (16 * KIB) + 1).contains(&handled.len()), "{handled:?}");
     assert_eq!(missed(&nodes), [CALLS - handled.len() as u64]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_fits_reaches_a_node_that_lags_or_holds_other_calls_up() {
+async fn request_that_fits_in_queue_reaches_slow_or_lagging_node() {
     let (mut cluster, services) = faulty(Transport::Memory, 3).await;
     let nodes = cluster.configure(|builder| builder.queue_limit(1_100 * KIB).timeout(60 * SECOND)).unwrap();
     nodes.wait_connected().await.unwrap();
@@ -216,7 +230,7 @@ async fn a_request_that_fits_reaches_a_node_that_lags_or_holds_other_calls_up() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_call_waits_for_room_in_the_backlog() {
+async fn failing_call_waits_for_room_in_backlog() {
     const CALLS: u64 = 100;
     let (mut cluster, services) = faulty(Transport::Memory, 2).await;
     let nodes = cluster.configure(|builder| builder.queue_limit(64 * KIB)).unwrap();
@@ -234,11 +248,12 @@ async fn a_failing_call_waits_for_room_in_the_backlog() {
     }
 
     sleep(SECOND).await;
-    assert_eq!((numbers(&services[0]), missed(&nodes)), ((0..CALLS).collect::<Vec<_>>(), vec![0, CALLS]));
+    assert_eq!(numbers(&services[0]), (0..CALLS).collect::<Vec<_>>());
+    assert_eq!(missed(&nodes), [0, CALLS]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_staged_call_or_a_failover_is_rejected() {
+async fn rejects_uncancellable_staged_calls_and_failovers() {
     let (_cluster, services, nodes) = connected(3).await;
     let call = || nodes.quorum_call(&SAFE, text("x"));
     let rpc = || nodes.nodes()[0].rpc(&SAFE, text("x"));
@@ -257,7 +272,8 @@ async fn a_staged_call_or_a_failover_is_rejected() {
         (rpc().uncancellable().failover_with(&nodes, |_| None).await.unwrap_err(), "failover"),
     ] {
         assert_eq!(error.status().map(Status::code), Some(Code::InvalidArgument));
-        assert!(error.to_string().contains(name) && !error.is_ambiguous(), "{error}");
+        assert!(error.to_string().contains(name), "{error}");
+        assert!(!error.is_ambiguous(), "{error}");
     }
 
     sleep(SECOND).await;
@@ -298,7 +314,8 @@ impl Front for Gateway {
     async fn call_self(&self, is_nested: bool) -> Result<(), Status> {
         if !is_nested {
             let error = self.nodes().nodes()[0].call_self(true).uncancellable().await.unwrap_err();
-            assert!(matches!(error.kind(), NodeErrorKind::Status(_)) && error.is_ambiguous(), "{error}");
+            assert!(matches!(error.kind(), NodeErrorKind::Status(_)), "{error}");
+            assert!(error.is_ambiguous(), "{error}");
         }
         self.results.lock().unwrap().push(is_nested);
         Ok(())
@@ -306,8 +323,9 @@ impl Front for Gateway {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_inherits_neither_the_deadline_nor_the_cancellation_of_a_handler() {
-    let ((_cluster, services, nodes), gateway) = (connected(1).await, Gateway::default());
+async fn uncancellable_call_does_not_inherit_handler_deadline_or_cancellation() {
+    let (_cluster, services, nodes) = connected(1).await;
+    let gateway = Gateway::default();
     *gateway.nodes.lock().unwrap() = Some(nodes);
     let served = gateway.clone();
     let mut front =
@@ -319,11 +337,12 @@ async fn it_inherits_neither_the_deadline_nor_the_cancellation_of_a_handler() {
     sleep(SECOND).await;
 
     assert_eq!(*gateway.results.lock().unwrap(), [true, true]);
-    assert_eq!((numbers(&services[0]).len(), services[0].seen.cancelled.load(SeqCst)), (4, 0));
+    assert_eq!(numbers(&services[0]).len(), 4);
+    assert_eq!(services[0].seen.cancelled.load(SeqCst), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_waits_for_its_own_turn_fails_but_its_request_runs() {
+async fn call_blocked_by_own_turn_fails_but_its_request_still_runs() {
     let gateway = Gateway::default();
     let nodes =
         Configuration::builder().local_node(1, FrontServer::new(gateway.clone())).connect_lazy().unwrap();

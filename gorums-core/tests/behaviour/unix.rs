@@ -35,7 +35,7 @@ fn over_unix_sockets(builder: ConfigurationBuilder) -> ConfigurationBuilder {
 }
 
 #[tokio::test]
-async fn calls_and_reconnects() {
+async fn calls_and_reconnects_work_over_unix_sockets() {
     let sockets = Sockets::new();
     let serve = |node: u32| {
         let server =
@@ -54,12 +54,12 @@ async fn calls_and_reconnects() {
     assert_eq!(nodes.quorum_call(&SAFE, text("b")).majority().await.unwrap().text, "b");
 
     serve(1);
-    within("the node that is back", nodes.wait_connected()).await.unwrap();
+    within("the restarted node", nodes.wait_connected()).await.unwrap();
     assert_eq!(nodes.quorum_call(&SAFE, text("c")).all().await.unwrap().text, "c");
 }
 
 #[tokio::test]
-async fn members_of_a_system_call_one_another() {
+async fn members_call_each_other_over_unix_sockets() {
     let sockets = Sockets::new();
     let members = [1, 2].map(|node| (node, sockets.path(node)));
     let systems = [1, 2].map(|node| {

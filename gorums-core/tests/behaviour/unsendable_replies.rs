@@ -21,7 +21,7 @@ fn big_replies() -> impl Service {
 }
 
 /// Sends `request` to [`BIG`] while another call is running, and returns the results of both calls.
-async fn big(request: Text) -> (Result<Text, NodeError>, Result<Text, NodeError>) {
+async fn call_big_during_other_call(request: Text) -> (Result<Text, NodeError>, Result<Text, NodeError>) {
     let test = Test::new(1);
     let (address, _) =
         spawn_tcp(Server::builder().add_service(big_replies()).add_service(test.clone())).await;
@@ -35,15 +35,15 @@ async fn big(request: Text) -> (Result<Text, NodeError>, Result<Text, NodeError>
 }
 
 #[tokio::test]
-async fn a_reply_near_the_limit_fails_alone() {
-    let (big, other) = big(Text { text: String::new(), number: (4 << 20) - 10 }).await;
-    assert!(other.is_ok(), "another call was hurt: {:?}; the big one: {:?}", other.err(), big.err());
+async fn reply_near_size_limit_does_not_affect_other_calls() {
+    let (big, other) = call_big_during_other_call(Text { text: String::new(), number: (4 << 20) - 10 }).await;
+    assert!(other.is_ok(), "the other call failed: {:?}; the big call: {:?}", other.err(), big.err());
 }
 
 #[tokio::test]
-async fn a_long_status_fails_alone() {
-    let (big, other) = big(Text { text: "status".into(), number: 5 << 20 }).await;
-    assert!(other.is_ok(), "another call was hurt: {:?}; the big one: {:?}", other.err(), big.err());
+async fn oversized_status_does_not_affect_other_calls() {
+    let (big, other) = call_big_during_other_call(Text { text: "status".into(), number: 5 << 20 }).await;
+    assert!(other.is_ok(), "the other call failed: {:?}; the big call: {:?}", other.err(), big.err());
 }
 
 /// A message that panics when it is encoded.
@@ -79,7 +79,7 @@ fn bomb_service() -> impl Service {
 }
 
 #[tokio::test]
-async fn a_reply_that_panics_while_it_is_encoded_hurts_nobody_else() {
+async fn panic_while_encoding_reply_does_not_affect_other_calls() {
     let test = Test::new(1);
     let (address, _) =
         spawn_tcp(Server::builder().add_service(bomb_service()).add_service(test.clone())).await;
@@ -92,5 +92,8 @@ async fn a_reply_that_panics_while_it_is_encoded_hurts_nobody_else() {
     let other = other.await;
 
     assert!(other.is_ok(), "{:?} (bomb: {bomb:?})", other.err());
-    assert!(matches!(bomb.kind(), NodeErrorKind::Status(s) if s.code() == Code::Internal), "{bomb:?}");
+    assert!(
+        matches!(bomb.kind(), NodeErrorKind::Status(status) if status.code() == Code::Internal),
+        "{bomb:?}"
+    );
 }

@@ -47,21 +47,26 @@ fn send(
 
 /// A counter that threads can block on.
 #[derive(Default)]
-struct Latch(Mutex<u64>, Condvar);
+struct Latch {
+    count: Mutex<u64>,
+    changed: Condvar,
+}
 
 impl Latch {
     fn count_up(&self) {
-        *self.0.lock().unwrap() += 1;
-        self.1.notify_all();
+        *self.count.lock().unwrap() += 1;
+        self.changed.notify_all();
     }
 
     /// Blocks the current thread until the counter reaches `count`. Without `block_in_place`, this thread's
     /// timers and deferred tasks might never run.
     fn block_until(&self, count: u64) {
         let limit = Duration::from_secs(60);
-        let wait = || self.1.wait_timeout_while(self.0.lock().unwrap(), limit, |now| *now < count).unwrap().1;
+        let wait = || {
+            self.changed.wait_timeout_while(self.count.lock().unwrap(), limit, |now| *now < count).unwrap().1
+        };
         let waited = tokio::task::block_in_place(wait);
-        assert!(!waited.timed_out(), "the count has not reached {count}");
+        assert!(!waited.timed_out(), "the counter did not reach {count}");
     }
 }
 
@@ -81,7 +86,7 @@ async fn suspend() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn handlers_of_one_client_compute_on_several_threads() {
+async fn handlers_for_one_client_run_on_several_threads() {
     let latch = Arc::<Latch>::default();
     let (node, _) = serve(handler(move |ctx: ServerContext, round| {
         let latch = latch.clone();
@@ -101,7 +106,7 @@ async fn handlers_of_one_client_compute_on_several_threads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
+async fn handler_that_blocks_after_await_does_not_delay_other_replies() {
     for is_concurrent in [false, true] {
         let latch = Arc::<Latch>::default();
         let blocking = latch.clone();
@@ -124,7 +129,7 @@ async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
         let mut replies: Vec<_> = send(&node, 0..2 * MANY).into_iter().zip(0..).collect();
         let waits = |value| value == MANY || value > MANY && !is_concurrent;
         for (reply, value) in replies.extract_if(.., |(_, value)| !waits(*value)) {
-            assert_eq!(within("a reply beside the blocked handler", reply).await.unwrap(), value);
+            assert_eq!(within("a reply from an unblocked handler", reply).await.unwrap(), value);
         }
 
         latch.count_up();
@@ -135,7 +140,7 @@ async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finished_reply_does_not_wait_for_a_slow_successor() {
+async fn finished_reply_does_not_wait_for_next_handler() {
     let pause = Duration::from_millis(10);
     let (node, _) = serve(handler(move |ctx, _| async move {
         sleep(pause).await;
@@ -151,7 +156,7 @@ async fn a_finished_reply_does_not_wait_for_a_slow_successor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_tasks_of_handlers_end_when_their_stream_rests() {
+async fn handler_tasks_exit_when_stream_is_idle() {
     let (node, _) = serve(handler(|ctx: ServerContext, _| {
         ctx.release();
         sleep(Duration::from_millis(1))
@@ -159,18 +164,18 @@ async fn the_tasks_of_handlers_end_when_their_stream_rests() {
     .await;
     let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     sleep(Duration::from_secs(30)).await;
-    let at_rest = alive();
+    let idle_tasks = alive();
 
     for _ in 0..3 {
         try_join_all(send(&node, 0..MANY)).await.unwrap();
     }
     sleep(Duration::from_secs(30)).await;
 
-    assert_eq!(alive(), at_rest);
+    assert_eq!(alive(), idle_tasks);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_abort_drops_handlers_whose_tasks_have_served_others() {
+async fn abort_drops_handlers_running_in_reused_tasks() {
     struct Dropped(Arc<AtomicU64>);
     impl Drop for Dropped {
         fn drop(&mut self) {
@@ -193,14 +198,16 @@ async fn an_abort_drops_handlers_whose_tasks_have_served_others() {
     try_join_all(send(&node, (0..MANY).map(|_| 1))).await.unwrap();
     let _hanging = send(&node, (0..MANY).map(|_| 1_000));
     sleep(Duration::from_secs(1)).await;
-    assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (MANY as usize, MANY));
+    assert_eq!(server.stats().handlers, MANY as usize);
+    assert_eq!(dropped.load(SeqCst), MANY);
 
     server.abort().await;
-    assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (0, 2 * MANY));
+    assert_eq!(server.stats().handlers, 0);
+    assert_eq!(dropped.load(SeqCst), 2 * MANY);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() {
+async fn request_burst_yields_to_task_that_handlers_wait_for() {
     let (jobs, mut inbox) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
     let (node, _) = serve(handler(move |ctx: ServerContext, _| {
         let (done, finished) = oneshot::channel();
@@ -221,5 +228,5 @@ async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() 
 
     assert_eq!(try_join_all(send(&node, 0..1_000)).await.unwrap(), (0..1_000).collect::<Vec<_>>());
     let longest_queue = actor.await.unwrap();
-    assert!(longest_queue < 64, "{longest_queue} handlers have started before the first could finish");
+    assert!(longest_queue < 64, "{longest_queue} handlers started before the first one could finish");
 }

@@ -12,7 +12,7 @@ use crate::vectors::{Payload, Vector, recorded};
 const LIMIT: usize = 4 << 20;
 
 /// Passes a vector through the frame reader, and returns the message without its length prefix.
-fn cut(vector: &Vector) -> Bytes {
+fn unframe(vector: &Vector) -> Bytes {
     let mut messages = Messages::new(LIMIT);
     messages.add(vector.framed().into());
     let message = messages.next_message().unwrap().unwrap();
@@ -27,7 +27,7 @@ fn entries(vector: &Vector) -> Vec<Entry> {
 }
 
 #[test]
-fn the_recording_is_whole() {
+fn recording_is_complete() {
     let vectors = recorded();
     assert_eq!(vectors.len(), 55);
 
@@ -43,7 +43,7 @@ fn the_recording_is_whole() {
 #[test]
 fn every_recorded_message_decodes_to_its_fields() {
     for vector in recorded() {
-        let envelope = Envelope::from_message(cut(&vector)).unwrap();
+        let envelope = Envelope::from_message(unframe(&vector)).unwrap();
         assert_eq!(envelope.message_seq_no, vector.seq, "{vector:?}");
         assert_eq!(envelope.method_name(), vector.method);
 
@@ -75,7 +75,7 @@ fn sender(vector: &Vector) -> Initiator {
 #[test]
 fn every_recorded_message_encodes_to_its_bytes() {
     for vector in recorded() {
-        let bytes = cut(&vector);
+        let bytes = unframe(&vector);
         let decoded = Envelope::from_message(bytes.clone()).unwrap();
         let built = Envelope {
             message_seq_no: vector.seq,
@@ -100,7 +100,7 @@ fn every_recorded_message_encodes_to_its_bytes() {
 }
 
 #[test]
-fn decoding_copies_no_payload() {
+fn decoding_does_not_copy_payload() {
     for vector in recorded().iter().filter(|vector| vector.payload.is_some()) {
         let framed = Bytes::from(vector.framed());
         let range = framed.as_ptr_range();
@@ -109,12 +109,13 @@ fn decoding_copies_no_payload() {
 
         let envelope = Envelope::from_message(messages.next_message().unwrap().unwrap()).unwrap();
 
-        assert!(range.contains(&envelope.payload.as_ptr()) && range.contains(&envelope.method.as_ptr()));
+        assert!(range.contains(&envelope.payload.as_ptr()));
+        assert!(range.contains(&envelope.method.as_ptr()));
     }
 }
 
 #[test]
-fn recorded_statuses_are_statuses() {
+fn recorded_statuses_round_trip() {
     let mut codes = Vec::new();
     for vector in recorded() {
         let envelope = Envelope::from_message(vector.bytes.clone()).unwrap();
@@ -130,49 +131,52 @@ fn recorded_statuses_are_statuses() {
 }
 
 #[test]
-fn a_status_keeps_its_details() {
+fn status_details_round_trip() {
     let details = vec![Bytes::from_static(b"\x0a\x03a/b\x12\x01x"), Bytes::from_static(b"\x0a\x03c/d")];
     let status = RpcStatus { code: 9, message: "no".into(), details };
     assert_eq!(RpcStatus::from_status(&status.to_status()), status);
 }
 
 #[test]
-fn recorded_entries_are_metadata() {
-    let of = |section| {
+fn recorded_entries_convert_to_metadata() {
+    let metadata_in = |section| {
         let vector =
             recorded().into_iter().find(|vector| vector.section == section && !vector.entries.is_empty());
         Envelope::metadata(&Envelope::from_message(vector.unwrap().bytes).unwrap().entry)
     };
 
-    assert_eq!(of(14).get_all("x-trace").iter().collect::<Vec<_>>(), ["abc", "def"]);
-    assert_eq!(of(21).get("x-back").unwrap(), "yes");
+    assert_eq!(metadata_in(14).get_all("x-trace").iter().collect::<Vec<_>>(), ["abc", "def"]);
+    assert_eq!(metadata_in(21).get("x-back").unwrap(), "yes");
 }
 
 #[test]
-fn many_metadata_entries() {
+fn many_metadata_entries_do_not_panic() {
     let entries: Vec<Entry> =
         (0..40_000).map(|n| Entry { key: format!("k{n}").into(), value: "v".into() }).collect();
     let _ = Envelope::metadata(&entries);
 }
 
 #[test]
-fn ids_tell_who_called() {
+fn message_id_identifies_initiator() {
     for vector in recorded() {
-        let back = vector.seq >= 1 << 63;
-        let initiator = if back { Initiator::Server } else { Initiator::Client };
+        let is_callback = vector.seq >= 1 << 63;
+        let initiator = if is_callback { Initiator::Server } else { Initiator::Client };
         let id = MessageId::from_wire(vector.seq);
-        assert_eq!((id.initiator(), id.to_wire()), (initiator, vector.seq));
+        assert_eq!(id.initiator(), initiator);
+        assert_eq!(id.to_wire(), vector.seq);
     }
 }
 
 #[test]
-fn what_the_format_allows_is_read() {
+fn accepts_unusual_but_valid_encodings() {
     let decode = |bytes: &'static [u8]| Envelope::from_message(Bytes::from_static(bytes));
     assert_eq!(decode(b"").unwrap(), Envelope::default());
 
     // Fields may be out of order, the last value of a repeated scalar wins, and unknown fields are ignored.
     let envelope = decode(b"\x2a\x01x\x12\x01m\x08\x01\x08\x02\x32\x01?\x38\x07\x3d\0\0\0\0").unwrap();
-    assert_eq!((envelope.message_seq_no, envelope.method_name(), &*envelope.payload), (2, "m", &b"x"[..]));
+    assert_eq!(envelope.message_seq_no, 2);
+    assert_eq!(envelope.method_name(), "m");
+    assert_eq!(&*envelope.payload, &b"x"[..]);
 
     // An explicit OK status, which ends a streaming call, is distinct from a missing status.
     let end = decode(b"\x08\x01\x1a\0").unwrap();
@@ -184,23 +188,23 @@ fn what_the_format_allows_is_read() {
 }
 
 #[test]
-fn an_empty_message_is_a_message() {
+fn reads_empty_messages() {
     let read = read_stream([Bytes::from_static(&[0, 0, 0, 0, 0, 0, 0, 0, 0]), Bytes::from_static(&[0])]);
     assert_eq!(read, Ok(vec![Bytes::new(), Bytes::new()]));
 }
 
 #[test]
-fn what_is_no_envelope_is_refused() {
+fn rejects_malformed_envelopes() {
     let cases: [(&str, &[u8]); 9] = [
         ("a field number of 0", b"\x00\x01"),
-        ("an id that is text", b"\x0a\x01x"),
-        ("a method that is a number", b"\x10\x01"),
-        ("a length beyond the end", b"\x2a\x05xx"),
+        ("an id encoded as a string", b"\x0a\x01x"),
+        ("a method encoded as a number", b"\x10\x01"),
+        ("a length past the end", b"\x2a\x05xx"),
         ("a length of 2^64 - 1", b"\x2a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
-        ("a varint without an end", b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"),
-        ("the end of a group that did not begin", b"\x0c"),
-        ("a group without an end", b"\x3b"),
-        ("a status that is none", b"\x1a\x02\x0a\x05"),
+        ("an unterminated varint", b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"),
+        ("an unmatched end of group", b"\x0c"),
+        ("an unterminated group", b"\x3b"),
+        ("a malformed status", b"\x1a\x02\x0a\x05"),
     ];
     for (what, bytes) in cases {
         let decoded = Envelope::from_message(Bytes::from_static(bytes));
@@ -216,7 +220,7 @@ fn what_is_no_envelope_is_refused() {
 
 /// Decodes a message and accesses it in every way that the runtime does. Returns whether it is a valid
 /// envelope.
-fn is_read(message: Bytes) -> bool {
+fn try_decode(message: Bytes) -> bool {
     let Ok(envelope) = Envelope::from_message(message) else {
         return false;
     };
@@ -233,7 +237,7 @@ fn is_read(message: Bytes) -> bool {
 /// An oversized message is skipped and its neighbours are still read, however the stream is split into
 /// pieces.
 #[test]
-fn what_is_too_long_is_skipped() {
+fn oversized_message_is_skipped() {
     let framed = |len: usize, byte: u8| {
         let mut data = vec![0];
         data.extend_from_slice(&(len as u32).to_be_bytes());
@@ -247,7 +251,8 @@ fn what_is_too_long_is_skipped() {
 
     for piece in [1, 4, 5, 6, 69, 70, 71, 200, 5_000] {
         let mut messages = Messages::new(limit);
-        let (mut whole, mut skipped) = (Vec::new(), Vec::new());
+        let mut whole = Vec::new();
+        let mut skipped = Vec::new();
         for data in stream.chunks(piece) {
             messages.add(Bytes::copy_from_slice(data));
             while let Some(cut) = messages.next_cut().unwrap() {
@@ -259,11 +264,8 @@ fn what_is_too_long_is_skipped() {
             }
         }
 
-        assert_eq!(
-            (whole, skipped),
-            (vec![3, 100, 0], vec![(64, 2, 101), (64, 4, 1_000)]),
-            "pieces of {piece}"
-        );
+        assert_eq!(whole, [3, 100, 0], "pieces of {piece}");
+        assert_eq!(skipped, [(64, 2, 101), (64, 4, 1_000)], "pieces of {piece}");
     }
 
     let mut messages = Messages::new(2);
@@ -325,7 +327,8 @@ impl Mutation {
                 bytes.remove(at.index(bytes.len()));
             }
             Self::Double(from, to) => {
-                let (from, to) = (from.index(bytes.len()), to.index(bytes.len()));
+                let from = from.index(bytes.len());
+                let to = to.index(bytes.len());
                 let part = bytes[from.min(to)..=from.max(to)].to_vec();
                 bytes.splice(to..to, part);
             }
@@ -345,11 +348,12 @@ fn mutations() -> impl Strategy<Value = Vec<Mutation>> {
 }
 
 #[test]
-fn every_truncation_is_an_error_or_an_envelope() {
-    let (mut envelopes, mut errors) = (0, 0);
+fn truncated_message_decodes_or_fails_cleanly() {
+    let mut envelopes = 0;
+    let mut errors = 0;
     for vector in recorded() {
         for len in 0..vector.bytes.len().min(300) {
-            if is_read(vector.bytes.slice(..len)) { envelopes += 1 } else { errors += 1 }
+            if try_decode(vector.bytes.slice(..len)) { envelopes += 1 } else { errors += 1 }
         }
         for len in 0..vector.framed().len().min(300) {
             assert_eq!(
@@ -362,18 +366,19 @@ fn every_truncation_is_an_error_or_an_envelope() {
 
     // Truncating between two fields leaves a valid envelope. Each message has a few such positions, and many
     // more that are invalid.
-    assert!(envelopes > 100 && errors > 10 * envelopes, "{envelopes} {errors}");
+    assert!(envelopes > 100, "{envelopes} {errors}");
+    assert!(errors > 10 * envelopes, "{envelopes} {errors}");
 }
 
 #[test]
-fn every_single_bit_error_is_an_error_or_an_envelope() {
+fn single_bit_errors_do_not_panic() {
     for vector in recorded() {
         for bit in 0..8 * vector.framed().len().min(300) {
             let mut framed = vector.framed();
             framed[bit / 8] ^= 1 << (bit % 8);
             if let Ok(messages) = read_stream([framed.into()]) {
                 for message in messages {
-                    is_read(message);
+                    try_decode(message);
                 }
             }
         }
@@ -382,16 +387,16 @@ fn every_single_bit_error_is_an_error_or_an_envelope() {
 
 proptest! {
     #[test]
-    fn a_mutated_message_is_an_error_or_an_envelope(vector in short_vectors(), mutations in mutations()) {
+    fn mutated_message_does_not_panic(vector in short_vectors(), mutations in mutations()) {
         let mut bytes = vector.bytes.to_vec();
         for mutation in &mutations {
             mutation.apply(&mut bytes);
         }
-        is_read(bytes.into());
+        try_decode(bytes.into());
     }
 
     #[test]
-    fn a_mutated_stream_is_an_error_or_messages(
+    fn mutated_stream_reads_the_same_however_it_is_split(
         vectors in prop::collection::vec(short_vectors(), 1..5),
         mutations in mutations(),
         cuts in prop::collection::vec(1..300_usize, 1..10),
@@ -405,7 +410,7 @@ proptest! {
         let pieces = read_stream(cut_up(stream.into(), &cuts));
         if let Ok(messages) = &whole {
             for message in messages {
-                is_read(message.clone());
+                try_decode(message.clone());
             }
         }
 
@@ -414,7 +419,7 @@ proptest! {
     }
 
     #[test]
-    fn however_the_recording_is_cut_the_same_messages_come_out(
+    fn recording_reads_the_same_however_it_is_split(
         by_client: bool,
         cuts in prop::collection::vec(prop_oneof![1..20_usize, 1..200_usize, 1..20_000_usize], 1..40),
     ) {
@@ -425,8 +430,8 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_an_error_or_an_envelope(bytes: Vec<u8>) {
-        is_read(bytes.into());
+    fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
+        try_decode(bytes.into());
     }
 }
 

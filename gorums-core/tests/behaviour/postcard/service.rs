@@ -88,7 +88,7 @@ pub static SHORT_REPLY: Method<Wrong, ()> = Method::postcard("test.Tests.Wrong",
 
 #[derive(Clone, Default)]
 pub struct Tests {
-    pub told: Arc<Mutex<Vec<Entry>>>,
+    pub received: Arc<Mutex<Vec<Entry>>>,
     pub noted: Arc<Mutex<Vec<u32>>>,
 }
 
@@ -101,7 +101,7 @@ impl Service for Tests {
         methods.two_way(&RPC, &service, |_, _, entry| async move { Ok(entry) });
 
         let tell = |service: Arc<Self>, _: ServerContext, entry| async move {
-            service.told.lock().unwrap().push(entry);
+            service.received.lock().unwrap().push(entry);
         };
         methods.one_way(&TELL, &service, tell);
         methods.one_way(&NOTE, &service, tell);

@@ -16,7 +16,7 @@ use crate::postcard::service::{
 };
 
 /// Asserts that no call is left pending, and that a new call succeeds.
-async fn works(configuration: &Configuration) {
+async fn assert_healthy(configuration: &Configuration) {
     assert_eq!(configuration.pending(), 0);
 
     let replies = configuration.quorum_call(&WRONG, Wrong::Fine(5)).send();
@@ -24,20 +24,21 @@ async fn works(configuration: &Configuration) {
     assert_eq!(replies, ["Fine(5)"; 3]);
 }
 
-fn is_unencodable(error: &NodeError, method: &str) {
+fn assert_encode_error(error: &NodeError, method: &str) {
     assert!(matches!(error.kind(), NodeErrorKind::Encode), "{error}");
-    assert!(!error.is_ambiguous() && !error.is_transient());
+    assert!(!error.is_ambiguous());
+    assert!(!error.is_transient());
 
     let text = format!("{error:#}");
-    let told = format!(
+    let expected = format!(
         "the request could not be encoded, never sent: {method}: `behaviour::postcard::service::Wrong` as postcard: The \
          length of a sequence must be known"
     );
-    assert!(text.ends_with(&told), "{text}");
+    assert!(text.ends_with(&expected), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_cannot_be_encoded_is_an_error_of_each_node() {
+async fn unencodable_request_fails_for_every_node() {
     let (cluster, configuration, tests) = nodes().await;
 
     let start = tokio::time::Instant::now();
@@ -52,21 +53,22 @@ async fn a_request_that_cannot_be_encoded_is_an_error_of_each_node() {
         assert!(error.nodes().len() >= 2, "{error}");
         // A node in a later stage was never called, so it has no encoding error.
         let tried = error.nodes().iter().filter(|error| !matches!(error.kind(), NodeErrorKind::Cancelled));
-        tried.for_each(|error| is_unencodable(error, "test.Tests.Wrong"));
+        tried.for_each(|error| assert_encode_error(error, "test.Tests.Wrong"));
     }
-    assert!(start.elapsed() < Duration::from_secs(1), "at once");
+    assert!(start.elapsed() < Duration::from_secs(1), "the calls should fail immediately");
 
     for node in configuration.nodes() {
         let error = node.rpc(&WRONG, Wrong::Fails).await.unwrap_err();
-        is_unencodable(&error, "test.Tests.Wrong");
+        assert_encode_error(&error, "test.Tests.Wrong");
     }
 
     // One-way calls also fail, whether or not the caller awaits them.
     let error = configuration.multicast(&WRONG_NOTE, Wrong::Fails).all().await.unwrap_err();
-    error.nodes().iter().for_each(|error| is_unencodable(error, "test.Tests.WrongNote"));
+    error.nodes().iter().for_each(|error| assert_encode_error(error, "test.Tests.WrongNote"));
     let error = configuration.multicast(&WRONG_NOTE, Wrong::Fails).send().unwrap_err();
-    error.nodes().iter().for_each(|error| is_unencodable(error, "test.Tests.WrongNote"));
-    works(&configuration).await;
+    error.nodes().iter().for_each(|error| assert_encode_error(error, "test.Tests.WrongNote"));
+
+    assert_healthy(&configuration).await;
     for tests in tests {
         assert_eq!(*tests.noted.lock().unwrap(), [0; 0]);
     }
@@ -76,7 +78,7 @@ async fn a_request_that_cannot_be_encoded_is_an_error_of_each_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_for_one_node_that_cannot_be_encoded_is_an_error_of_that_node() {
+async fn unencodable_mapped_request_fails_only_for_its_node() {
     let (cluster, configuration, _) = nodes().await;
 
     for bad in 1..=3 {
@@ -92,26 +94,26 @@ async fn a_request_for_one_node_that_cannot_be_encoded_is_an_error_of_that_node(
                 Ok(_) => assert_ne!(reply.node.get(), bad),
                 Err(error) => {
                     assert_eq!(reply.node.get(), bad);
-                    is_unencodable(&error, "test.Tests.Wrong");
+                    assert_encode_error(&error, "test.Tests.Wrong");
                 }
             }
         }
     }
 
-    works(&configuration).await;
+    assert_healthy(&configuration).await;
     drop(configuration);
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_that_cannot_be_encoded_is_an_error_of_the_caller() {
+async fn unencodable_reply_is_reported_to_caller() {
     let intercepted = || {
         let pass = |call: gorums_core::ServerCall, next: gorums_core::Next| next.run(call);
         Methods::new().add_service(Tests::default()).interceptor(pass)
     };
     let (mut cluster, configuration, _) = nodes().await;
     let with_interceptors = cluster.configure(|builder| builder.local_node(3, intercepted())).unwrap();
-    let told = "could not encode the reply of test.Tests.Wrong: `behaviour::postcard::service::Wrong` as postcard: The length \
+    let expected = "could not encode the reply of test.Tests.Wrong: `behaviour::postcard::service::Wrong` as postcard: The length \
                 of a sequence must be known";
 
     for configuration in [&configuration, &with_interceptors] {
@@ -120,7 +122,8 @@ async fn a_reply_that_cannot_be_encoded_is_an_error_of_the_caller() {
         for reply in replies {
             let error = reply.result.unwrap_err();
             let status = error.status().unwrap();
-            assert_eq!((status.code(), status.message()), (Code::Internal, told));
+            assert_eq!(status.code(), Code::Internal);
+            assert_eq!(status.message(), expected);
         }
 
         let replies: Vec<_> = configuration.quorum_call(&WRONG, Wrong::Fine(2)).send().collect().await;
@@ -128,14 +131,15 @@ async fn a_reply_that_cannot_be_encoded_is_an_error_of_the_caller() {
             let error = reply.result.unwrap_err();
             assert_eq!(error.status().unwrap().message(), "the handler of test.Tests.Wrong panicked");
         }
-        works(configuration).await;
+        assert_healthy(configuration).await;
     }
 
     // In a stream, the replies before the unencodable one still arrive.
     let replies: Vec<_> = configuration.streaming_call(&WRONGS, Wrong::Fine(1)).send().collect().await;
     for node in 1..=3 {
-        let of_node = replies.iter().filter(|reply| reply.node.get() == node);
-        let results: Vec<_> = of_node.map(|reply| reply.result.as_ref().map_err(NodeError::status)).collect();
+        let from_node = replies.iter().filter(|reply| reply.node.get() == node);
+        let results: Vec<_> =
+            from_node.map(|reply| reply.result.as_ref().map_err(NodeError::status)).collect();
         assert!(matches!(results[0], Ok(Wrong::Fine(7))), "{results:?}");
         let status = results[1].unwrap_err().unwrap();
         assert_eq!(status.code(), Code::Internal);
@@ -146,21 +150,21 @@ async fn a_reply_that_cannot_be_encoded_is_an_error_of_the_caller() {
         assert_eq!(results.len(), 2);
     }
 
-    works(&configuration).await;
+    assert_healthy(&configuration).await;
     drop((configuration, with_interceptors));
     assert!(!cluster.take_panics().is_empty());
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_that_are_too_short_or_too_long_are_refused() {
+async fn rejects_undecodable_requests() {
     let (cluster, configuration, _) = nodes().await;
 
     let long: Vec<_> = configuration.quorum_call(&LONG, (5, 6)).send().collect().await;
     let short: Vec<_> = configuration.quorum_call(&SHORT, ()).send().collect().await;
     let wrong: Vec<_> = configuration.quorum_call(&WRONG, Wrong::Fine(1001)).send().collect().await;
 
-    let start = "could not decode the request of test.Tests.Wrong: `behaviour::postcard::service::Wrong` as postcard: ";
+    let prefix = "could not decode the request of test.Tests.Wrong: `behaviour::postcard::service::Wrong` as postcard: ";
     for (replies, reason) in [
         (long, "1 of 2 bytes are left over"),
         (short, "Hit the end of buffer, expected more data"),
@@ -170,21 +174,22 @@ async fn requests_that_are_too_short_or_too_long_are_refused() {
             if let Err(error) = reply.result {
                 let status = error.status().unwrap();
                 assert_eq!(status.code(), Code::InvalidArgument);
-                assert_eq!(status.message(), format!("{start}{reason}"));
+                assert_eq!(status.message(), format!("{prefix}{reason}"));
             } else {
                 // The local node decodes a request only if its type differs from the handler's.
-                assert_eq!((reply.node.get(), reason), (3, "not this number"));
+                assert_eq!(reply.node.get(), 3);
+                assert_eq!(reason, "not this number");
             }
         }
     }
 
-    works(&configuration).await;
+    assert_healthy(&configuration).await;
     drop(configuration);
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn replies_that_are_too_short_or_too_long_are_errors() {
+async fn replies_of_wrong_length_fail_to_decode() {
     let (cluster, configuration, _) = nodes().await;
 
     let long = configuration.quorum_call(&SHORT_REPLY, Wrong::Fine(5)).all().await.unwrap_err();
@@ -201,7 +206,7 @@ async fn replies_that_are_too_short_or_too_long_are_errors() {
         }
     }
 
-    works(&configuration).await;
+    assert_healthy(&configuration).await;
     drop(configuration);
     cluster.finish().await;
 }
@@ -209,7 +214,7 @@ async fn replies_that_are_too_short_or_too_long_are_errors() {
 /// Encoding runs user code, which may produce a different result the second time. This must not corrupt the
 /// stream.
 #[tokio::test(start_paused = true)]
-async fn a_message_is_encoded_once_to_be_sent() {
+async fn request_is_encoded_only_once() {
     let (cluster, configuration, _) = nodes().await;
 
     let grows = || Wrong::Grows(Arc::new(AtomicU32::new(0)));
@@ -218,15 +223,15 @@ async fn a_message_is_encoded_once_to_be_sent() {
     assert!(matches!(reply, Wrong::Fine(5)), "{reply:?}");
 
     // The stream is still intact for the next call.
-    works(&configuration).await;
+    assert_healthy(&configuration).await;
     drop((configuration, one));
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_panics_leaves_nothing_behind() {
+async fn panic_while_encoding_request_leaves_no_pending_call() {
     let (cluster, configuration, _) = nodes().await;
-    works(&configuration).await;
+    assert_healthy(&configuration).await;
 
     for node in configuration.nodes() {
         let call = AssertUnwindSafe(async { node.rpc(&WRONG, Wrong::Panics).await });
@@ -236,7 +241,7 @@ async fn a_request_that_panics_leaves_nothing_behind() {
     let call = AssertUnwindSafe(async { configuration.quorum_call(&WRONG, Wrong::Panics).all().await });
     assert!(call.catch_unwind().await.is_err());
 
-    works(&configuration).await;
+    assert_healthy(&configuration).await;
     drop(configuration);
     cluster.finish().await;
 }

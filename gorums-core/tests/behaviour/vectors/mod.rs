@@ -98,7 +98,8 @@ fn bytes(words: &str) -> Vec<u8> {
 }
 
 pub(crate) fn hex(digits: &str) -> Vec<u8> {
-    assert!(digits.len().is_multiple_of(2) && digits.is_ascii(), "{digits}");
+    assert!(digits.len().is_multiple_of(2), "{digits}");
+    assert!(digits.is_ascii(), "{digits}");
     (0..digits.len()).step_by(2).map(|i| u8::from_str_radix(&digits[i..i + 2], 16).unwrap()).collect()
 }
 
@@ -164,9 +165,10 @@ pub(crate) fn found(value: &str) -> ReadResponse {
 
 /// Formats a message with these fields the way Go prints it.
 fn print(f: &mut fmt::Formatter<'_>, name: &str, fields: &[(&str, Option<String>)]) -> fmt::Result {
-    let set =
+    let format_field =
         |(field, value): &(&str, Option<String>)| value.as_ref().map(|value| format!("{field}:{value}"));
-    write!(f, "proto.{name}{{{}}}", fields.iter().filter_map(set).collect::<Vec<_>>().join(" "))
+    let body = fields.iter().filter_map(format_field).collect::<Vec<_>>().join(" ");
+    write!(f, "proto.{name}{{{body}}}")
 }
 
 fn quoted(text: &str) -> Option<String> {
