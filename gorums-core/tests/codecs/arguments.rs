@@ -1,9 +1,9 @@
-//! With CBOR, a method with several arguments can gain optional ones while old nodes run.
+//! With CBOR, a method with several arguments can gain optional ones while old nodes are still running.
 
 use gorums::testing::Cluster;
 use gorums::{Cbor, Codec, Configuration, Server, Service, Status, Zstd};
 
-/// A version of the service, with each codec. Its methods return their arguments as text.
+/// Defines a version of the service, with one method per codec. Each method returns its arguments as text.
 macro_rules! version {
     ($module:ident, $($name:ident: $type:ty),+) => {
         mod $module {
@@ -43,7 +43,8 @@ async fn serve<S: Service + 'static>(service: fn(()) -> S) -> (Cluster, Configur
     (cluster, nodes)
 }
 
-/// What a node of one version sees of a call from another, which has to be the same with both codecs.
+/// Calls a node of one version from a client of another, and returns the arguments that the node received.
+/// Asserts that both codecs give the same result.
 macro_rules! seen {
     ($caller:ident($($value:expr),+) by $node:ident) => {{
         let (_cluster, nodes) = serve($node::KvServer::new).await;
@@ -64,6 +65,7 @@ async fn a_new_node_gets_none_for_missing_arguments() {
 #[tokio::test(start_paused = true)]
 async fn an_old_node_ignores_further_arguments() {
     assert_eq!(seen!(three(1, (2, 3), None) by two).unwrap(), "(1, (2, 3))");
+
     let long = || Some("ü".repeat(10_000));
     assert_eq!(seen!(four(1, (2, 3), long(), Some(vec![u128::MAX])) by two).unwrap(), "(1, (2, 3))");
     let seen = seen!(four(1, (2, 3), long(), None) by three).unwrap();
@@ -78,6 +80,7 @@ async fn required_arguments_and_other_tuples_keep_their_length() {
     seen!(longer_tuple(1, (2, 3, None)) by two).unwrap_err();
     seen!(three(1, (2, 3), None) by lone_tuple).unwrap_err();
     assert_eq!(seen!(lone_tuple((1, (2, 3))) by two).unwrap(), "(1, (2, 3))");
+
     let bytes = Cbor::encode(&(1, 2, 3)).unwrap();
     assert!(<Cbor as Codec<(u8, u8)>>::decode(&bytes).is_err());
 }

@@ -1,4 +1,4 @@
-//! A service with a codec of its own, on two remote nodes and a local one.
+//! Calls to a service with a custom codec, on two remote nodes and the local node.
 
 use std::cell::{Cell, RefCell};
 
@@ -11,7 +11,7 @@ use gorums::{
 
 use crate::serde_types::Sparse;
 
-/// Implements no trait of serde or prost.
+/// A message type that implements no serde or prost traits.
 #[derive(Clone, Debug, PartialEq)]
 struct Digit(u8);
 
@@ -102,8 +102,10 @@ async fn nodes() -> (Cluster, Configuration) {
 #[tokio::test(start_paused = true)]
 async fn a_request_is_encoded_once_and_never_for_the_local_node() {
     let (_cluster, nodes) = nodes().await;
+
     assert_eq!(nodes.increment(Digit(1)).all().await.unwrap(), Digit(2));
     assert_eq!(ENCODED.take(), [1, 2, 2]);
+
     assert_eq!(nodes.node(3).unwrap().increment(Digit(1)).await.unwrap(), Digit(2));
     assert_eq!(ENCODED.take(), [0; 0]);
 }
@@ -111,11 +113,14 @@ async fn a_request_is_encoded_once_and_never_for_the_local_node() {
 #[tokio::test(start_paused = true)]
 async fn one_way_calls_streams_and_uploads_use_the_codec() {
     let (_cluster, nodes) = nodes().await;
+
     nodes.note(Digit(2)).all().await.unwrap();
     nodes.node(1).unwrap().note(Digit(1)).await.unwrap();
+
     let updates: Vec<_> = nodes.repeat(Digit(4)).send().map(|reply| reply.result.unwrap()).collect().await;
     assert_eq!(updates, vec![Digit(4); 6]);
     assert_eq!(NOTES.get(), 7);
+
     assert_eq!(nodes.sum(stream::iter([Digit(3), Digit(5)])).all().await.unwrap(), Digit(8));
 }
 
@@ -123,7 +128,9 @@ async fn one_way_calls_streams_and_uploads_use_the_codec() {
 async fn a_method_can_have_another_codec_than_its_service() {
     let (_cluster, nodes) = nodes().await;
     let sparse = Sparse::default();
+
     assert_eq!(nodes.by_name((sparse.clone(), 0)).all().await.unwrap(), sparse);
+
     for node in nodes.nodes() {
         assert_eq!(node.by_number("text".into()).await.unwrap(), "text");
         let error = node.by_position(sparse.clone()).await.unwrap_err();
@@ -134,6 +141,7 @@ async fn a_method_can_have_another_codec_than_its_service() {
 #[tokio::test(start_paused = true)]
 async fn errors_of_a_codec_fail_only_their_call() {
     static OTHER_CODEC: Method<String, ()> = Method::with_codec::<Prost>("Digits.Increment", CallType::Rpc);
+
     let (_cluster, nodes) = nodes().await;
     let node = &nodes.nodes()[0];
 
@@ -141,6 +149,8 @@ async fn errors_of_a_codec_fail_only_their_call() {
     assert!(matches!(error.kind(), NodeErrorKind::Encode) && !error.is_ambiguous());
     let told = "Digits.Increment: `codecs::calls::Digit` as `codecs::calls::Ascii`: too large";
     assert!(format!("{error:#}").ends_with(told), "{error:#}");
+
+    // The request can be encoded, but the reply cannot.
     assert_eq!(node.increment(Digit(9)).await.unwrap_err().status().unwrap().code(), Code::Internal);
 
     let error = NodeTarget::rpc(node, &OTHER_CODEC, "x".repeat(100_000)).await.unwrap_err();
@@ -152,5 +162,6 @@ async fn errors_of_a_codec_fail_only_their_call() {
         !nodes.node(3).unwrap().increment(Digit(10)).await.unwrap_err().is_ambiguous(),
         "too long to send"
     );
+
     assert_eq!(nodes.increment(Digit(0)).all().await.unwrap(), Digit(1));
 }

@@ -1,4 +1,4 @@
-//! A forwarded status keeps the doubt of its call, and leaves out gorums' own details.
+//! A forwarded status preserves the ambiguity of its call, and omits gorums' internal details.
 
 use gorums::testing::Cluster;
 use gorums::wire::RpcStatus;
@@ -20,17 +20,18 @@ impl Log for Result<(), Status> {
     }
 }
 
-/// The error of a caller whose handler returns this status.
+/// Returns the error that a caller gets when the handler fails with `status`.
 async fn error_of(status: Status, route: Route) -> NodeError {
     let world = World::start(&TEXTS, route, &MetadataMap::new()).await;
     world.fail_with(status);
     world.call(CallType::Rpc, String::new(), &MetadataMap::new()).await.unwrap_err()
 }
 
-/// Forwards the status of one node from a quorum call that has run on another.
+/// Returns `status` as forwarded from a quorum call that failed with it on one node and ran on another.
 async fn after_partial_write(status: Status) -> Status {
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(LogServer::new(Ok(())))).await;
     let nodes = cluster.configure(|builder| builder.local_node(2, LogServer::new(Err(status)))).unwrap();
+
     // The call waits for node 1, and fails because it rejects that reply.
     let call = nodes
         .append(())
@@ -50,6 +51,7 @@ async fn a_hint_is_ambiguous_only_if_its_call_was() {
     let hint = Status::with_details(Code::FailedPrecondition, "not the leader", "node 3".into());
     for route in ROUTES {
         assert!(!error_of(hint.clone(), route).await.is_ambiguous());
+
         let error = error_of(after_partial_write(hint.clone()).await, route).await;
         assert!(error.is_ambiguous() && error.status().unwrap().details() == b"node 3", "{route:?}");
     }

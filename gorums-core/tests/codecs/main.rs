@@ -1,4 +1,4 @@
-//! Codecs: the user's own in every kind of call, and those that gorums offers.
+//! Tests for the built-in codecs, and for user-defined codecs in every kind of call.
 #![allow(clippy::unwrap_used)]
 
 extern crate gorums_core as gorums;

@@ -1,4 +1,4 @@
-//! A peer's text cannot start a line, or steer a terminal, in an error or in the log.
+//! Text from a peer cannot inject line breaks or terminal escape sequences into errors or logs.
 
 use std::error::Error;
 use std::iter::successors;
@@ -15,6 +15,7 @@ const ESCAPED: &str = r#"grüße "a"\nforged\r\u{1b}[2J\u{85}\u{2028}\u{202e}"#;
 #[track_caller]
 fn assert_escaped(error: &NodeError) {
     assert!(format!("{error:#}").contains(ESCAPED), "{error:#}");
+
     let chain = successors(Some(error as &dyn Error), |&error| error.source()).map(ToString::to_string);
     assert!(
         !chain.chain([error.kind().to_string()]).any(|text| text.contains(char::is_control)),
@@ -26,20 +27,24 @@ fn assert_escaped(error: &NodeError) {
 async fn in_the_status_of_a_handler() {
     let world = World::start(&TEXTS, Route::Remote, &MetadataMap::new()).await;
     world.fail_with(Status::not_found(TEXT));
+
     let error = world.call(CallType::QuorumCall, String::new(), &MetadataMap::new()).await.unwrap_err();
+
     assert_escaped(&error);
     assert_eq!(error.status().unwrap().message(), TEXT);
 }
 
 #[tokio::test(start_paused = true)]
 async fn in_the_refusal_of_a_stream() {
-    // With a single subscriber, tracing would let tests on other threads disable the events for good.
+    // With only one subscriber, `tracing` would let tests on other threads disable these events permanently.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let (log, _guard) = Log::capture(tracing::Level::DEBUG);
     let server = |_| Server::builder().on_connect(|_| async { Err(Status::permission_denied(TEXT)) });
     let mut cluster = Cluster::in_memory(1, server).await;
     let nodes = cluster.configuration();
+
     let error = NodeTarget::rpc(&nodes.nodes()[0], &TEXTS.unary, String::new()).await.unwrap_err();
+
     let lines = log.take_lines("forged");
     assert!(!lines.is_empty() && lines.iter().all(|line| line.contains(ESCAPED)), "{lines:#?}");
     assert_escaped(&error);
@@ -50,6 +55,7 @@ async fn in_the_refusal_of_a_stream() {
 async fn in_a_reply_that_cannot_be_decoded() {
     static API: Api<String> = Api::new::<Cbor>();
     static AS_ENUM: Method<String, Result<u8, u8>> = Method::with_codec::<Cbor>("Echo.Unary", CallType::Rpc);
+
     let world = World::start(&API, Route::Remote, &MetadataMap::new()).await;
     assert_escaped(&NodeTarget::rpc(world.node(), &AS_ENUM, TEXT.to_owned()).await.unwrap_err());
 }

@@ -1,4 +1,4 @@
-//! Whatever a user hands in arrives equal, or is refused with its cause: for every codec, call type and route.
+//! For every codec, call type and route, a value either arrives unchanged or is rejected with the cause.
 
 mod errors;
 mod messages;

@@ -1,4 +1,4 @@
-//! The serde codecs read a value as it was written, or fail.
+//! The serde codecs either decode a value exactly as it was encoded, or fail.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -50,12 +50,14 @@ fn assert_needs_cbor<T: Serialize + DeserializeOwned + PartialEq + Debug>(value:
 #[test]
 fn postcard_refuses_a_skipped_field_wherever_it_is() {
     let (sparse, reason) = (Sparse::default, "the field `lease` is skipped");
+
     assert_needs_cbor(&sparse(), reason);
     assert_needs_cbor(&vec![Some((1, sparse()))], reason);
     assert_needs_cbor(&BTreeMap::from([(1, sparse())]), reason);
     for holder in [Holder::Newtype(sparse()), Holder::Tuple(1, sparse()), Holder::Named { lease: None }] {
         assert_needs_cbor(&holder, reason);
     }
+
     assert_eq!(Postcard::encode(&Sparse { lease: Some(7), rest: vec![] }).unwrap(), [1, 7, 0]);
 }
 
@@ -67,13 +69,17 @@ fn cbor_reads_other_versions_rightly_or_fails() {
         enum OldRole { Follower(u8), Leader(u8) }
         enum NewRole { Follower(u8), Candidate(u8), Leader(u8) }
     }
+
     let old = Old { term: 3, index: 9, dropped: vec!["x".into()] };
     assert_eq!(via_cbor(&old), Ok(New { index: 9, term: 3, added: false }));
     assert!(via_cbor::<_, New>(&Old { term: 256, ..old }).unwrap_err().contains("256"));
+
     let new = New { index: 9, term: 3, added: true };
     assert_eq!(via_cbor::<_, Old>(&new).unwrap_err(), "missing field `dropped`");
+
     assert_eq!(via_cbor(&OldRole::Leader(1)), Ok(NewRole::Leader(1)));
     assert!(via_cbor::<_, OldRole>(&NewRole::Candidate(1)).unwrap_err().contains("unknown variant"));
+
     assert!(via_cbor::<_, Vec<(u8, u8)>>(&vec![(1, 2, 3)]).unwrap_err().contains("left over"));
 }
 
@@ -89,10 +95,13 @@ fn cbor_supports_the_attributes_of_serde() {
         #[serde(rename_all = "UPPERCASE")]
         struct Flat { id: u8, #[serde(flatten)] rest: BTreeMap<String, Untagged> }
     }
+
     assert_cbor_keeps(&[Internal::Peer { address: ([127, 0, 0, 1], 1).into() }, Internal::Nobody]);
     assert_cbor_keeps(&[Adjacent::Letter('é'), Adjacent::Pair(1, 2)]);
+
     let rest = [("k".repeat(5000), Untagged::Number(-1)), ("t".into(), Untagged::Text("é".repeat(5000)))];
     assert_cbor_keeps(&Flat { id: 1, rest: rest.into() });
+
     assert_cbor_keeps(&((), u128::MAX, i128::MIN, 0.1_f32));
 }
 
@@ -103,6 +112,7 @@ fn cbor_refuses_a_some_that_would_arrive_as_none() {
     {
         assert!(encoded.unwrap_err().to_string().contains("would arrive as `None`"));
     }
+
     assert_cbor_keeps(&(Some(Some(1)), Some(vec![None::<u8>]), Some(Ok::<(), ()>(()))));
 }
 
@@ -128,17 +138,19 @@ fn cbor_serves_a_visitor_that_takes_null_only_as_none() {
             Ok(self)
         }
     }
+
     assert_cbor_keeps(&Absent);
 }
 
 #[test]
 fn cbor_limits_nesting_and_claimed_lengths() {
     let deep = <Cbor as Codec<Tree>>::decode(&vec![0x81; 100_000]).unwrap_err();
-    // A `Some` takes no byte, so this type would recurse forever on any number.
+    // Decoding a `Some` consumes no input, so this type would recurse forever on any number.
     let endless = <Cbor as Codec<Chain>>::decode(&[1]).unwrap_err();
     for error in [deep, endless] {
         assert_eq!(error.to_string(), "it is nested more than 128 levels deep");
     }
+
     assert!(<Cbor as Codec<Vec<()>>>::decode(&[0x9b, 0x7f, 0, 0, 0, 0, 0, 0, 0]).is_err());
 }
 
@@ -163,6 +175,7 @@ fn postcard_fails_on_attributes_that_need_names() {
         #[serde(tag = "kind")]
         enum Tagged { Nobody }
     }
+
     assert_needs_cbor(&Flat { rest: BTreeMap::new() }, "length");
     assert!(<Postcard as Codec<Untagged>>::decode(&Postcard::encode(&Untagged::Number(1)).unwrap()).is_err());
     assert!(<Postcard as Codec<Tagged>>::decode(&Postcard::encode(&Tagged::Nobody).unwrap()).is_err());
@@ -173,10 +186,12 @@ fn a_node_id_travels_as_its_number() {
     let id = |number| NodeId::new(number).unwrap();
     let ids = BTreeMap::from([(id(1), Some(NodeId::MAX)), (id(300), None)]);
     let numbers = BTreeMap::from([(1, Some(u32::MAX)), (300_u32, None)]);
+
     assert_cbor_keeps(&ids);
     assert_eq!(Cbor::encode(&ids).unwrap(), Cbor::encode(&numbers).unwrap());
     assert_eq!(Postcard::decode(&Postcard::encode(&numbers).unwrap()).ok(), Some(ids.clone()));
     assert_eq!(Postcard::encode(&ids).unwrap(), Postcard::encode(&numbers).unwrap());
+
     let error = via_cbor::<u32, NodeId>(&0).unwrap_err();
     assert!(error.contains("a node id is a number from 1"), "{error}");
     assert!(<Postcard as Codec<NodeId>>::decode(&[0]).is_err());

@@ -1,4 +1,5 @@
-//! Real tonic calls: their failures in handlers and in `each`, and what a server makes of their requests.
+//! Real tonic calls: how their failures surface in handlers and in `each`, and how a server treats their
+//! requests.
 
 use std::future::pending;
 use std::io::{self, ErrorKind};
@@ -21,7 +22,7 @@ use crate::round_trip::routes::{ROUTES, TEXTS, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What the server of a tonic call does with the request.
+/// How the server of a tonic call responds to the request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Backend {
     IsDown,
@@ -38,6 +39,7 @@ impl Backend {
     async fn serve(self, io: DuplexStream) {
         let mut connection = h2::server::handshake(io).await.unwrap();
         let (_request, mut respond) = connection.accept().await.unwrap().unwrap();
+
         let head = http::Response::builder();
         match self {
             Self::Refuses => drop(respond.send_response(Status::unavailable("busy").into_http(), true)),
@@ -51,9 +53,11 @@ impl Backend {
             Self::IgnoresPings => pending().await,
             Self::NeverReplies => {}
         }
+
         connection.accept().await;
     }
 
+    /// Makes a tonic call to this backend, and returns the status that the call fails with.
     async fn failure(self) -> Status {
         let connector = tower::service_fn(move |_| async move {
             if self == Self::IsDown {
@@ -63,6 +67,7 @@ impl Backend {
             tokio::spawn(self.serve(far));
             Ok(TokioIo::new(near))
         });
+
         let endpoint = Endpoint::from_static("http://backend.test").timeout(9 * SECOND);
         let endpoint = endpoint.http2_keep_alive_interval(SECOND).keep_alive_timeout(SECOND);
         let mut client = HealthClient::new(endpoint.connect_with_connector_lazy(connector));
@@ -70,7 +75,8 @@ impl Backend {
     }
 }
 
-/// Describes the routes on which a handler's status is not ambiguous as expected, or is not retried accordingly.
+/// Makes a handler fail with `status` on every route, and describes each route where the error's ambiguity or
+/// the number of retries is not as expected.
 async fn violations(status: Status, is_ambiguous: bool) -> Vec<String> {
     let mut violations = Vec::new();
     for route in ROUTES {
@@ -78,6 +84,7 @@ async fn violations(status: Status, is_ambiguous: bool) -> Vec<String> {
         world.fail_with(status.clone());
         let call = NodeTarget::rpc(world.node(), &TEXTS.unary, String::new()).retry(Retry::up_to(3));
         let (error, runs) = (call.await.unwrap_err(), world.take_seen().len());
+
         assert_eq!(error.status().unwrap().code(), status.code());
         if error.is_ambiguous() != is_ambiguous || (runs == 1) != is_ambiguous {
             violations.push(format!("{route:?}, {runs} runs: {status}"));
@@ -106,6 +113,7 @@ async fn a_tonic_call_that_may_have_run_is_ambiguous_and_not_repeated() {
             found.extend(violations(status, true).await);
         }
     }
+
     assert!(found.is_empty(), "{found:#?}");
 }
 
@@ -122,6 +130,7 @@ async fn a_refusal_stays_certain_and_is_retried() {
     ] {
         found.extend(violations(backend.failure().await, false).await);
     }
+
     assert!(found.is_empty(), "{found:#?}");
 }
 
@@ -129,19 +138,23 @@ async fn a_refusal_stays_certain_and_is_retried() {
 async fn a_compressed_message_gets_the_code_that_grpc_specifies() {
     let network = Network::new();
     tokio::spawn(Server::builder().serve_with_incoming(network.listen("node:1")));
+
     for (encoding, code) in
         [("gzip", Code::Unimplemented), ("zstd", Code::Unimplemented), ("identity", Code::Internal)]
     {
         let io = network.connect("node:1".into()).await.unwrap();
         let (mut client, connection) = h2::client::handshake(io).await.unwrap();
         tokio::spawn(connection);
+
         let head = http::Request::post(format!("http://node{}", wire::NODE_STREAM))
             .header("grpc-encoding", encoding);
         let (response, mut requests) = client.send_request(head.body(()).unwrap(), false).unwrap();
         requests.send_data(Bytes::from_static(&[1, 0, 0, 0, 1, 0]), false).unwrap();
+
         let (head, mut body) = response.await.unwrap().into_parts();
         while body.data().await.is_some() {}
         let status = Status::from_header_map(&body.trailers().await.unwrap().unwrap()).unwrap();
+
         assert_eq!(status.code(), code, "{status}");
         if code == Code::Unimplemented {
             assert!(status.message().contains(encoding), "{status}");
@@ -159,6 +172,7 @@ async fn each_retries_a_tonic_call_that_broke_but_no_answer() {
         (Status::cancelled("by the server"), 1),
         (Backend::RepliesTooMuch.failure().await, 1),
     ];
+
     for backend in [
         Backend::IsDown,
         Backend::Disconnects,
@@ -169,13 +183,16 @@ async fn each_retries_a_tonic_call_that_broke_but_no_answer() {
     ] {
         cases.push((backend.failure().await, 3));
     }
+
     for (status, expected) in cases {
         let mut attempts = 0;
         let call = Clients::new([(1, status.clone())]).unwrap().each(|status| {
             attempts += 1;
             async { Err::<(), _>(status) }
         });
+
         let error = call.retry(Retry::up_to(3)).all().await.unwrap_err();
+
         assert_eq!((attempts, error.is_transient()), (expected, expected > 1), "{status:?}");
     }
 }
@@ -186,9 +203,11 @@ async fn clients_come_and_go_and_the_others_keep_their_counts() {
     let old = Clients::new([(1, false), (2, false), (3, true)]).unwrap();
     old.each(call).first().await.unwrap();
     tokio::time::sleep(SECOND).await;
+
     let new = old.without([3, 9]).with_client(4, true).unwrap().with_client(1, true).unwrap();
     assert_eq!([1, 2, 3, 4].map(|id| new.missed(id)), [Some(0), Some(1), None, Some(0)]);
     assert_eq!(new.node_ids().collect::<Vec<_>>(), [1, 2, 4]);
+
     new.each(call).majority().await.unwrap();
     old.each(call).majority().await.unwrap_err();
     new.without([1, 2, 4]).each(call).all().await.unwrap_err();
@@ -199,10 +218,12 @@ async fn clients_come_and_go_and_the_others_keep_their_counts() {
 async fn a_hosted_service_finds_the_address_where_tonic_puts_it() {
     let tell = |request: tonic::Request<()>| Err(Status::aborted(format!("{:?}", request.remote_addr())));
     let service = InterceptedService::new(tonic_health::server::health_reporter().1, tell);
+
     let network = Network::new();
     let incoming =
         network.listen("node:1").map_ok(|client| Incoming::new(client.into_io(), "192.0.2.1:7".parse().ok()));
     tokio::spawn(Server::builder().add_grpc_service(service).serve_with_incoming(incoming));
+
     let mut client = HealthClient::new(test_support::tonic_client::channel(network, "node:1"));
     assert_eq!(client.check(HealthCheckRequest::default()).await.unwrap_err().message(), "Some(192.0.2.1:7)");
 }

@@ -1,4 +1,4 @@
-//! Compression, and its limit on the uncompressed size.
+//! Zstd compression, and the limit on the uncompressed size.
 
 use gorums::testing::Cluster;
 use gorums::{Cbor, Codec, Postcard, Prost, Server, ServerContext, Status, Zstd};
@@ -26,17 +26,20 @@ async fn messages_travel_compressed() {
 #[test]
 fn both_ends_keep_the_limit_whatever_a_frame_declares() {
     type Small = Zstd<Postcard, 100>;
+
     let decode = |bytes: &[u8]| <Small as Codec<String>>::decode(bytes).map_err(|error| error.to_string());
     let undeclared = |text: &String| ::zstd::encode_all(&Postcard::encode(text).unwrap()[..], 0).unwrap();
     let (fits, long) = ("a".repeat(99), "a".repeat(100));
     let frame = Small::encode(&fits).unwrap();
 
     assert!(Small::encode(&long).is_err() && Small::encoded_len(&long).is_err());
+
     assert!(decode(&Zstd::<Postcard>::encode(&long).unwrap()).unwrap_err().contains("the limit is 100"));
     for bytes in [undeclared(&long), frame.repeat(2), frame[..frame.len() - 1].to_vec()] {
         assert!(decode(&bytes).unwrap_err().contains("cannot be decompressed into 100 bytes"));
     }
     assert!(decode(b"plain text").unwrap_err().contains("not compressed"));
+
     assert_eq!(decode(&frame).unwrap(), fits);
     assert_eq!(decode(&undeclared(&fits)).unwrap(), fits);
 }

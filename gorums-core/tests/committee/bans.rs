@@ -1,4 +1,4 @@
-//! Disconnecting and banning one peer.
+//! Disconnecting and banning individual peers.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -24,6 +24,7 @@ async fn a_ban_holds_in_both_directions_until_it_ends() {
         let [first, second, third] = [1, 2, 3].map(|id| world.start(id, &committee(&[1, 2, 3])));
         let unclaimed = world.dialler().tls(ClientTls::pinned(&key(2), &PinnedKeys::default()));
         let unclaimed = unclaimed.committee(&committee(&[1])).connect().await.unwrap();
+
         first.system.server().ban(id(2), 60 * SECOND);
         settle().await;
         assert_refused(&second.to(1), &first.journal, "node 2 is banned for another").await;
@@ -31,6 +32,7 @@ async fn a_ban_holds_in_both_directions_until_it_ends() {
         assert_refused(&first.to(2), &second.journal, "node 2 is banned for another").await;
         assert_eq!((ids(&first.system.peers()), ids(&second.system.peers())), (vec![1, 3], vec![2, 3]));
         assert_served(&third.to(1), &first.journal).await;
+
         sleep(65 * SECOND).await;
         assert_served(&second.to(1), &first.journal).await;
 
@@ -47,6 +49,8 @@ async fn a_disconnect_drops_waiting_requests_and_cancels_handlers() {
     for world in World::own_and_mounted() {
         let [first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
         settle().await;
+
+        // Block the turn on every route, and queue another request behind each blocked handler.
         let routes = [second.node(1), second.node(1).with_order_key(1), second.back_to(1).nodes()[0].clone()];
         let blocked = routes.each_ref().map(|node| tokio::spawn(node.block(Bytes::new()).into_future()));
         settle().await;
@@ -54,8 +58,10 @@ async fn a_disconnect_drops_waiting_requests_and_cancels_handlers() {
             node.tell(7).await.unwrap();
         }
         settle().await;
+
         first.system.server().disconnect(id(2));
         settle().await;
+
         let errors = futures_util::future::join_all(blocked).await;
         let errors: Vec<_> = errors.into_iter().map(|result| result.unwrap().unwrap_err()).collect();
         assert!(errors.iter().all(gorums::NodeError::is_ambiguous), "their handlers have run");
@@ -75,6 +81,7 @@ async fn clients_are_banned_by_their_network_also_from_grpc_services() {
     let bound = server.with_incoming(stream::select_all(listeners));
     let server = bound.handle();
     tokio::spawn(bound.serve());
+
     let network = world.network.clone();
     let connector = tower::service_fn(move |_| {
         let connecting = network.connect("bad:1".into());
@@ -88,6 +95,7 @@ async fn clients_are_banned_by_their_network_also_from_grpc_services() {
     server.ban(PeerId::Client("2001:db8::8".parse::<IpAddr>().unwrap()), 60 * SECOND);
     assert_says(watch.message().await.unwrap_err(), "is banned");
     assert_eq!(health.check(HealthCheckRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
+
     let [bad, good] = ["bad:1", "good:1"].map(|door| world.dialler().nodes([door]).connect_lazy().unwrap());
     assert_refused(&bad, &journal, "the client at 2001:db8:: is banned").await;
     assert_served(&good, &journal).await;
@@ -104,7 +112,9 @@ async fn a_ban_by_a_handler_stops_the_requests_that_have_arrived_with_its_own() 
     });
     let (first, second) = (world.start_with(key(1), &all, strict), world.start(2, &all));
     handle.set(first.system.server().clone()).unwrap();
+
     let _calls: Vec<_> = (0..20).map(|number| second.to(1).who(number).send()).collect();
     settle().await;
+
     assert_eq!(first.journal.take(), [0]);
 }

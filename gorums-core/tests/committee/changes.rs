@@ -1,4 +1,4 @@
-//! Committees that are replaced while the system runs.
+//! Replacing the committee while the system is running.
 
 use gorums::{ClientTls, Committee, PinnedKeys, Server, System};
 
@@ -13,6 +13,7 @@ async fn those_who_stay_keep_their_connections_and_order() {
         let [mut first, second, _third] = [1, 2, 3].map(|id| world.start(id, &old));
         let joiner = world.start(4, &new);
         tokio::time::sleep(30 * SECOND).await;
+
         let (dialled, accepted, lent) = (first.node(2), second.back_to(1), second.system.configuration());
         let mut calls = Vec::new();
         for number in 0..100 {
@@ -23,6 +24,7 @@ async fn those_who_stay_keep_their_connections_and_order() {
             calls.push(first.to(2).who(number).send());
         }
         settle().await;
+
         assert!(second.journal.take().into_iter().eq(0..100));
         assert_eq!((first.node(2), second.back_to(1)), (dialled, accepted));
         assert_eq!(ids(lent), [1, 2, 3]);
@@ -38,12 +40,14 @@ async fn those_who_stay_keep_their_connections_and_order() {
 async fn a_member_leaves_returns_and_moves() {
     let world = World::default();
     let mut members = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
+
     for next in [committee(&[1]), committee(&[1, 2])] {
         for member in &mut members {
             member.system.set_committee(&next).unwrap();
         }
         settle().await;
     }
+
     let [mut first, second] = members;
     assert_eq!(second.system.server().stats().connections, 1, "it does not dial itself");
     second.system.configuration().who(0).all().await.unwrap();
@@ -61,6 +65,7 @@ async fn members_only_follows_on_a_server_without_keys() {
     let server = bound.handle();
     tokio::spawn(bound.serve());
     let [leaver, joiner] = [3, 4].map(|id| claiming(id, world.dialler()));
+
     assert_served(&leaver, &journal).await;
     assert_says(joiner.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
     assert_says(server.set_committee(&committee(&[1, 4])).unwrap_err(), "does not pin keys");
@@ -77,7 +82,9 @@ async fn a_client_switches_to_the_next_committee() {
     let [first, _second, _third] = [1, 2, 3].map(|id| world.start(id, &committee(&[1, 2, 3])));
     let dialler = world.dialler().committee(&committee(&[1, 2]));
     let old = dialler.tls(ClientTls::pinned(&key(2), &PinnedKeys::default())).connect().await.unwrap();
+
     let new = old.switch_committee(&committee(&[2, 3])).unwrap();
+
     new.who(0).all().await.unwrap();
     assert_eq!(new.node(2), old.node(2));
     assert_refused(&old.only([1]), &first.journal, "node 1 has left the committee").await;
@@ -88,6 +95,7 @@ async fn a_committee_that_does_not_fit_changes_nothing() {
     let world = World::default();
     let [mut first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
     let single = |id: u32, seed| Committee::new([(id, address(id), public(seed))]);
+
     for (next, reason) in [
         (single(1, 9), "it expects the key"),
         (single(3, 1), "gives this server's key to node 3"),
@@ -101,6 +109,7 @@ async fn a_committee_that_does_not_fit_changes_nothing() {
     ] {
         assert_says(next.and_then(|next| first.system.set_committee(&next)).unwrap_err(), reason);
     }
+
     let alone = committee(&[1]);
     assert_says(first.system.configuration().switch_committee(&alone).unwrap_err(), "call `set_committee`");
     assert_served(&first.to(2), &second.journal).await;
@@ -112,6 +121,7 @@ async fn a_committee_that_does_not_fit_changes_nothing() {
     ] {
         assert_says(builder.with_incoming(world.network.listen("a:1")).unwrap_err(), reason);
     }
+
     assert_says(
         Server::builder().mount().unwrap().handle().set_committee(&alone).unwrap_err(),
         "has no members",
@@ -123,6 +133,7 @@ async fn another_member_may_take_the_former_address_of_this_one() {
     let mut first = World::default().start(1, &committee(&[1, 2]));
     let moved = Committee::new([(1, "elsewhere:1", public(1)), (2, "node1:1", public(2))]).unwrap();
     first.system.set_committee(&moved).unwrap();
+
     assert_eq!(first.node(2).address(), "node1:1");
     assert_eq!(ids(&first.to(1).union(&first.to(2)).unwrap().extend([(3, address(3))]).unwrap()), [1, 2, 3]);
     assert_served(&first.to(1), &first.journal).await;
@@ -136,11 +147,14 @@ async fn a_member_that_gives_the_address_of_another_counts_as_down() {
         let client = world.dialler().tls(ClientTls::pinned(&key(3), &PinnedKeys::default()));
         let client = client.committee(&first).connect_lazy().unwrap();
         settle().await;
+
+        // Node 5 replaces node 4, and is listed with the address of node `copied`.
         let listed = [(5, copied), (1, 1), (2, 2), (3, 3)].map(|(id, at)| (id, address(at), public(id)));
         let next = Committee::new_lenient(listed).unwrap();
         members[..2].iter_mut().for_each(|member| member.system.set_committee(&next).unwrap());
         let (late, client) = (world.start(3, &next), client.switch_committee(&next).unwrap());
         settle().await;
+
         for nodes in [members[0].system.configuration(), late.system.configuration(), &client] {
             assert_eq!(ids(nodes), [5, 1, 2, 3]);
             nodes.who(0).threshold(3).await.unwrap();
@@ -158,6 +172,7 @@ async fn a_member_with_a_malformed_address_counts_as_down() {
         let members = [(1, useless, public(1))];
         connect(Committee::new(members.clone()).unwrap()).unwrap_err();
         let nodes = connect(Committee::new_lenient(members).unwrap()).unwrap();
+
         let error = nodes.nodes()[0].who(0).no_timeout().await.unwrap_err();
         assert!(matches!(error.kind(), gorums::NodeErrorKind::Unavailable), "{error:#}");
         let text = format!("{error:#}");

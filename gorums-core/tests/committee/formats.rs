@@ -1,4 +1,4 @@
-//! Keys from files and bytes.
+//! Loading keys from files and bytes.
 
 use gorums::{Committee, PinnedKeys, PrivateKey, PublicKey, Server, ServerTls};
 use rcgen::{CertificateParams, KeyPair, PublicKeyData};
@@ -14,10 +14,12 @@ async fn keys_load_from_pem_and_der_and_make_connections() {
         let pair = KeyPair::generate_for(algorithm).unwrap();
         let certificate = CertificateParams::default().self_signed(&pair).unwrap();
         let own = PrivateKey::from_bytes(pair.serialize_pem()).unwrap();
+
         for bytes in [pair.serialize_der(), (certificate.pem() + &pair.serialize_pem()).into()] {
             std::fs::write(&file, bytes).unwrap();
             assert_eq!(PrivateKey::from_file(&file).unwrap().public_key(), own.public_key());
         }
+
         for bytes in [
             pair.subject_public_key_info(),
             pair.public_key_pem().into(),
@@ -27,6 +29,7 @@ async fn keys_load_from_pem_and_der_and_make_connections() {
             std::fs::write(&file, bytes).unwrap();
             assert_eq!(PublicKey::from_file(&file).unwrap(), own.public_key());
         }
+
         let committee =
             Committee::new([(1, address(1), own.public_key()), (2, address(2), public(2))]).unwrap();
         let world = World::default();
@@ -39,8 +42,9 @@ async fn keys_load_from_pem_and_der_and_make_connections() {
 #[test]
 fn raw_ed25519_keys_are_those_of_other_libraries() {
     let pair = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
-    // In PKCS #8, the secret follows a head of 16 bytes.
+    // In PKCS #8, the secret key follows a 16-byte header.
     let own = PrivateKey::ed25519(pair.serialize_der()[16..48].try_into().unwrap());
+
     assert_eq!(own.public_key(), PublicKey::ed25519(pair.public_key_raw().try_into().unwrap()));
     assert_eq!(format!("{own:?}"), format!("PrivateKey {{ public_key: {}, .. }}", own.public_key()));
     assert_eq!(PublicKey::ed25519([10; 32]).to_string(), format!("ed25519:{}", "0a".repeat(32)));
@@ -63,5 +67,6 @@ fn bad_keys_are_explained() {
         assert_says(keys.replace([(2, public(2)), (node, public(seed))]).unwrap_err(), reason);
         assert_eq!(keys.key(1), Some(public(1)));
     }
+
     assert_says(ServerTls::pinned(&key(1), &keys).reload().unwrap_err(), "pinned keys");
 }

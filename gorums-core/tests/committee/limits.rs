@@ -1,4 +1,4 @@
-//! Limits on the requests, bytes, connections and memory of peers.
+//! Per-peer limits on requests, bytes, connections and memory.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -10,7 +10,7 @@ use crate::service::{CallsNodeClient, assert_refused, assert_served};
 use crate::world::{Member, World, committee, id, key, settle};
 use crate::{MIB, MS, SECOND, assert_says};
 
-/// Three connected members, of which the first has this server.
+/// Starts three members and lets them connect. The first one uses `server`.
 pub async fn start(world: &World, server: ServerBuilder) -> [Member; 3] {
     let all = committee(&[1, 2, 3]);
     let members = [world.start_with(key(1), &all, server), world.start(2, &all), world.start(3, &all)];
@@ -18,7 +18,7 @@ pub async fn start(world: &World, server: ServerBuilder) -> [Member; 3] {
     members
 }
 
-/// The ways to the first member: two order keys, and calls back.
+/// Returns three routes to the first member: two order keys, and a callback.
 pub fn routes(from: &Member) -> [Node; 3] {
     [from.node(1), from.node(1).with_order_key(1), from.back_to(1).nodes()[0].clone()]
 }
@@ -33,6 +33,7 @@ async fn requests_beyond_the_rate_are_refused_on_all_routes_together() {
     for world in World::own_and_mounted() {
         let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(50));
         let [first, flooder, third] = start(&world, server).await;
+
         let flood = async || {
             let results =
                 join_all(routes(&flooder).iter().cycle().take(300).map(|node| node.who(0).into_future()))
@@ -44,10 +45,12 @@ async fn requests_beyond_the_rate_are_refused_on_all_routes_together() {
             assert_eq!(first.journal.take().len(), 300 - errors.len());
             300 - errors.len()
         };
+
         // Each new stream to a mounted server begins with a probe, which counts as a request.
         let probe = usize::from(world.is_mounted);
         assert_eq!(flood().await, 50 - probe);
         assert_served(&third.to(1), &first.journal).await;
+
         first.system.server().disconnect(id(2));
         sleep(200 * MS).await;
         assert_eq!(flood().await, 10, "a new connection does not fill the bucket");
@@ -58,10 +61,12 @@ async fn requests_beyond_the_rate_are_refused_on_all_routes_together() {
 async fn a_peer_that_ignores_refusals_is_read_slowly() {
     let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(1));
     let [_first, flooder, _third] = start(&World::default(), server).await;
+
     let (start, node) = (Instant::now(), flooder.node(1));
     for _ in 0..60 {
         join_all((0..100).map(|_| node.who(0).into_future())).await;
     }
+
     assert!((1_800 * MS..2_200 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
 }
 
@@ -71,6 +76,7 @@ async fn bytes_are_paced_and_the_connection_survives() {
         let server = Server::builder().peer_limits(PeerLimits::new().bytes_per_second(100_000));
         let [_first, sender, _third] = start(&world, server).await;
         let chunks = || stream::iter(vec![Bytes::from(vec![0; 10_000]); 100]);
+
         let start = Instant::now();
         for result in
             join_all(routes(&sender).map(|node| node.put_one(chunks()).timeout(60 * SECOND).into_future()))
@@ -78,6 +84,7 @@ async fn bytes_are_paced_and_the_connection_survives() {
         {
             result.unwrap();
         }
+
         assert!((25 * SECOND..32 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
     }
 }
@@ -91,9 +98,11 @@ async fn connections_beyond_the_limit_are_refused() {
         let dialler = world.dialler().tls(ClientTls::pinned(&key(2), &PinnedKeys::default()));
         dialler.committee(&committee(&[1])).connect_lazy().unwrap()
     });
+
     assert_served(&allowed, &first.journal).await;
     assert_refused(&surplus, &first.journal, "node 2 has reached its limit of 2 connections").await;
     assert_served(&second.to(1), &first.journal).await;
+
     allowed.close().await;
     sleep(6 * SECOND).await;
     assert_served(&surplus, &first.journal).await;
@@ -108,6 +117,7 @@ async fn waiting_and_running_requests_of_one_peer_get_half_of_the_memory() {
                 (|| first.system.server().stats().peer_memory, Bytes::from(vec![0; MIB / 16]));
             let send =
                 |node: &Node| if is_concurrent { node.hoard(data.clone()) } else { node.block(data.clone()) };
+
             let calls: Vec<_> = routes(&flooder)
                 .iter()
                 .cycle()
@@ -115,13 +125,16 @@ async fn waiting_and_running_requests_of_one_peer_get_half_of_the_memory() {
                 .map(|node| tokio::spawn(send(node).into_future()))
                 .collect();
             settle().await;
+
             assert!((3 * MIB / 2..=2 * MIB + MIB / 8).contains(&memory()), "{}", memory());
             assert_served(&third.to(1), &first.journal).await;
+
             let refused = join_all(calls.into_iter().filter(tokio::task::JoinHandle::is_finished)).await;
             assert!(refused.len() >= 90 - 32);
             for result in refused {
                 assert_exhausted(&result.unwrap().unwrap_err(), "share of the `max_peer_memory`");
             }
+
             drop((flooder, third));
             sleep(10 * SECOND).await;
             assert_eq!(memory(), 0);
@@ -134,6 +147,8 @@ async fn the_peer_that_fills_the_memory_with_uploads_replies_or_one_message_is_d
     let [first, flooder, third] = start(&World::default(), Server::builder().max_peer_memory(MIB)).await;
     let (node, bystander) = (flooder.node(1), first.back_to(3));
     let reason = "node 2 was disconnected, because it held the most";
+
+    // Exhaust the memory with an upload, then with a reply, and then with a single request.
     assert_says(node.ignore(stream::repeat(Bytes::from(vec![0; 10_000]))).await.unwrap_err(), reason);
     settle().await;
     assert_says(node.download(3 << 20).await.unwrap_err(), reason);
@@ -146,9 +161,11 @@ async fn the_peer_that_fills_the_memory_with_uploads_replies_or_one_message_is_d
 async fn a_peer_that_stays_just_below_the_limit_does_not_starve_the_others() {
     let limit = MIB + MIB / 4;
     let [first, hog, third] = start(&World::default(), Server::builder().max_peer_memory(limit)).await;
+
     let upload = tokio::spawn(hog.node(1).ignore(stream::repeat(Bytes::from(vec![0; 10_000]))).into_future());
     settle().await;
     assert!(first.system.server().stats().peer_memory > limit - MIB / 6 && !upload.is_finished());
+
     let call = tokio::spawn(third.node(1).hoard(vec![0; 50_000].into()).into_future());
     settle().await;
     assert!(!call.is_finished(), "{:?}", call.await);
@@ -161,15 +178,18 @@ async fn a_throttled_message_counts_at_most_twice_until_it_is_complete() {
         let limits = PeerLimits::new().bytes_per_second(200_000);
         let server = Server::builder().peer_limits(limits).max_peer_memory(8 * MIB);
         let [first, sender, _third] = start(&world, server).await;
+
         let _large = sender.node(1).hoard(vec![0; MIB].into()).timeout(60 * SECOND).send();
-        // The message takes over 4 s to arrive, and its handler then keeps it.
+
+        // The message takes over 4 s to arrive, after which the handler holds it in memory.
         let mut memory = Vec::new();
         for _ in 0..20 {
             sleep(300 * MS).await;
             sender.node(1).with_order_key(1).who(0).await.unwrap();
             memory.push(first.system.server().stats().peer_memory);
         }
-        // Both the throttle and the reassembly buffer have allocated memory for it.
+
+        // At the peak, both the throttle and the reassembly buffer hold memory for the message.
         assert!((3 * MIB / 2..2 * MIB).contains(memory.iter().max().unwrap()), "{memory:?}");
         assert!((MIB..MIB + MIB / 4).contains(memory.last().unwrap()), "{memory:?}");
     }
@@ -186,15 +206,19 @@ async fn compressed_requests_count_with_their_full_size() {
             });
         }
         let [first, flooder, third] = start(&World::default(), server).await;
+
         let _turn = is_queued.then(|| flooder.node(1).block(Bytes::new()).timeout(100 * MS).send());
         let calls = [(); 20].map(|()| flooder.node(1).hoard_compressed(vec![0; MIB / 4].into()).send());
         settle().await;
+
         assert_eq!(first.journal.take().len(), 7, "just under half of the memory");
         assert_served(&third.to(1), &first.journal).await;
+
         let errors = join_all(calls).await.into_iter().filter_map(Result::err);
         let refused: Vec<_> = errors.filter(|error| !error.is_ambiguous()).collect();
         assert_eq!(refused.len(), 13);
         assert_exhausted(&refused[0], "share of the `max_peer_memory`");
+
         drop((flooder, third));
         sleep(10 * SECOND).await;
         assert_eq!(first.system.server().stats().peer_memory, 0);

@@ -1,4 +1,4 @@
-//! Pinned keys, proofs of identity, committees that change, and the containment of a bad peer.
+//! Tests for pinned keys, identity verification, committee changes, and containing a misbehaving peer.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 extern crate gorums_core as gorums;

@@ -1,4 +1,5 @@
-//! Everyday files of OpenSSL work, or their error names the cause and a remedy. Each remedy is run as the error prints it.
+//! Common OpenSSL files either load, or fail with an error that names the cause and a fix. The tests run each
+//! fix exactly as the error prints it.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -10,7 +11,8 @@ use gorums::{ClientTls, PrivateKey, PublicKey, ServerTls};
 use crate::assert_says;
 use crate::pem::call;
 
-/// Shell functions. `issue` signs the node's key with the CA, and takes the extensions and further options.
+/// Shell functions for the test scripts. `issue` signs the node's key with the CA; its arguments are the
+/// extensions, followed by any extra options.
 const FUNCTIONS: &str = r#"
     set -eo pipefail
     SAN=subjectAltName=DNS:node1
@@ -23,16 +25,18 @@ const FUNCTIONS: &str = r#"
 
 const NAMES: [&str; 4] = ["ca.key", "ca.pem", "node.key", "node.pem"];
 
-/// The contents of the files with these [`NAMES`]. They are made once, because OpenSSL is slow to start.
+/// The contents of the files listed in [`NAMES`]. They are generated only once, because OpenSSL is slow to
+/// start.
 static WORKING: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
     let version = Command::new("openssl").arg("version").output();
     assert!(version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")), "install OpenSSL 3");
+
     let files = Files(tempfile::tempdir().unwrap());
     files.run("curve P-256 >ca.key; curve P-256 >node.key; authority; issue $SAN");
     NAMES.map(|name| std::fs::read(files.path(name)).unwrap())
 });
 
-/// A directory that starts with a working CA, certificate and key.
+/// A temporary directory that initially contains a working CA, certificate and key.
 struct Files(tempfile::TempDir);
 
 impl Files {
@@ -62,7 +66,7 @@ impl Files {
     }
 }
 
-/// Checks the cause, and returns the last text in backticks.
+/// Asserts that `error` mentions `cause`, and returns the suggested fix, which is the last text in backticks.
 #[track_caller]
 fn remedy(error: impl std::fmt::Display, cause: &str) -> String {
     assert_says(&error, cause);
@@ -94,6 +98,7 @@ fn private_keys() {
         assert_says(ServerTls::from_files(files.path("node.pem"), files.path("OLD")).unwrap_err(), cause);
         let remedy = remedy(PrivateKey::from_file(files.path("OLD")).expect_err(script), cause);
         files.run(&remedy.replace("-in OLD", "-in OLD -passin pass:test"));
+
         PrivateKey::from_file(files.path("NEW")).expect(script);
     }
 }
@@ -103,6 +108,7 @@ fn private_keys() {
 fn public_keys() {
     let files = Files::new();
     let expected = PrivateKey::from_file(files.path("node.key")).unwrap().public_key();
+
     for (script, cause) in
         [("cat node.key", "private"), ("openssl ec -in node.key -pubout -conv_form compressed", "compressed")]
     {
@@ -112,6 +118,7 @@ fn public_keys() {
         files.run(advice.split('`').nth(1).unwrap());
         assert_eq!(PublicKey::from_file(files.path("NEW")).unwrap(), expected);
     }
+
     files.run("sign; openssl genrsa 2048 >rsa.key; openssl rsa -in rsa.key -RSAPublicKey_out >rsa.pub");
     assert_eq!(PublicKey::from_file(files.path("node.pem")).unwrap(), expected, "version 1");
     let rsa = PrivateKey::from_file(files.path("rsa.key")).unwrap();
@@ -137,6 +144,7 @@ async fn other_encodings_work() {
 async fn certificates() {
     const CONVERT_CA: &str = "mv ca.pem OLD; cp ca.key KEY; REMEDY; mv NEW ca.pem";
     const SELF_SIGNED: &str = "request -x509 -addext $SAN REMEDY | tee ca.pem >node.pem";
+
     for (script, cause, repair) in [
         (&*SELF_SIGNED.replace("REMEDY", ""), "certificate of a CA", SELF_SIGNED),
         ("authority -addext basicConstraints=CA:FALSE", "does not say CA:TRUE", CONVERT_CA),
@@ -161,6 +169,7 @@ async fn certificates() {
     ] {
         let files = Files::new();
         files.run(script);
+
         files.run(&repair.replace("REMEDY", &remedy(files.call().await.expect_err(script), cause)));
         files.call().await.expect(script);
     }

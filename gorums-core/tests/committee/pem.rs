@@ -1,4 +1,4 @@
-//! Every key and certificate in a PEM file arrives, or the file is refused with the cause.
+//! Every key and certificate in a PEM file is loaded, or the file is rejected with the cause.
 
 use fastrand::Rng;
 use gorums::{ClientTls, NodeError, PrivateKey, PublicKey, Server, ServerTls, TlsError};
@@ -10,7 +10,7 @@ use crate::proofs::{Certified, certify};
 use crate::service::{CallsNodeClient, CallsServer, Journal};
 use crate::world::{World, address};
 
-/// Makes one call to node 1.
+/// Starts node 1 with the `server` settings, and calls it once with the `client` settings.
 pub async fn call(client: ClientTls, server: ServerTls) -> Result<(), NodeError> {
     let world = World::default();
     let server = Server::builder().tls(server).add_service(CallsServer::new(Journal::default()));
@@ -27,7 +27,7 @@ fn prefixed(prefix: &str, text: &str) -> String {
     text.lines().flat_map(|line| [prefix, line, "\n"]).collect()
 }
 
-/// Saves each block as some editor or shell would, and joins the files.
+/// Reformats each block as a random editor or shell might save it, and concatenates the results.
 fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
     const TITLES: [&str; 4] = [
         "",
@@ -35,6 +35,7 @@ fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
         "Bag Attributes\n  localKeyID: 01\n",
         "Copy from -----BEGIN CERTIFICATE----- on:\n",
     ];
+
     let save = |block: &String| {
         let indented = prefixed(rng.choice(["", "", "  ", "\t"]).unwrap(), block);
         let line_end = rng.choice(["\n", "\r\n", "\r", " \t\n", "\n\n", " ", "", "\\n"]).unwrap();
@@ -48,12 +49,14 @@ fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
             rng.choice(["", "\n", "\r\n\x1a"]).unwrap(),
         ]
         .concat();
+
         match rng.u8(..4) {
             0 => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             1 => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
             _ => text.into_bytes(),
         }
     };
+
     blocks.iter().flat_map(save).collect()
 }
 
@@ -64,6 +67,7 @@ async fn every_block_arrives_however_it_was_saved() {
     let own = certify(1, IsCa::NoCa, Some(&intermediate));
     let public = PublicKey::from_bytes(own.der()).unwrap();
     let [cas_file, own_file] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+
     for seed in seeds(25) {
         let rng = &mut Rng::with_seed(seed);
         let mut cas = [root.pem(), other.pem(), other.pem()];
@@ -73,6 +77,7 @@ async fn every_block_arrives_however_it_was_saved() {
         let (cas, identity) = (saved(&cas, rng), saved(&identity, rng));
         std::fs::write(&cas_file, &cas).unwrap();
         std::fs::write(&own_file, &identity).unwrap();
+
         let mut load = || {
             for key in [
                 PublicKey::from_bytes(&identity)?,
@@ -83,6 +88,7 @@ async fn every_block_arrives_however_it_was_saved() {
             ] {
                 assert_eq!(key, public, "seed {seed}");
             }
+
             let mut client = ClientTls::from_ca_file(&cas_file)?.identity_files(&own_file, &own_file)?;
             let mut server = ServerTls::from_files(&own_file, &own_file)?.client_ca_file(&cas_file)?;
             match rng.u8(..4) {
@@ -99,14 +105,15 @@ async fn every_block_arrives_however_it_was_saved() {
             }
             Ok::<_, TlsError>((client, server))
         };
+
         let (client, server) = load().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         call(client, server).await.unwrap_or_else(|error| panic!("seed {seed}: {error:#}"));
     }
 }
 
-/// Copies of a block that have lost their start, their end, a line or their markers.
+/// Returns copies of `block` with the start, the end or one line missing, or with corrupted markers.
 fn damaged(block: &str) -> Vec<String> {
-    // Dashes alone may be a separator.
+    // A run of dashes could be just a separator, so keep at least one letter of the marker.
     let starts = ("-----B".len()..block.trim_end().len()).map(|len| block[..len].to_owned());
     let ends = (1..block.find("\n-----END").unwrap()).map(|len| block[len..].to_owned());
     let gaps = block.lines().map(|line| block.replace(&format!("{line}\n"), ""));
@@ -126,14 +133,17 @@ fn a_damaged_block_is_never_skipped() {
             assert_says(ClientTls::from_ca_pem(&file).expect_err(&file), "line");
         }
     }
+
     for block in damaged(&own.key().public_key_pem()) {
         PublicKey::from_bytes(format!("{block}\n{intact}")).expect_err(&block);
     }
+
     for block in damaged(&key) {
         let file = format!("{block}\n{}", other.key().serialize_pem());
         let error = PrivateKey::from_bytes(file).expect_err(&block).to_string();
         assert!(error.contains("line") && !error.contains(&key.lines().nth(1).unwrap()[..8]), "{error}");
     }
+
     assert_says(ClientTls::from_ca_pem([intact.as_bytes(), own.der()].concat()).unwrap_err(), "DER");
 }
 
@@ -155,6 +165,7 @@ fn text_that_loses_nothing_is_ignored() {
     let own = certify(1, IsCa::NoCa, None);
     let (pem, key) = (own.pem(), own.key().serialize_pem());
     let prose = "Paste all from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE----- here.";
+
     for rest in ["-----", "-----END CERTIFICATE-----", "END CERTIFICATE LIST", prose, &key[40..]] {
         ClientTls::from_ca_pem(format!("{pem}{rest}")).expect(rest);
     }

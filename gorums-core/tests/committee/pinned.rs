@@ -1,4 +1,4 @@
-//! Every kind of call with a right, a wrong, a missing and a removed key, on own and mounted servers.
+//! Every kind of call with a correct, wrong, missing or removed key, on both standalone and mounted servers.
 
 use futures_util::StreamExt;
 use gorums::{ClientTls, Committee, Connector, PinnedKeys, Server, ServerTls};
@@ -30,6 +30,7 @@ async fn neither_a_stranger_nor_another_member_passes_as_a_node() {
             let first = world.start(1, &committee(&[1, 2, 3]));
             let forged = Committee::new([(1, address(1), public(1)), (2, address(2), public(seed))]).unwrap();
             let impostor = world.start(seed, &forged);
+
             let reason =
                 format!("expected the key {} for node 2, but got the key {}", public(2), public(seed));
             assert_refused(&impostor.to(1), &first.journal, &reason).await;
@@ -46,9 +47,11 @@ async fn a_client_without_a_key_is_refused_unless_allowed_and_never_a_node() {
             let server =
                 if is_allowed { Server::builder().allow_anonymous_clients() } else { Server::builder() };
             let first = world.start_with(key(1), &committee(&[1, 2]), server.trust_claimed_ids());
+
             let impostor = claiming(2, world.dialler().tls(ClientTls::pinned_anonymous(&pins(&[1]))));
             let reason = format!("expected the key {} for node 2, but got no key", public(2));
             assert_refused(&impostor, &first.journal, &reason).await;
+
             let client = world.dialler().committee(&committee(&[1])).connect_lazy().unwrap();
             if is_allowed {
                 assert_served(&client, &first.journal).await;
@@ -69,12 +72,16 @@ async fn a_removed_or_replaced_key_is_cut_off_within_a_second() {
             let [mut first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
             assert_served(&second.to(1), &first.journal).await;
             assert_served(&first.to(2), &second.journal).await;
+
             let (old, back_to_second, back_to_first) = (first.to(2), first.back_to(2), second.back_to(1));
+
             first.system.set_committee(&next).unwrap();
             drop(second.node(1).who(7).await.unwrap_err());
             settle().await;
+
             assert!(first.journal.take().is_empty());
             assert_eq!([&first, &second].map(|member| member.system.server().stats().streams), [0, 0]);
+
             let named = next.key(2).unwrap_or(&public(2)).to_string();
             assert_refused(&second.to(1), &first.journal, &named).await;
             assert_refused(&old, &second.journal, &named).await;
@@ -89,11 +96,14 @@ async fn pinned_keys_work_without_a_committee() {
     let (world, journal, keys) = (World::default(), Journal::default(), pins(&[1, 2, 7]));
     let server = members_only(&journal).tls(ServerTls::pinned(&key(1), &keys)).allow_anonymous_clients();
     tokio::spawn(server.serve_with_incoming(world.network.listen("/no/host name")));
+
     let [member, known, stranger] = [2, 7, 9].map(|seed| {
         let dialler = world.dialler().tls(ClientTls::pinned(&key(seed), &pins(&[1])));
         dialler.node(1, "/no/host name").connect_lazy().unwrap()
     });
+
     assert_served(&member, &journal).await;
+
     keys.replace([(1, public(1)), (7, public(7))]).unwrap();
     settle().await;
     for client in [member, known, stranger] {
@@ -108,12 +118,15 @@ async fn waiting_requests_of_a_closed_stream_do_not_start_after_its_key_is_gone(
         let server = members_only(&journal).tls(ServerTls::pinned(&key(1), &keys));
         let server = server.max_concurrent_handlers("committee.Calls.Linger", 1);
         tokio::spawn(server.serve_with_incoming(world.network.listen("behind:1")));
+
+        // Connect through a proxy, so that the test can cut the connection.
         let mut incoming = Box::pin(world.network.listen(address(1)));
         let mut far = world.network.connect("behind:1".into()).await.unwrap();
         let proxy = tokio::spawn(async move {
             let mut near = incoming.next().await.unwrap().unwrap().into_io();
             tokio::io::copy_bidirectional(&mut near, &mut far).await
         });
+
         let client = claiming(2, world.dialler().tls(ClientTls::pinned(&key(2), &pins(&[1]))));
         for number in 0..3 {
             client.nodes()[0].linger(number).await.unwrap();
@@ -122,6 +135,7 @@ async fn waiting_requests_of_a_closed_stream_do_not_start_after_its_key_is_gone(
         proxy.abort();
         tokio::time::sleep(SECOND / 2).await;
         assert_eq!(journal.take(), [0]);
+
         keys.replace([(node, public(seed))]).unwrap();
         tokio::time::sleep(60 * SECOND).await;
         assert_eq!(journal.take(), expected);
@@ -135,12 +149,15 @@ async fn a_client_becomes_a_member_when_its_key_is_pinned() {
     let bound = server.with_incoming(world.network.listen(address(1)));
     let server = bound.handle();
     tokio::spawn(bound.serve());
+
     let dialler = world.dialler().tls(ClientTls::pinned(&key(2), &pins(&[1])));
     let client = dialler.node(1, address(1)).connect_lazy().unwrap();
     assert_says(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
+
     keys.replace([(2, public(2))]).unwrap();
     settle().await;
     assert_served(&client, &journal).await;
+
     server.ban(id(2), 600 * SECOND);
     settle().await;
     assert_refused(&client, &journal, "banned").await;

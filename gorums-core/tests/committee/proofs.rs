@@ -1,4 +1,4 @@
-//! Certificates, hosts and transports prove no more than they have verified.
+//! Certificates, host servers and transports establish only the identities that they have actually verified.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::{SECOND, assert_says};
 
 pub type Certified = CertifiedIssuer<'static, KeyPair>;
 
-/// A certificate that names a node. Without an issuer, it is self-signed.
+/// Creates a certificate for `node`. It is self-signed if there is no issuer.
 pub fn certify(node: u32, is_ca: IsCa, issuer: Option<&Certified>) -> Certified {
     let mut params = CertificateParams::new([format!("node{node}")]).unwrap();
     params.distinguished_name.push(DnType::CommonName, format!("node{node}"));
@@ -52,6 +52,7 @@ async fn a_certificate_that_is_no_ca_vouches_only_for_itself() {
         let [first, second, third] = [1, 2, 3].map(|node| certify(node, no_ca, None));
         let trusted =
             [first.pem(), second.pem(), third.pem(), if has_ca { ca.pem() } else { String::new() }].concat();
+
         for (server, caller, is_served) in [
             (&first, &second, true),
             (&first, &certify(2, no_ca, Some(&ca)), has_ca),
@@ -62,6 +63,7 @@ async fn a_certificate_that_is_no_ca_vouches_only_for_itself() {
             let tls = ServerTls::from_pem(server.pem(), server.key().serialize_pem()).unwrap();
             let server = members_only(&journal).tls(tls.client_ca_pem(&trusted).unwrap());
             tokio::spawn(server.serve_with_incoming(world.network.listen(address(1))));
+
             let result = claiming(2, world.dialler().tls(client(&trusted, caller))).nodes()[0].who(0).await;
             assert_eq!(result.is_ok(), is_served, "{result:?}");
         }
@@ -90,6 +92,7 @@ async fn behind_a_host_with_tls_a_claim_needs_a_certificate_or_the_word_of_the_u
                 .add_service(service)
                 .serve_with_incoming(for_tonic(world.network.listen(address(1)))),
         );
+
         let anonymous = claiming(2, world.dialler().tls(ClientTls::from_ca_pem(first.pem()).unwrap()));
         if is_served {
             assert_served(&anonymous, &journal).await;
@@ -102,7 +105,8 @@ async fn behind_a_host_with_tls_a_claim_needs_a_certificate_or_the_word_of_the_u
     }
 }
 
-/// Client settings that trust `server`, show the certificate of `shown`, and sign with the key of `signer`.
+/// Returns client settings that trust `server`, present the `presented` certificate, and sign with `signer`'s
+/// key.
 pub fn rustls_client(server: &Certified, shown: &Certified, signer: &Certified) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(server.der().clone()).unwrap();
@@ -128,6 +132,7 @@ async fn a_copied_certificate_proves_nothing_without_its_private_key() {
     let custom =
         |signer| ClientTls::from_rustls(rustls_client(&first, &second, signer), identify(keys.clone()));
     let misled = ClientTls::from_rustls(rustls_client(&first, &second, &second), |_| Some(id(3)));
+
     for (server_signer, tls, refusal) in [
         (&first, ClientTls::pinned(&own, &keys), None),
         (&first, custom(&second), None),
@@ -140,6 +145,7 @@ async fn a_copied_certificate_proves_nothing_without_its_private_key() {
         config.cert_resolver = resolver(&first, server_signer);
         let server = members_only(&journal).tls(ServerTls::from_rustls(config, identify(keys.clone())));
         tokio::spawn(server.serve_with_incoming(world.network.listen(address(1))));
+
         let nodes = claiming(2, world.dialler().tls(tls));
         match refusal {
             Some(reason) => assert_refused(&nodes, &journal, reason).await,
@@ -159,11 +165,12 @@ async fn with_pinned_keys_the_names_in_a_certificate_do_not_count() {
             .add_service(mounted)
             .serve_with_incoming(for_tonic(world.network.listen(address(1)))),
     );
+
     let nodes = claiming(0, world.dialler().tls(client(&first.pem(), &stranger)));
     assert_says(nodes.nodes()[0].who(0).await.unwrap_err(), "only: no names");
 }
 
-/// A transport that verifies each server as this node.
+/// A connector that reports every server as verified with the given node id.
 struct Verifying(Network, NodeId);
 
 impl Connector for Verifying {
@@ -191,6 +198,7 @@ async fn a_transport_says_whom_it_has_verified() {
         let (world, journal) = (World::default(), Journal::default());
         let incoming = world.network.listen(address(1)).map_ok(move |io| io.verified_as(NodeId::new(caller)));
         tokio::spawn(members_only(&journal).serve_with_incoming(incoming));
+
         let nodes = claiming(2, world.dialler().connector(Verifying(world.network.clone(), id(server))));
         match refusal {
             Some(reason) => assert_refused(&nodes, &journal, reason).await,
@@ -205,6 +213,7 @@ async fn a_certificate_of_several_nodes_evades_no_ban() {
     params.subject_alt_names =
         [9, 2, 3].map(|node| SanType::URI(format!("gorums://node/{node}").try_into().unwrap())).into();
     let several = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+
     for (claim, banned, is_served) in [(0, 2, false), (0, 3, false), (9, 2, false), (3, 2, true)] {
         let (world, journal) = (World::default(), Journal::default());
         let tls = ServerTls::from_pem(first.pem(), first.key().serialize_pem()).unwrap();
@@ -212,8 +221,10 @@ async fn a_certificate_of_several_nodes_evades_no_ban() {
         let bound = server.with_incoming(world.network.listen(address(1)));
         let server = bound.handle();
         tokio::spawn(bound.serve());
+
         let nodes = claiming(claim, world.dialler().tls(client(&first.pem(), &several)));
         assert_served(&nodes, &journal).await;
+
         server.ban(id(banned), 600 * SECOND);
         settle().await;
         if is_served {

@@ -1,4 +1,4 @@
-//! A limit on a rate does no harm to a peer that keeps it.
+//! Rate limits do not affect a peer that stays within them.
 
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ async fn bulk_data_at_the_byte_limit_does_not_starve_other_streams() {
     for world in World::own_and_mounted() {
         let server = Server::builder().peer_limits(PeerLimits::new().bytes_per_second(100_000));
         let [first, sender, _third] = start(&world, server).await;
+
         let chunks = stream::iter(vec![Bytes::from(vec![0; 300_000]); 3]);
         let bulk = tokio::spawn(sender.node(1).put_one(chunks).order_key(2).no_timeout().into_future());
         while !bulk.is_finished() {
@@ -33,7 +34,7 @@ async fn bulk_data_at_the_byte_limit_does_not_starve_other_streams() {
     }
 }
 
-/// Sends 40 one-way messages a second, and returns their number.
+/// Sends 40 one-way messages per second for the given time, and returns how many were sent.
 async fn send_steadily(node: &Node, time: Duration) -> usize {
     let count = time.as_millis() as usize / 25;
     for _ in 0..count {
@@ -43,7 +44,7 @@ async fn send_steadily(node: &Node, time: Duration) -> usize {
     count
 }
 
-/// How many of 400 simultaneous calls succeed.
+/// Makes 400 concurrent calls, and returns how many succeed.
 async fn flood(node: &Node) -> usize {
     join_all((0..400).map(|_| node.who(0).into_future())).await.into_iter().flatten().count()
 }
@@ -56,6 +57,7 @@ async fn a_steady_sender_loses_nothing_in_stalls() {
         let dialler = world.dialler().connector(world.network.from("sender")).committee(&committee(&[1]));
         let node = dialler.connect().await.unwrap().nodes()[0].clone();
         let link = world.network.between("sender", &address(1));
+
         let mut sent = send_steadily(&node, SECOND).await;
         for stall in [5 * SECOND, 900 * MS, 2 * SECOND] {
             link.set_both(Traffic::Hold);
@@ -63,6 +65,7 @@ async fn a_steady_sender_loses_nothing_in_stalls() {
             link.set_both(Traffic::Forward);
             sent += send_steadily(&node, 100 * MS).await;
         }
+
         settle().await;
         assert_eq!(first.journal.take().len(), sent);
     }
@@ -73,6 +76,7 @@ async fn silence_saves_requests_only_for_a_steady_sender_and_within_its_rate() {
     let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(50));
     let [_first, sender, _third] = start(&World::default(), server).await;
     let node = sender.node(1);
+
     for (steady_ms, silent_ms, admitted) in
         [(25, 5_000, 50), (0, 5_000, 50), (1_000, 3_975, 200), (1_000, 60_000, 50)]
     {

@@ -1,4 +1,5 @@
-//! A resumed TLS session skips the verifier, so neither end resumes one, even with the user's own rustls settings.
+//! A resumed TLS session skips the verifier, so neither end resumes sessions, even with custom rustls
+//! settings.
 
 use std::sync::Arc;
 
@@ -15,8 +16,10 @@ use crate::proofs::{certify, resolver, rustls_client};
 use crate::service::{CallsNodeClient, Journal};
 use crate::world::{World, address, claiming, id, key, members_only, settle};
 
+/// Returns rustls settings that have session resumption enabled.
 fn resuming(has_ticketer: bool) -> (ServerConfig, ClientConfig) {
     let [first, second] = [1, 2].map(|node| certify(node, IsCa::NoCa, None));
+
     let (mut server, mut client) = (key(1).server_config(), rustls_client(&first, &second, &second));
     server.cert_resolver = resolver(&first, &first);
     server.session_storage = ServerSessionMemoryCache::new(32);
@@ -24,6 +27,7 @@ fn resuming(has_ticketer: bool) -> (ServerConfig, ClientConfig) {
     if has_ticketer {
         server.ticketer = Ticketer::new().unwrap();
     }
+
     client.alpn_protocols = vec![b"h2".to_vec()];
     (server, client)
 }
@@ -33,13 +37,15 @@ async fn a_server_ignores_the_tickets_of_another_with_the_same_settings() {
     for has_ticketer in [true, false] {
         let (world, (server, client)) = (World::default(), resuming(has_ticketer));
         let client = TlsConnector::from(Arc::new(client));
+
+        // Get tickets from a plain rustls server that uses the same settings.
         let (near, far) = tokio::io::duplex(64 << 10);
         let (mut near, mut far) = tokio::try_join!(
             client.connect("node1".try_into().unwrap(), near),
             TlsAcceptor::from(Arc::new(server.clone())).accept(far)
         )
         .unwrap();
-        // The client receives its tickets while it reads.
+        // The client receives its tickets only when it reads.
         far.write_u8(0).await.unwrap();
         near.read_u8().await.unwrap();
 
@@ -57,6 +63,7 @@ async fn a_client_uses_no_tickets() {
     let (server, tls) =
         (TlsAcceptor::from(Arc::new(server)), ClientTls::from_rustls(client, |_| Some(id(1))));
     let mut incoming = Box::pin(world.network.listen(address(1)));
+
     for _ in 0..2 {
         let nodes = claiming(2, world.dialler().tls(tls.clone()));
         let _call = nodes.nodes()[0].who(0).send();

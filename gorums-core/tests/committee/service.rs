@@ -10,7 +10,7 @@ use crate::{SECOND, assert_says};
 
 #[gorums_macros::service(package = "committee")]
 pub trait Calls {
-    /// Returns the id of the caller, or 0.
+    /// Returns the caller's node id, or 0 if the caller is not a member.
     #[quorumcall]
     async fn who(&self, ctx: &ServerContext, number: u32) -> Result<u32, Status>;
     #[rpc(idempotent)]
@@ -25,17 +25,17 @@ pub trait Calls {
     async fn put_one(&self, ctx: &ServerContext, chunks: Requests<Bytes>) -> Result<(), Status>;
     #[quorumcall(upload)]
     async fn put(&self, ctx: &ServerContext, chunks: Requests<Bytes>) -> Result<(), Status>;
-    /// Keeps its turn until it is cancelled.
+    /// Holds the turn until the call is cancelled.
     async fn block(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status>;
-    /// Keeps its request until it is cancelled.
+    /// Holds the request in memory until the call is cancelled.
     #[rpc(concurrent)]
     async fn hoard(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status>;
     #[rpc(concurrent, codec = gorums::Zstd<gorums::Prost>)]
     async fn hoard_compressed(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status>;
-    /// Runs for a second.
+    /// Runs for one second.
     #[unicast(concurrent)]
     async fn linger(&self, ctx: &ServerContext, number: u32);
-    /// Reads only its first chunk.
+    /// Reads only the first chunk, then waits until the call is cancelled.
     #[rpc(upload)]
     async fn ignore(&self, ctx: &ServerContext, chunks: Requests<Bytes>) -> Result<(), Status>;
 }
@@ -44,7 +44,7 @@ pub trait Calls {
 pub struct Journal(Arc<Mutex<Vec<u32>>>);
 
 impl Journal {
-    /// The numbers of the requests since the last call.
+    /// Returns the numbers recorded since the last call to this method.
     pub fn take(&self) -> Vec<u32> {
         std::mem::take(&mut self.0.lock().unwrap())
     }
@@ -114,11 +114,12 @@ impl Calls for Journal {
     }
 }
 
-/// Makes every kind of call on a configuration of one node, with two order keys.
+/// Makes every kind of call on a single-node configuration, once for each of two order keys.
 async fn every_call(nodes: &Configuration) -> Vec<Option<NodeError>> {
     let (node, mut errors) = (&nodes.nodes()[0], Vec::new());
     let chunks = || stream::iter([Bytes::from_static(b"chunk")]);
     let first = |error: QuorumError| error.nodes()[0].clone();
+
     for key in [0, 1] {
         errors.push(node.tell(0).order_key(key).await.err());
         errors.push(nodes.spread(0).order_key(key).all().await.err().map(first));
@@ -128,8 +129,10 @@ async fn every_call(nodes: &Configuration) -> Vec<Option<NodeError>> {
         errors.push(nodes.follow(0).order_key(key).send().all().await.err().map(first));
         errors.push(node.put_one(chunks()).order_key(key).await.err());
         errors.push(nodes.put(chunks()).order_key(key).all().await.err().map(first));
+
         let each = nodes.each(move |node| async move { node.who(0).order_key(key).await });
-        // A function may have done anything before it failed, so only the error of its call is unambiguous.
+        // An `each` function may have had side effects before failing, so only the inner call's error is
+        // unambiguous.
         errors.push(each.all().await.err().map(|error| first(error).find_source().cloned().unwrap()));
     }
     errors

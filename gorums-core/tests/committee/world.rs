@@ -1,4 +1,4 @@
-//! Members with pinned keys on a network in memory.
+//! Helpers that run committee members with pinned keys on an in-memory network.
 
 use gorums::testing::Network;
 use gorums::{
@@ -33,7 +33,7 @@ pub fn ids(nodes: &Configuration) -> Vec<u32> {
     nodes.node_ids().map(NodeId::get).collect()
 }
 
-/// Lets a second of virtual time pass.
+/// Advances virtual time by one second.
 pub async fn settle() {
     tokio::time::sleep(SECOND).await;
 }
@@ -58,7 +58,7 @@ impl World {
         Configuration::builder().connector(self.network.clone()).jitter_seed(1)
     }
 
-    /// Starts the member that has the key of this seed.
+    /// Starts the member whose key is derived from `seed`.
     pub fn start(&self, seed: u32, committee: &Committee) -> Member {
         self.start_with(key(seed), committee, Server::builder())
     }
@@ -66,6 +66,7 @@ impl World {
     pub fn start_with(&self, key: PrivateKey, committee: &Committee, server: ServerBuilder) -> Member {
         let address = committee.address(committee.node_id(&key.public_key()).unwrap()).unwrap();
         let builder = System::builder().committee(committee).server(server).configuration(self.dialler());
+
         let bound = if self.is_mounted {
             let incoming = key.tls_incoming(for_tonic(self.network.listen(address)));
             let (bound, mounted) = builder.key(key).mount().unwrap();
@@ -76,6 +77,7 @@ impl World {
         } else {
             builder.key(key).with_incoming(self.network.listen(address)).unwrap()
         };
+
         let journal = Journal::default();
         Member { system: bound.add_service(CallsServer::new(journal.clone())).serve(), journal }
     }
@@ -90,13 +92,13 @@ impl Member {
         self.to(id).nodes()[0].clone()
     }
 
-    /// The member, over the connection that it has opened.
+    /// Returns a configuration that calls member `id` back over the connection that it opened.
     pub fn back_to(&self, id: u32) -> Configuration {
         self.system.peers().select([id]).unwrap()
     }
 }
 
-/// The server of node 1, whose service is for the members 1 to 3.
+/// Returns a server builder for node 1, with a service that only members 1 to 3 may call.
 pub fn members_only(journal: &Journal) -> ServerBuilder {
     Server::builder()
         .membership(1, [1, 2, 3])
@@ -104,7 +106,7 @@ pub fn members_only(journal: &Journal) -> ServerBuilder {
         .add_service(MembersOnly(CallsServer::new(journal.clone())))
 }
 
-/// A configuration of node 1, whose client says that it is node `claim`.
+/// Returns a configuration that connects to node 1 while claiming to be node `claim`.
 pub fn claiming(claim: u32, dialler: ConfigurationBuilder) -> Configuration {
     let mut metadata = gorums::MetadataMap::new();
     metadata.insert(gorums::wire::NODE_ID, claim.into());

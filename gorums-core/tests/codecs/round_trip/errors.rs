@@ -1,4 +1,4 @@
-//! Error types of the user, with every code, ambiguity and size.
+//! Round trips of user-defined error types, with every code, ambiguity and size.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -14,11 +14,12 @@ use test_support::seeds;
 use super::routes::{ROUTES, Route, TEXTS, TWO_WAY, World};
 use super::shapes::{Sample, Shape, assert_none};
 
-/// The documented limit of an encoded error, and the room that its name and its ambiguity may take of it.
+/// The documented size limit for an encoded error.
 const MAX_ERROR: usize = 64 << 10;
+/// How much of `MAX_ERROR` the error's name and ambiguity flag may take up.
 const OVERHEAD: usize = 256;
 
-/// The codes that leave it open whether a request has taken effect.
+/// The codes that do not reveal whether a request has taken effect.
 const OPEN_CODES: [Code; 5] =
     [Code::Unknown, Code::Internal, Code::DeadlineExceeded, Code::Cancelled, Code::DataLoss];
 
@@ -27,7 +28,7 @@ pub(super) struct Drawn<C> {
     code: i32,
     is_ambiguous: bool,
     shape: Shape,
-    /// Also the text of the error.
+    /// Pads the encoded error, and doubles as its message.
     padding: String,
     #[serde(skip)]
     codec: PhantomData<C>,
@@ -78,20 +79,24 @@ async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
                 let may_refuse = encoded.is_none_or(|encoded| encoded.len() > MAX_ERROR - OVERHEAD);
                 may_refuse && status.code() == Code::Internal && error.is_ambiguous()
             } else {
-                // The tests of messages judge what a codec makes of a value.
+                // Compare with the codec's own round trip, which the `messages` tests check.
                 let read = encoded.and_then(|encoded| C::decode(&encoded).ok());
                 let values = |drawn: Drawn<C>| (drawn.code, drawn.is_ambiguous, drawn.shape, drawn.padding);
-                // An upload may have had an effect by its chunks. A handler that passes an error on is in doubt if its code is.
+
+                // An upload's chunks may already have had an effect, and a forwarded error is ambiguous if
+                // its code is.
                 let adds_doubt = matches!(kind, CallType::Upload | CallType::QuorumUpload)
                     || route == Route::Nested && OPEN_CODES.contains(&status.code());
-                // Only the wire cuts a text.
+                // The message is truncated only when it is sent over the wire.
                 let max_text = if route == Route::OwnNode { usize::MAX } else { MAX_ERROR };
+
                 error.service_error().map(values) == read.map(values)
                     && status.code() == if sent.code == 0 { Code::Unknown } else { sent.code() }
                     && sent.padding.starts_with(status.message())
                     && status.message().len() == sent.padding.len().min(max_text)
                     && error.is_ambiguous() == (sent.is_ambiguous || adds_doubt)
             };
+
             if !is_right {
                 violations
                     .push(format!("seed {seed}, {route:?}, {kind:?}: arrives as {:.200}", error.to_string()));
@@ -114,6 +119,7 @@ fn other_languages_find_an_error_as_the_first_detail() {
         let on_wire = RpcStatus::from_status(&sent.to_status());
         let details: Vec<_> =
             on_wire.details.into_iter().map(|detail| Any::decode(detail).unwrap()).collect();
+
         match details.first() {
             Some(first) => {
                 assert_eq!(first.type_url, "type.googleapis.com/law.Drawn");

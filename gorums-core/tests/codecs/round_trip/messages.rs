@@ -1,4 +1,4 @@
-//! Requests and replies.
+//! Round trips of requests and replies.
 
 use fastrand::Rng;
 use gorums::{Cbor, Codec, CodecError, MetadataMap, Postcard, Prost, Zstd};
@@ -27,10 +27,13 @@ fn postcard_carries_a_value_or_refuses_it() {
     let violations = seeds(3000).filter_map(|seed| {
         let sample = Sample::draw(seed);
         let sent = format!("{:?}", sample.sent);
-        // The guide lists these attributes as unsafe with postcard, and those below as refused.
+
+        // The guide lists these attributes as unsafe with postcard, and the ones in `needs_names` as
+        // rejected.
         if sent.contains("Shifted") || sent.contains("OneSided") {
             return None;
         }
+
         let needs_names = ["Json", "Guessed", "Internal", "Adjacent", "Untagged", "Flat", "lease: None"];
         let may_refuse = needs_names.iter().any(|name| sent.contains(name));
         let arrived = round_trip::<Postcard>(&sample.sent);
@@ -43,6 +46,7 @@ fn postcard_carries_a_value_or_refuses_it() {
 #[tokio::test(start_paused = true)]
 async fn every_route_delivers_what_the_codec_reads() {
     static APIS: [Api<Shape>; 3] = [Api::new::<Cbor>(), Api::new::<Zstd<Cbor>>(), Api::new::<Postcard>()];
+
     let none = MetadataMap::new();
     for (api, round_trip) in APIS.iter().zip([round_trip::<Cbor>, round_trip::<Cbor>, round_trip::<Postcard>])
     {
@@ -51,13 +55,16 @@ async fn every_route_delivers_what_the_codec_reads() {
             for (seed, kind) in seeds(70).zip(call_types().cycle()) {
                 let sent = Sample::draw(seed).intended;
                 let read = round_trip(&sent);
-                // The tests above judge the values that a codec changes.
+
+                // Skip values that the codec changes, which the tests above cover.
                 if read.as_ref().is_ok_and(|read| *read != sent) {
                     continue;
                 }
+
                 let result = world.call(kind, sent.clone(), &none).await;
                 let seen: Vec<_> = world.take_seen().into_iter().map(|seen| seen.message).collect();
                 let context = format!("seed {seed}, {route:?}, {kind:?}: {sent:?} gave {result:?}");
+
                 match (result, read) {
                     (Err(error), Err(cause)) => {
                         assert!(
@@ -83,12 +90,14 @@ async fn every_route_delivers_what_the_codec_reads() {
 #[tokio::test(start_paused = true)]
 async fn protobuf_of_any_length_arrives_equal() {
     static COMPRESSED: Api<String> = Api::new::<Zstd<Prost>>();
+
     let none = MetadataMap::new();
     for (api, route) in [&TEXTS, &COMPRESSED].into_iter().flat_map(|api| ROUTES.map(|route| (api, route))) {
         let world = World::start(api, route, &none).await;
         for (seed, kind) in seeds(35).zip(call_types().cycle()) {
             let mut rng = Rng::with_seed(seed);
             let sent = rng.char(..).to_string().repeat(rng.usize(..1 << (seed % 5 * 4)));
+
             let reply = world.call(kind, sent.clone(), &none).await.unwrap();
             assert!(world.take_seen()[0].message == sent, "seed {seed}, {route:?}, {kind:?}");
             assert!(reply == (!kind.is_one_way()).then_some(sent), "seed {seed}, {route:?}, {kind:?}");

@@ -1,4 +1,4 @@
-//! The metadata of calls and of connections.
+//! Round trips of call metadata and connection metadata.
 
 use fastrand::Rng;
 use gorums::testing::Cluster;
@@ -31,7 +31,7 @@ const KEYS: [&str; 16] = [
 const VALUES: [&[u8]; 8] =
     [b"", b"7", b"9S", b" padded\t", b"a, b; c", b"%0A\"\\", "grüße".as_bytes(), b"\xff"];
 
-/// Draws up to three keys, each with one or two values.
+/// Generates metadata with up to three random keys, each with one or two values.
 pub(super) fn draw(rng: &mut Rng) -> MetadataMap {
     let mut metadata = MetadataMap::new();
     for _ in 0..rng.u8(..4) {
@@ -47,14 +47,15 @@ pub(super) fn draw(rng: &mut Rng) -> MetadataMap {
     metadata
 }
 
-/// In a message, `grpc-timeout` is the deadline, and no metadata.
+/// Returns the headers without `grpc-timeout`, which a message treats as its deadline rather than as
+/// metadata.
 pub(super) fn without_deadline(metadata: &MetadataMap) -> HeaderMap {
     let mut headers = metadata.clone().into_headers();
     headers.remove("grpc-timeout");
     headers
 }
 
-/// Whether headers have all entries that were sent, except those that describe the stream itself.
+/// Returns whether `headers` contains every entry in `sent`, except those that describe the stream itself.
 pub(super) fn has_all(headers: &MetadataMap, sent: &MetadataMap) -> bool {
     let (headers, sent) = (headers.as_ref(), sent.as_ref());
     let mut keys =
@@ -62,7 +63,7 @@ pub(super) fn has_all(headers: &MetadataMap, sent: &MetadataMap) -> bool {
     keys.all(|key| headers.get_all(key) == sent.get_all(key))
 }
 
-/// Whether a text names a key that was sent, and that HTTP/2 forbids.
+/// Returns whether `text` names a key in `sent` that HTTP/2 forbids.
 pub(super) fn names_forbidden_key(text: &str, sent: &MetadataMap) -> bool {
     ["connection", "upgrade"]
         .into_iter()
@@ -77,12 +78,14 @@ async fn of_a_call() {
         for (seed, kind) in seeds(140).zip(call_types().cycle()) {
             let sent = draw(&mut Rng::with_seed(seed));
             world.call(kind, String::new(), &sent).await.unwrap();
+
             let seen = world.take_seen().remove(0).metadata.into_headers();
             if seen != without_deadline(&sent) {
                 violations.push(format!("seed {seed}, {route:?}, {kind:?}: {sent:?} arrives as {seen:?}"));
             }
         }
     }
+
     assert_none(violations);
 }
 
@@ -94,6 +97,7 @@ async fn of_a_connection() {
         for route in ROUTES.into_iter().filter(|route| *route != Route::CallBack) {
             let world = World::start(&TEXTS, route, &sent).await;
             let result = world.call(kind, String::new(), &MetadataMap::new()).await;
+
             let is_right = match &result {
                 Ok(_) => world.take_seen().pop().is_some_and(|seen| has_all(&seen.connection, &sent)),
                 Err(error) => names_forbidden_key(&format!("{error:#}"), &sent),
@@ -103,6 +107,7 @@ async fn of_a_connection() {
             }
         }
     }
+
     assert_none(violations);
 }
 
@@ -111,7 +116,9 @@ async fn a_server_that_calls_back_does_not_appear_with_the_token_of_its_client()
     let mut token = MetadataMap::new();
     token.insert("authorization", 7.into());
     let world = World::start(&TEXTS, Route::CallBack, &token).await;
+
     world.call(gorums::CallType::Rpc, String::new(), &MetadataMap::new()).await.unwrap();
+
     assert!(world.take_seen()[0].connection.is_empty());
 }
 
@@ -131,10 +138,12 @@ async fn a_new_connection_has_the_renewed_token() {
         })
     })
     .await;
+
     let (renew, current) = watch::channel(token(1));
     let nodes = cluster.configure(|builder| builder.metadata_from(current)).unwrap();
     nodes.wait_connected().await.unwrap();
     assert_eq!(tokens.recv().await.unwrap(), "1");
+
     renew.send_replace(token(2));
     cluster.restart(1).await;
     nodes.wait_connected().await.unwrap();

@@ -1,4 +1,4 @@
-//! Plain gRPC callers, of a server of its own and of a mounted one.
+//! Round trips for plain gRPC callers, against both a standalone server and a mounted one.
 
 use fastrand::Rng;
 use gorums::{Cbor, Code, MetadataMap, ServiceError, Status};
@@ -13,7 +13,8 @@ use super::statuses;
 
 const ONE_WAY: &str = "/Echo/OneWay";
 const TWO_WAY: [&str; 3] = ["/Echo/Unary", "/Echo/Streaming", "/Echo/Upload"];
-/// Details of this length fit into the documented 7 KiB, in base64 and beside a short text.
+/// Details of this length fit in the documented 7 KiB, after base64 encoding and together with a short
+/// message.
 const FITS: usize = 5_000;
 
 async fn worlds() -> Vec<(World<String>, tonic::transport::Channel)> {
@@ -37,10 +38,11 @@ async fn messages_and_metadata_arrive_equal() {
             let rng = &mut Rng::with_seed(seed);
             let text = rng.char(..).to_string().repeat(rng.usize(..1 << (seed % 5 * 4)));
             let mut sent = metadata::draw(rng);
-            // tonic's client acts on these itself.
+            // The tonic client handles these keys itself.
             for key in ["connection", "upgrade", "content-length", "user-agent", "grpc-timeout", "host"] {
                 sent.remove(key);
             }
+
             let request = Request::from_parts(sent.clone(), Extensions::new(), vec![text.clone()]);
             let (replies, seen) = (call(&channel, path, request).await.unwrap(), world.take_seen().remove(0));
             assert!(
@@ -60,8 +62,10 @@ async fn a_status_arrives_equal_or_says_what_is_missing() {
             if sent.code() == Code::Ok {
                 continue;
             }
+
             world.fail_with(sent.clone());
             let arrived = call(&channel, path, Request::new(vec![String::new()])).await.unwrap_err();
+
             let is_text =
                 sent.metadata().as_ref().values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
             for reserved in ["grpc-timeout", "grpc-encoding"] {
@@ -73,6 +77,7 @@ async fn a_status_arrives_equal_or_says_what_is_missing() {
                     Some(note) if !is_text => note.contains("metadata left out"),
                     note => note.is_some_and(|note| names_forbidden_key(note, sent.metadata())),
                 };
+
             assert!(
                 arrived.code() == sent.code() && (is_equal || is_cut(&sent, &arrived)),
                 "seed {seed}: {arrived:?}"
@@ -89,6 +94,7 @@ async fn an_error_arrives_typed_or_is_cut_and_keeps_its_doubt() {
             let sent = error.to_status();
             world.fail_with(sent.clone());
             let arrived = call(&channel, path, Request::new(vec![String::new()])).await.unwrap_err();
+
             assert_eq!(arrived.code(), sent.code(), "seed {seed}");
             if is_cut(&sent, &arrived) {
                 assert!(

@@ -1,4 +1,4 @@
-//! One handler behind every route, with a method for every call type.
+//! An echo handler that can be reached by every route and with every call type.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub(crate) enum Route {
     OwnNode,
     CallBack,
     Mounted,
-    /// Through a handler that passes the request, its metadata and its result on.
+    /// The call passes through a handler that forwards the request, its metadata and the result.
     Nested,
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn call_types() -> impl Iterator<Item = CallType> + Clone {
     TWO_WAY.into_iter().chain([CallType::Unicast, CallType::Multicast])
 }
 
-/// The methods of one codec.
+/// The echo service's methods, all using the same codec.
 pub(crate) struct Api<T: 'static> {
     pub(crate) unary: Method<T, T>,
     one_way: Method<T, ()>,
@@ -57,7 +57,7 @@ impl<T: Clone + Send + Sync> Api<T> {
 
 pub(crate) static TEXTS: Api<String> = Api::new::<gorums::Prost>();
 
-/// What the handler was given.
+/// A request as the handler received it.
 pub(crate) struct Seen<T> {
     pub(crate) message: T,
     pub(crate) metadata: MetadataMap,
@@ -68,6 +68,7 @@ pub(crate) struct World<T: 'static> {
     pub(crate) nodes: Configuration,
     pub(crate) network: Network,
     echo: Echo<T>,
+    /// Keeps the client alive while the server calls it back.
     _called_back: Option<Configuration>,
 }
 
@@ -79,6 +80,7 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
         let dial = |address| builder().nodes([address]).connect_lazy().unwrap();
         let serve =
             |address, echo| spawn_at(Server::builder().add_service(echo).plain_grpc(true), &network, address);
+
         let (server, mut client) = (serve("back:1", echo.clone()), None);
         let nodes = match route {
             Route::Remote => dial("back:1"),
@@ -99,6 +101,7 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
                 dial("front:1")
             }
         };
+
         Self { nodes, network, echo, _called_back: client }
     }
 
@@ -111,12 +114,12 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
         *self.echo.error.lock().unwrap() = Some(status);
     }
 
-    /// What the handler has seen since the last look.
+    /// Returns the requests that the handler has received since the last call to this method.
     pub(crate) fn take_seen(&self) -> Vec<Seen<T>> {
         std::mem::take(&mut self.echo.seen.lock().unwrap())
     }
 
-    /// Returns the reply, if the call type has one.
+    /// Makes a call of the given type, and returns the reply if that call type has one.
     pub(crate) async fn call(
         &self,
         kind: CallType,
@@ -153,6 +156,7 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
             }
             other => panic!("{other:?} is not drawn yet"),
         };
+
         // The clock is paused, so this returns once a one-way message has been handled.
         tokio::time::sleep(Duration::from_millis(50)).await;
         result
@@ -174,6 +178,7 @@ impl<T: Clone + Send + Sync + Unpin> Echo<T> {
             let call = NodeTarget::rpc(&next.nodes()[0], &self.api.unary, message).metadata(metadata);
             return call.await.map_err(NodeError::into_forwarded_status);
         }
+
         self.seen.lock().unwrap().push(Seen { message: message.clone(), metadata, connection });
         self.error.lock().unwrap().clone().map_or(Ok(message), Err)
     }

@@ -1,4 +1,5 @@
-//! Draws values of every shape and attribute of serde, nested in each other. The tests of `gorums-openraft` use them, too.
+//! Generates nested values that cover every serde shape and attribute. The `gorums-openraft` tests use them
+//! too.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::CString;
@@ -22,7 +23,7 @@ types! {
         Float(f64),
         Wide(u128, i128),
         Text(String),
-        // serde writes a `CString` as bytes.
+        // serde serializes a `CString` as bytes.
         Bytes(CString),
         Outcome(Result<(), u8>),
         Marker(PhantomData<u8>),
@@ -63,13 +64,14 @@ fn lowercase<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Er
     String::deserialize(deserializer).map(|text| text.to_lowercase())
 }
 
-/// A value, and what may arrive for it.
+/// A value to send, and the forms in which it may arrive.
 #[derive(Debug)]
 pub(crate) struct Sample {
     pub(crate) sent: Shape,
     /// The value without the parts that its type drops on purpose.
     pub(crate) intended: Shape,
-    /// The same with `None` for `Some(None)`, which is a documented loss of formats with names.
+    /// The `intended` value with `Some(None)` collapsed to `None`, which is a documented loss in
+    /// self-describing formats.
     with_one_null: Shape,
     via_json: Option<Shape>,
 }
@@ -79,12 +81,14 @@ impl Sample {
         let draw = |as_read, has_one_null| {
             Generator { rng: Rng::with_seed(seed), as_read, has_one_null }.shape(seed % 4)
         };
+
         let sent = draw(false, false);
         let via_json = serde_json::from_slice(&serde_json::to_vec(&sent).unwrap()).ok();
         Self { sent, intended: draw(true, false), with_one_null: draw(true, true), via_json }
     }
 
-    /// Whether JSON carries the value. If so, a format with names must not refuse it.
+    /// Returns whether the value survives a JSON round trip. If it does, a self-describing format must not
+    /// reject it.
     pub(crate) fn survives_json(&self) -> bool {
         self.via_json.as_ref() == Some(&self.intended)
     }
@@ -95,7 +99,7 @@ impl Sample {
     }
 }
 
-/// Fails with the shortest violations, which are the easiest to read.
+/// Panics if there are any violations, and prints the shortest ones because they are the easiest to read.
 #[track_caller]
 pub(crate) fn assert_none(mut violations: Vec<String>) {
     violations.sort_by_key(String::len);
@@ -105,8 +109,9 @@ pub(crate) fn assert_none(mut violations: Vec<String>) {
 
 struct Generator {
     rng: Rng,
-    /// Whether to apply the intended losses.
+    /// Whether to generate the value as it is decoded, without the parts that its type drops on purpose.
     as_read: bool,
+    /// Whether to generate `None` in place of `Some(None)`.
     has_one_null: bool,
 }
 
@@ -115,6 +120,7 @@ impl Generator {
         if depth == 0 {
             return if self.rng.u8(..6) == 0 { self.leaf_beyond_json() } else { self.leaf() };
         }
+
         let (value, id) = (Box::new(self.shape(depth - 1)), self.rng.u8(..3));
         match self.rng.u8(..10) {
             0 => Shape::List(vec![self.leaf(), *value, self.leaf()]),
@@ -161,7 +167,7 @@ impl Generator {
         }
     }
 
-    /// A value that JSON loses, at least inside some attributes.
+    /// Generates a value that JSON cannot preserve, at least under some attributes.
     fn leaf_beyond_json(&mut self) -> Shape {
         match self.rng.u8(..3) {
             0 => Shape::Float(f64::INFINITY),
@@ -171,7 +177,7 @@ impl Generator {
     }
 
     fn text(&mut self) -> String {
-        // The long ones exceed the 4 KiB that ciborium buffers by default.
+        // The long strings exceed ciborium's default 4 KiB buffer.
         let count = if self.rng.u8(..30) == 0 { 1500 } else { 1 };
         self.rng.choice(["", "Key", "Grüße\n\0"]).unwrap().repeat(count)
     }

@@ -1,4 +1,4 @@
-//! The statuses of handlers and of connect hooks.
+//! Round trips of the statuses returned by handlers and connect hooks.
 
 use std::sync::Arc;
 
@@ -15,10 +15,11 @@ use super::metadata::{self, has_all, names_forbidden_key, without_deadline};
 use super::routes::{ROUTES, Route, TEXTS, TWO_WAY, World};
 use super::shapes::assert_none;
 
-/// The documented limit of details.
+/// The documented size limit for status details.
 const MAX_DETAILS: usize = 64 << 10;
 
-/// `google.rpc.Status`, read as strictly as in Go: texts are UTF-8, and each detail is an `Any`.
+/// A `google.rpc.Status` that is parsed as strictly as in Go: strings must be UTF-8, and each detail must be
+/// an `Any`.
 #[derive(Clone, PartialEq, Message)]
 struct GoStatus {
     #[prost(int32, tag = "1")]
@@ -29,7 +30,7 @@ struct GoStatus {
     details: Vec<Any>,
 }
 
-/// Draws a status. Also returns its typed details, if they follow gRPC's convention.
+/// Generates a random status. Also returns its typed details, if they follow the gRPC convention.
 pub(super) fn draw(seed: u64) -> (Status, Option<Vec<Any>>) {
     let rng = &mut Rng::with_seed(seed);
     let (code, text) = (rng.i32(0..=16), rng.choice(["", "no", " grüße %41\r\n\0"]).unwrap());
@@ -46,10 +47,11 @@ pub(super) fn draw(seed: u64) -> (Status, Option<Vec<Any>>) {
         }
         _ => protobuf(rng, 2),
     };
+
     (Status::with_details_and_metadata(code.into(), text, details.into(), metadata::draw(rng)), typed)
 }
 
-/// Draws an encoded message of any schema.
+/// Generates an encoded protobuf message with a random schema.
 fn protobuf(rng: &mut Rng, depth: u8) -> Vec<u8> {
     let mut encoded = Vec::new();
     for tag in 1..=4 {
@@ -67,6 +69,7 @@ fn is_equal(sent: &Status, arrived: &Status) -> bool {
     let is_text = sent.metadata().as_ref().values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
     let mut metadata = without_deadline(arrived.metadata());
     metadata.remove("gorums-ambiguous");
+
     (sent.code(), sent.details()) == (arrived.code(), arrived.details())
         && match arrived.message().strip_prefix(sent.message()) {
             Some("") => metadata == without_deadline(sent.metadata()),
@@ -106,10 +109,12 @@ async fn of_a_handler() {
             if is_in_doubt {
                 sent.set_source(Arc::new(h2::Error::from(h2::Reason::INTERNAL_ERROR)));
             }
+
             world.fail_with(sent.clone());
             let result = world.call(kind, String::new(), &none).await;
+
             let is_right = match &result {
-                // The code OK ends a stream, but it cannot stand in for a reply.
+                // A status with code OK can end a stream, but cannot replace a reply.
                 Ok(_) => {
                     sent.code() == Code::Ok && kind == CallType::StreamingQuorumCall && route != Route::Nested
                 }
@@ -126,6 +131,7 @@ async fn of_a_handler() {
             }
         }
     }
+
     assert_none(violations);
 }
 
@@ -137,6 +143,7 @@ async fn of_a_connect_hook() {
         let (mut cluster, (sent, _)) = (Cluster::in_memory(1, server).await, draw(seed));
         let nodes = cluster.configuration();
         let error = NodeTarget::rpc(&nodes.nodes()[0], &TEXTS.unary, String::new()).await.unwrap_err();
+
         let arrived = error.stream_status().filter(|arrived| arrived.code() == sent.code());
         let is_right = arrived.is_some_and(|arrived| match arrived.message().strip_prefix(sent.message()) {
             Some("") => arrived.details() == sent.details() && has_all(arrived.metadata(), sent.metadata()),
@@ -147,5 +154,6 @@ async fn of_a_connect_hook() {
             violations.push(format!("seed {seed}: {sent:?} gave {error:?}"));
         }
     }
+
     assert_none(violations);
 }
