@@ -45,7 +45,7 @@ async fn serve<S: Service + 'static>(service: fn(()) -> S) -> (Cluster, Configur
 
 /// Calls a node of one version from a client of another, and returns the arguments that the node received.
 /// Asserts that both codecs give the same result.
-macro_rules! seen {
+macro_rules! received {
     ($caller:ident($($value:expr),+) by $node:ident) => {{
         let (_cluster, nodes) = serve($node::KvServer::new).await;
         let put = $caller::KvClient::put(&nodes, $($value),+).all().await;
@@ -56,30 +56,34 @@ macro_rules! seen {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_node_gets_none_for_missing_arguments() {
-    assert_eq!(seen!(two(1, (2, 3)) by three).unwrap(), "(1, (2, 3), None)");
-    assert_eq!(seen!(two(1, (2, 3)) by four).unwrap(), "(1, (2, 3), None, None)");
-    assert_eq!(seen!(three(1, (2, 3), Some("a".into())) by four).unwrap(), r#"(1, (2, 3), Some("a"), None)"#);
+async fn new_node_gets_none_for_missing_arguments() {
+    assert_eq!(received!(two(1, (2, 3)) by three).unwrap(), "(1, (2, 3), None)");
+    assert_eq!(received!(two(1, (2, 3)) by four).unwrap(), "(1, (2, 3), None, None)");
+    let arguments = received!(three(1, (2, 3), Some("a".into())) by four).unwrap();
+    assert_eq!(arguments, r#"(1, (2, 3), Some("a"), None)"#);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_node_ignores_further_arguments() {
-    assert_eq!(seen!(three(1, (2, 3), None) by two).unwrap(), "(1, (2, 3))");
+async fn old_node_ignores_extra_arguments() {
+    assert_eq!(received!(three(1, (2, 3), None) by two).unwrap(), "(1, (2, 3))");
 
     let long = || Some("ü".repeat(10_000));
-    assert_eq!(seen!(four(1, (2, 3), long(), Some(vec![u128::MAX])) by two).unwrap(), "(1, (2, 3))");
-    let seen = seen!(four(1, (2, 3), long(), None) by three).unwrap();
-    assert_eq!(seen, format!("(1, (2, 3), {:?})", long()));
+    assert_eq!(received!(four(1, (2, 3), long(), Some(vec![u128::MAX])) by two).unwrap(), "(1, (2, 3))");
+    let arguments = received!(four(1, (2, 3), long(), None) by three).unwrap();
+    assert_eq!(arguments, format!("(1, (2, 3), {:?})", long()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn required_arguments_and_other_tuples_keep_their_length() {
-    let error = seen!(two(1, (2, 3)) by required).unwrap_err();
-    assert!(error.contains("2 arguments") && error.contains("`Option`"), "{error}");
-    seen!(two(1, (2, 3)) by longer_tuple).unwrap_err();
-    seen!(longer_tuple(1, (2, 3, None)) by two).unwrap_err();
-    seen!(three(1, (2, 3), None) by lone_tuple).unwrap_err();
-    assert_eq!(seen!(lone_tuple((1, (2, 3))) by two).unwrap(), "(1, (2, 3))");
+async fn rejects_missing_required_arguments_and_tuple_length_mismatches() {
+    let error = received!(two(1, (2, 3)) by required).unwrap_err();
+    assert!(error.contains("2 arguments"), "{error}");
+    assert!(error.contains("`Option`"), "{error}");
+
+    // Only the argument list may change its length. Ordinary tuples must match exactly.
+    received!(two(1, (2, 3)) by longer_tuple).unwrap_err();
+    received!(longer_tuple(1, (2, 3, None)) by two).unwrap_err();
+    received!(three(1, (2, 3), None) by lone_tuple).unwrap_err();
+    assert_eq!(received!(lone_tuple((1, (2, 3))) by two).unwrap(), "(1, (2, 3))");
 
     let bytes = Cbor::encode(&(1, 2, 3)).unwrap();
     assert!(<Cbor as Codec<(u8, u8)>>::decode(&bytes).is_err());

@@ -100,7 +100,7 @@ async fn nodes() -> (Cluster, Configuration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_is_encoded_once_and_never_for_the_local_node() {
+async fn request_is_encoded_once_and_never_for_local_node() {
     let (_cluster, nodes) = nodes().await;
 
     assert_eq!(nodes.increment(Digit(1)).all().await.unwrap(), Digit(2));
@@ -125,7 +125,7 @@ async fn one_way_calls_streams_and_uploads_use_the_codec() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_method_can_have_another_codec_than_its_service() {
+async fn method_can_override_service_codec() {
     let (_cluster, nodes) = nodes().await;
     let sparse = Sparse::default();
 
@@ -139,16 +139,17 @@ async fn a_method_can_have_another_codec_than_its_service() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn errors_of_a_codec_fail_only_their_call() {
+async fn codec_error_fails_only_its_own_call() {
     static OTHER_CODEC: Method<String, ()> = Method::with_codec::<Prost>("Digits.Increment", CallType::Rpc);
 
     let (_cluster, nodes) = nodes().await;
     let node = &nodes.nodes()[0];
 
     let error = node.increment(Digit(10)).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::Encode) && !error.is_ambiguous());
-    let told = "Digits.Increment: `codecs::calls::Digit` as `codecs::calls::Ascii`: too large";
-    assert!(format!("{error:#}").ends_with(told), "{error:#}");
+    assert!(matches!(error.kind(), NodeErrorKind::Encode));
+    assert!(!error.is_ambiguous());
+    let expected = "Digits.Increment: `codecs::calls::Digit` as `codecs::calls::Ascii`: too large";
+    assert!(format!("{error:#}").ends_with(expected), "{error:#}");
 
     // The request can be encoded, but the reply cannot.
     assert_eq!(node.increment(Digit(9)).await.unwrap_err().status().unwrap().code(), Code::Internal);
@@ -156,12 +157,11 @@ async fn errors_of_a_codec_fail_only_their_call() {
     let error = NodeTarget::rpc(node, &OTHER_CODEC, "x".repeat(100_000)).await.unwrap_err();
     let status = error.status().unwrap();
     assert_eq!(status.code(), Code::InvalidArgument);
-    assert!(status.message().contains("not a digit") && status.message().len() < 2000);
+    assert!(status.message().contains("not a digit"));
+    assert!(status.message().len() < 2000);
 
-    assert!(
-        !nodes.node(3).unwrap().increment(Digit(10)).await.unwrap_err().is_ambiguous(),
-        "too long to send"
-    );
+    let error = nodes.node(3).unwrap().increment(Digit(10)).await.unwrap_err();
+    assert!(!error.is_ambiguous(), "the request is too long to send");
 
     assert_eq!(nodes.increment(Digit(0)).all().await.unwrap(), Digit(1));
 }

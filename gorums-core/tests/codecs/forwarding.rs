@@ -47,27 +47,30 @@ fn with_detail(status: &Status, name: &str, len: usize) -> Status {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hint_is_ambiguous_only_if_its_call_was() {
+async fn forwarded_hint_is_ambiguous_only_if_its_call_was() {
     let hint = Status::with_details(Code::FailedPrecondition, "not the leader", "node 3".into());
     for route in ROUTES {
         assert!(!error_of(hint.clone(), route).await.is_ambiguous());
 
         let error = error_of(after_partial_write(hint.clone()).await, route).await;
-        assert!(error.is_ambiguous() && error.status().unwrap().details() == b"node 3", "{route:?}");
+        assert!(error.is_ambiguous(), "{route:?}");
+        assert_eq!(error.status().unwrap().details(), b"node 3", "{route:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_doubt_outlives_details_that_are_too_long() {
-    let (plain, lengthen) = (Status::aborted(""), |status: &Status| with_detail(status, "Hint", 65 << 10));
+async fn ambiguity_is_preserved_when_oversized_details_are_dropped() {
+    let plain = Status::aborted("");
+    let lengthen = |status: &Status| with_detail(status, "Hint", 65 << 10);
     for status in [after_partial_write(lengthen(&plain)).await, lengthen(&after_partial_write(plain).await)] {
         let error = error_of(status, Route::Remote).await;
-        assert!(error.is_ambiguous() && error.status().unwrap().details().len() < 1 << 10);
+        assert!(error.is_ambiguous());
+        assert!(error.status().unwrap().details().len() < 1 << 10);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_details_of_gorums_are_left_out() {
+async fn internal_details_are_not_forwarded() {
     let world = World::start(&TEXTS, Route::Remote, &MetadataMap::new()).await;
     let unsent = NodeTarget::rpc(world.node(), &TEXTS.unary, "x".repeat(5 << 20)).await.unwrap_err();
     assert!(!unsent.status().unwrap().details().is_empty());

@@ -17,14 +17,12 @@ fn assert_escaped(error: &NodeError) {
     assert!(format!("{error:#}").contains(ESCAPED), "{error:#}");
 
     let chain = successors(Some(error as &dyn Error), |&error| error.source()).map(ToString::to_string);
-    assert!(
-        !chain.chain([error.kind().to_string()]).any(|text| text.contains(char::is_control)),
-        "{error:#}"
-    );
+    let mut texts = chain.chain([error.kind().to_string()]);
+    assert!(!texts.any(|text| text.contains(char::is_control)), "{error:#}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_the_status_of_a_handler() {
+async fn handler_status_is_escaped() {
     let world = World::start(&TEXTS, Route::Remote, &MetadataMap::new()).await;
     world.fail_with(Status::not_found(TEXT));
 
@@ -35,7 +33,7 @@ async fn in_the_status_of_a_handler() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_the_refusal_of_a_stream() {
+async fn stream_rejection_is_escaped() {
     // With only one subscriber, `tracing` would let tests on other threads disable these events permanently.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let (log, _guard) = Log::capture(tracing::Level::DEBUG);
@@ -46,13 +44,14 @@ async fn in_the_refusal_of_a_stream() {
     let error = NodeTarget::rpc(&nodes.nodes()[0], &TEXTS.unary, String::new()).await.unwrap_err();
 
     let lines = log.take_lines("forged");
-    assert!(!lines.is_empty() && lines.iter().all(|line| line.contains(ESCAPED)), "{lines:#?}");
+    assert!(!lines.is_empty(), "{lines:#?}");
+    assert!(lines.iter().all(|line| line.contains(ESCAPED)), "{lines:#?}");
     assert_escaped(&error);
     assert_eq!(error.stream_status().unwrap().message(), TEXT);
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_a_reply_that_cannot_be_decoded() {
+async fn reply_decode_error_is_escaped() {
     static API: Api<String> = Api::new::<Cbor>();
     static AS_ENUM: Method<String, Result<u8, u8>> = Method::with_codec::<Cbor>("Echo.Unary", CallType::Rpc);
 
@@ -61,7 +60,7 @@ async fn in_a_reply_that_cannot_be_decoded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_the_error_of_a_function() {
+async fn error_from_each_is_escaped() {
     let clients = Clients::new([(1, ())]).unwrap();
     let error = clients.each(|()| async { Err::<(), _>(TEXT) }).all().await.unwrap_err();
     assert!(error.to_string().ends_with(ESCAPED), "{error}");

@@ -48,8 +48,9 @@ fn assert_needs_cbor<T: Serialize + DeserializeOwned + PartialEq + Debug>(value:
 }
 
 #[test]
-fn postcard_refuses_a_skipped_field_wherever_it_is() {
-    let (sparse, reason) = (Sparse::default, "the field `lease` is skipped");
+fn postcard_rejects_skipped_fields_at_any_depth() {
+    let sparse = Sparse::default;
+    let reason = "the field `lease` is skipped";
 
     assert_needs_cbor(&sparse(), reason);
     assert_needs_cbor(&vec![Some((1, sparse()))], reason);
@@ -62,7 +63,7 @@ fn postcard_refuses_a_skipped_field_wherever_it_is() {
 }
 
 #[test]
-fn cbor_reads_other_versions_rightly_or_fails() {
+fn cbor_decodes_other_versions_correctly_or_fails() {
     messages! {
         struct Old { term: u64, index: u64, dropped: Vec<String> }
         struct New { index: i64, term: u8, #[serde(default)] added: bool }
@@ -84,7 +85,7 @@ fn cbor_reads_other_versions_rightly_or_fails() {
 }
 
 #[test]
-fn cbor_supports_the_attributes_of_serde() {
+fn cbor_supports_serde_attributes() {
     messages! {
         #[serde(tag = "kind")]
         enum Internal { Peer { address: SocketAddr }, Nobody }
@@ -106,7 +107,7 @@ fn cbor_supports_the_attributes_of_serde() {
 }
 
 #[test]
-fn cbor_refuses_a_some_that_would_arrive_as_none() {
+fn cbor_rejects_some_that_would_decode_as_none() {
     for encoded in
         [Cbor::encode(&Some(None::<u8>)), Cbor::encode(&[Some(())]), Cbor::encode(&Some(Chain(None)))]
     {
@@ -117,7 +118,7 @@ fn cbor_refuses_a_some_that_would_arrive_as_none() {
 }
 
 #[test]
-fn cbor_serves_a_visitor_that_takes_null_only_as_none() {
+fn cbor_supports_visitor_that_accepts_null_only_as_none() {
     #[derive(Debug, PartialEq, Serialize)]
     struct Absent;
 
@@ -167,7 +168,7 @@ proptest! {
 }
 
 #[test]
-fn postcard_fails_on_attributes_that_need_names() {
+fn postcard_fails_on_attributes_that_need_field_names() {
     messages! {
         struct Flat { #[serde(flatten)] rest: BTreeMap<String, u8> }
         #[serde(untagged)]
@@ -182,7 +183,7 @@ fn postcard_fails_on_attributes_that_need_names() {
 }
 
 #[test]
-fn a_node_id_travels_as_its_number() {
+fn node_id_is_encoded_as_a_number() {
     let id = |number| NodeId::new(number).unwrap();
     let ids = BTreeMap::from([(id(1), Some(NodeId::MAX)), (id(300), None)]);
     let numbers = BTreeMap::from([(1, Some(u32::MAX)), (300_u32, None)]);

@@ -83,7 +83,8 @@ async fn violations(status: Status, is_ambiguous: bool) -> Vec<String> {
         let world = World::start(&TEXTS, route, &MetadataMap::new()).await;
         world.fail_with(status.clone());
         let call = NodeTarget::rpc(world.node(), &TEXTS.unary, String::new()).retry(Retry::up_to(3));
-        let (error, runs) = (call.await.unwrap_err(), world.take_seen().len());
+        let error = call.await.unwrap_err();
+        let runs = world.take_seen().len();
 
         assert_eq!(error.status().unwrap().code(), status.code());
         if error.is_ambiguous() != is_ambiguous || (runs == 1) != is_ambiguous {
@@ -94,7 +95,7 @@ async fn violations(status: Status, is_ambiguous: bool) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tonic_call_that_may_have_run_is_ambiguous_and_not_repeated() {
+async fn tonic_call_that_may_have_run_is_ambiguous_and_not_retried() {
     let mut found = Vec::new();
     for backend in [
         Backend::IgnoresPings,
@@ -118,10 +119,11 @@ async fn a_tonic_call_that_may_have_run_is_ambiguous_and_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_stays_certain_and_is_retried() {
-    let mut own = Status::unavailable("the disk is full");
-    own.set_source(Arc::new(io::Error::from(ErrorKind::StorageFull)));
-    let mut found = violations(own, false).await;
+async fn rejected_tonic_call_is_unambiguous_and_retried() {
+    let mut disk_full = Status::unavailable("the disk is full");
+    disk_full.set_source(Arc::new(io::Error::from(ErrorKind::StorageFull)));
+
+    let mut found = violations(disk_full, false).await;
     for backend in [
         Backend::IsDown,
         Backend::Refuses,
@@ -135,7 +137,7 @@ async fn a_refusal_stays_certain_and_is_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_compressed_message_gets_the_code_that_grpc_specifies() {
+async fn compressed_message_is_rejected_with_standard_grpc_code() {
     let network = Network::new();
     tokio::spawn(Server::builder().serve_with_incoming(network.listen("node:1")));
 
@@ -164,7 +166,7 @@ async fn a_compressed_message_gets_the_code_that_grpc_specifies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_retries_a_tonic_call_that_broke_but_no_answer() {
+async fn each_retries_tonic_transport_failures_but_not_error_replies() {
     let mut answered = Status::internal("the backend failed");
     answered.set_source(Arc::new(Status::internal("a bug")));
     let mut cases = vec![
@@ -193,12 +195,13 @@ async fn each_retries_a_tonic_call_that_broke_but_no_answer() {
 
         let error = call.retry(Retry::up_to(3)).all().await.unwrap_err();
 
-        assert_eq!((attempts, error.is_transient()), (expected, expected > 1), "{status:?}");
+        assert_eq!(attempts, expected, "{status:?}");
+        assert_eq!(error.is_transient(), expected > 1, "{status:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_come_and_go_and_the_others_keep_their_counts() {
+async fn adding_and_removing_clients_preserves_other_miss_counts() {
     let call = async |works| if works { Ok(()) } else { Err(Status::unavailable("down")) };
     let old = Clients::new([(1, false), (2, false), (3, true)]).unwrap();
     old.each(call).first().await.unwrap();
@@ -215,9 +218,10 @@ async fn clients_come_and_go_and_the_others_keep_their_counts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hosted_service_finds_the_address_where_tonic_puts_it() {
-    let tell = |request: tonic::Request<()>| Err(Status::aborted(format!("{:?}", request.remote_addr())));
-    let service = InterceptedService::new(tonic_health::server::health_reporter().1, tell);
+async fn hosted_service_gets_client_address_from_remote_addr() {
+    let report_address =
+        |request: tonic::Request<()>| Err(Status::aborted(format!("{:?}", request.remote_addr())));
+    let service = InterceptedService::new(tonic_health::server::health_reporter().1, report_address);
 
     let network = Network::new();
     let incoming =

@@ -16,7 +16,7 @@ impl Texts for () {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_travel_compressed() {
+async fn messages_are_compressed_on_the_wire() {
     let server = |_| Server::builder().max_message_size(10_000).add_service(TextsServer::new(()));
     let mut cluster = Cluster::in_memory(2, server).await;
     let text = "a".repeat(100_000);
@@ -24,15 +24,17 @@ async fn messages_travel_compressed() {
 }
 
 #[test]
-fn both_ends_keep_the_limit_whatever_a_frame_declares() {
+fn size_limit_is_enforced_at_both_ends_regardless_of_declared_size() {
     type Small = Zstd<Postcard, 100>;
 
     let decode = |bytes: &[u8]| <Small as Codec<String>>::decode(bytes).map_err(|error| error.to_string());
     let undeclared = |text: &String| ::zstd::encode_all(&Postcard::encode(text).unwrap()[..], 0).unwrap();
-    let (fits, long) = ("a".repeat(99), "a".repeat(100));
+    let fits = "a".repeat(99);
+    let long = "a".repeat(100);
     let frame = Small::encode(&fits).unwrap();
 
-    assert!(Small::encode(&long).is_err() && Small::encoded_len(&long).is_err());
+    assert!(Small::encode(&long).is_err());
+    assert!(Small::encoded_len(&long).is_err());
 
     assert!(decode(&Zstd::<Postcard>::encode(&long).unwrap()).unwrap_err().contains("the limit is 100"));
     for bytes in [undeclared(&long), frame.repeat(2), frame[..frame.len() - 1].to_vec()] {
@@ -45,7 +47,7 @@ fn both_ends_keep_the_limit_whatever_a_frame_declares() {
 }
 
 #[test]
-fn a_message_may_have_no_bytes() {
+fn empty_message_round_trips() {
     let read: u64 = Zstd::<Prost>::decode(&Zstd::<Prost>::encode(&0_u64).unwrap()).unwrap();
     assert_eq!(read, 0);
 }

@@ -14,23 +14,24 @@ use tokio::time::sleep;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::service::{CallsClient, CallsNodeClient, CallsServer, Journal, assert_refused, assert_served};
+use crate::service::{CallsClient, CallsNodeClient, CallsServer, Journal, assert_rejected, assert_served};
 use crate::world::{World, committee, id, ids, key, settle};
-use crate::{SECOND, assert_says};
+use crate::{SECOND, assert_contains};
 
 #[tokio::test(start_paused = true)]
-async fn a_ban_holds_in_both_directions_until_it_ends() {
-    for world in World::own_and_mounted() {
+async fn ban_applies_in_both_directions_until_it_ends() {
+    for world in World::standalone_and_mounted() {
         let [first, second, third] = [1, 2, 3].map(|id| world.start(id, &committee(&[1, 2, 3])));
         let unclaimed = world.dialler().tls(ClientTls::pinned(&key(2), &PinnedKeys::default()));
         let unclaimed = unclaimed.committee(&committee(&[1])).connect().await.unwrap();
 
         first.system.server().ban(id(2), 60 * SECOND);
         settle().await;
-        assert_refused(&second.to(1), &first.journal, "node 2 is banned for another").await;
-        assert_refused(&unclaimed, &first.journal, "node 2 is banned for another").await;
-        assert_refused(&first.to(2), &second.journal, "node 2 is banned for another").await;
-        assert_eq!((ids(&first.system.peers()), ids(&second.system.peers())), (vec![1, 3], vec![2, 3]));
+        assert_rejected(&second.to(1), &first.journal, "node 2 is banned for another").await;
+        assert_rejected(&unclaimed, &first.journal, "node 2 is banned for another").await;
+        assert_rejected(&first.to(2), &second.journal, "node 2 is banned for another").await;
+        assert_eq!(ids(&first.system.peers()), [1, 3]);
+        assert_eq!(ids(&second.system.peers()), [2, 3]);
         assert_served(&third.to(1), &first.journal).await;
 
         sleep(65 * SECOND).await;
@@ -45,8 +46,8 @@ async fn a_ban_holds_in_both_directions_until_it_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disconnect_drops_waiting_requests_and_cancels_handlers() {
-    for world in World::own_and_mounted() {
+async fn disconnect_drops_waiting_requests_and_cancels_handlers() {
+    for world in World::standalone_and_mounted() {
         let [first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
         settle().await;
 
@@ -64,18 +65,20 @@ async fn a_disconnect_drops_waiting_requests_and_cancels_handlers() {
 
         let errors = futures_util::future::join_all(blocked).await;
         let errors: Vec<_> = errors.into_iter().map(|result| result.unwrap().unwrap_err()).collect();
-        assert!(errors.iter().all(gorums::NodeError::is_ambiguous), "their handlers have run");
-        assert_says(&errors[0], "node 2 was disconnected on purpose");
-        assert_eq!((first.journal.take(), first.system.server().stats().handlers), (vec![], 0));
+        assert!(errors.iter().all(gorums::NodeError::is_ambiguous), "the handlers had already started");
+        assert_contains(&errors[0], "node 2 was disconnected on purpose");
+        assert_eq!(first.journal.take(), [0_u32; 0]);
+        assert_eq!(first.system.server().stats().handlers, 0);
         assert_served(&second.to(1), &first.journal).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_are_banned_by_their_network_also_from_grpc_services() {
-    let (world, journal) = (World::default(), Journal::default());
-    let listeners = [("bad:1", "[2001:db8::7]:1"), ("good:1", "[2001:db8:1::7]:1")].map(|(door, from)| {
-        world.network.listen(door).map(move |io| Ok(Incoming::new(io?.into_io(), from.parse().ok())))
+async fn client_ban_covers_its_subnet_and_grpc_services() {
+    let world = World::default();
+    let journal = Journal::default();
+    let listeners = [("bad:1", "[2001:db8::7]:1"), ("good:1", "[2001:db8:1::7]:1")].map(|(address, from)| {
+        world.network.listen(address).map(move |io| Ok(Incoming::new(io?.into_io(), from.parse().ok())))
     });
     let server = Server::builder().add_service(CallsServer::new(journal.clone())).health(&Health::new());
     let bound = server.with_incoming(stream::select_all(listeners));
@@ -93,24 +96,27 @@ async fn clients_are_banned_by_their_network_also_from_grpc_services() {
     watch.message().await.unwrap();
 
     server.ban(PeerId::Client("2001:db8::8".parse::<IpAddr>().unwrap()), 60 * SECOND);
-    assert_says(watch.message().await.unwrap_err(), "is banned");
+    assert_contains(watch.message().await.unwrap_err(), "is banned");
     assert_eq!(health.check(HealthCheckRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
 
-    let [bad, good] = ["bad:1", "good:1"].map(|door| world.dialler().nodes([door]).connect_lazy().unwrap());
-    assert_refused(&bad, &journal, "the client at 2001:db8:: is banned").await;
+    let [bad, good] =
+        ["bad:1", "good:1"].map(|address| world.dialler().nodes([address]).connect_lazy().unwrap());
+    assert_rejected(&bad, &journal, "the client at 2001:db8:: is banned").await;
     assert_served(&good, &journal).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ban_by_a_handler_stops_the_requests_that_have_arrived_with_its_own() {
-    let (world, all, handle) =
-        (World::default(), committee(&[1, 2]), Arc::new(OnceLock::<ServerHandle>::new()));
+async fn ban_from_handler_stops_requests_in_same_batch() {
+    let world = World::default();
+    let all = committee(&[1, 2]);
+    let handle = Arc::new(OnceLock::<ServerHandle>::new());
     let server = handle.clone();
     let strict = Server::builder().interceptor(move |call: ServerCall, next: Next| {
         server.get().unwrap().ban(call.context().sender().unwrap(), 60 * SECOND);
         next.run(call)
     });
-    let (first, second) = (world.start_with(key(1), &all, strict), world.start(2, &all));
+    let first = world.start_with(key(1), &all, strict);
+    let second = world.start(2, &all);
     handle.set(first.system.server().clone()).unwrap();
 
     let _calls: Vec<_> = (0..20).map(|number| second.to(1).who(number).send()).collect();

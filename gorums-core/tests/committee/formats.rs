@@ -3,12 +3,12 @@
 use gorums::{Committee, PinnedKeys, PrivateKey, PublicKey, Server, ServerTls};
 use rcgen::{CertificateParams, KeyPair, PublicKeyData};
 
-use crate::assert_says;
+use crate::assert_contains;
 use crate::service::CallsNodeClient;
 use crate::world::{World, address, key, public};
 
 #[tokio::test(start_paused = true)]
-async fn keys_load_from_pem_and_der_and_make_connections() {
+async fn keys_loaded_from_pem_or_der_can_connect() {
     let file = tempfile::NamedTempFile::new().unwrap();
     for algorithm in [&rcgen::PKCS_ED25519, &rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384] {
         let pair = KeyPair::generate_for(algorithm).unwrap();
@@ -33,14 +33,15 @@ async fn keys_load_from_pem_and_der_and_make_connections() {
         let committee =
             Committee::new([(1, address(1), own.public_key()), (2, address(2), public(2))]).unwrap();
         let world = World::default();
-        let (first, second) =
-            (world.start_with(own, &committee, Server::builder()), world.start(2, &committee));
-        assert_eq!((first.node(2).who(0).await.unwrap(), second.node(1).who(0).await.unwrap()), (1, 2));
+        let first = world.start_with(own, &committee, Server::builder());
+        let second = world.start(2, &committee);
+        assert_eq!(first.node(2).who(0).await.unwrap(), 1);
+        assert_eq!(second.node(1).who(0).await.unwrap(), 2);
     }
 }
 
 #[test]
-fn raw_ed25519_keys_are_those_of_other_libraries() {
+fn raw_ed25519_keys_are_compatible_with_other_libraries() {
     let pair = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     // In PKCS #8, the secret key follows a 16-byte header.
     let own = PrivateKey::ed25519(pair.serialize_der()[16..48].try_into().unwrap());
@@ -51,22 +52,25 @@ fn raw_ed25519_keys_are_those_of_other_libraries() {
 }
 
 #[test]
-fn bad_keys_are_explained() {
+fn invalid_keys_are_rejected_with_helpful_errors() {
     let pair = KeyPair::generate().unwrap();
-    let (secret, open) = (pair.serialize_der(), pair.subject_public_key_info());
-    assert!((0..secret.len()).all(|len| PrivateKey::from_bytes(&secret[..len]).is_err()));
-    assert!((0..open.len()).all(|len| PublicKey::from_bytes(&open[..len]).is_err()));
-    assert!(PublicKey::from_bytes([open, vec![0]].concat()).is_err(), "a key has only one encoding");
-    assert_says(PrivateKey::from_bytes([7; 32]).unwrap_err(), "`PrivateKey::ed25519`");
-    assert_says(PublicKey::from_bytes([0xff; 200]).unwrap_err(), "`PublicKey::ed25519`");
-    assert_says(PrivateKey::from_bytes(pair.public_key_pem()).unwrap_err(), "no private key");
-    assert_says(PublicKey::from_file("missing.pub").unwrap_err(), "cannot read missing.pub");
+    let private_der = pair.serialize_der();
+    let public_der = pair.subject_public_key_info();
+
+    assert!((0..private_der.len()).all(|len| PrivateKey::from_bytes(&private_der[..len]).is_err()));
+    assert!((0..public_der.len()).all(|len| PublicKey::from_bytes(&public_der[..len]).is_err()));
+    assert!(PublicKey::from_bytes([public_der, vec![0]].concat()).is_err(), "a key has only one encoding");
+
+    assert_contains(PrivateKey::from_bytes([7; 32]).unwrap_err(), "`PrivateKey::ed25519`");
+    assert_contains(PublicKey::from_bytes([0xff; 200]).unwrap_err(), "`PublicKey::ed25519`");
+    assert_contains(PrivateKey::from_bytes(pair.public_key_pem()).unwrap_err(), "no private key");
+    assert_contains(PublicKey::from_file("missing.pub").unwrap_err(), "cannot read missing.pub");
 
     let keys = PinnedKeys::new([(1, public(1))]).unwrap();
     for (node, seed, reason) in [(0, 3, "ids start at 1"), (2, 3, "given twice"), (3, 2, "the same key")] {
-        assert_says(keys.replace([(2, public(2)), (node, public(seed))]).unwrap_err(), reason);
+        assert_contains(keys.replace([(2, public(2)), (node, public(seed))]).unwrap_err(), reason);
         assert_eq!(keys.key(1), Some(public(1)));
     }
 
-    assert_says(ServerTls::pinned(&key(1), &keys).reload().unwrap_err(), "pinned keys");
+    assert_contains(ServerTls::pinned(&key(1), &keys).reload().unwrap_err(), "pinned keys");
 }

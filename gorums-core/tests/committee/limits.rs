@@ -6,9 +6,9 @@ use futures_util::stream;
 use gorums::{ClientTls, Code, Node, NodeError, PeerLimits, PinnedKeys, Server, ServerBuilder};
 use tokio::time::{Instant, sleep};
 
-use crate::service::{CallsNodeClient, assert_refused, assert_served};
+use crate::service::{CallsNodeClient, assert_rejected, assert_served};
 use crate::world::{Member, World, committee, id, key, settle};
-use crate::{MIB, MS, SECOND, assert_says};
+use crate::{MIB, MS, SECOND, assert_contains};
 
 /// Starts three members and lets them connect. The first one uses `server`.
 pub async fn start(world: &World, server: ServerBuilder) -> [Member; 3] {
@@ -24,13 +24,14 @@ pub fn routes(from: &Member) -> [Node; 3] {
 }
 
 fn assert_exhausted(error: &NodeError, reason: &str) {
-    assert_says(error, reason);
-    assert!(error.status().unwrap().code() == Code::ResourceExhausted && !error.is_ambiguous(), "{error:#}");
+    assert_contains(error, reason);
+    assert_eq!(error.status().unwrap().code(), Code::ResourceExhausted, "{error:#}");
+    assert!(!error.is_ambiguous(), "{error:#}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_beyond_the_rate_are_refused_on_all_routes_together() {
-    for world in World::own_and_mounted() {
+async fn request_rate_limit_is_shared_by_all_routes() {
+    for world in World::standalone_and_mounted() {
         let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(50));
         let [first, flooder, third] = start(&world, server).await;
 
@@ -53,16 +54,17 @@ async fn requests_beyond_the_rate_are_refused_on_all_routes_together() {
 
         first.system.server().disconnect(id(2));
         sleep(200 * MS).await;
-        assert_eq!(flood().await, 10, "a new connection does not fill the bucket");
+        assert_eq!(flood().await, 10, "reconnecting must not refill the token bucket");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_ignores_refusals_is_read_slowly() {
+async fn peer_that_ignores_rejections_is_throttled() {
     let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(1));
     let [_first, flooder, _third] = start(&World::default(), server).await;
 
-    let (start, node) = (Instant::now(), flooder.node(1));
+    let start = Instant::now();
+    let node = flooder.node(1);
     for _ in 0..60 {
         join_all((0..100).map(|_| node.who(0).into_future())).await;
     }
@@ -71,17 +73,15 @@ async fn a_peer_that_ignores_refusals_is_read_slowly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bytes_are_paced_and_the_connection_survives() {
-    for world in World::own_and_mounted() {
+async fn byte_limit_throttles_without_closing_connection() {
+    for world in World::standalone_and_mounted() {
         let server = Server::builder().peer_limits(PeerLimits::new().bytes_per_second(100_000));
         let [_first, sender, _third] = start(&world, server).await;
         let chunks = || stream::iter(vec![Bytes::from(vec![0; 10_000]); 100]);
 
         let start = Instant::now();
-        for result in
-            join_all(routes(&sender).map(|node| node.put_one(chunks()).timeout(60 * SECOND).into_future()))
-                .await
-        {
+        let uploads = routes(&sender).map(|node| node.put_one(chunks()).timeout(60 * SECOND).into_future());
+        for result in join_all(uploads).await {
             result.unwrap();
         }
 
@@ -90,7 +90,7 @@ async fn bytes_are_paced_and_the_connection_survives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_beyond_the_limit_are_refused() {
+async fn rejects_connections_over_the_limit() {
     let world = World::default();
     let [first, second, _third] =
         start(&world, Server::builder().peer_limits(PeerLimits::new().connections(2))).await;
@@ -100,7 +100,7 @@ async fn connections_beyond_the_limit_are_refused() {
     });
 
     assert_served(&allowed, &first.journal).await;
-    assert_refused(&surplus, &first.journal, "node 2 has reached its limit of 2 connections").await;
+    assert_rejected(&surplus, &first.journal, "node 2 has reached its limit of 2 connections").await;
     assert_served(&second.to(1), &first.journal).await;
 
     allowed.close().await;
@@ -109,12 +109,12 @@ async fn connections_beyond_the_limit_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_and_running_requests_of_one_peer_get_half_of_the_memory() {
+async fn queued_and_running_requests_of_one_peer_are_limited_to_half_the_memory() {
     for is_concurrent in [false, true] {
-        for world in World::own_and_mounted() {
+        for world in World::standalone_and_mounted() {
             let [first, flooder, third] = start(&world, Server::builder().max_peer_memory(4 * MIB)).await;
-            let (memory, data) =
-                (|| first.system.server().stats().peer_memory, Bytes::from(vec![0; MIB / 16]));
+            let memory = || first.system.server().stats().peer_memory;
+            let data = Bytes::from(vec![0; MIB / 16]);
             let send =
                 |node: &Node| if is_concurrent { node.hoard(data.clone()) } else { node.block(data.clone()) };
 
@@ -129,9 +129,9 @@ async fn waiting_and_running_requests_of_one_peer_get_half_of_the_memory() {
             assert!((3 * MIB / 2..=2 * MIB + MIB / 8).contains(&memory()), "{}", memory());
             assert_served(&third.to(1), &first.journal).await;
 
-            let refused = join_all(calls.into_iter().filter(tokio::task::JoinHandle::is_finished)).await;
-            assert!(refused.len() >= 90 - 32);
-            for result in refused {
+            let rejected = join_all(calls.into_iter().filter(tokio::task::JoinHandle::is_finished)).await;
+            assert!(rejected.len() >= 90 - 32);
+            for result in rejected {
                 assert_exhausted(&result.unwrap().unwrap_err(), "share of the `max_peer_memory`");
             }
 
@@ -143,38 +143,40 @@ async fn waiting_and_running_requests_of_one_peer_get_half_of_the_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_peer_that_fills_the_memory_with_uploads_replies_or_one_message_is_disconnected() {
+async fn peer_that_exhausts_memory_is_disconnected() {
     let [first, flooder, third] = start(&World::default(), Server::builder().max_peer_memory(MIB)).await;
-    let (node, bystander) = (flooder.node(1), first.back_to(3));
+    let node = flooder.node(1);
+    let bystander = first.back_to(3);
     let reason = "node 2 was disconnected, because it held the most";
 
     // Exhaust the memory with an upload, then with a reply, and then with a single request.
-    assert_says(node.ignore(stream::repeat(Bytes::from(vec![0; 10_000]))).await.unwrap_err(), reason);
+    assert_contains(node.ignore(stream::repeat(Bytes::from(vec![0; 10_000]))).await.unwrap_err(), reason);
     settle().await;
-    assert_says(node.download(3 << 20).await.unwrap_err(), reason);
+    assert_contains(node.download(3 << 20).await.unwrap_err(), reason);
     settle().await;
-    assert_says(node.hoard(vec![0; 3 * MIB].into()).await.unwrap_err(), reason);
+    assert_contains(node.hoard(vec![0; 3 * MIB].into()).await.unwrap_err(), reason);
     assert_served(&bystander, &third.journal).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_stays_just_below_the_limit_does_not_starve_the_others() {
+async fn peer_just_below_memory_limit_does_not_starve_others() {
     let limit = MIB + MIB / 4;
     let [first, hog, third] = start(&World::default(), Server::builder().max_peer_memory(limit)).await;
 
     let upload = tokio::spawn(hog.node(1).ignore(stream::repeat(Bytes::from(vec![0; 10_000]))).into_future());
     settle().await;
-    assert!(first.system.server().stats().peer_memory > limit - MIB / 6 && !upload.is_finished());
+    assert!(first.system.server().stats().peer_memory > limit - MIB / 6);
+    assert!(!upload.is_finished());
 
     let call = tokio::spawn(third.node(1).hoard(vec![0; 50_000].into()).into_future());
     settle().await;
     assert!(!call.is_finished(), "{:?}", call.await);
-    assert_says(upload.await.unwrap().unwrap_err(), "because it held the most");
+    assert_contains(upload.await.unwrap().unwrap_err(), "because it held the most");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_throttled_message_counts_at_most_twice_until_it_is_complete() {
-    for world in World::own_and_mounted() {
+async fn throttled_message_counts_at_most_twice_until_complete() {
+    for world in World::standalone_and_mounted() {
         let limits = PeerLimits::new().bytes_per_second(200_000);
         let server = Server::builder().peer_limits(limits).max_peer_memory(8 * MIB);
         let [first, sender, _third] = start(&world, server).await;
@@ -196,7 +198,7 @@ async fn a_throttled_message_counts_at_most_twice_until_it_is_complete() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn compressed_requests_count_with_their_full_size() {
+async fn compressed_requests_count_at_their_uncompressed_size() {
     for (is_intercepted, is_queued) in [(false, false), (true, false), (false, true)] {
         let mut server = Server::builder().max_peer_memory(4 * MIB);
         if is_intercepted {
@@ -215,9 +217,9 @@ async fn compressed_requests_count_with_their_full_size() {
         assert_served(&third.to(1), &first.journal).await;
 
         let errors = join_all(calls).await.into_iter().filter_map(Result::err);
-        let refused: Vec<_> = errors.filter(|error| !error.is_ambiguous()).collect();
-        assert_eq!(refused.len(), 13);
-        assert_exhausted(&refused[0], "share of the `max_peer_memory`");
+        let rejected: Vec<_> = errors.filter(|error| !error.is_ambiguous()).collect();
+        assert_eq!(rejected.len(), 13);
+        assert_exhausted(&rejected[0], "share of the `max_peer_memory`");
 
         drop((flooder, third));
         sleep(10 * SECOND).await;

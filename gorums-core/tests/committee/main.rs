@@ -20,7 +20,7 @@ mod world;
 use test_support::{MIB, MS, SECOND};
 
 #[track_caller]
-fn assert_says(error: impl std::fmt::Display, text: &str) {
-    let said = format!("{error:#}");
-    assert!(said.contains(text), "{said:?} lacks {text:?}");
+fn assert_contains(error: impl std::fmt::Display, text: &str) {
+    let message = format!("{error:#}");
+    assert!(message.contains(text), "{message:?} does not contain {text:?}");
 }

@@ -12,7 +12,7 @@ use crate::world::{World, id, settle};
 use crate::{MS, SECOND};
 
 #[tokio::test(start_paused = true)]
-async fn bans_and_refusals_are_counted() {
+async fn bans_and_rejections_are_counted() {
     let recorder = DebuggingRecorder::new();
     let _guard = metrics::set_default_local_recorder(&recorder);
 
@@ -44,5 +44,5 @@ async fn bans_and_refusals_are_counted() {
 
     first.system.server().ban(id(3), SECOND);
     first.system.stop().await.unwrap();
-    assert_eq!(read()["bans_total"], DebugValue::Counter(1), "the last counts are published at the end");
+    assert_eq!(read()["bans_total"], DebugValue::Counter(1), "final counts are published on shutdown");
 }

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use gorums::{ClientTls, PrivateKey, PublicKey, ServerTls};
 
-use crate::assert_says;
+use crate::assert_contains;
 use crate::pem::call;
 
 /// Shell functions for the test scripts. `issue` signs the node's key with the CA; its arguments are the
@@ -68,14 +68,14 @@ impl Files {
 
 /// Asserts that `error` mentions `cause`, and returns the suggested fix, which is the last text in backticks.
 #[track_caller]
-fn remedy(error: impl std::fmt::Display, cause: &str) -> String {
-    assert_says(&error, cause);
+fn suggested_fix(error: impl std::fmt::Display, cause: &str) -> String {
+    assert_contains(&error, cause);
     format!("{error:#}").rsplit('`').nth(1).unwrap_or_default().to_owned()
 }
 
 #[test]
 #[ignore = "needs OpenSSL 3"]
-fn private_keys() {
+fn unsupported_private_key_error_suggests_working_fix() {
     let files = Files::new();
     for (script, cause) in [
         ("openssl ec -in node.key -aes256 -passout pass:test", "encrypted"),
@@ -95,9 +95,10 @@ fn private_keys() {
         ("openssl genpkey -algorithm rsa-pss -pkeyopt rsa_keygen_bits:1024", "RSA-PSS"),
     ] {
         files.run(&format!("rm -f NEW; {script} >OLD"));
-        assert_says(ServerTls::from_files(files.path("node.pem"), files.path("OLD")).unwrap_err(), cause);
-        let remedy = remedy(PrivateKey::from_file(files.path("OLD")).expect_err(script), cause);
-        files.run(&remedy.replace("-in OLD", "-in OLD -passin pass:test"));
+        assert_contains(ServerTls::from_files(files.path("node.pem"), files.path("OLD")).unwrap_err(), cause);
+
+        let fix = suggested_fix(PrivateKey::from_file(files.path("OLD")).expect_err(script), cause);
+        files.run(&fix.replace("-in OLD", "-in OLD -passin pass:test"));
 
         PrivateKey::from_file(files.path("NEW")).expect(script);
     }
@@ -105,7 +106,7 @@ fn private_keys() {
 
 #[test]
 #[ignore = "needs OpenSSL 3"]
-fn public_keys() {
+fn public_key_loads_or_error_suggests_working_fix() {
     let files = Files::new();
     let expected = PrivateKey::from_file(files.path("node.key")).unwrap().public_key();
 
@@ -127,7 +128,7 @@ fn public_keys() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "needs OpenSSL 3"]
-async fn other_encodings_work() {
+async fn der_and_trusted_certificate_encodings_work() {
     for script in [
         "openssl x509 -in ca.pem -trustout -text >NEW; mv NEW ca.pem",
         "openssl x509 -in ca.pem -outform der >NEW; mv NEW ca.pem",
@@ -141,7 +142,7 @@ async fn other_encodings_work() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "needs OpenSSL 3"]
-async fn certificates() {
+async fn unusable_certificate_error_suggests_working_fix() {
     const CONVERT_CA: &str = "mv ca.pem OLD; cp ca.key KEY; REMEDY; mv NEW ca.pem";
     const SELF_SIGNED: &str = "request -x509 -addext $SAN REMEDY | tee ca.pem >node.pem";
 
@@ -170,7 +171,8 @@ async fn certificates() {
         let files = Files::new();
         files.run(script);
 
-        files.run(&repair.replace("REMEDY", &remedy(files.call().await.expect_err(script), cause)));
+        let fix = suggested_fix(files.call().await.expect_err(script), cause);
+        files.run(&repair.replace("REMEDY", &fix));
         files.call().await.expect(script);
     }
 }

@@ -5,7 +5,7 @@ use gorums::{ClientTls, NodeError, PrivateKey, PublicKey, Server, ServerTls, Tls
 use rcgen::{BasicConstraints, IsCa};
 use test_support::seeds;
 
-use crate::assert_says;
+use crate::assert_contains;
 use crate::proofs::{Certified, certify};
 use crate::service::{CallsNodeClient, CallsServer, Journal};
 use crate::world::{World, address};
@@ -62,7 +62,8 @@ fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
 
 #[tokio::test(start_paused = true)]
 async fn every_block_arrives_however_it_was_saved() {
-    let (root, other) = (authority(7, None), authority(8, None));
+    let root = authority(7, None);
+    let other = authority(8, None);
     let intermediate = authority(9, Some(&root));
     let own = certify(1, IsCa::NoCa, Some(&intermediate));
     let public = PublicKey::from_bytes(own.der()).unwrap();
@@ -74,7 +75,8 @@ async fn every_block_arrives_however_it_was_saved() {
         rng.shuffle(&mut cas);
         let mut identity = vec![own.pem(), intermediate.pem()];
         identity.insert(rng.usize(..=2), own.key().serialize_pem());
-        let (cas, identity) = (saved(&cas, rng), saved(&identity, rng));
+        let cas = saved(&cas, rng);
+        let identity = saved(&identity, rng);
         std::fs::write(&cas_file, &cas).unwrap();
         std::fs::write(&own_file, &identity).unwrap();
 
@@ -122,15 +124,18 @@ fn damaged(block: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_damaged_block_is_never_skipped() {
-    let (own, other) = (certify(1, IsCa::NoCa, None), authority(2, None));
-    let (key, intact) = (own.key().serialize_pem(), other.pem());
+fn damaged_block_is_never_silently_skipped() {
+    let own = certify(1, IsCa::NoCa, None);
+    let other = authority(2, None);
+    let key = own.key().serialize_pem();
+    let intact = other.pem();
     for block in damaged(&own.pem()) {
-        let (first, last) = (format!("{block}\n{intact}"), own.pem() + &block);
-        assert_says(PublicKey::from_bytes(&first).expect_err(&first), "line");
-        assert_says(ServerTls::from_pem(&last, &key).expect_err(&last), "line");
+        let first = format!("{block}\n{intact}");
+        let last = own.pem() + &block;
+        assert_contains(PublicKey::from_bytes(&first).expect_err(&first), "line");
+        assert_contains(ServerTls::from_pem(&last, &key).expect_err(&last), "line");
         for file in [first, last, block + &intact] {
-            assert_says(ClientTls::from_ca_pem(&file).expect_err(&file), "line");
+            assert_contains(ClientTls::from_ca_pem(&file).expect_err(&file), "line");
         }
     }
 
@@ -141,14 +146,18 @@ fn a_damaged_block_is_never_skipped() {
     for block in damaged(&key) {
         let file = format!("{block}\n{}", other.key().serialize_pem());
         let error = PrivateKey::from_bytes(file).expect_err(&block).to_string();
-        assert!(error.contains("line") && !error.contains(&key.lines().nth(1).unwrap()[..8]), "{error}");
+        assert!(error.contains("line"), "{error}");
+
+        // The error must not leak any key material.
+        let key_material = &key.lines().nth(1).unwrap()[..8];
+        assert!(!error.contains(key_material), "{error}");
     }
 
-    assert_says(ClientTls::from_ca_pem([intact.as_bytes(), own.der()].concat()).unwrap_err(), "DER");
+    assert_contains(ClientTls::from_ca_pem([intact.as_bytes(), own.der()].concat()).unwrap_err(), "DER");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_block_that_is_commented_out_is_not_trusted() {
+async fn commented_out_block_is_not_trusted() {
     let [old, new] = [(); 2].map(|()| certify(1, IsCa::NoCa, None));
     let pem = old.pem();
     for comment in [prefixed("# ", &pem), prefixed("// ", &pem), prefixed(";", &pem), format!("#{pem}")] {
@@ -161,9 +170,10 @@ async fn a_block_that_is_commented_out_is_not_trusted() {
 }
 
 #[test]
-fn text_that_loses_nothing_is_ignored() {
+fn harmless_trailing_text_is_ignored() {
     let own = certify(1, IsCa::NoCa, None);
-    let (pem, key) = (own.pem(), own.key().serialize_pem());
+    let pem = own.pem();
+    let key = own.key().serialize_pem();
     let prose = "Paste all from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE----- here.";
 
     for rest in ["-----", "-----END CERTIFICATE-----", "END CERTIFICATE LIST", prose, &key[40..]] {

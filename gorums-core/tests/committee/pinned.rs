@@ -3,17 +3,17 @@
 use futures_util::StreamExt;
 use gorums::{ClientTls, Committee, Connector, PinnedKeys, Server, ServerTls};
 
-use crate::service::{CallsNodeClient, Journal, assert_refused, assert_served};
+use crate::service::{CallsNodeClient, Journal, assert_rejected, assert_served};
 use crate::world::{World, address, claiming, committee, id, ids, key, members_only, public, settle};
-use crate::{SECOND, assert_says};
+use crate::{SECOND, assert_contains};
 
 fn pins(ids: &[u32]) -> PinnedKeys {
     PinnedKeys::new(ids.iter().map(|&id| (id, public(id)))).unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_right_key_is_served_in_both_directions() {
-    for world in World::own_and_mounted() {
+async fn correct_key_is_served_in_both_directions() {
+    for world in World::standalone_and_mounted() {
         let [first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
         settle().await;
         for nodes in [first.to(2), first.back_to(2)] {
@@ -24,39 +24,39 @@ async fn the_right_key_is_served_in_both_directions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_a_stranger_nor_another_member_passes_as_a_node() {
+async fn strangers_and_other_members_cannot_impersonate_a_node() {
     for seed in [9, 3] {
-        for world in World::own_and_mounted() {
+        for world in World::standalone_and_mounted() {
             let first = world.start(1, &committee(&[1, 2, 3]));
             let forged = Committee::new([(1, address(1), public(1)), (2, address(2), public(seed))]).unwrap();
             let impostor = world.start(seed, &forged);
 
             let reason =
                 format!("expected the key {} for node 2, but got the key {}", public(2), public(seed));
-            assert_refused(&impostor.to(1), &first.journal, &reason).await;
-            assert_refused(&first.to(2), &impostor.journal, &reason).await;
+            assert_rejected(&impostor.to(1), &first.journal, &reason).await;
+            assert_rejected(&first.to(2), &impostor.journal, &reason).await;
             assert_eq!([first, impostor].map(|member| ids(&member.system.peers())), [[1], [2]]);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_without_a_key_is_refused_unless_allowed_and_never_a_node() {
+async fn keyless_client_is_rejected_unless_allowed_and_is_never_a_node() {
     for is_allowed in [false, true] {
-        for world in World::own_and_mounted() {
+        for world in World::standalone_and_mounted() {
             let server =
                 if is_allowed { Server::builder().allow_anonymous_clients() } else { Server::builder() };
             let first = world.start_with(key(1), &committee(&[1, 2]), server.trust_claimed_ids());
 
             let impostor = claiming(2, world.dialler().tls(ClientTls::pinned_anonymous(&pins(&[1]))));
             let reason = format!("expected the key {} for node 2, but got no key", public(2));
-            assert_refused(&impostor, &first.journal, &reason).await;
+            assert_rejected(&impostor, &first.journal, &reason).await;
 
             let client = world.dialler().committee(&committee(&[1])).connect_lazy().unwrap();
             if is_allowed {
                 assert_served(&client, &first.journal).await;
             } else {
-                assert_refused(&client, &first.journal, "expected one of the pinned keys, but got no key")
+                assert_rejected(&client, &first.journal, "expected one of the pinned keys, but got no key")
                     .await;
             }
             assert_eq!(ids(&first.system.peers()), [1]);
@@ -65,15 +65,17 @@ async fn a_client_without_a_key_is_refused_unless_allowed_and_never_a_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_or_replaced_key_is_cut_off_within_a_second() {
+async fn removed_or_replaced_key_is_disconnected_within_one_second() {
     let rotated = Committee::new([(1, address(1), public(1)), (2, address(2), public(9))]).unwrap();
     for next in [committee(&[1]), rotated] {
-        for world in World::own_and_mounted() {
+        for world in World::standalone_and_mounted() {
             let [mut first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
             assert_served(&second.to(1), &first.journal).await;
             assert_served(&first.to(2), &second.journal).await;
 
-            let (old, back_to_second, back_to_first) = (first.to(2), first.back_to(2), second.back_to(1));
+            let old = first.to(2);
+            let back_to_second = first.back_to(2);
+            let back_to_first = second.back_to(1);
 
             first.system.set_committee(&next).unwrap();
             drop(second.node(1).who(7).await.unwrap_err());
@@ -82,18 +84,20 @@ async fn a_removed_or_replaced_key_is_cut_off_within_a_second() {
             assert!(first.journal.take().is_empty());
             assert_eq!([&first, &second].map(|member| member.system.server().stats().streams), [0, 0]);
 
-            let named = next.key(2).unwrap_or(&public(2)).to_string();
-            assert_refused(&second.to(1), &first.journal, &named).await;
-            assert_refused(&old, &second.journal, &named).await;
-            assert_refused(&back_to_second, &second.journal, &named).await;
-            assert_refused(&back_to_first, &first.journal, "closed").await;
+            let key_in_error = next.key(2).unwrap_or(&public(2)).to_string();
+            assert_rejected(&second.to(1), &first.journal, &key_in_error).await;
+            assert_rejected(&old, &second.journal, &key_in_error).await;
+            assert_rejected(&back_to_second, &second.journal, &key_in_error).await;
+            assert_rejected(&back_to_first, &first.journal, "closed").await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn pinned_keys_work_without_a_committee() {
-    let (world, journal, keys) = (World::default(), Journal::default(), pins(&[1, 2, 7]));
+    let world = World::default();
+    let journal = Journal::default();
+    let keys = pins(&[1, 2, 7]);
     let server = members_only(&journal).tls(ServerTls::pinned(&key(1), &keys)).allow_anonymous_clients();
     tokio::spawn(server.serve_with_incoming(world.network.listen("/no/host name")));
 
@@ -107,14 +111,16 @@ async fn pinned_keys_work_without_a_committee() {
     keys.replace([(1, public(1)), (7, public(7))]).unwrap();
     settle().await;
     for client in [member, known, stranger] {
-        assert_says(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
+        assert_contains(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_requests_of_a_closed_stream_do_not_start_after_its_key_is_gone() {
+async fn queued_requests_from_closed_stream_do_not_run_after_key_is_removed() {
     for (node, seed, expected) in [(2, 2, &[1, 2][..]), (2, 9, &[]), (3, 3, &[])] {
-        let (world, journal, keys) = (World::default(), Journal::default(), pins(&[2]));
+        let world = World::default();
+        let journal = Journal::default();
+        let keys = pins(&[2]);
         let server = members_only(&journal).tls(ServerTls::pinned(&key(1), &keys));
         let server = server.max_concurrent_handlers("committee.Calls.Linger", 1);
         tokio::spawn(server.serve_with_incoming(world.network.listen("behind:1")));
@@ -143,8 +149,10 @@ async fn waiting_requests_of_a_closed_stream_do_not_start_after_its_key_is_gone(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_becomes_a_member_when_its_key_is_pinned() {
-    let (world, journal, keys) = (World::default(), Journal::default(), pins(&[1]));
+async fn client_becomes_member_when_its_key_is_pinned() {
+    let world = World::default();
+    let journal = Journal::default();
+    let keys = pins(&[1]);
     let server = members_only(&journal).tls(ServerTls::pinned(&key(1), &keys)).allow_anonymous_clients();
     let bound = server.with_incoming(world.network.listen(address(1)));
     let server = bound.handle();
@@ -152,7 +160,7 @@ async fn a_client_becomes_a_member_when_its_key_is_pinned() {
 
     let dialler = world.dialler().tls(ClientTls::pinned(&key(2), &pins(&[1])));
     let client = dialler.node(1, address(1)).connect_lazy().unwrap();
-    assert_says(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
+    assert_contains(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
 
     keys.replace([(2, public(2))]).unwrap();
     settle().await;
@@ -160,5 +168,5 @@ async fn a_client_becomes_a_member_when_its_key_is_pinned() {
 
     server.ban(id(2), 600 * SECOND);
     settle().await;
-    assert_refused(&client, &journal, "banned").await;
+    assert_rejected(&client, &journal, "banned").await;
 }

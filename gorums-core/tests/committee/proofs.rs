@@ -17,9 +17,9 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
 
-use crate::service::{CallsNodeClient, Journal, assert_refused, assert_served};
+use crate::service::{CallsNodeClient, Journal, assert_rejected, assert_served};
 use crate::world::{World, address, claiming, id, key, members_only, public, settle};
-use crate::{SECOND, assert_says};
+use crate::{SECOND, assert_contains};
 
 pub type Certified = CertifiedIssuer<'static, KeyPair>;
 
@@ -46,7 +46,7 @@ fn host(own: &Certified, clients: &Certified) -> transport::Server {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_certificate_that_is_no_ca_vouches_only_for_itself() {
+async fn non_ca_certificate_vouches_only_for_itself() {
     let ca = certify(9, IsCa::Ca(BasicConstraints::Unconstrained), None);
     for (no_ca, has_ca) in [(IsCa::ExplicitNoCa, false), (IsCa::NoCa, false), (IsCa::ExplicitNoCa, true)] {
         let [first, second, third] = [1, 2, 3].map(|node| certify(node, no_ca, None));
@@ -59,19 +59,21 @@ async fn a_certificate_that_is_no_ca_vouches_only_for_itself() {
             (&first, &certify(2, no_ca, Some(&third)), false),
             (&certify(1, no_ca, Some(&third)), &second, false),
         ] {
-            let (world, journal) = (World::default(), Journal::default());
+            let world = World::default();
+            let journal = Journal::default();
             let tls = ServerTls::from_pem(server.pem(), server.key().serialize_pem()).unwrap();
             let server = members_only(&journal).tls(tls.client_ca_pem(&trusted).unwrap());
             tokio::spawn(server.serve_with_incoming(world.network.listen(address(1))));
 
-            let result = claiming(2, world.dialler().tls(client(&trusted, caller))).nodes()[0].who(0).await;
+            let nodes = claiming(2, world.dialler().tls(client(&trusted, caller)));
+            let result = nodes.nodes()[0].who(0).await;
             assert_eq!(result.is_ok(), is_served, "{result:?}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn behind_a_host_with_tls_a_claim_needs_a_certificate_or_the_word_of_the_user() {
+async fn claimed_id_behind_tls_host_needs_certificate_or_explicit_trust() {
     let [first, second] = [1, 2].map(|node| certify(node, IsCa::NoCa, None));
     for (trusts, layer, is_served) in [
         (false, None, false),
@@ -80,7 +82,9 @@ async fn behind_a_host_with_tls_a_claim_needs_a_certificate_or_the_word_of_the_u
         (false, Some(GrpcPeer::new(None).verified_as(Some(id(2)))), true),
         (true, Some(GrpcPeer::new(None).verified_as(Some(id(3)))), false),
     ] {
-        let (world, journal, has_layer) = (World::default(), Journal::default(), layer.is_some());
+        let world = World::default();
+        let journal = Journal::default();
+        let has_layer = layer.is_some();
         let server = if trusts { members_only(&journal).trust_claimed_ids() } else { members_only(&journal) };
         let service =
             InterceptedService::new(server.mount().unwrap(), move |mut request: tonic::Request<()>| {
@@ -97,7 +101,7 @@ async fn behind_a_host_with_tls_a_claim_needs_a_certificate_or_the_word_of_the_u
         if is_served {
             assert_served(&anonymous, &journal).await;
         } else {
-            assert_refused(&anonymous, &journal, "claims to be node 2").await;
+            assert_rejected(&anonymous, &journal, "claims to be node 2").await;
         }
         if !has_layer {
             assert_served(&claiming(2, world.dialler().tls(client(&first.pem(), &second))), &journal).await;
@@ -107,33 +111,34 @@ async fn behind_a_host_with_tls_a_claim_needs_a_certificate_or_the_word_of_the_u
 
 /// Returns client settings that trust `server`, present the `presented` certificate, and sign with `signer`'s
 /// key.
-pub fn rustls_client(server: &Certified, shown: &Certified, signer: &Certified) -> ClientConfig {
+pub fn rustls_client(server: &Certified, presented: &Certified, signer: &Certified) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(server.der().clone()).unwrap();
     let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-    config.client_auth_cert_resolver = resolver(shown, signer);
+    config.client_auth_cert_resolver = resolver(presented, signer);
     config
 }
 
-pub fn resolver(shown: &Certified, signer: &Certified) -> Arc<SingleCertAndKey> {
+pub fn resolver(presented: &Certified, signer: &Certified) -> Arc<SingleCertAndKey> {
     let loader = key(1).server_config().crypto_provider().key_provider;
     let signer = loader.load_private_key(signer.key().serialize_der().try_into().unwrap()).unwrap();
-    Arc::new(CertifiedKey::new(vec![shown.der().clone()], signer).into())
+    Arc::new(CertifiedKey::new(vec![presented.der().clone()], signer).into())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copied_certificate_proves_nothing_without_its_private_key() {
+async fn copied_certificate_is_rejected_without_its_private_key() {
     let [first, second, thief] = [1, 2, 9].map(|node| certify(node, IsCa::NoCa, None));
     let keys =
         [(1, &first), (2, &second)].map(|(node, own)| (node, PublicKey::from_bytes(own.der()).unwrap()));
     let keys = PinnedKeys::new(keys).unwrap();
     let own = PrivateKey::from_bytes(second.key().serialize_der()).unwrap();
-    let identify = |keys: PinnedKeys| move |shown: &PeerCertificates| keys.node_id(&shown.public_key()?);
+    let identify =
+        |keys: PinnedKeys| move |presented: &PeerCertificates| keys.node_id(&presented.public_key()?);
     let custom =
         |signer| ClientTls::from_rustls(rustls_client(&first, &second, signer), identify(keys.clone()));
     let misled = ClientTls::from_rustls(rustls_client(&first, &second, &second), |_| Some(id(3)));
 
-    for (server_signer, tls, refusal) in [
+    for (server_signer, tls, rejection) in [
         (&first, ClientTls::pinned(&own, &keys), None),
         (&first, custom(&second), None),
         (&thief, ClientTls::pinned(&own, &keys), Some("BadSignature")),
@@ -141,22 +146,25 @@ async fn a_copied_certificate_proves_nothing_without_its_private_key() {
         (&first, misled, Some("expected node 1, but the server was verified as node 3")),
         (&first, ClientTls::pinned_anonymous(&keys), Some("has shown no certificate")),
     ] {
-        let (world, journal, mut config) = (World::default(), Journal::default(), key(1).server_config());
+        let world = World::default();
+        let journal = Journal::default();
+        let mut config = key(1).server_config();
         config.cert_resolver = resolver(&first, server_signer);
         let server = members_only(&journal).tls(ServerTls::from_rustls(config, identify(keys.clone())));
         tokio::spawn(server.serve_with_incoming(world.network.listen(address(1))));
 
         let nodes = claiming(2, world.dialler().tls(tls));
-        match refusal {
-            Some(reason) => assert_refused(&nodes, &journal, reason).await,
+        match rejection {
+            Some(reason) => assert_rejected(&nodes, &journal, reason).await,
             None => assert_served(&nodes, &journal).await,
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_pinned_keys_the_names_in_a_certificate_do_not_count() {
-    let (world, journal) = (World::default(), Journal::default());
+async fn pinned_keys_ignore_names_in_certificates() {
+    let world = World::default();
+    let journal = Journal::default();
     let [first, stranger] = [1, 2].map(|node| certify(node, IsCa::NoCa, None));
     let tls = ServerTls::pinned(&key(1), &PinnedKeys::new([(2, public(2))]).unwrap());
     let mounted = members_only(&journal).tls(tls).allow_anonymous_clients().mount().unwrap();
@@ -167,7 +175,7 @@ async fn with_pinned_keys_the_names_in_a_certificate_do_not_count() {
     );
 
     let nodes = claiming(0, world.dialler().tls(client(&first.pem(), &stranger)));
-    assert_says(nodes.nodes()[0].who(0).await.unwrap_err(), "only: no names");
+    assert_contains(nodes.nodes()[0].who(0).await.unwrap_err(), "only: no names");
 }
 
 /// A connector that reports every server as verified with the given node id.
@@ -188,34 +196,37 @@ impl Connector for Verifying {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transport_says_whom_it_has_verified() {
-    for (server, caller, refusal) in [
+async fn identity_verified_by_transport_is_enforced() {
+    for (server, caller, rejection) in [
         (1, 2, None),
         (3, 2, Some("the server was verified as node 3")),
         (1, 3, Some("only: the identity of node 3")),
         (1, 0, Some("claims to be node 2")),
     ] {
-        let (world, journal) = (World::default(), Journal::default());
+        let world = World::default();
+        let journal = Journal::default();
         let incoming = world.network.listen(address(1)).map_ok(move |io| io.verified_as(NodeId::new(caller)));
         tokio::spawn(members_only(&journal).serve_with_incoming(incoming));
 
         let nodes = claiming(2, world.dialler().connector(Verifying(world.network.clone(), id(server))));
-        match refusal {
-            Some(reason) => assert_refused(&nodes, &journal, reason).await,
+        match rejection {
+            Some(reason) => assert_rejected(&nodes, &journal, reason).await,
             None => assert_served(&nodes, &journal).await,
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_certificate_of_several_nodes_evades_no_ban() {
-    let (first, mut params) = (certify(1, IsCa::NoCa, None), CertificateParams::default());
+async fn certificate_for_several_nodes_cannot_evade_ban() {
+    let first = certify(1, IsCa::NoCa, None);
+    let mut params = CertificateParams::default();
     params.subject_alt_names =
         [9, 2, 3].map(|node| SanType::URI(format!("gorums://node/{node}").try_into().unwrap())).into();
     let several = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
 
     for (claim, banned, is_served) in [(0, 2, false), (0, 3, false), (9, 2, false), (3, 2, true)] {
-        let (world, journal) = (World::default(), Journal::default());
+        let world = World::default();
+        let journal = Journal::default();
         let tls = ServerTls::from_pem(first.pem(), first.key().serialize_pem()).unwrap();
         let server = members_only(&journal).tls(tls.client_ca_pem(several.pem()).unwrap());
         let bound = server.with_incoming(world.network.listen(address(1)));
@@ -230,7 +241,7 @@ async fn a_certificate_of_several_nodes_evades_no_ban() {
         if is_served {
             assert_served(&nodes, &journal).await;
         } else {
-            assert_refused(&nodes, &journal, "banned").await;
+            assert_rejected(&nodes, &journal, "banned").await;
         }
     }
 }

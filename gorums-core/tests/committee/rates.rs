@@ -16,7 +16,7 @@ use crate::{MS, SECOND};
 
 #[tokio::test(start_paused = true)]
 async fn bulk_data_at_the_byte_limit_does_not_starve_other_streams() {
-    for world in World::own_and_mounted() {
+    for world in World::standalone_and_mounted() {
         let server = Server::builder().peer_limits(PeerLimits::new().bytes_per_second(100_000));
         let [first, sender, _third] = start(&world, server).await;
 
@@ -50,8 +50,8 @@ async fn flood(node: &Node) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_steady_sender_loses_nothing_in_stalls() {
-    for world in World::own_and_mounted() {
+async fn steady_sender_loses_no_messages_to_network_stalls() {
+    for world in World::standalone_and_mounted() {
         let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(50));
         let first = world.start_with(key(1), &committee(&[1]), server.allow_anonymous_clients());
         let dialler = world.dialler().connector(world.network.from("sender")).committee(&committee(&[1]));
@@ -72,7 +72,7 @@ async fn a_steady_sender_loses_nothing_in_stalls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_saves_requests_only_for_a_steady_sender_and_within_its_rate() {
+async fn only_steady_sender_earns_burst_allowance_while_silent() {
     let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(50));
     let [_first, sender, _third] = start(&World::default(), server).await;
     let node = sender.node(1);

@@ -20,7 +20,7 @@ use crate::world::{World, address, claiming, id, key, members_only, settle};
 fn resuming(has_ticketer: bool) -> (ServerConfig, ClientConfig) {
     let [first, second] = [1, 2].map(|node| certify(node, IsCa::NoCa, None));
 
-    let (mut server, mut client) = (key(1).server_config(), rustls_client(&first, &second, &second));
+    let mut server = key(1).server_config();
     server.cert_resolver = resolver(&first, &first);
     server.session_storage = ServerSessionMemoryCache::new(32);
     server.send_tls13_tickets = 2;
@@ -28,14 +28,16 @@ fn resuming(has_ticketer: bool) -> (ServerConfig, ClientConfig) {
         server.ticketer = Ticketer::new().unwrap();
     }
 
+    let mut client = rustls_client(&first, &second, &second);
     client.alpn_protocols = vec![b"h2".to_vec()];
     (server, client)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_ignores_the_tickets_of_another_with_the_same_settings() {
+async fn server_ignores_tickets_from_another_server_with_same_settings() {
     for has_ticketer in [true, false] {
-        let (world, (server, client)) = (World::default(), resuming(has_ticketer));
+        let world = World::default();
+        let (server, client) = resuming(has_ticketer);
         let client = TlsConnector::from(Arc::new(client));
 
         // Get tickets from a plain rustls server that uses the same settings.
@@ -58,10 +60,11 @@ async fn a_server_ignores_the_tickets_of_another_with_the_same_settings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_uses_no_tickets() {
-    let (world, (server, client)) = (World::default(), resuming(true));
-    let (server, tls) =
-        (TlsAcceptor::from(Arc::new(server)), ClientTls::from_rustls(client, |_| Some(id(1))));
+async fn client_does_not_use_session_tickets() {
+    let world = World::default();
+    let (server, client) = resuming(true);
+    let server = TlsAcceptor::from(Arc::new(server));
+    let tls = ClientTls::from_rustls(client, |_| Some(id(1)));
     let mut incoming = Box::pin(world.network.listen(address(1)));
 
     for _ in 0..2 {

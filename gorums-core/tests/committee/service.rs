@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use gorums::{Configuration, NodeError, NodeId, QuorumError, Requests, ServerContext, Status, Updates};
 
-use crate::{SECOND, assert_says};
+use crate::{SECOND, assert_contains};
 
 #[gorums_macros::service(package = "committee")]
 pub trait Calls {
@@ -116,10 +116,11 @@ impl Calls for Journal {
 
 /// Makes every kind of call on a single-node configuration, once for each of two order keys.
 async fn every_call(nodes: &Configuration) -> Vec<Option<NodeError>> {
-    let (node, mut errors) = (&nodes.nodes()[0], Vec::new());
+    let node = &nodes.nodes()[0];
     let chunks = || stream::iter([Bytes::from_static(b"chunk")]);
     let first = |error: QuorumError| error.nodes()[0].clone();
 
+    let mut errors = Vec::new();
     for key in [0, 1] {
         errors.push(node.tell(0).order_key(key).await.err());
         errors.push(nodes.spread(0).order_key(key).all().await.err().map(first));
@@ -145,12 +146,12 @@ pub async fn assert_served(nodes: &Configuration, journal: &Journal) {
     assert_eq!(journal.take().len(), errors.len());
 }
 
-pub async fn assert_refused(nodes: &Configuration, journal: &Journal, reason: &str) {
+pub async fn assert_rejected(nodes: &Configuration, journal: &Journal, reason: &str) {
     journal.take();
     for error in Box::pin(every_call(nodes)).await {
-        let error = error.expect("a call has succeeded");
+        let error = error.expect("every call should fail");
         assert!(!error.is_ambiguous(), "{error:#}");
-        assert_says(error, reason);
+        assert_contains(error, reason);
     }
     assert_eq!(journal.take(), [0_u32; 0]);
 }

@@ -50,7 +50,7 @@ pub struct Member {
 }
 
 impl World {
-    pub fn own_and_mounted() -> [Self; 2] {
+    pub fn standalone_and_mounted() -> [Self; 2] {
         [false, true].map(|is_mounted| Self { is_mounted, ..Self::default() })
     }
 
@@ -79,7 +79,8 @@ impl World {
         };
 
         let journal = Journal::default();
-        Member { system: bound.add_service(CallsServer::new(journal.clone())).serve(), journal }
+        let system = bound.add_service(CallsServer::new(journal.clone())).serve();
+        Member { system, journal }
     }
 }
 

@@ -20,7 +20,7 @@ const MAX_ERROR: usize = 64 << 10;
 const OVERHEAD: usize = 256;
 
 /// The codes that do not reveal whether a request has taken effect.
-const OPEN_CODES: [Code; 5] =
+const AMBIGUOUS_CODES: [Code; 5] =
     [Code::Unknown, Code::Internal, Code::DeadlineExceeded, Code::Cancelled, Code::DataLoss];
 
 #[derive(Serialize, Deserialize)]
@@ -42,7 +42,8 @@ impl<C> Drawn<C> {
         } else {
             rng.usize(..9)
         };
-        let (shape, padding) = (Sample::draw(seed).intended, "x".repeat(len));
+        let shape = Sample::draw(seed).intended;
+        let padding = "x".repeat(len);
         Self { code: rng.i32(0..=16), is_ambiguous: rng.bool(), shape, padding, codec: PhantomData }
     }
 }
@@ -67,17 +68,20 @@ impl<C: Codec<Self>> ServiceError for Drawn<C> {
 }
 
 async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
-    let (mut violations, none) = (Vec::new(), MetadataMap::new());
+    let mut violations = Vec::new();
+    let no_metadata = MetadataMap::new();
     for route in ROUTES {
-        let world = World::start(&TEXTS, route, &none).await;
+        let world = World::start(&TEXTS, route, &no_metadata).await;
         for (seed, kind) in seeds(100).zip(TWO_WAY.into_iter().cycle()) {
             let sent = Drawn::<C>::new(seed);
             world.fail_with(sent.to_status());
-            let error = world.call(kind, String::new(), &none).await.unwrap_err();
-            let (status, encoded) = (error.status().unwrap(), C::encode(&sent).ok());
+            let error = world.call(kind, String::new(), &no_metadata).await.unwrap_err();
+
+            let status = error.status().unwrap();
+            let encoded = C::encode(&sent).ok();
             let is_right = if status.message().starts_with("could not encode the error law.Drawn") {
-                let may_refuse = encoded.is_none_or(|encoded| encoded.len() > MAX_ERROR - OVERHEAD);
-                may_refuse && status.code() == Code::Internal && error.is_ambiguous()
+                let may_reject = encoded.is_none_or(|encoded| encoded.len() > MAX_ERROR - OVERHEAD);
+                may_reject && status.code() == Code::Internal && error.is_ambiguous()
             } else {
                 // Compare with the codec's own round trip, which the `messages` tests check.
                 let read = encoded.and_then(|encoded| C::decode(&encoded).ok());
@@ -85,8 +89,8 @@ async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
 
                 // An upload's chunks may already have had an effect, and a forwarded error is ambiguous if
                 // its code is.
-                let adds_doubt = matches!(kind, CallType::Upload | CallType::QuorumUpload)
-                    || route == Route::Nested && OPEN_CODES.contains(&status.code());
+                let adds_ambiguity = matches!(kind, CallType::Upload | CallType::QuorumUpload)
+                    || route == Route::Nested && AMBIGUOUS_CODES.contains(&status.code());
                 // The message is truncated only when it is sent over the wire.
                 let max_text = if route == Route::OwnNode { usize::MAX } else { MAX_ERROR };
 
@@ -94,7 +98,7 @@ async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
                     && status.code() == if sent.code == 0 { Code::Unknown } else { sent.code() }
                     && sent.padding.starts_with(status.message())
                     && status.message().len() == sent.padding.len().min(max_text)
-                    && error.is_ambiguous() == (sent.is_ambiguous || adds_doubt)
+                    && error.is_ambiguous() == (sent.is_ambiguous || adds_ambiguity)
             };
 
             if !is_right {
@@ -107,14 +111,14 @@ async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_arrives_typed_with_its_code_and_its_ambiguity_or_is_refused() {
+async fn typed_error_keeps_code_and_ambiguity_or_is_rejected() {
     assert_none(violations::<Cbor>().await);
     assert_none(violations::<Postcard>().await);
     assert_none(violations::<Zstd<Cbor>>().await);
 }
 
 #[test]
-fn other_languages_find_an_error_as_the_first_detail() {
+fn typed_error_is_first_status_detail_for_other_languages() {
     for sent in seeds(300).map(Drawn::<Cbor>::new) {
         let on_wire = RpcStatus::from_status(&sent.to_status());
         let details: Vec<_> =

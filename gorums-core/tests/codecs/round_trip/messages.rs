@@ -12,7 +12,7 @@ fn round_trip<C: Codec<Shape>>(shape: &Shape) -> Result<Shape, CodecError> {
 }
 
 #[test]
-fn cbor_carries_what_json_carries() {
+fn cbor_round_trips_every_value_that_json_does() {
     let violations = seeds(3000).filter_map(|seed| {
         let sample = Sample::draw(seed);
         let arrived = round_trip::<Cbor>(&sample.sent);
@@ -23,7 +23,7 @@ fn cbor_carries_what_json_carries() {
 }
 
 #[test]
-fn postcard_carries_a_value_or_refuses_it() {
+fn postcard_round_trips_or_rejects_each_value() {
     let violations = seeds(3000).filter_map(|seed| {
         let sample = Sample::draw(seed);
         let sent = format!("{:?}", sample.sent);
@@ -35,23 +35,23 @@ fn postcard_carries_a_value_or_refuses_it() {
         }
 
         let needs_names = ["Json", "Guessed", "Internal", "Adjacent", "Untagged", "Flat", "lease: None"];
-        let may_refuse = needs_names.iter().any(|name| sent.contains(name));
+        let may_reject = needs_names.iter().any(|name| sent.contains(name));
         let arrived = round_trip::<Postcard>(&sample.sent);
-        let is_right = arrived.as_ref().map_or(may_refuse, |shape| *shape == sample.intended);
+        let is_right = arrived.as_ref().map_or(may_reject, |shape| *shape == sample.intended);
         (!is_right).then(|| format!("seed {seed}: {sent} arrives as {arrived:?}"))
     });
     assert_none(violations.collect());
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_route_delivers_what_the_codec_reads() {
+async fn every_route_matches_codec_round_trip() {
     static APIS: [Api<Shape>; 3] = [Api::new::<Cbor>(), Api::new::<Zstd<Cbor>>(), Api::new::<Postcard>()];
 
-    let none = MetadataMap::new();
+    let no_metadata = MetadataMap::new();
     for (api, round_trip) in APIS.iter().zip([round_trip::<Cbor>, round_trip::<Cbor>, round_trip::<Postcard>])
     {
         for route in ROUTES {
-            let world = World::start(api, route, &none).await;
+            let world = World::start(api, route, &no_metadata).await;
             for (seed, kind) in seeds(70).zip(call_types().cycle()) {
                 let sent = Sample::draw(seed).intended;
                 let read = round_trip(&sent);
@@ -61,24 +61,19 @@ async fn every_route_delivers_what_the_codec_reads() {
                     continue;
                 }
 
-                let result = world.call(kind, sent.clone(), &none).await;
+                let result = world.call(kind, sent.clone(), &no_metadata).await;
                 let seen: Vec<_> = world.take_seen().into_iter().map(|seen| seen.message).collect();
                 let context = format!("seed {seed}, {route:?}, {kind:?}: {sent:?} gave {result:?}");
 
                 match (result, read) {
                     (Err(error), Err(cause)) => {
-                        assert!(
-                            seen.is_empty() && format!("{error:#}").contains(&cause.to_string()),
-                            "{context}"
-                        );
+                        assert!(seen.is_empty(), "{context}");
+                        assert!(format!("{error:#}").contains(&cause.to_string()), "{context}");
                     }
                     (Ok(None), Err(_)) if route != Route::OwnNode => assert!(seen.is_empty(), "{context}"),
                     (result, _) => {
-                        assert_eq!(
-                            result.ok(),
-                            Some((!kind.is_one_way()).then(|| sent.clone())),
-                            "{context}"
-                        );
+                        let expected_reply = (!kind.is_one_way()).then(|| sent.clone());
+                        assert_eq!(result.ok(), Some(expected_reply), "{context}");
                         assert_eq!(seen, [sent], "{context}");
                     }
                 }
@@ -88,17 +83,17 @@ async fn every_route_delivers_what_the_codec_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn protobuf_of_any_length_arrives_equal() {
+async fn protobuf_of_any_length_round_trips() {
     static COMPRESSED: Api<String> = Api::new::<Zstd<Prost>>();
 
-    let none = MetadataMap::new();
+    let no_metadata = MetadataMap::new();
     for (api, route) in [&TEXTS, &COMPRESSED].into_iter().flat_map(|api| ROUTES.map(|route| (api, route))) {
-        let world = World::start(api, route, &none).await;
+        let world = World::start(api, route, &no_metadata).await;
         for (seed, kind) in seeds(35).zip(call_types().cycle()) {
             let mut rng = Rng::with_seed(seed);
             let sent = rng.char(..).to_string().repeat(rng.usize(..1 << (seed % 5 * 4)));
 
-            let reply = world.call(kind, sent.clone(), &none).await.unwrap();
+            let reply = world.call(kind, sent.clone(), &no_metadata).await.unwrap();
             assert!(world.take_seen()[0].message == sent, "seed {seed}, {route:?}, {kind:?}");
             assert!(reply == (!kind.is_one_way()).then_some(sent), "seed {seed}, {route:?}, {kind:?}");
         }

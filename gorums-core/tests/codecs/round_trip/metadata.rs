@@ -57,7 +57,8 @@ pub(super) fn without_deadline(metadata: &MetadataMap) -> HeaderMap {
 
 /// Returns whether `headers` contains every entry in `sent`, except those that describe the stream itself.
 pub(super) fn has_all(headers: &MetadataMap, sent: &MetadataMap) -> bool {
-    let (headers, sent) = (headers.as_ref(), sent.as_ref());
+    let headers = headers.as_ref();
+    let sent = sent.as_ref();
     let mut keys =
         sent.keys().filter(|key| !["te", "content-type", "content-length"].contains(&key.as_str()));
     keys.all(|key| headers.get_all(key) == sent.get_all(key))
@@ -71,7 +72,7 @@ pub(super) fn names_forbidden_key(text: &str, sent: &MetadataMap) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_call() {
+async fn call_metadata_round_trips() {
     let mut violations = Vec::new();
     for route in ROUTES {
         let world = World::start(&TEXTS, route, &MetadataMap::new()).await;
@@ -90,7 +91,7 @@ async fn of_a_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_connection() {
+async fn connection_metadata_round_trips_or_error_names_forbidden_key() {
     let mut violations = Vec::new();
     for (seed, kind) in seeds(70).zip(call_types().cycle()) {
         let sent = draw(&mut Rng::with_seed(seed));
@@ -112,7 +113,7 @@ async fn of_a_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_calls_back_does_not_appear_with_the_token_of_its_client() {
+async fn callback_does_not_carry_clients_own_token() {
     let mut token = MetadataMap::new();
     token.insert("authorization", 7.into());
     let world = World::start(&TEXTS, Route::CallBack, &token).await;
@@ -123,7 +124,7 @@ async fn a_server_that_calls_back_does_not_appear_with_the_token_of_its_client()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_connection_has_the_renewed_token() {
+async fn new_connection_uses_renewed_token() {
     let token = |number: u32| {
         let mut metadata = MetadataMap::new();
         metadata.insert("token", number.into());

@@ -27,12 +27,12 @@ async fn worlds() -> Vec<(World<String>, tonic::transport::Channel)> {
     worlds
 }
 
-fn is_cut(sent: &Status, arrived: &Status) -> bool {
+fn is_truncated(sent: &Status, arrived: &Status) -> bool {
     sent.details().len() + sent.message().len() > FITS && arrived.message().ends_with("too large]")
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_and_metadata_arrive_equal() {
+async fn messages_and_metadata_round_trip() {
     for (world, channel) in worlds().await {
         for (seed, path) in seeds(60).zip(TWO_WAY.into_iter().chain([ONE_WAY]).cycle()) {
             let rng = &mut Rng::with_seed(seed);
@@ -44,18 +44,19 @@ async fn messages_and_metadata_arrive_equal() {
             }
 
             let request = Request::from_parts(sent.clone(), Extensions::new(), vec![text.clone()]);
-            let (replies, seen) = (call(&channel, path, request).await.unwrap(), world.take_seen().remove(0));
-            assert!(
-                seen.message == text && replies == [if path == ONE_WAY { "" } else { &text }],
-                "seed {seed}"
-            );
-            assert!(has_all(&seen.metadata, &sent) && has_all(&seen.connection, &sent), "seed {seed}");
+            let replies = call(&channel, path, request).await.unwrap();
+
+            let seen = world.take_seen().remove(0);
+            assert!(seen.message == text, "seed {seed}");
+            assert!(replies == [if path == ONE_WAY { "" } else { &text }], "seed {seed}");
+            assert!(has_all(&seen.metadata, &sent), "seed {seed}");
+            assert!(has_all(&seen.connection, &sent), "seed {seed}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_status_arrives_equal_or_says_what_is_missing() {
+async fn status_round_trips_or_reports_what_was_omitted() {
     for (world, channel) in worlds().await {
         for (seed, path) in seeds(150).zip(TWO_WAY.into_iter().cycle()) {
             let (mut sent, _) = statuses::draw(seed);
@@ -78,16 +79,14 @@ async fn a_status_arrives_equal_or_says_what_is_missing() {
                     note => note.is_some_and(|note| names_forbidden_key(note, sent.metadata())),
                 };
 
-            assert!(
-                arrived.code() == sent.code() && (is_equal || is_cut(&sent, &arrived)),
-                "seed {seed}: {arrived:?}"
-            );
+            assert_eq!(arrived.code(), sent.code(), "seed {seed}: {arrived:?}");
+            assert!(is_equal || is_truncated(&sent, &arrived), "seed {seed}: {arrived:?}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_arrives_typed_or_is_cut_and_keeps_its_doubt() {
+async fn typed_error_round_trips_or_keeps_ambiguity_when_truncated() {
     for (world, channel) in worlds().await {
         for (seed, path) in seeds(60).zip(TWO_WAY.into_iter().cycle()) {
             let error = Drawn::<Cbor>::new(seed);
@@ -96,14 +95,15 @@ async fn an_error_arrives_typed_or_is_cut_and_keeps_its_doubt() {
             let arrived = call(&channel, path, Request::new(vec![String::new()])).await.unwrap_err();
 
             assert_eq!(arrived.code(), sent.code(), "seed {seed}");
-            if is_cut(&sent, &arrived) {
+            if is_truncated(&sent, &arrived) {
                 assert!(
                     arrived.metadata().contains_key("gorums-ambiguous") || !error.is_ambiguous(),
                     "seed {seed}"
                 );
             } else {
                 let read = |status| Drawn::<Cbor>::from_status(status).map(|error| error.to_string());
-                assert_eq!((read(&arrived), arrived.details()), (read(&sent), sent.details()), "seed {seed}");
+                assert_eq!(read(&arrived), read(&sent), "seed {seed}");
+                assert_eq!(arrived.details(), sent.details(), "seed {seed}");
             }
         }
     }

@@ -69,19 +69,20 @@ pub(crate) struct World<T: 'static> {
     pub(crate) network: Network,
     echo: Echo<T>,
     /// Keeps the client alive while the server calls it back.
-    _called_back: Option<Configuration>,
+    _callback_client: Option<Configuration>,
 }
 
 impl<T: Clone + Send + Sync + Unpin> World<T> {
     pub(crate) async fn start(api: &'static Api<T>, route: Route, connection: &MetadataMap) -> Self {
-        let (network, echo) =
-            (Network::new(), Echo { api, next: None, seen: Arc::default(), error: Arc::default() });
+        let network = Network::new();
+        let echo = Echo { api, next: None, seen: Arc::default(), error: Arc::default() };
         let builder = || Configuration::builder().connector(network.clone()).metadata(connection.clone());
         let dial = |address| builder().nodes([address]).connect_lazy().unwrap();
         let serve =
             |address, echo| spawn_at(Server::builder().add_service(echo).plain_grpc(true), &network, address);
 
-        let (server, mut client) = (serve("back:1", echo.clone()), None);
+        let server = serve("back:1", echo.clone());
+        let mut client = None;
         let nodes = match route {
             Route::Remote => dial("back:1"),
             Route::OwnNode => builder().local_node(1, echo.clone()).connect_lazy().unwrap(),
@@ -102,7 +103,7 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
             }
         };
 
-        Self { nodes, network, echo, _called_back: client }
+        Self { nodes, network, echo, _callback_client: client }
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -127,13 +128,15 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
         metadata: &MetadataMap,
     ) -> Result<Option<T>, NodeError> {
         let options = CallOptions::new().metadata(metadata.clone());
-        let (api, node, nodes) = (self.echo.api, self.node(), &self.nodes.with_options(options.clone()));
-        let only = |error: QuorumError| error.nodes()[0].clone();
+        let api = self.echo.api;
+        let node = self.node();
+        let nodes = &self.nodes.with_options(options.clone());
+        let node_error = |error: QuorumError| error.nodes()[0].clone();
         let result = match kind {
             CallType::Rpc => NodeTarget::rpc(node, &api.unary, message).options(options).await.map(Some),
             CallType::QuorumCall => {
                 let call: QuorumCall<T, T> = QuorumTarget::quorum_call(nodes, &api.unary, message);
-                call.all().await.map(Some).map_err(only)
+                call.all().await.map(Some).map_err(node_error)
             }
             CallType::StreamingQuorumCall => {
                 let mut replies = QuorumTarget::streaming_call(nodes, &api.streaming, message).send();
@@ -146,15 +149,17 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
             CallType::QuorumUpload => {
                 let call: QuorumUpload<T> =
                     QuorumTarget::quorum_upload(nodes, &api.upload, stream::iter([message]));
-                call.all().await.map(Some).map_err(only)
+                call.all().await.map(Some).map_err(node_error)
             }
             CallType::Unicast => {
                 NodeTarget::unicast(node, &api.one_way, message).options(options).await.map(|()| None)
             }
-            CallType::Multicast => {
-                QuorumTarget::multicast(nodes, &api.one_way, message).all().await.map(|()| None).map_err(only)
-            }
-            other => panic!("{other:?} is not drawn yet"),
+            CallType::Multicast => QuorumTarget::multicast(nodes, &api.one_way, message)
+                .all()
+                .await
+                .map(|()| None)
+                .map_err(node_error),
+            other => panic!("{other:?} is not covered yet"),
         };
 
         // The clock is paused, so this returns once a one-way message has been handled.
@@ -173,7 +178,8 @@ struct Echo<T: 'static> {
 
 impl<T: Clone + Send + Sync + Unpin> Echo<T> {
     async fn handle(self: Arc<Self>, ctx: ServerContext, message: T) -> Result<T, Status> {
-        let (metadata, connection) = (ctx.metadata().clone(), ctx.connection_metadata().clone());
+        let metadata = ctx.metadata().clone();
+        let connection = ctx.connection_metadata().clone();
         if let Some(next) = &self.next {
             let call = NodeTarget::rpc(&next.nodes()[0], &self.api.unary, message).metadata(metadata);
             return call.await.map_err(NodeError::into_forwarded_status);
@@ -188,7 +194,8 @@ impl<T: Clone + Send + Sync + Unpin> Service for Echo<T> {
     const NAME: &'static str = "Echo";
 
     fn register(self, methods: &mut Methods) {
-        let (api, echo) = (self.api, &Arc::new(self));
+        let api = self.api;
+        let echo = &Arc::new(self);
         methods.two_way(&api.unary, echo, Self::handle);
         methods.one_way(&api.one_way, echo, |echo, ctx, message| async move {
             drop(echo.handle(ctx, message).await);

@@ -121,7 +121,8 @@ impl Generator {
             return if self.rng.u8(..6) == 0 { self.leaf_beyond_json() } else { self.leaf() };
         }
 
-        let (value, id) = (Box::new(self.shape(depth - 1)), self.rng.u8(..3));
+        let value = Box::new(self.shape(depth - 1));
+        let id = self.rng.u8(..3);
         match self.rng.u8(..10) {
             0 => Shape::List(vec![self.leaf(), *value, self.leaf()]),
             1 => Shape::Names([(self.text(), *value), ("other".into(), self.leaf())].into()),
@@ -136,8 +137,12 @@ impl Generator {
     }
 
     fn leaf(&mut self) -> Shape {
-        let (id, text, bytes) = (self.rng.u8(..3), self.text(), self.bytes());
-        let (rng, dropped) = (&mut self.rng, u8::from(!self.as_read));
+        let id = self.rng.u8(..3);
+        let text = self.text();
+        let bytes = self.bytes();
+        let dropped = u8::from(!self.as_read);
+
+        let rng = &mut self.rng;
         match rng.u8(..23) {
             0 => Shape::Empty,
             1 => Shape::Scalars(rng.bool(), rng.i64(..), rng.u64(..), rng.char(..), rng.f32()),

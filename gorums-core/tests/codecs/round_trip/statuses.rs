@@ -33,7 +33,8 @@ struct GoStatus {
 /// Generates a random status. Also returns its typed details, if they follow the gRPC convention.
 pub(super) fn draw(seed: u64) -> (Status, Option<Vec<Any>>) {
     let rng = &mut Rng::with_seed(seed);
-    let (code, text) = (rng.i32(0..=16), rng.choice(["", "no", " grüße %41\r\n\0"]).unwrap());
+    let code = rng.i32(0..=16);
+    let text = rng.choice(["", "no", " grüße %41\r\n\0"]).unwrap();
     let mut typed = None;
     let details = match rng.u8(..16) {
         0 | 1 => Vec::new(),
@@ -89,7 +90,7 @@ fn go_can_parse_every_status_and_finds_its_typed_details() {
 }
 
 #[test]
-fn any_details_survive_the_wire() {
+fn arbitrary_details_survive_wire_encoding() {
     let violations = seeds(3000).filter_map(|seed| {
         let (sent, _) = draw(seed);
         let arrived = RpcStatus::from_status(&sent).to_status();
@@ -99,19 +100,20 @@ fn any_details_survive_the_wire() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_handler() {
-    let (mut violations, none) = (Vec::new(), MetadataMap::new());
+async fn handler_status_round_trips() {
+    let mut violations = Vec::new();
+    let no_metadata = MetadataMap::new();
     for route in ROUTES {
-        let world = World::start(&TEXTS, route, &none).await;
+        let world = World::start(&TEXTS, route, &no_metadata).await;
         for (seed, kind) in seeds(200).zip(TWO_WAY.into_iter().cycle()) {
             let (mut sent, _) = draw(seed);
-            let is_in_doubt = seed % 3 == 0 && !sent.details().is_empty();
-            if is_in_doubt {
+            let is_ambiguous = seed % 3 == 0 && !sent.details().is_empty();
+            if is_ambiguous {
                 sent.set_source(Arc::new(h2::Error::from(h2::Reason::INTERNAL_ERROR)));
             }
 
             world.fail_with(sent.clone());
-            let result = world.call(kind, String::new(), &none).await;
+            let result = world.call(kind, String::new(), &no_metadata).await;
 
             let is_right = match &result {
                 // A status with code OK can end a stream, but cannot replace a reply.
@@ -122,7 +124,7 @@ async fn of_a_handler() {
                     error.is_ambiguous() && error.to_string().contains("code OK")
                 }
                 Err(error) => {
-                    is_equal(&sent, error.status().unwrap()) && (error.is_ambiguous() || !is_in_doubt)
+                    is_equal(&sent, error.status().unwrap()) && (error.is_ambiguous() || !is_ambiguous)
                 }
             };
             if !is_right {
@@ -136,11 +138,12 @@ async fn of_a_handler() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_connect_hook() {
+async fn connect_hook_status_round_trips() {
     let mut violations = Vec::new();
     for seed in seeds(100).filter(|seed| draw(*seed).0.code() != Code::Ok) {
         let server = move |_| Server::builder().on_connect(move |_| async move { Err(draw(seed).0) });
-        let (mut cluster, (sent, _)) = (Cluster::in_memory(1, server).await, draw(seed));
+        let mut cluster = Cluster::in_memory(1, server).await;
+        let (sent, _) = draw(seed);
         let nodes = cluster.configuration();
         let error = NodeTarget::rpc(&nodes.nodes()[0], &TEXTS.unary, String::new()).await.unwrap_err();
 
