@@ -1,4 +1,4 @@
-//! Calls to a node that means harm: its calls end with errors of their kind, and those to others go on.
+//! Calls to a malicious node fail with the appropriate error, while calls to other nodes continue to work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -16,12 +16,12 @@ use crate::node::{Conversation, Mallory};
 use crate::peer::{ECHO as ECHO_NAME, HIGH_BIT, framed, message, request};
 use crate::stopwatch::{Stopwatch, alone};
 
-/// A configuration of a healthy node, 1, and of one that means harm, 2.
+/// A configuration in which node 1 is healthy and node 2 is malicious.
 struct Both {
     configuration: Configuration,
     mallory: Mallory,
     serving: tokio::task::JoinHandle<()>,
-    /// Some tests measure the memory of the whole process, so no other may run beside them.
+    /// Some tests measure the memory of the whole process, so no other test may run at the same time.
     _alone: Stopwatch,
 }
 
@@ -30,6 +30,7 @@ impl Both {
         let guard = alone().await;
         let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
         let mallory = Mallory::listen().await;
+
         let mut builder = Configuration::builder()
             .node(1, server.local_addr().to_string())
             .node(2, mallory.address())
@@ -37,16 +38,19 @@ impl Both {
         if let Some(service) = callbacks {
             builder = builder.serve_callbacks(service);
         }
+
         let serving = tokio::spawn(async { server.serve().await.unwrap() });
         Self { configuration: builder.connect_lazy().unwrap(), mallory, serving, _alone: guard }
     }
 
-    /// Calls the bad node, and gives its end of the stream and the request.
+    /// Calls the malicious node. Returns that node's end of the stream, the request it received, and the
+    /// pending call.
     async fn called(&self) -> (Conversation, Envelope, gorums_core::RpcFuture<crate::common::Text>) {
         let call = self.configuration.node(2).unwrap().rpc(&ECHO, text("x")).wait_for_ready(true);
         let call = call.timeout(20 * SECOND).send();
         let mut conversation = self.mallory.accept().await;
-        // What others have asked meanwhile comes first.
+
+        // Skip any requests that earlier calls left in the queue.
         let mut request = conversation.next().await.unwrap();
         while request.method != ECHO_NAME {
             request = conversation.next().await.unwrap();
@@ -54,7 +58,7 @@ impl Both {
         (conversation, request, call)
     }
 
-    /// The healthy node answers, alone and in a quorum call.
+    /// Asserts that the healthy node still answers, both directly and in a quorum call.
     async fn others_go_on(&self) {
         let node = self.configuration.node(1).unwrap();
         within("a healthy call", node.rpc(&ECHO, text("x"))).await.unwrap();
@@ -85,9 +89,11 @@ async fn what_cannot_be_read_costs_the_stream() {
     ] {
         let both = Both::start(None).await;
         let (mut conversation, _, call) = both.called().await;
+
         conversation.send(bytes).await;
         let error = within("the call", call).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{what}: {error}");
+
         conversation.given_up().await;
         both.others_go_on().await;
         // The next attempt may be better.
@@ -98,7 +104,7 @@ async fn what_cannot_be_read_costs_the_stream() {
     }
 }
 
-/// Only the one reply to a call counts; and none from a node that was not called.
+/// Only the first reply to a call counts, and only if it comes from a node that was called.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn replies_to_nobody_are_counted_and_dropped() {
@@ -106,6 +112,7 @@ async fn replies_to_nobody_are_counted_and_dropped() {
     let (mut conversation, request, call) = both.called().await;
     let node = both.configuration.node(2).unwrap();
     let healthy = both.configuration.node(1).unwrap().rpc(&ECHO, text("sleep:300")).send();
+
     let mut batch = BytesMut::new();
     let mut forged = 0;
     for generation in 1..1_000_u64 {
@@ -121,30 +128,35 @@ async fn replies_to_nobody_are_counted_and_dropped() {
     for _ in 0..3 {
         batch.extend_from_slice(&message(&reply(&request)));
     }
+
     assert!(conversation.send(batch.freeze()).await);
     assert_eq!(within("the call", call).await.unwrap().text, "x");
     let late = || node.stats().late_replies;
     crate::common::soon("late replies", 10 * SECOND, || late() == forged + 2).await;
+
     assert_eq!(
         within("the healthy call", healthy).await.unwrap().text,
         "sleep:300",
         "answered by another node"
     );
+
     both.others_go_on().await;
     both.end().await;
 }
 
-/// Replies that make no sense fail their calls, and no others.
+/// A malformed reply fails its own call without affecting any others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn senseless_replies_fail_their_calls() {
     let both = Both::start(None).await;
     let (mut conversation, first, call) = both.called().await;
+
     conversation
         .send(message(&Envelope { payload: Bytes::from_static(&[0x0a, 0x7f]), ..reply(&first) }))
         .await;
     let error = within("the call", call).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Decode), "{error}");
+
     let node = both.configuration.node(2).unwrap();
     for (code, expected) in [(-1, Code::Unknown), (99, Code::Unknown), (13, Code::Internal)] {
         let call = node.rpc(&ECHO, text("x")).send();
@@ -156,16 +168,18 @@ async fn senseless_replies_fail_their_calls() {
         assert_eq!(error.status().map(gorums_core::Status::code), Some(expected), "{code}");
         assert!(error.to_string().len() > 1);
     }
-    // The end of a call that has one reply is an empty reply.
+
+    // For a unary call, an end-of-stream status counts as an empty reply.
     let call = node.rpc(&ECHO, text("x")).send();
     let request = conversation.next().await.unwrap();
     conversation.send(message(&Envelope { status: Some(RpcStatus::default()), ..reply(&request) })).await;
     assert_eq!(within("the call", call).await.unwrap(), text(""));
+
     both.others_go_on().await;
     both.end().await;
 }
 
-/// A streaming call is not owed an end: its mailbox is.
+/// A node may never end a streaming call, so the call's mailbox has to be bounded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn replies_without_end_are_bounded() {
@@ -173,6 +187,7 @@ async fn replies_without_end_are_bounded() {
     let (mut conversation, first, call) = both.called().await;
     conversation.send(message(&reply(&first))).await;
     within("the call", call).await.unwrap();
+
     let before = resident_bytes();
     let mut replies = both.configuration.streaming_call(&COUNT, number(1)).no_timeout().send();
     let asked = conversation.next().await.unwrap();
@@ -180,14 +195,18 @@ async fn replies_without_end_are_bounded() {
     for _ in 0..length(2_000, 20_000) {
         assert!(conversation.send(batch.clone().freeze()).await);
     }
-    // Once this is refused, the client has read all replies. Before, a caller that reads might still keep up.
+
+    // Once the client rejects this request, it has read all the replies. If the caller started reading any
+    // earlier, it might keep up and avoid the overrun.
     conversation.send(message(&request(HIGH_BIT, "test.Test.Unknown", "x"))).await;
     while conversation.next().await.unwrap().message_seq_no != HIGH_BIT {}
+
     if let (Some(before), Some(now)) = (before, resident_bytes()) {
         let kept = now.saturating_sub(before);
         report("replies without end", &format!("{} KiB kept", kept >> 10));
         assert!(kept < 32 << 20, "{kept} bytes");
     }
+
     let mut overrun = false;
     while let Some(reply) = within("a reply", replies.next()).await {
         overrun |= matches!(reply.result, Err(error) if matches!(error.kind(), NodeErrorKind::Overrun));
@@ -197,8 +216,8 @@ async fn replies_without_end_are_bounded() {
     both.end().await;
 }
 
-/// Calls back are answered where the client offers something; else each is refused. Who does not take the answers
-/// makes the client keep no more than a bounded number of them.
+/// The client answers callbacks to the methods that it serves, and rejects all others. If the node does not
+/// read the replies, the client buffers only a bounded number of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn calls_back_to_what_is_not_offered_are_refused() {
@@ -208,20 +227,24 @@ async fn calls_back_to_what_is_not_offered_are_refused() {
         let (mut conversation, first, call) = both.called().await;
         conversation.send(message(&reply(&first))).await;
         within("the call", call).await.unwrap();
+
         for id in [HIGH_BIT, HIGH_BIT | 1, u64::MAX] {
             conversation.send(message(&request(id, "test.Test.Unknown", "x"))).await;
             let refusal = conversation.next().await.unwrap();
             assert_eq!(refusal.message_seq_no, id);
             assert_eq!(refusal.status.unwrap().to_status().code(), Code::Unimplemented);
         }
+
         conversation.send(message(&request(HIGH_BIT, ECHO_NAME, "called back"))).await;
         let answer = conversation.next().await.unwrap();
         assert_eq!(answer.status.is_none(), seen.is_some(), "offered, or not");
+
         let cancel = Envelope { method: gorums_core::wire::CANCEL.into(), ..request(HIGH_BIT | 5, "", "") };
         conversation.send(message(&cancel)).await;
         if let Some(seen) = seen {
             assert_eq!(*seen.texts.lock().unwrap(), ["called back"]);
         }
+
         both.others_go_on().await;
         both.end().await;
     }
@@ -234,22 +257,25 @@ async fn a_flood_of_calls_back_is_bounded() {
     let (mut conversation, first, call) = both.called().await;
     conversation.send(message(&reply(&first))).await;
     within("the call", call).await.unwrap();
+
     let before = resident_bytes();
     let batch: BytesMut =
         (0..1_000).flat_map(|id| message(&request(HIGH_BIT | id, "test.Test.Unknown", "x"))).collect();
     for _ in 0..length(300, 3_000) {
         assert!(conversation.send(batch.clone().freeze()).await);
     }
+
     if let (Some(before), Some(now)) = (before, resident_bytes()) {
         let kept = now.saturating_sub(before);
         report("a flood of calls back", &format!("{} KiB kept", kept >> 10));
         assert!(kept < 64 << 20, "{kept} bytes");
     }
+
     both.others_go_on().await;
     both.end().await;
 }
 
-/// Nodes that speak something else, or hang up at once: they are down, and dialled at the pace of the back-off.
+/// A node that speaks another protocol or hangs up immediately counts as down, and is redialled with backoff.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: floods a node"]
 async fn what_is_no_node_is_down_and_not_dialled_in_a_rush() {
@@ -258,11 +284,12 @@ async fn what_is_no_node_is_down_and_not_dialled_in_a_rush() {
         b"",
         b"HTTP/1.1 400 Bad Request\r\n\r\n",
         &[0xff; 64],
-        // Settings, and then the end.
+        // A `SETTINGS` frame, after which the connection closes.
         &[0, 0, 0, 4, 0, 0, 0, 0, 0],
-        // GOAWAY.
+        // A `GOAWAY` frame.
         &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 11],
     ];
+
     for first_words in words {
         let dials = Arc::new(AtomicUsize::new(0));
         let dialled = dials.clone();
@@ -276,12 +303,15 @@ async fn what_is_no_node_is_down_and_not_dialled_in_a_rush() {
             });
             Box::pin(async { Ok(Box::new(client) as BoxedIo) })
         };
+
         let configuration =
             Configuration::builder().nodes(["mallory:1"]).connector(connector).connect_lazy().unwrap();
         configuration.wait_connected().await.unwrap_err();
+
         tokio::time::sleep(60 * SECOND).await;
         let dials = dials.load(Relaxed);
         assert!((5..200).contains(&dials), "{dials} dials in a minute, for {first_words:?}");
+
         let error = configuration.nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
         configuration.close().await;

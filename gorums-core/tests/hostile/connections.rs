@@ -1,4 +1,4 @@
-//! Connections on which nobody speaks, or something else than HTTP/2.
+//! Connections that stay silent, or that speak something other than HTTP/2.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::raw::{PREFACE, Raw, SETTINGS, frame};
 use crate::scene::{Scene, connections};
 use crate::stopwatch::alone;
 
-/// Sockets that this process can open besides those that it has; a connection takes two.
+/// Returns how many more connections this process can open. Each one takes two file descriptors.
 fn spare_connections() -> usize {
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
@@ -26,7 +26,7 @@ fn spare_connections() -> usize {
     (limit - open.min(limit)).saturating_sub(200) / 2
 }
 
-/// So many connections, or as many as there can be.
+/// Returns `count`, or the number of connections that can still be opened if that is lower.
 fn up_to(count: usize) -> usize {
     let spare = spare_connections();
     if spare < count {
@@ -35,7 +35,7 @@ fn up_to(count: usize) -> usize {
     count.min(spare)
 }
 
-/// So many connections, made a few at a time: they may be more than the kernel allows in a backlog.
+/// Opens `count` connections in small batches, so that they do not overflow the kernel's listen backlog.
 async fn connect(address: SocketAddr, count: usize) -> Vec<Raw> {
     let mut connections = Vec::new();
     while connections.len() < count {
@@ -45,8 +45,8 @@ async fn connect(address: SocketAddr, count: usize) -> Vec<Raw> {
     connections
 }
 
-/// As when all clients come back to a node that has restarted. The kernel drops what does not fit into the backlog, and
-/// the client tries again only after a second.
+/// Simulates all clients reconnecting to a restarted node. The kernel drops connections that do not fit in
+/// the listen backlog, and their clients retry only after a second.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 #[ignore = "slow: floods a node"]
@@ -56,7 +56,8 @@ async fn a_burst_waits_until_it_is_accepted() {
         std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap().trim().parse().unwrap();
     let given = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let bound = Server::builder().bind("127.0.0.1:0").await.unwrap();
-    // Neither serves, so nothing is accepted. A connection that is closed keeps its place.
+
+    // Neither server is running, so nothing is accepted. A closed connection keeps its place in the backlog.
     for server in [bound, Server::builder().with_listener(given).unwrap()] {
         for number in 1..=most.min(1_000) {
             let connecting = tokio::net::TcpStream::connect(server.local_addr());
@@ -80,6 +81,7 @@ async fn half_open() {
                 Configuration::builder().node(1, scene.address.to_string()).connect_lazy().unwrap();
             one_more.nodes()[0].rpc(&ECHO, number(0)).await.unwrap();
             one_more.close().await;
+
             join_all(silent.into_iter().map(|raw| raw.drained(handshake + 10 * SECOND))).await;
         })
         .await;
@@ -102,7 +104,7 @@ async fn a_preface_and_then_nothing() {
         .await;
 }
 
-/// In memory, where the clock can be paused: exactly 10,000, and exactly in time.
+/// Runs in memory with a paused clock, so that both the number of connections and the timing are exact.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: floods a node"]
 async fn ten_thousand_of_them_in_memory() {
@@ -113,14 +115,16 @@ async fn ten_thousand_of_them_in_memory() {
     let serving = tokio::spawn(server.serve());
     let healthy =
         Configuration::builder().nodes(["node:1"]).connector(network.clone()).connect_lazy().unwrap();
+
     let calls = async {
         for call in 0_u64.. {
             healthy.nodes()[0].rpc(&ECHO, number(call)).await.unwrap();
             tokio::time::sleep(10 * MS).await;
         }
     };
+
     let attacks = async {
-        // The last words count as a sign of life, and so the time for an answer to the first ping begins once more.
+        // A complete greeting counts as a sign of life, which restarts the timeout for the first ping.
         let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
         for (first_words, closed_after) in
             [(&[][..], 5 * SECOND), (&PREFACE[..7], 5 * SECOND), (&greeting[..], 6 * SECOND)]
@@ -131,6 +135,7 @@ async fn ten_thousand_of_them_in_memory() {
                 io.write_all(first_words).await.unwrap();
                 silent.push(io);
             }
+
             let start = tokio::time::Instant::now();
             soon("all are open", 20 * SECOND, || handle.stats().connections == 10_001).await;
             for io in &mut silent {
@@ -138,28 +143,31 @@ async fn ten_thousand_of_them_in_memory() {
             }
             let took = start.elapsed();
             assert!(took <= closed_after + 200 * MS, "closed after {took:?}");
+
             let mut healthy_only = ServerStats::default();
             (healthy_only.connections, healthy_only.streams, healthy_only.named_clients) = (1, 1, 1);
             soon("all are gone", 20 * SECOND, || handle.stats() == healthy_only).await;
         }
     };
+
     tokio::select! {
         () = calls => {}
         () = attacks => {}
     }
+
     assert_eq!(healthy.nodes()[0].stats().connections, 1);
     healthy.close().await;
     handle.shutdown().await;
     serving.await.unwrap().unwrap();
 }
 
-/// What speaks something else.
+/// Returns random input that is not a valid HTTP/2 preface.
 fn garbage(rng: &mut StdRng) -> Vec<u8> {
     let mut bytes = vec![0; rng.random_range(24..4_096)];
     rng.fill_bytes(&mut bytes);
     match rng.random_range(0..4) {
         0 => b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
-        // The beginning of a TLS handshake.
+        // The start of a TLS handshake.
         1 => [&[22, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &bytes].concat(),
         2 => [&PREFACE[..20], &bytes].concat(),
         _ => bytes,
@@ -186,8 +194,8 @@ async fn garbage_instead_of_the_preface() {
         .await;
 }
 
-/// Random frames: what makes sense is done, and the first that does not ends the connection. It ends at the latest
-/// when no ping is answered.
+/// Sends random frames. The server processes the valid ones, and closes the connection at the first invalid
+/// one, or at the latest when its ping goes unanswered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn garbage_after_the_preface() {
@@ -204,6 +212,7 @@ async fn garbage_after_the_preface() {
                     if !raw.write(&frame(kind, rng.random(), stream, &payload)).await {
                         break;
                     }
+
                 }
                 let _ = raw.io.shutdown().await;
                 raw.drained(Duration::from_secs(4)).await;

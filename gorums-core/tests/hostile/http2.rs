@@ -1,4 +1,4 @@
-//! HTTP/2 against its spirit: floods of what costs the sender little, and streams that are misused.
+//! HTTP/2 abuse: floods of frames that are cheap to send, and misused streams.
 
 use bytes::Bytes;
 use gorums_core::Server;
@@ -18,7 +18,8 @@ use crate::stopwatch::alone;
 const FLOOD: [usize; 2] = [5_000, 20_000];
 const LONG_FLOOD: [usize; 2] = [250_000, 1_000_000];
 
-/// Every ping and every change of settings is answered; a peer that does not read the answers is not read from.
+/// Floods the server with frames of one kind, and checks that it acknowledges each one. The server stops
+/// reading from a peer that does not read the acknowledgements.
 async fn flood(attack: &str, kind: u8, payload: &'static [u8]) {
     let scene = Scene::start().await;
     scene
@@ -26,6 +27,7 @@ async fn flood(attack: &str, kind: u8, payload: &'static [u8]) {
             let mut raw = Raw::greet(scene.address).await;
             // Without a stream, the connection would be closed as idle during a long flood.
             raw.write(&open(1, &[])).await;
+
             let chunk = frame(kind, 0, 0, payload).repeat(100);
             for _ in 0..count / 100 {
                 assert!(raw.write(&chunk).await);
@@ -33,7 +35,8 @@ async fn flood(attack: &str, kind: u8, payload: &'static [u8]) {
                     acknowledged(&mut raw, kind).await;
                 }
             }
-            // And once without reading what comes back.
+
+            // Flood again, this time without reading the acknowledgements.
             let mut raw = Raw::greet(scene.address).await;
             let chunk = frame(kind, 0, 0, payload).repeat(10_000);
             for _ in 0..count / 100 {
@@ -46,7 +49,7 @@ async fn flood(attack: &str, kind: u8, payload: &'static [u8]) {
         .await;
 }
 
-/// Waits for the answer to a frame of this kind, and answers the pings of the server meanwhile.
+/// Waits for the acknowledgement of a frame of the given kind, answering the server's pings in the meantime.
 async fn acknowledged(raw: &mut Raw, kind: u8) {
     loop {
         let next = raw.next().await.expect("closed");
@@ -71,7 +74,8 @@ async fn settings() {
     flood("a flood of settings", SETTINGS, &[0, 3, 0, 0, 0, 100]).await;
 }
 
-/// Streams that are opened and reset at once: h2 closes the connection when more of them wait than it likes.
+/// Each stream is reset as soon as it is opened. The `h2` crate closes the connection when too many reset
+/// streams are waiting to be accepted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn rapid_resets() {
@@ -86,6 +90,7 @@ async fn rapid_resets() {
                     chunk.extend_from_slice(&open(2 * stream + 1, &[("gorums-node-id", "0")]));
                     chunk.extend_from_slice(&reset(2 * stream + 1));
                 }
+
                 raw.write(&chunk).await;
                 made += 500;
                 assert_eq!(raw.closed().await, Some(ENHANCE_YOUR_CALM));
@@ -94,8 +99,8 @@ async fn rapid_resets() {
         .await;
 }
 
-/// One by one, so that each stream has been accepted when it is reset; by a client that names itself, so that each
-/// stream supersedes the one before.
+/// Streams are reset one at a time, after the server has accepted them. The client sends a name, so each
+/// stream supersedes the previous one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn slow_resets() {
@@ -114,7 +119,7 @@ async fn slow_resets() {
         .await;
 }
 
-/// The reset of one stream is no matter of another one on the same connection, as through a proxy.
+/// Resetting one stream must not affect others on the same connection, which matters behind a proxy.
 #[tokio::test]
 #[ignore = "slow: floods a node"]
 async fn a_stream_that_is_reset_at_once_takes_no_other_one_with_it() {
@@ -122,14 +127,17 @@ async fn a_stream_that_is_reset_at_once_takes_no_other_one_with_it() {
     let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr();
     let serving = tokio::spawn(server.serve());
+
     let mut raw = Raw::greet(address).await;
     raw.write(&open(1, &[])).await;
+
     let mut chunk = Vec::new();
     for stream in 1..=5 {
         chunk.extend_from_slice(&open(2 * stream + 1, &[]));
         chunk.extend_from_slice(&reset(2 * stream + 1));
     }
     raw.write(&chunk).await;
+
     raw.write(&frame(DATA, 0, 1, &message(&request(1, ECHO, "x")))).await;
     let reply = raw.next_of(DATA).await.expect("the connection was closed");
     assert_eq!(reply.stream, 1);
@@ -149,9 +157,11 @@ async fn data_after_the_end_of_a_stream() {
                     let mut raw = Raw::greet(scene.address).await;
                     raw.write(&open(1, &[])).await;
                     raw.write(&frame(DATA, END_STREAM, 1, &message(&request(1, ECHO, "x")))).await;
+
                     for id in 0..10 {
                         raw.write(&frame(DATA, 0, 1, &message(&request(id, ECHO, "too late")))).await;
                     }
+
                     let error = loop {
                         let frame = raw.next().await.expect("closed without a word");
                         if [RST_STREAM, GOAWAY].contains(&frame.kind) && frame.code() != 0 {
@@ -165,8 +175,8 @@ async fn data_after_the_end_of_a_stream() {
         .await;
 }
 
-/// As many streams as the server has announced; the others are refused, and those there are go on. A peer that ignores
-/// 1,024 refusals loses its connection.
+/// The server accepts as many streams as it advertised and refuses the rest, while the open streams keep
+/// working. A peer that ignores 1,024 refusals loses its connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn many_streams_on_one_connection() {
@@ -183,6 +193,7 @@ async fn many_streams_on_one_connection() {
                         break u32::from_be_bytes(limit[2..].try_into().unwrap());
                     }
                 };
+
                 let open = |stream: u32| open(2 * stream + 1, &[("gorums-node-id", "0")]);
                 let (mut answered, mut refused) = (0, 0);
                 for stream in 0..limit + REFUSALS {
@@ -197,8 +208,10 @@ async fn many_streams_on_one_connection() {
                     }
                 }
                 assert_eq!((answered, refused), (limit, REFUSALS));
+
                 raw.write(&frame(DATA, 0, 1, &message(&request(1, ECHO, "x")))).await;
                 assert_eq!(raw.next_of(DATA).await.unwrap().stream, 1);
+
                 raw.write(&open(limit + REFUSALS)).await;
                 assert_eq!(raw.closed().await, Some(ENHANCE_YOUR_CALM));
             }
@@ -206,7 +219,7 @@ async fn many_streams_on_one_connection() {
         .await;
 }
 
-/// Each ends the connection at once.
+/// Each of these protocol violations closes the connection immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn violations() {
@@ -227,6 +240,7 @@ async fn violations() {
         ("headers that never end", endless().concat()),
         ("a frame that is too long", frame(DATA, 0, 1, &vec![0; (1 << 20) + 1])),
     ];
+
     scene
         .bears("violations of HTTP/2", length([5, 20], [100, 400]), async |scene, count| {
             for (what, bytes) in violations.iter().cycle().take(count * violations.len()) {
@@ -238,7 +252,8 @@ async fn violations() {
         .await;
 }
 
-/// Headers that are longer than the server announces are refused, and the connection goes on or ends with a word.
+/// Headers over the server's advertised limit are rejected with status 431, a stream reset or a closed
+/// connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn headers_that_are_too_long() {
@@ -250,6 +265,7 @@ async fn headers_that_are_too_long() {
                 let mut peer = Peer::connect(scene.address).await;
                 let names: Vec<_> = (0..100).map(|number| format!("x-{number}")).collect();
                 let headers: Vec<_> = names.iter().map(|name| (&**name, &*value)).collect();
+
                 let mut stream = peer.open(&headers).await;
                 match stream.headers().await {
                     Ok(head) => assert_eq!(head.status, 431),
@@ -261,7 +277,7 @@ async fn headers_that_are_too_long() {
         .await;
 }
 
-/// A peer that ends its stream in order gets its replies, and the end with a status.
+/// A peer that half-closes its stream cleanly gets its replies, followed by a final status.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn streams_that_end_at_once() {
@@ -283,17 +299,20 @@ async fn streams_that_end_at_once() {
         .await;
 }
 
-/// Lean frames that are empty, tiny, or for streams that do not exist, and then one that ends the connection.
+/// Sends lean frames that are empty, tiny, or for nonexistent streams, and finally one that closes the
+/// connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn lean_frames() {
     const LEAN_DATA: u8 = 0xf6;
     const CREDIT: u8 = 0xf7;
+
     let scene = Scene::start().await;
     scene
         .bears("a flood of lean frames", length(FLOOD, LONG_FLOOD), async |scene, count| {
             let mut raw = Raw::connect(scene.address).await;
             raw.write(&[PREFACE, &frame(SETTINGS, 0, 0, b"\xf6\x07gor1"), &open(1, &[])].concat()).await;
+
             let junk = [
                 frame(LEAN_DATA, 0, 1, &[]),
                 frame(LEAN_DATA, 0, u32::MAX, &[7; 1000]),
@@ -303,11 +322,14 @@ async fn lean_frames() {
             for _ in 0..count / 100 {
                 assert!(raw.write(&junk.concat().repeat(100)).await);
             }
+
             for byte in message(&request(1, ECHO, "x")) {
                 raw.write(&frame(LEAN_DATA, 0, 1, &[byte])).await;
             }
             raw.next_of(LEAN_DATA).await.expect("a reply");
-            // Ordinary data would have no place in the order of the lean frames.
+
+            // An ordinary `DATA` frame cannot be ordered relative to lean frames, so the server resets the
+            // stream.
             raw.write(&frame(DATA, 0, 1, b"x")).await;
             raw.next_of(RST_STREAM).await.expect("the end of the stream");
             raw.write(&frame(CREDIT, 0, 1, &[])).await;

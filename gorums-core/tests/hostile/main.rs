@@ -1,9 +1,10 @@
-//! Peers that mean harm, towards a server and towards a client: each is refused or ignored, nobody else is disturbed,
-//! and nothing grows (G9, G2, G4).
+//! Tests malicious peers against both a server and a client. Each peer must be rejected or ignored, without
+//! disturbing other peers or leaking resources (G9, G2, G4).
 //!
-//! Each attack is made twice, the second time four times as large unless all of it is open at once, while others use
-//! the same server: see [`scene`].
-//! The long forms, with figures:
+//! Each attack runs twice while healthy clients use the same server (see [`scene`]). The second run is four
+//! times as large, unless the attack holds all of its resources open at the same time.
+//!
+//! To run the long versions and print their measurements:
 //!
 //! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test hostile -- --ignored --test-threads=1 --nocapture`
 #![allow(clippy::unwrap_used, clippy::print_stdout)]

@@ -1,4 +1,5 @@
-//! What a peer can make the server keep while its stream is open: no more than its window, some times over.
+//! While a peer's stream is open, the server holds at most a small multiple of the stream's window in memory
+//! for it.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::peer::{ECHO, HIGH_BIT, Peer, Stream, message, open, request};
 use crate::scene::{Scene, total_allocated_bytes};
 use crate::stopwatch::alone;
 
-/// A stream on which the first request keeps the turn, and all others wait.
+/// Opens a stream whose first request holds the turn forever, so that all later requests wait.
 async fn with_hung_handler(scene: &Scene) -> (Peer, Stream) {
     let seen = || scene.service.seen.texts.lock().unwrap().iter().any(|text| text == "hang");
     let (peer, mut stream) = open(scene.address, &[("gorums-features", "cancel")]).await;
@@ -23,11 +24,12 @@ async fn with_hung_handler(scene: &Scene) -> (Peer, Stream) {
     (peer, stream)
 }
 
-/// Sends `bytes` again and again, as long as the server takes them, and asserts that it does not keep more than
-/// `most` for all of it.
+/// Sends `bytes` repeatedly until the server stops reading, and asserts that the server's memory grows by at
+/// most `limit`.
 async fn keeps_at_most(attack: &str, most: u64, rounds: usize, bytes: impl Fn(u64) -> Bytes) {
     let scene = Scene::start().await;
     let (peer, mut stream) = with_hung_handler(&scene).await;
+
     let before = resident_bytes();
     let (mut sent, mut peak) = (0, 0);
     for round in 0..rounds as u64 {
@@ -35,6 +37,7 @@ async fn keeps_at_most(attack: &str, most: u64, rounds: usize, bytes: impl Fn(u6
         let len = chunk.len();
         let left = stream.send_some(chunk).await;
         sent += len - left.len();
+
         if let (Some(before), Some(now)) = (before, resident_bytes()) {
             peak = peak.max(now.saturating_sub(before));
         }
@@ -42,13 +45,15 @@ async fn keeps_at_most(attack: &str, most: u64, rounds: usize, bytes: impl Fn(u6
             break;
         }
     }
+
     report(attack, &format!("{} KiB sent, {} KiB kept at most", sent >> 10, peak >> 10));
     assert!(peak <= most, "{attack}: {peak} bytes kept of {sent}");
+
     peer.close().await;
     scene.has_borne(attack).await;
 }
 
-/// Requests that are given up at once do not pile up.
+/// Requests that are cancelled immediately do not pile up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn of_requests_that_were_cancelled() {
@@ -64,20 +69,20 @@ async fn of_requests_that_were_cancelled() {
     .await;
 }
 
-/// A message of no bytes takes room too: at last the window is full.
+/// Even an empty message counts against the window, so the window eventually fills up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn of_empty_messages() {
     keeps_at_most("empty messages", 256 << 20, length(100, 1_000), |_| Bytes::from(vec![0; 500_000])).await;
 }
 
-/// A small request that waits does not keep what came together with it.
+/// A small queued request does not keep alive the buffer that it shared with a large message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn of_small_requests_between_large_replies() {
     keeps_at_most("small requests between large replies", 32 << 20, length(600, 6_000), |round| {
         let mut batch = BytesMut::new();
-        // All in one frame.
+        // Both messages go in the same frame.
         let junk = Envelope { payload: vec![7; 500_000].into(), ..request(HIGH_BIT | 9, ECHO, "") };
         batch.extend_from_slice(&message(&junk));
         batch.extend_from_slice(&message(&request(round + 2, ECHO, "x")));
@@ -86,7 +91,7 @@ async fn of_small_requests_between_large_replies() {
     .await;
 }
 
-/// Nor one whose neighbours are given up.
+/// A small queued request does not keep alive the large cancelled requests that arrived with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn of_small_requests_between_large_ones_that_were_cancelled() {
@@ -103,7 +108,7 @@ async fn of_small_requests_between_large_ones_that_were_cancelled() {
     .await;
 }
 
-/// Nor one whose neighbours are refused.
+/// A small queued request does not keep alive the large rejected requests that arrived with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn of_small_requests_between_refused_ones() {
@@ -117,13 +122,14 @@ async fn of_small_requests_between_refused_ones() {
     .await;
 }
 
-/// A client that reads nothing: what is owed to it is bounded, and then it is not read from.
+/// If a client never reads, the server buffers a bounded number of replies and then stops reading from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn of_replies_that_nobody_reads() {
     let scene = Scene::start().await;
     let (peer, mut stream) = open(scene.address, &[]).await;
     stream.is_served().await;
+
     let before = resident_bytes();
     let text = "x".repeat(1_000);
     let mut batch = BytesMut::new();
@@ -131,6 +137,7 @@ async fn of_replies_that_nobody_reads() {
         batch.extend_from_slice(&message(&request(id, "test.Test.Unknown", &text)));
         batch.extend_from_slice(&message(&request(id, ECHO, &text)));
     }
+
     let mut sent = 0;
     for _ in 0..length(100, 1_000) {
         let left = stream.send_some(batch.clone().freeze()).await;
@@ -139,23 +146,26 @@ async fn of_replies_that_nobody_reads() {
             break;
         }
     }
+
     assert!(sent < 32 << 20, "the server reads on: {sent} bytes");
     if let (Some(before), Some(now)) = (before, resident_bytes()) {
         let kept = now.saturating_sub(before);
         report("replies that nobody reads", &format!("{} KiB sent, {} KiB kept", sent >> 10, kept >> 10));
         assert!(kept < 64 << 20, "{kept} bytes");
     }
+
     peer.close().await;
     scene.has_borne("replies that nobody reads").await;
 }
 
-/// A client that comes again and again while a handler of its first stream hangs: of all its streams only the newest
-/// waits, and when it has gone it is no longer among the clients.
+/// A client reconnects repeatedly while a handler from its first stream hangs. Only its newest stream waits,
+/// and once that one closes, the server no longer lists the client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn of_streams_that_wait_for_an_older_one() {
     const HOLD: Method<Text, Text> = Method::prost("test.Test.Hold", CallType::Rpc);
-    // The handler meets the test twice: when it has started, and when it may end.
+    // The handler waits on the barrier twice: once to signal that it has started, and once for permission to
+    // return.
     let barrier = Arc::new(Barrier::new(2));
     let holding = answering(&HOLD, barrier.clone(), |barrier, _, request| async move {
         barrier.wait().await;
@@ -172,42 +182,50 @@ async fn of_streams_that_wait_for_an_older_one() {
             peer.close().await;
         }
     };
+
     let name = [("gorums-client", "mallory-0")];
     let (peer, mut hung) = open(scene.address, &name).await;
     hung.send(message(&request(1, HOLD.name(), ""))).await;
     within("the first request", barrier.wait()).await;
+
     streams(&scene, 1, 200).await;
     // Those of the healthy clients, the first one, and the newest one.
     soon("streams pile up", 10 * SECOND, || scene.server.stats().streams <= 4).await;
     assert_eq!(scene.server.stats().handlers, 1, "the first one has ended");
     soon("they are no clients", 10 * SECOND, || scene.server.clients().len() == 1).await;
+
     within("the first handler", barrier.wait()).await;
     peer.close().await;
     scene.has_borne("streams that wait for an older one").await;
 }
 
-/// An empty entry or detail has two bytes on the wire, and many times as much once it is decoded.
+/// An empty metadata entry or detail takes two bytes on the wire, but many times more once it is decoded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn of_errors_with_many_empty_parts() {
     const PARTS: usize = 1 << 20;
+
     // Healthy clients would add their own allocations.
     let _alone = alone().await;
     let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
     let (address, handle) = (server.local_addr(), server.handle());
     tokio::spawn(server.serve());
     let (peer, mut stream) = open(address, &[]).await;
+
     let mut ratios = Vec::new();
     for (entries, details) in [(PARTS, 0), (0, PARTS)] {
         let status = RpcStatus { code: 2, details: vec![Bytes::new(); details], ..RpcStatus::default() };
         let entry = vec![Entry::default(); entries];
         let error = message(&Envelope { status: Some(status), entry, ..request(HIGH_BIT | 1, ECHO, "") });
+
         let before = total_allocated_bytes();
         stream.send(error.clone()).await;
         stream.is_served().await;
         ratios.push((total_allocated_bytes() - before) / error.len());
     }
+
     assert!(ratios.iter().all(|ratio| *ratio < 10), "allocated {ratios:?} times their length");
+
     peer.close().await;
     handle.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Messages that no node would send, on a stream that is in order.
+//! Messages that no well-behaved node would send, on an otherwise valid stream.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use gorums_core::Code;
@@ -14,7 +14,8 @@ use crate::scene::Scene;
 const FEW: [usize; 2] = [250, 1_000];
 const MANY: [usize; 2] = [5_000, 20_000];
 
-/// What makes a stream unreadable, and what the server says to it before it ends the stream.
+/// Returns inputs that make a stream unreadable, each with a description and the code that the server ends
+/// the stream with.
 fn unreadable() -> Vec<(&'static str, Bytes, Code)> {
     let raw = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
     vec![
@@ -42,10 +43,12 @@ async fn that_cannot_be_read() {
             for (what, bytes, code) in unreadable().into_iter().cycle().take(count) {
                 let (mut peer, mut stream) = open(scene.address, &[("gorums-node-id", "0")]).await;
                 stream.is_served().await;
+
                 stream.send(bytes).await;
                 let end = stream.end().await;
                 assert_eq!(end.code(), Some(code), "{what}: {end:?}");
-                // Only the stream ends.
+
+                // The connection survives, and can still open new streams.
                 peer.open(&[]).await.is_served().await;
                 peer.close().await;
             }
@@ -62,12 +65,14 @@ async fn of_random_bytes() {
             let mut rng = StdRng::seed_from_u64(3);
             for _ in 0..count {
                 let (peer, mut stream) = open(scene.address, &[]).await;
+
                 let mut bytes = vec![0; rng.random_range(5..5_000)];
                 rng.fill_bytes(&mut bytes);
                 if rng.random() {
-                    // Messages of random bytes, instead of random prefixes.
+                    // Frame the bytes properly, so that the payloads are random but the prefixes are valid.
                     bytes = bytes.chunks(rng.random_range(1..200)).flat_map(framed).collect();
                 }
+
                 stream.send(bytes.into()).await;
                 let _ = stream.sink.send_data(Bytes::new(), true);
                 let end = stream.end().await;
@@ -81,7 +86,7 @@ async fn of_random_bytes() {
         .await;
 }
 
-/// An id is the sender's affair: whatever it is, a request is answered with it.
+/// The sender chooses the id, and the server echoes it in the reply whatever its value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn with_ids_that_no_client_gives() {
@@ -92,9 +97,10 @@ async fn with_ids_that_no_client_gives() {
             for _ in 0..count / 8 {
                 let mut batch = BytesMut::new();
                 for id in [0, 0, 1, 1, HIGH_BIT - 1, HIGH_BIT - 1, 0, 5] {
-                    // The service remembers each text that is not empty.
+                    // Send empty texts, because the service keeps every non-empty one.
                     batch.extend_from_slice(&message(&request(id, ECHO, "")));
                 }
+
                 stream.send(batch.freeze()).await;
                 for id in [0, 0, 1, 1, HIGH_BIT - 1, HIGH_BIT - 1, 0, 5] {
                     stream.reply(id).await;
@@ -105,7 +111,7 @@ async fn with_ids_that_no_client_gives() {
         .await;
 }
 
-/// Two requests with one id are two requests.
+/// Requests that share an id are still handled separately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn with_one_id_for_many() {
@@ -114,12 +120,14 @@ async fn with_one_id_for_many() {
         .bears("one id for many requests", length([25, 100], [250, 1_000]), async |scene, count| {
             for _ in 0..count {
                 let (peer, mut stream) = open(scene.address, &[("gorums-features", "cancel")]).await;
+
                 for _ in 0..20 {
                     stream.send(message(&request(7, ECHO, "release-sleep:1"))).await;
                 }
                 for _ in 0..20 {
                     stream.reply(7).await;
                 }
+
                 for _ in 0..3 {
                     stream.send(message(&request(7, ECHO, "hang"))).await;
                 }
@@ -129,7 +137,8 @@ async fn with_one_id_for_many() {
         .await;
 }
 
-/// What looks like replies of the server's own calls: ids that it has not given, and those of its calls to others.
+/// The peer forges replies to server-initiated calls, using both unassigned ids and the ids of calls to other
+/// clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn that_reply_to_nobody() {
@@ -143,9 +152,11 @@ async fn that_reply_to_nobody() {
                 let (peer, mut stream) = open(scene.address, &headers).await;
                 stream.is_served().await;
                 let mallory = scene.server.clients().nodes().last().unwrap().clone();
+
                 let mut batch = BytesMut::new();
                 for turn in 0..count as u64 {
-                    // Ids as the server gives them: a generation, and a slot, of which the healthy calls have the first.
+                    // Mimic the server's ids, which consist of a generation and a slot. The healthy calls use
+                    // the first slot.
                     let id = HIGH_BIT | (turn / 4) << 20 | (turn % 4);
                     let status = match turn % 3 {
                         0 => None,
@@ -162,6 +173,7 @@ async fn that_reply_to_nobody() {
                     }
                 }
                 stream.send(batch.freeze()).await;
+
                 stream.is_served().await;
                 assert_eq!(mallory.stats().late_replies, count as u64);
                 let seen = scene.service.seen.texts.lock().unwrap().clone();
@@ -182,7 +194,7 @@ async fn that_cancel_what_does_not_run() {
             length([20_000, 80_000], [500_000, 2_000_000]),
             async |scene, count| {
                 let (peer, mut stream) = open(scene.address, &[("gorums-features", "cancel")]).await;
-                // In pieces, as the memory of the attacker is measured, too.
+                // Send in small batches, because the attacker's memory is measured too.
                 for first in (0..count as u64).step_by(1_000) {
                     let mut batch = BytesMut::new();
                     for id in first..first + 1_000 {
@@ -192,6 +204,7 @@ async fn that_cancel_what_does_not_run() {
                     }
                     assert!(stream.send(batch.freeze()).await);
                 }
+
                 stream.is_served().await;
                 peer.close().await;
             },
@@ -199,7 +212,7 @@ async fn that_cancel_what_does_not_run() {
         .await;
 }
 
-/// Each is refused, in order; who does not take the answers is not read from.
+/// Each request is rejected, in order. The server stops reading from a peer that does not read the replies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn to_methods_that_are_not_there() {
@@ -213,6 +226,7 @@ async fn to_methods_that_are_not_there() {
                     let method = ["test.Test.Unknown", "", "\u{1f980}", "gorums.Cancelled"][id as usize % 4];
                     bytes.extend_from_slice(&message(&request(batch * 100 + id, method, "x")));
                 }
+
                 stream.send(bytes.freeze()).await;
                 for id in 1..=100 {
                     stream.refusal(batch * 100 + id, Code::Unimplemented).await;
@@ -229,13 +243,14 @@ async fn with_names_and_metadata_of_a_megabyte() {
     let scene = Scene::start().await;
     let (long, short) =
         (Bytes::from("x".repeat(1 << 20)), Entry { key: "x-trace".into(), value: "x".into() });
-    // Encoded beforehand: so many entries take 6 MiB, which would count as memory of the server.
+    // Encode up front, because this many entries take 6 MiB, which would otherwise count as server memory.
     let encoded = |entry| Envelope { entry: vec![entry], ..Envelope::default() }.encode_to_vec();
     let metadata = [
         encoded(Entry { value: long.clone(), ..short.clone() }),
         encoded(Entry { key: long.clone(), ..short.clone() }),
         encoded(short).repeat(100_000),
     ];
+
     scene
         .bears("names and metadata of a megabyte", length([8, 16], [100, 400]), async |scene, count| {
             let (mut peer, mut stream) = open(scene.address, &[]).await;
@@ -246,6 +261,7 @@ async fn with_names_and_metadata_of_a_megabyte() {
                 let status = reply.status.unwrap();
                 assert_eq!(status.to_status().code(), Code::Unimplemented);
                 assert!(status.message.len() <= 64 << 10, "a text of {} bytes", status.message.len());
+
                 for entries in &metadata {
                     let envelope = [&request(id, ECHO, "meta").encode_to_vec()[..], entries].concat();
                     stream.send(framed(&envelope)).await;
@@ -264,7 +280,7 @@ fn noop() -> std::task::Context<'static> {
     std::task::Context::from_waker(std::task::Waker::noop())
 }
 
-/// Either is good, as long as the peer is told.
+/// Asserts that the server either replies or ends the stream with a status, so the peer learns the outcome.
 async fn answered_or_refused(stream: &mut Stream, id: u64) {
     match stream.next().await {
         Ok(reply) => assert_eq!(reply.message_seq_no, id),
@@ -273,7 +289,7 @@ async fn answered_or_refused(stream: &mut Stream, id: u64) {
     }
 }
 
-/// Handlers that panic, fail and hang, and whose callers go.
+/// The peer makes handlers panic, fail and hang, and then disconnects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn that_make_handlers_fail() {
@@ -284,6 +300,7 @@ async fn that_make_handlers_fail() {
             for turn in 0..count {
                 let (peer, mut stream) = open(scene.address, &[]).await;
                 let (text, code) = [("panic", Code::Internal), ("fail", Code::FailedPrecondition)][turn % 2];
+
                 stream.send(message(&request(1, ECHO, text))).await;
                 stream.refusal(1, code).await;
                 stream.send(not_a_text()).await;
@@ -304,13 +321,14 @@ fn say_nothing_of_panics_that_are_asked_for() {
     }));
 }
 
-/// A payload that is none of the method's.
+/// Returns a request whose payload is not a valid `Text`.
 fn not_a_text() -> Bytes {
     let payload = Bytes::from_static(&[0x0a, 0x7f, 1]);
     message(&Envelope { payload, ..request(2, ECHO, "") })
 }
 
-/// Prefixes that announce much and bring little, as cheap as they can be.
+/// Each prefix announces a large message, but only a few bytes follow, which costs the attacker almost
+/// nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn that_are_announced_and_never_come() {
@@ -323,6 +341,7 @@ async fn that_are_announced_and_never_come() {
                 for _ in 0..10 {
                     let mut stream = peer.open(&[]).await;
                     stream.is_served().await;
+
                     let mut prefix = BytesMut::new();
                     prefix.put_u8(0);
                     prefix.put_u32(4 << 20);
@@ -332,6 +351,7 @@ async fn that_are_announced_and_never_come() {
                 }
                 peers.push(peer);
             }
+
             for peer in peers {
                 peer.close().await;
             }

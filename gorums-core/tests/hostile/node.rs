@@ -1,4 +1,4 @@
-//! A node that is called and means harm.
+//! A malicious node for clients to call.
 
 use std::future::poll_fn;
 
@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use crate::common::within;
 
-/// A port on which it listens.
+/// The malicious node's listening socket.
 pub(crate) struct Mallory {
     listener: TcpListener,
 }
@@ -30,7 +30,7 @@ impl Mallory {
         within("a connection", self.listener.accept()).await.unwrap().0
     }
 
-    /// Accepts a connection and its stream, and answers the request for it.
+    /// Accepts a connection and its node stream, and sends the response headers.
     pub(crate) async fn accept(&self) -> Conversation {
         let io = self.accept_io().await;
         let mut connection = h2::server::Builder::new()
@@ -39,6 +39,7 @@ impl Mallory {
             .handshake::<_, Bytes>(io)
             .await
             .unwrap();
+
         let (request, respond) = within("a stream", connection.accept()).await.unwrap().unwrap();
         let io = tokio::spawn(async move { while let Some(Ok(_)) = connection.accept().await {} });
         let sink = answer(respond);
@@ -52,7 +53,7 @@ fn answer(mut respond: SendResponse<Bytes>) -> SendStream<Bytes> {
     respond.send_response(response, false).unwrap()
 }
 
-/// The stream of a client.
+/// The malicious node's end of a client's stream.
 pub(crate) struct Conversation {
     sink: SendStream<Bytes>,
     body: RecvStream,
@@ -61,23 +62,24 @@ pub(crate) struct Conversation {
 }
 
 impl Conversation {
-    /// The next message; `None` when the client has given the stream up.
+    /// Returns the next message, or `None` once the client has closed the stream.
     pub(crate) async fn next(&mut self) -> Option<Envelope> {
         loop {
             while let Some(message) = self.messages.next_message().unwrap() {
                 let message = Envelope::from_message(message).unwrap();
-                // The client sends one if the answer to its ping overtakes the headers.
+                // Skip probes, which the client sends if its ping is acknowledged before the headers arrive.
                 if message.method != gorums_core::wire::PROBE {
                     return Some(message);
                 }
             }
+
             let data = within("a message", self.body.data()).await?.ok()?;
             self.body.flow_control().release_capacity(data.len()).unwrap();
             self.messages.add(data);
         }
     }
 
-    /// Sends as the windows allow. False once the client has given the stream up.
+    /// Sends `data`, waiting for flow control as needed. Returns `false` if the client has closed the stream.
     pub(crate) async fn send(&mut self, mut data: Bytes) -> bool {
         while !data.is_empty() {
             self.sink.reserve_capacity(data.len());
@@ -90,7 +92,7 @@ impl Conversation {
         true
     }
 
-    /// Waits until the client has given the stream up.
+    /// Waits until the client closes the stream.
     pub(crate) async fn given_up(mut self) {
         while self.next().await.is_some() {}
         self.io.abort();

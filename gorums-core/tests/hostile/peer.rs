@@ -1,4 +1,4 @@
-//! A peer that keeps to HTTP/2, and to little else.
+//! A client that speaks valid HTTP/2, but can send anything on top of it.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::common::{Text, within};
 
-/// The bit of the ids of calls that a server makes.
+/// The bit that is set in the ids of server-initiated calls.
 pub(crate) const HIGH_BIT: u64 = 1 << 63;
 
 pub(crate) fn framed(message: &[u8]) -> Bytes {
@@ -26,7 +26,7 @@ pub(crate) fn framed(message: &[u8]) -> Bytes {
     framed.into()
 }
 
-/// A message with its prefix.
+/// Encodes `envelope` with its gRPC length prefix.
 pub(crate) fn message(envelope: &Envelope) -> Bytes {
     framed(&envelope.encode_to_vec())
 }
@@ -38,7 +38,7 @@ pub(crate) fn request(id: u64, method: &str, text: &str) -> Envelope {
 
 pub(crate) const ECHO: &str = "test.Test.Echo";
 
-/// A connection.
+/// An HTTP/2 connection to the server.
 pub(crate) struct Peer {
     client: SendRequest<Bytes>,
     io: JoinHandle<Result<(), h2::Error>>,
@@ -56,7 +56,7 @@ impl Peer {
         Self { client, io: tokio::spawn(connection) }
     }
 
-    /// Opens a node stream with these headers.
+    /// Opens a node stream with the given headers.
     pub(crate) async fn open(&mut self, headers: &[(&str, &str)]) -> Stream {
         self.request(&Method::POST, NODE_STREAM, headers).await
     }
@@ -66,6 +66,7 @@ impl Peer {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         within("a stream", poll_fn(|cx| self.client.poll_ready(cx))).await.unwrap();
         let (response, sink) = self.client.send_request(request.body(()).unwrap(), false).unwrap();
         Stream { sink, source: Source::Awaited(response), messages: Messages::new(usize::MAX) }
@@ -79,7 +80,7 @@ impl Peer {
     }
 }
 
-/// A node stream on a connection of its own.
+/// Opens a node stream on a new connection.
 pub(crate) async fn open(address: SocketAddr, headers: &[(&str, &str)]) -> (Peer, Stream) {
     let mut peer = Peer::connect(address).await;
     let stream = peer.open(headers).await;
@@ -97,12 +98,12 @@ enum Source {
     Open(RecvStream),
 }
 
-/// How the server has ended a stream.
+/// How the server ended a stream.
 #[derive(Debug)]
 pub(crate) enum Ended {
-    /// With a status.
+    /// The server sent a status.
     Status(Status),
-    /// With a reset, or by closing the connection.
+    /// The server reset the stream or closed the connection.
     Broken(#[expect(dead_code, reason = "printed")] h2::Error),
 }
 
@@ -116,7 +117,7 @@ impl Ended {
 }
 
 impl Stream {
-    /// Sends as the windows allow. False once the server has ended the stream.
+    /// Sends `data`, waiting for flow control as needed. Returns `false` if the server has ended the stream.
     pub(crate) async fn send(&mut self, mut data: Bytes) -> bool {
         while !data.is_empty() {
             self.sink.reserve_capacity(data.len());
@@ -129,7 +130,7 @@ impl Stream {
         true
     }
 
-    /// Sends what the windows have room for now. What is left of it.
+    /// Sends `data` until flow control stalls, and returns the unsent remainder.
     pub(crate) async fn send_some(&mut self, mut data: Bytes) -> Bytes {
         let stalled = std::time::Duration::from_secs(2);
         while !data.is_empty() {
@@ -141,7 +142,7 @@ impl Stream {
         data
     }
 
-    /// The response to the request for the stream.
+    /// Waits for the stream's response headers.
     pub(crate) async fn headers(&mut self) -> Result<http::response::Parts, h2::Error> {
         let Source::Awaited(response) = &mut self.source else { panic!("the headers were taken") };
         let (head, body) = within("response headers", response).await?.into_parts();
@@ -159,12 +160,13 @@ impl Stream {
         }
     }
 
-    /// The next message, or how the stream has ended.
+    /// Returns the next message, or how the stream ended.
     pub(crate) async fn next(&mut self) -> Result<Envelope, Ended> {
         loop {
             if let Some(message) = self.messages.next_message().unwrap() {
                 return Ok(Envelope::from_message(message).unwrap());
             }
+
             let body = self.body().await.map_err(Ended::Broken)?;
             match within("a message", body.data()).await {
                 Some(Ok(data)) => {
@@ -180,19 +182,19 @@ impl Stream {
         }
     }
 
-    /// A reply with this id and no error.
+    /// Asserts that the next message is a successful reply with the given id.
     pub(crate) async fn reply(&mut self, id: u64) {
         let reply = self.next().await.unwrap();
         assert_eq!((reply.message_seq_no, &reply.status), (id, &None));
     }
 
-    /// An error reply with this id and code.
+    /// Asserts that the next message is an error reply with the given id and code.
     pub(crate) async fn refusal(&mut self, id: u64, code: Code) {
         let reply = self.next().await.unwrap();
         assert_eq!((reply.message_seq_no, reply.status.unwrap().to_status().code()), (id, code));
     }
 
-    /// How the server ends the stream, whatever it sends before.
+    /// Discards messages until the server ends the stream, and returns how it ended.
     pub(crate) async fn end(&mut self) -> Ended {
         loop {
             if let Err(ended) = self.next().await {
@@ -201,7 +203,7 @@ impl Stream {
         }
     }
 
-    /// Asserts that the stream is served: a call is answered, and nothing came before.
+    /// Asserts that the server answers a call on this stream, and sends nothing before the reply.
     pub(crate) async fn is_served(&mut self) {
         assert!(self.send(message(&request(77, ECHO, "served?"))).await);
         self.reply(77).await;

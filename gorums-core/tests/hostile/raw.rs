@@ -1,4 +1,4 @@
-//! HTTP/2 byte by byte, for what no library would send.
+//! Handwritten HTTP/2 frames, for input that no library would send.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -36,14 +36,14 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// The error code of an `RST_STREAM` or `GOAWAY` frame.
+    /// Returns the error code of an `RST_STREAM` or `GOAWAY` frame.
     pub(crate) fn code(&self) -> u32 {
         let at = if self.kind == GOAWAY { 4 } else { 0 };
         u32::from_be_bytes(self.payload[at..at + 4].try_into().unwrap())
     }
 }
 
-/// One end of a connection.
+/// The client's end of a TCP connection to the server.
 pub(crate) struct Raw {
     pub(crate) io: TcpStream,
 }
@@ -55,7 +55,7 @@ impl Raw {
         Self { io }
     }
 
-    /// Connects and says what every client says first.
+    /// Connects, and sends the client preface and an empty `SETTINGS` frame.
     pub(crate) async fn greet(address: SocketAddr) -> Self {
         let mut raw = Self::connect(address).await;
         let mut hello = PREFACE.to_vec();
@@ -64,23 +64,25 @@ impl Raw {
         raw
     }
 
-    /// Writes, as far as the server takes it: it may have closed.
+    /// Writes `bytes`, and returns `false` if the server has closed the connection.
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> bool {
         within("write", self.io.write_all(bytes)).await.is_ok()
     }
 
-    /// The next frame; `None` when the server has closed.
+    /// Returns the next frame, or `None` once the server has closed the connection.
     pub(crate) async fn next(&mut self) -> Option<Frame> {
         let mut head = [0; 9];
         within("a frame", self.io.read_exact(&mut head)).await.ok()?;
+
         let len = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         let mut payload = vec![0; len as usize];
         within("a frame", self.io.read_exact(&mut payload)).await.ok()?;
+
         let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
         Some(Frame { kind: head[3], flags: head[4], stream, payload })
     }
 
-    /// The next frame of a kind; `None` if the server closes before.
+    /// Skips to the next frame of the given kind. Returns `None` if the server closes the connection first.
     pub(crate) async fn next_of(&mut self, kind: u8) -> Option<Frame> {
         loop {
             let frame = self.next().await?;
@@ -90,7 +92,8 @@ impl Raw {
         }
     }
 
-    /// Waits until the server has closed, and gives the error code of its last GOAWAY frame, if it has sent one.
+    /// Waits until the server closes the connection, and returns the error code of its last `GOAWAY` frame,
+    /// if any.
     pub(crate) async fn closed(&mut self) -> Option<u32> {
         let mut code = None;
         while let Some(frame) = self.next().await {
@@ -101,7 +104,8 @@ impl Raw {
         code
     }
 
-    /// Waits until the server has closed, whatever it sends before.
+    /// Discards all input until the server closes the connection, and panics if that takes longer than
+    /// `limit`.
     pub(crate) async fn drained(mut self, limit: Duration) {
         let mut rest = Vec::new();
         let end = tokio::time::timeout(limit, self.io.read_to_end(&mut rest)).await;
@@ -119,7 +123,7 @@ pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     bytes
 }
 
-/// The header block that opens a node stream, with other headers behind.
+/// Encodes the header block that opens a node stream, followed by the extra `headers`.
 pub(crate) fn open_block(headers: &[(&str, &str)]) -> Vec<u8> {
     let usual = [
         (":method", "POST"),
@@ -128,9 +132,10 @@ pub(crate) fn open_block(headers: &[(&str, &str)]) -> Vec<u8> {
         (":authority", "x"),
         ("te", "trailers"),
     ];
+
     let mut block = Vec::new();
     for (name, value) in usual.iter().chain(headers) {
-        // A literal that is not indexed, with a new name (RFC 7541, section 6.2.2).
+        // A literal header field without indexing, with a new name (RFC 7541, section 6.2.2).
         block.put_u8(0);
         for text in [name, value] {
             put_length(&mut block, text.len());
@@ -140,11 +145,12 @@ pub(crate) fn open_block(headers: &[(&str, &str)]) -> Vec<u8> {
     block
 }
 
-/// An integer with a prefix of seven bits (RFC 7541, section 5.1).
+/// Appends `len` as an integer with a 7-bit prefix (RFC 7541, section 5.1).
 fn put_length(block: &mut Vec<u8>, len: usize) {
     if len < 127 {
         return block.put_u8(len as u8);
     }
+
     block.put_u8(127);
     let mut rest = len - 127;
     while rest >= 128 {
@@ -154,7 +160,7 @@ fn put_length(block: &mut Vec<u8>, len: usize) {
     block.put_u8(rest as u8);
 }
 
-/// The frame that opens a node stream.
+/// Encodes the `HEADERS` frame that opens a node stream.
 pub(crate) fn open(stream: u32, headers: &[(&str, &str)]) -> Vec<u8> {
     frame(HEADERS, END_HEADERS, stream, &open_block(headers))
 }

@@ -1,4 +1,4 @@
-//! A server with healthy clients that call it, and are called by it, all the time.
+//! A server with healthy clients that continuously make calls and receive callbacks during an attack.
 
 use std::alloc::System;
 use std::net::SocketAddr;
@@ -15,44 +15,47 @@ use tokio::task::JoinHandle;
 use crate::common::{ECHO, OnNode, Test, number, soon, within};
 use crate::stopwatch::{Stopwatch, alone};
 
-/// How much more memory the process may have after the larger attack than after the smaller one. What the allocator
-/// keeps varies by as much; what is kept of each of some thousand messages would be more.
+/// How much more memory the process may use after the larger attack than after the smaller one. The memory
+/// that the allocator retains varies by about this much, whereas a leak for each of a few thousand messages
+/// would exceed it.
 const NOISE: u64 = 8 << 20;
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// The bytes that are allocated now.
+/// Returns the number of bytes currently allocated.
 fn allocated_bytes() -> u64 {
     let stats = ALLOCATOR.stats();
     stats.bytes_allocated.saturating_sub(stats.bytes_deallocated) as u64
 }
 
-/// The bytes that were ever allocated, freed or not.
+/// Returns the total number of bytes ever allocated, including those that were freed.
 pub(crate) fn total_allocated_bytes() -> usize {
     ALLOCATOR.stats().bytes_allocated
 }
 
-/// Of so many calls the latency is kept.
+/// The maximum number of latencies that each healthy client records.
 const MAX_MEASURED: usize = 100_000;
 
-/// A server on a TCP port, with two healthy clients: one that calls it, and one that it calls back.
+/// A server on a TCP port with two healthy clients: one calls the server, and the other receives callbacks
+/// from it.
 pub(crate) struct Scene {
     pub(crate) address: SocketAddr,
     pub(crate) server: ServerHandle,
-    /// What the server offers.
+    /// The service that the server runs.
     pub(crate) service: Test,
     serving: JoinHandle<()>,
     clients: Vec<Configuration>,
     stop: Arc<AtomicBool>,
     callers: Vec<JoinHandle<Calls>>,
+    /// The server's stats when only the healthy clients are connected.
     before: ServerStats,
     memory: fn() -> Option<u64>,
-    /// Measured alone, and not beside the healthy clients of another one.
+    /// Keeps other tests from running at the same time and skewing the measurements.
     _alone: Stopwatch,
 }
 
-/// The calls of a healthy client.
+/// The outcomes of a healthy client's calls.
 #[derive(Default)]
 struct Calls {
     latencies: Vec<(Instant, Duration)>,
@@ -64,14 +67,16 @@ impl Scene {
         Self::with(|server| server).await
     }
 
-    /// A server with other options.
+    /// Starts a server with custom options.
     pub(crate) async fn with(options: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Self {
         let guard = alone().await;
+
         let service = Test::new(1);
         let server = options(Server::builder().add_service(service.clone())).bind("127.0.0.1:0").await;
         let server = server.unwrap();
         let (address, handle) = (server.local_addr(), server.handle());
         let serving = tokio::spawn(async { server.serve().await.unwrap() });
+
         let dial = || Configuration::builder().node(1, address.to_string());
         let called_back = Test::new(2);
         let caller = dial().connect_lazy().unwrap();
@@ -81,16 +86,19 @@ impl Scene {
         }
         let known =
             within("the client", handle.wait_for_clients(|clients| clients.len() == 1)).await.unwrap();
+
         let stop = Arc::new(AtomicBool::new(false));
         let targets = [caller.nodes()[0].clone(), known.nodes()[0].clone()];
         let services = [service.clone(), called_back];
         let call = |(node, service)| tokio::spawn(call_until(stop.clone(), node, service));
         let callers = targets.into_iter().zip(services).map(call).collect();
+
         let before = {
             let mut before = ServerStats::default();
             (before.connections, before.streams, before.named_clients) = (2, 2, 2);
             before
         };
+
         let clients = vec![caller, offering];
         let memory = resident_bytes;
         Self {
@@ -107,17 +115,20 @@ impl Scene {
         }
     }
 
-    /// Measures allocated instead of resident memory. After thousands of connections, the allocator keeps hundreds of
-    /// megabytes that are free, and the next attack touches other pages of them.
+    /// Measures allocated memory instead of resident memory. After thousands of connections, the allocator
+    /// retains hundreds of megabytes of free memory, and the next attack touches different pages of it.
     pub(crate) fn counting_allocations(self) -> Self {
         Self { memory: || Some(allocated_bytes()), ..self }
     }
 
-    /// Makes an attack twice. It asserts by itself how it is met, and has let go of everything when it returns.
+    /// Runs an attack once for each size, and asserts that the server recovers and its memory does not grow.
+    /// The `run` closure checks the server's responses itself, and must release all its resources before it
+    /// returns.
     pub(crate) async fn bears(self, attack: &str, sizes: [usize; 2], run: impl AsyncFn(&Self, usize)) {
-        // Something to compare with.
+        // Measure a baseline latency before the attack starts.
         let calm = Instant::now();
         tokio::time::sleep(if is_soak() { SECOND } else { 50 * MS }).await;
+
         let start = Instant::now();
         let mut memory = Vec::new();
         for size in sizes {
@@ -126,17 +137,19 @@ impl Scene {
             memory.extend((self.memory)());
         }
         let end = Instant::now();
+
         let mut grown = String::new();
         if let [first, second] = memory[..] {
             let more = second.saturating_sub(first);
             grown = format!("; {} KiB more memory after {} than after {}", more >> 10, sizes[1], sizes[0]);
             assert!(more < NOISE, "{attack}{grown}");
         }
+
         let (before, during) = self.end(calm, start, end).await;
         report(attack, &format!("median of a healthy call {before:.0?} before, {during:.0?} during{grown}"));
     }
 
-    /// Ends everything after an attack that was made beforehand, and asserts that the healthy clients were not
+    /// Shuts down after an attack that the test ran itself, and asserts that the healthy clients were not
     /// disturbed.
     pub(crate) async fn has_borne(self, attack: &str) {
         self.recovers(attack).await;
@@ -144,12 +157,13 @@ impl Scene {
         self.end(now, now, now).await;
     }
 
-    /// Waits until the server has of the healthy clients only, and asserts that it does.
+    /// Waits until the server holds resources only for the healthy clients, and panics if that takes too
+    /// long.
     async fn recovers(&self, attack: &str) {
         let start = Instant::now();
         let open = || {
             let mut open = self.server.stats();
-            // A healthy one may be in flight.
+            // One healthy call may be in flight.
             open.calls = open.calls.saturating_sub(1);
             open
         };
@@ -157,14 +171,16 @@ impl Scene {
             assert!(start.elapsed() < 15 * SECOND, "{attack} has left {:?}", self.server.stats());
             tokio::time::sleep(MS).await;
         }
+
         assert_eq!(self.server.clients().len(), 1, "{attack} has left clients: {}", self.server.clients());
         assert!(self.clients[0].pending() <= 1, "calls in flight at a client that has one at most");
     }
 
-    /// Ends everything, and asserts that the healthy clients were not disturbed. The medians of their calls in the
-    /// two times.
+    /// Shuts down, and asserts that the healthy clients were not disturbed. Returns their median call latency
+    /// before and during the attack.
     async fn end(self, calm: Instant, start: Instant, end: Instant) -> (Duration, Duration) {
         self.stop.store(true, Relaxed);
+
         let (mut before, mut during) = (vec![], vec![]);
         for caller in self.callers {
             let calls = within("a healthy caller", caller).await.unwrap();
@@ -176,34 +192,40 @@ impl Scene {
                 }
             }
         }
+
         for client in &self.clients {
             assert_eq!(client.nodes()[0].stats().connections, 1, "a healthy client had to connect again");
             within("close", client.close()).await;
         }
         within("shutdown", self.server.shutdown()).await;
         within("the server", self.serving).await.unwrap();
+
         let median =
             |latencies: &mut Vec<_>| if latencies.is_empty() { Duration::ZERO } else { median(latencies) };
         (median(&mut before), median(&mut during))
     }
 }
 
-/// Calls until it is to stop. What the service remembers of these calls would look like a leak, and is forgotten.
+/// Calls `node` in a loop until `stop` is set. Periodically clears the service's record of these calls, which
+/// would otherwise look like a leak.
 async fn call_until(stop: Arc<AtomicBool>, node: Node, service: Test) -> Calls {
-    // Written once, so that its pages do not become resident during an attack.
+    // Fill the buffer up front, so that its pages do not become resident during an attack.
     let latencies = vec![(Instant::now(), Duration::ZERO); MAX_MEASURED];
     let mut calls = Calls { latencies: std::hint::black_box(latencies), errors: Vec::new() };
     calls.latencies.clear();
+
     for call in 1.. {
         if stop.load(Relaxed) {
             break;
         }
+
         let start = Instant::now();
         match node.rpc(&ECHO, number(call)).await {
             Ok(_) if calls.latencies.len() < MAX_MEASURED => calls.latencies.push((start, start.elapsed())),
             Ok(_) => {}
             Err(error) => calls.errors.push(error),
         }
+
         if call % 100 == 0 {
             service.seen.numbers.lock().unwrap().clear();
             service.seen.texts.lock().unwrap().retain(|text| !text.is_empty());
@@ -212,7 +234,7 @@ async fn call_until(stop: Arc<AtomicBool>, node: Node, service: Test) -> Calls {
     calls
 }
 
-/// Looks every few milliseconds whether the server has so many connections.
+/// Polls until the server has exactly `count` connections.
 pub(crate) async fn connections(server: &ServerHandle, count: usize) {
     soon("connections", 15 * SECOND, || server.stats().connections == count).await;
 }

@@ -1,4 +1,4 @@
-//! Bounds the time of each scene, and prints it, so that a slow run shows which scene was slow.
+//! Limits and prints the duration of each test, so that a slow run shows which test was slow.
 
 use std::io::Write;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -9,21 +9,23 @@ use test_support::SECOND;
 use test_support::soak::{self, length};
 use tokio::sync::MutexGuard;
 
-/// A scene that runs, with no other beside it.
+/// A guard that times the running test, and keeps other tests from running at the same time.
 pub(crate) struct Stopwatch {
     ended: Sender<()>,
     watchdog: Option<JoinHandle<()>>,
     _alone: MutexGuard<'static, ()>,
 }
 
-/// Waits until no other scene runs, and starts the clock.
+/// Waits until no other test is running, and starts the clock.
 pub(crate) async fn alone() -> Stopwatch {
     let guard = soak::alone().await;
-    // Several times what all scenes need together, so that a busy machine does not reach it.
+
+    // This is several times what all the tests need together, so that a busy machine does not reach it.
     let bound = length(300, 3_600) * SECOND;
     let (name, start) = (thread::current().name().unwrap_or("a scene").to_owned(), Instant::now());
+
     let (ended, end) = channel();
-    // A thread of its own also notices a runtime that is stuck.
+    // Use a separate thread, so that a stuck runtime is detected too.
     let watchdog = thread::spawn(move || {
         let is_overdue = end.recv_timeout(bound) == Err(RecvTimeoutError::Timeout);
         let state = if is_overdue { "has exceeded its bound after" } else { "took" };
@@ -33,6 +35,7 @@ pub(crate) async fn alone() -> Stopwatch {
             std::process::abort();
         }
     });
+
     Stopwatch { ended, watchdog: Some(watchdog), _alone: guard }
 }
 

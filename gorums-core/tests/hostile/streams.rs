@@ -1,4 +1,4 @@
-//! Streams that are none of a node's, or that claim to be another's.
+//! Streams that are not node streams, or that claim another node's identity.
 
 use gorums_core::Code;
 use http::Method;
@@ -25,22 +25,26 @@ async fn other_paths_and_methods() {
                 let path = ["/", "/stream.Gorums/Other", "/grpc.health.v1.Health/Check", &long][turn % 4];
                 let mut stream = peer.request(&Method::POST, path, &[]).await;
                 assert_eq!(stream.headers().await.unwrap().status, 415);
+
                 let grpc = [("content-type", "application/grpc")];
                 let mut stream = peer.request(&Method::POST, path, &grpc).await;
                 let head = stream.headers().await.unwrap();
                 let status = tonic::Status::from_header_map(&head.headers).unwrap();
                 assert_eq!((head.status.as_u16(), status.code()), (200, Code::Unimplemented));
+
                 let mut stream = peer.request(&Method::GET, gorums_core::wire::NODE_STREAM, &[]).await;
                 assert_eq!(stream.headers().await.unwrap().status, 405);
             }
-            // The connection is still good for a node stream.
+
+            // The connection can still carry a node stream.
             peer.open(&[]).await.is_served().await;
             peer.close().await;
         })
         .await;
 }
 
-/// Without an id, or with one that is none, a peer can be called back as any client, by an id that the server gives.
+/// A peer with a zero or malformed id is treated like any other client: the server assigns it an id for
+/// callbacks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn ids_that_are_none() {
@@ -57,6 +61,7 @@ async fn ids_that_are_none() {
                 assert_eq!(clients.len(), 2, "{id}: {clients}");
                 assert!(clients.node_ids().all(|id| id.get() >= 1 << 20), "{id}: {clients}");
                 assert!(scene.server.peers().is_empty());
+
                 peer.close().await;
                 soon("gone", 10 * SECOND, || scene.server.clients().len() == 1).await;
             }
@@ -64,7 +69,7 @@ async fn ids_that_are_none() {
         .await;
 }
 
-/// A server that is node 1 of nodes 1 to 3, with a healthy node 2.
+/// The server is node 1 in a system of nodes 1 to 3, and node 2 is healthy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn ids_of_others() {
@@ -73,6 +78,7 @@ async fn ids_of_others() {
     healthy.is_served().await;
     let peers =
         |scene: &Scene| scene.server.peers().node_ids().map(gorums_core::NodeId::get).collect::<Vec<_>>();
+
     for _ in 0..length(50, 1_000) {
         for id in ["1", "4", "1048575", "1048576", "4294967295"] {
             let (peer, mut stream) = open(scene.address, &[("gorums-node-id", id)]).await;
@@ -84,22 +90,28 @@ async fn ids_of_others() {
         }
         healthy.is_served().await;
     }
-    // Who claims to be node 3 is node 3, until the next one does. Nothing but a certificate could tell them apart.
+
+    // The most recent peer to claim node 3 becomes node 3, because only a certificate could tell the
+    // claimants apart.
     let (three, mut first) = open(scene.address, &[("gorums-node-id", "3")]).await;
     first.is_served().await;
     let node = scene.server.peers().node(3).unwrap().clone();
     let call = node.rpc(&ECHO_METHOD, number(1)).send();
+
     let (other, mut second) = open(scene.address, &[("gorums-node-id", "3")]).await;
     second.is_served().await;
     assert_eq!(peers(&scene), [1, 2, 3]);
+
     let end = first.end().await;
     assert!(matches!(&end, Ended::Status(status) if status.code() == Code::Ok), "the older one: {end:?}");
     within("the call on the older one", call).await.unwrap_err();
-    // What is left of the older one does not touch the newer one.
+
+    // Closing the older connection does not affect the newer one.
     three.close().await;
     soon("gone", 10 * SECOND, || scene.server.stats().connections == 4).await;
     second.is_served().await;
     assert_eq!(peers(&scene), [1, 2, 3]);
+
     other.close().await;
     healthy.is_served().await;
     two.close().await;
@@ -107,8 +119,8 @@ async fn ids_of_others() {
     scene.has_borne("ids of others").await;
 }
 
-/// A name is only good for the streams of its own client: whoever uses the name of another one's, without knowing
-/// it, supersedes nobody.
+/// A client name affects only that client's own streams, so a peer cannot supersede a client whose name it
+/// does not know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn names_of_clients() {
@@ -119,11 +131,14 @@ async fn names_of_clients() {
             for dial in 0..count {
                 let newest = format!("{:032x}.0-{}", 7, u64::MAX);
                 let late = format!("{:032x}.0-{dial}", 7);
+
                 let mut served = peer.open(&[("gorums-client", &newest)]).await;
                 served.is_served().await;
+
                 let mut refused = peer.open(&[("gorums-client", &late)]).await;
                 let error = refused.headers().await.unwrap_err();
                 assert_eq!(error.reason(), Some(h2::Reason::REFUSED_STREAM));
+
                 served.is_served().await;
                 served.sink.send_reset(h2::Reason::CANCEL);
                 soon("gone", 10 * SECOND, || scene.server.stats().streams == 2).await;

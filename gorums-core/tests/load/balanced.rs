@@ -1,4 +1,5 @@
-//! Balanced stages under load. Each goal is tested with one shape, and by an ignored test with twelve.
+//! Balanced stages under load. Each goal has a quick test with one cluster shape, and an ignored test with
+//! twelve.
 #![allow(clippy::print_stdout, reason = "`--nocapture` shows the measured figures")]
 
 mod replicas;
@@ -13,7 +14,7 @@ use self::replicas::{Behaviour, Choice, READ_TIME, Replicas, Shape, WRITE};
 
 const QUICK_SHAPE: Shape = Shape { needed: 2, nodes: 5, clients: 10 };
 
-/// The hedge budget allows 1.05. The rest is for each client's free hedge, and for last hedges.
+/// The hedge budget allows 1.05. The remainder covers each client's free hedge, and last-resort hedges.
 const MAX_READS_PER_NEEDED_REPLY: f64 = 1.15;
 
 fn all_shapes() -> impl Iterator<Item = Shape> {
@@ -131,7 +132,7 @@ async fn survives_a_faulty_node_and_returns_to_it(shape: Shape) {
     }
 }
 
-/// Exactly as many nodes as a call needs are near.
+/// Starts a cluster in which exactly as many nodes are nearby as a call needs. The others are distant.
 async fn near_and_distant(shape: Shape) -> Replicas {
     let distant_nodes = shape.nodes - shape.needed;
     Replicas::at_distances(shape, |index| if index < distant_nodes { 80 * MS } else { MS }).await

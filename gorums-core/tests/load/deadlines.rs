@@ -1,4 +1,5 @@
-//! A node is told the time that is left, and starts no handler after it.
+//! A node receives the time remaining until the deadline, and starts no handler after the deadline has
+//! passed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -23,22 +24,25 @@ async fn a_request_that_waited_or_is_sent_again_has_the_time_that_is_left() {
             link.reset();
             sleep(MS).await;
         }
+
         let replies = call(&nodes, &SERIAL, 0, len).timeout(2 * SECOND).send();
         sleep(1_500 * MS).await;
         if was_sent {
             link.reset();
         }
         link.set_both(Traffic::Forward);
+
         let left = replies.all().await.unwrap();
         assert!((400..=500).contains(&left), "{len} {was_sent}: {left}");
     }
 }
 
-/// Computes for 10 ms without awaiting, and counts the handlers that start too late.
+/// Returns a service that computes for 10 ms without awaiting, and counts the handlers that start after their
+/// deadline.
 fn computes(late: Arc<AtomicUsize>) -> ServiceFn {
     answering(&SERIAL, late, |late, ctx, _| async move {
         late.fetch_add(usize::from(Some(Instant::now()) >= ctx.deadline()), Relaxed);
-        // Moves the clock at its first poll.
+        // `advance` moves the clock on its first poll, so there is no need to await it.
         advance(10 * MS).now_or_never();
         Ok(0)
     })
@@ -51,10 +55,12 @@ async fn handlers_that_never_await_let_their_replies_out() {
     let service = computes(late.clone());
     let local = Configuration::builder().local_node(1, service.clone()).connect_lazy().unwrap();
     let mut cluster = cluster_of(&[service]).await;
+
     for nodes in [cluster.configuration(), local] {
         let log = Log::new();
         join_all((0..1_000).map(|_| tokio::spawn(log.clone().run(call(&nodes, &SERIAL, 0, 0))))).await;
         sleep(SECOND).await;
+
         eprintln!("of 500 possible: {:?}", log.counts(0..5));
         assert!(log.counts(0..5)[0] >= 400);
         assert_eq!(late.load(Relaxed), 0);

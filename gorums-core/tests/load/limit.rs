@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::world::{MS, SECOND};
 
-/// All take a second.
+/// The handlers of all three methods take one second.
 static LIMITED: Method<u64, ()> = Method::prost("limit.Node.Limited", CallType::Rpc).concurrent();
 static FREE: Method<u64, ()> = Method::prost("limit.Node.Free", CallType::Rpc).concurrent();
 static NOTE: Method<u64, ()> = Method::prost("limit.Node.Note", CallType::Unicast).concurrent();
@@ -62,6 +62,7 @@ async fn requests_of_all_clients_wait_in_one_line() {
             NodeTarget::rpc(&clients[number as usize % 3].nodes()[0], method, number.into()).await.unwrap();
             begin.elapsed().as_secs()
         };
+
         assert_eq!(join_all((0..7).map(call)).await, [1, 1, 2, 2, 3, 3, 1]);
         assert_eq!(*started.lock().unwrap(), [0, 1, 6, 2, 3, 4, 5]);
     }
@@ -74,6 +75,7 @@ async fn requests_that_nobody_waits_for_are_dropped() {
         let (mut cluster, started) = start(is_intercepted).await;
         let nodes = cluster.configuration();
         let call = |number| NodeTarget::rpc(&nodes.nodes()[0], &LIMITED, number);
+
         let (first, second, expired, cancelled, last) = (
             call(0).send(),
             call(1).send(),
@@ -81,6 +83,7 @@ async fn requests_that_nobody_waits_for_are_dropped() {
             timeout(SECOND / 2, call(3).send()),
             call(4).send(),
         );
+
         let ends = tokio::join!(first, second, expired, cancelled, last);
         assert!(matches!(ends, (Ok(()), Ok(()), Err(_), Err(_), Ok(()))), "{ends:?}");
         assert_eq!(*started.lock().unwrap(), [0, 1, 4]);
@@ -92,11 +95,13 @@ async fn requests_that_nobody_waits_for_are_dropped() {
 async fn one_way_messages_still_run_after_their_sender_has_gone() {
     let (mut cluster, started) = start(false).await;
     let nodes = cluster.configuration();
+
     for number in 0..3 {
         NodeTarget::unicast(&nodes.nodes()[0], &NOTE, number).await.unwrap();
     }
     sleep(10 * MS).await;
     cluster.faults(1).reset();
     sleep(3 * SECOND).await;
+
     assert_eq!(*started.lock().unwrap(), [0, 1, 2]);
 }

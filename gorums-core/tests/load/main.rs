@@ -1,4 +1,5 @@
-//! Useful work at any load and any distance, with default options. Time is virtual, and arrivals are seeded.
+//! Checks that the default options sustain useful work at any load and any network latency. The tests use
+//! virtual time and seeded arrivals.
 #![allow(
     missing_docs,
     unreachable_pub,

@@ -1,4 +1,5 @@
-//! What callers see of an overload: the wait of a node, operations that are admitted as a whole, and the budget for retries.
+//! How overload appears to callers: the wait that a node reports, admission of whole operations, and the
+//! retry budget.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -11,13 +12,15 @@ use tokio::time::sleep;
 
 use crate::world::{IDEMPOTENT, Log, MS, PARALLEL, SECOND, SHARED, Work, World, call};
 
-/// Nodes with ten seconds of work in `SHARED`, from clients that send no more. Every call with the default timeout is refused.
+/// Starts nodes that have a ten-second backlog of `SHARED` calls, from clients that have stopped sending.
+/// Every further `SHARED` call with the default timeout is rejected.
 async fn swamped() -> (World, Configuration) {
     let world = World::new(3);
     for flooder in join_all([(); 4].map(|()| world.client())).await {
         (0..600).for_each(|_| drop(tokio::spawn(call(&flooder, &SHARED, 20, 0).majority())));
     }
     sleep(2 * SECOND).await;
+
     let nodes = world.client().await;
     (world, nodes)
 }
@@ -26,11 +29,14 @@ async fn swamped() -> (World, Configuration) {
 #[ignore = "slow: minutes of load in virtual time"]
 async fn the_first_call_of_a_client_is_refused_by_the_reported_wait() {
     let (_world, nodes) = swamped().await;
+
     let wait = nodes.nodes()[0].stats().wait;
     assert!((9 * SECOND..11 * SECOND).contains(&wait), "{wait:?}");
+
     assert!(call(&nodes, &SHARED, 20, 0).majority().await.unwrap_err().is_overloaded());
     call(&nodes, &PARALLEL, 20, 0).majority().await.unwrap();
     call(&nodes, &SHARED, 20, 0).timeout(60 * SECOND).majority().await.unwrap();
+
     sleep(5 * SECOND).await;
     assert_eq!(nodes.nodes()[0].stats().wait, Duration::ZERO);
     call(&nodes, &SHARED, 20, 0).majority().await.unwrap();
@@ -40,9 +46,11 @@ async fn the_first_call_of_a_client_is_refused_by_the_reported_wait() {
 #[ignore = "slow: minutes of load in virtual time"]
 async fn a_wait_ends_with_the_connection_on_which_it_was_reported() {
     let (world, nodes) = swamped().await;
+
     world.links[0].set_both(gorums_core::testing::Traffic::Hold);
     world.links[0].reset();
     sleep(10 * MS).await;
+
     assert_eq!(
         nodes.iter().map(|node| node.stats().wait.is_zero()).collect::<Vec<_>>(),
         [true, false, false]
@@ -56,6 +64,7 @@ async fn a_slow_minority_refuses_only_calls_that_need_it() {
     world.nodes[2].slowdown.store(10, Relaxed);
     let (nodes, log) = (world.client().await, Log::new());
     log.offer(100.0, 20, Some(1), || call(&nodes, &SHARED, 20, 0)).await;
+
     assert_eq!(log.counts(0..99)[1..], [0, 0]);
     assert!(call(&nodes, &SHARED, 20, 0).all().await.unwrap_err().is_overloaded());
 }
@@ -68,6 +77,7 @@ async fn essential_calls_and_write_backs_are_sent() {
     let mut read = call(&nodes, &PARALLEL, 0, 0).decide(newest(|_: &u64| 0)).await.unwrap();
     read.needs_write_back = true;
     let essential = nodes.with_options(CallOptions::new().essential(true));
+
     let errors = tokio::join!(
         call(&nodes, &SHARED, 20, 0).essential(true).majority(),
         call(&essential, &SHARED, 20, 0).majority(),
@@ -75,6 +85,7 @@ async fn essential_calls_and_write_backs_are_sent() {
         read.write_back(|_| call(&nodes, &SHARED, 20, 0).send().majority()),
         call(&nodes, &SHARED, 20, 0).majority(),
     );
+
     let errors: [_; 5] = errors.into();
     assert_eq!(errors.map(|error| error.unwrap_err().is_overloaded()), [false, false, false, false, true]);
     assert_eq!(sent(), 5);
@@ -92,11 +103,15 @@ async fn each_is_refused_as_a_whole_once_its_method_is_known() {
             NodeTarget::rpc(&node, method, Work { millis: 20, ..Work::default() }).into_future()
         })
     };
+
+    // The first call is admitted, because the methods that its function calls are not known yet.
     let _admitted = tokio::time::timeout(MS, each(&SHARED).majority()).await.unwrap_err();
     assert!(nodes.iter().all(|node| node.stats().queue.sent == 1));
+
     let error = each(&SHARED).majority().await.unwrap_err();
     assert!(error.is_overloaded() && error.is_transient() && error.nodes().len() == 3, "{error}");
     assert_eq!((runs.load(Relaxed), nodes.nodes()[0].stats().refused), (3, 1));
+
     assert!(!each(&SHARED).essential(true).majority().await.unwrap_err().is_overloaded());
 }
 
@@ -124,6 +139,7 @@ async fn retries_have_a_budget_only_under_overload() {
             call(&nodes, &IDEMPOTENT, 100, 0).retry(retry).all().await.unwrap_err();
         });
         join_all(calls).await;
+
         let counts = [attempts.load(Relaxed), nodes.nodes()[0].stats().queue.sent as usize];
         assert!(counts.iter().all(|count| allowed.contains(count)), "{counts:?}");
     }

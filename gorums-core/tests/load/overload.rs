@@ -1,4 +1,5 @@
-//! More calls arrive than the nodes can answer: 200 a second in all, or for each client if handlers keep their turn.
+//! More calls arrive than the nodes can answer. Their capacity is 200 calls per second in total, or per
+//! client if the handlers hold their turn.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -11,14 +12,18 @@ use tokio::time::{sleep, timeout};
 
 use crate::world::{Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, Work, World, call};
 
-/// Overload for at least 70 s, and then half the capacity. That drains a queue of most of a timeout within two timeouts.
+/// Overloads the nodes for at least 70 s, and then offers half their capacity. At that rate, a queue of
+/// almost one timeout drains within two timeouts.
 async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u32), rate: f64) {
     let world = World::new(size);
     let capacity = if method.name() == SERIAL.name() { 200 * clients as usize } else { 200 };
     assert!(rate > capacity as f64);
-    // Nothing is refused while calls still fit their 5 s, and a small surplus takes long to fill that queue.
+
+    // No call is rejected while it can still meet its 5 s deadline, and a small excess load takes a long time
+    // to build up such a queue.
     let filling = Duration::from_secs_f64(5.0 * capacity as f64 / (rate - capacity as f64));
     let end = 70.max(filling.as_secs() + 50);
+
     let logs = join_all((0..clients).map(async |client| {
         let (nodes, log) = (world.client().await, Log::new());
         for (rate, seconds) in [(rate, end as u32), (capacity as f64 / 2.0, 13)] {
@@ -32,6 +37,7 @@ async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u
         log
     }))
     .await;
+
     let sum = |from, to, outcome: usize| logs.iter().map(|log| log.counts(from..to)[outcome]).sum::<usize>();
     let least = logs.iter().map(|log| log.counts(end - 30..end)[0]).min().unwrap() as f64 * clients as f64
         / (30 * capacity) as f64;
@@ -39,6 +45,8 @@ async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u
     let (useful, failed) = (sum(end - 30, end, 0) / 30, sum(0, 999, 2));
     let figures = format!("{useful}/s, least share {least:.2}, {failed} failed, {after:?} afterwards");
     eprintln!("{} at {rate}/s, {clients} clients: {figures}", method.name());
+
+    // During the overload, goodput stays near capacity, and every client gets a fair share.
     assert!(
         10 * useful >= 9 * capacity && least >= 0.5 && after < 150 * MS && sum(end + 5, 999, 1) == 0,
         "{figures}"
@@ -77,6 +85,7 @@ async fn a_burst_that_fits_its_deadline_waits() {
     for (rate, seconds) in [(50.0, 2), (950.0, 1), (1.0, 6), (480.0, 3), (1.0, 6)] {
         log.offer(rate, seconds, None, || call(&nodes, &SERIAL, 5, 0)).await;
     }
+
     assert_eq!(log.counts(0..99)[1..], [0, 0]);
 }
 
@@ -97,6 +106,7 @@ async fn slow_handlers_and_a_hung_node_are_no_overload() {
     ] {
         log.offer(rate, 10, Some(1), || call(&nodes, &PARALLEL, rng.u32(millis.clone()), 0)).await;
     }
+
     assert_eq!(log.counts(0..99)[1..], [0, 0]);
 }
 
@@ -106,10 +116,11 @@ async fn a_tail_of_requests_that_outlast_their_timeout_is_no_overload() {
     let (nodes, log, mut rng) = (World::new(3).client().await, Log::new(), fastrand::Rng::with_seed(1));
     let mixed = || call(&nodes, &PARALLEL, if rng.u8(..4) == 0 { 2_000 } else { 20 }, 0).timeout(SECOND);
     log.offer(200.0, 20, Some(1), mixed).await;
+
     assert_eq!(log.counts(0..99)[1], 0);
 }
 
-/// The 700 callers fit their deadline, except while the capacity is halved.
+/// All 700 callers can meet their deadlines, except while the capacity is halved.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn callers_that_retry_at_once_follow_the_capacity() {
@@ -123,10 +134,12 @@ async fn callers_that_retry_at_once_follow_the_capacity() {
             }
         }));
     }
+
     for (slowdown, seconds) in [(1, 20), (2, 25), (1, 25)] {
         world.nodes.iter().for_each(|node| node.slowdown.store(slowdown, Relaxed));
         sleep(seconds * SECOND).await;
     }
+
     let counts @ [before, halved, after] = [0..20, 35..45, 60..70].map(|seconds| log.counts(seconds));
     assert!(before[1..] == [0, 0] && after[1..] == [0, 0] && after[0] >= 1_800, "{counts:?}");
     assert!(halved[0] >= 900 && halved[1] <= 70_000, "{counts:?}");
@@ -143,6 +156,7 @@ async fn mixed_costs_and_deadlines_do_not_shut_out_another_method() {
         heavy.offer(600.0, 40, Some(1), mixed),
         light.offer(20.0, 40, None, || call(&nodes, &PARALLEL, 1, 0))
     );
+
     assert!(heavy.counts(20..40)[0] >= 20 * 180, "{:?}", heavy.counts(20..40));
     assert_eq!(light.counts(0..40)[1], 0);
     assert_eq!(light.counts(20..40), [400, 0, 0]);
@@ -153,25 +167,30 @@ async fn mixed_costs_and_deadlines_do_not_shut_out_another_method() {
 async fn stages_retries_and_failovers_are_refused_like_other_calls() {
     let (nodes, log) = (World::new(3).client().await, Log::new());
     log.offer(2_000.0, 2, None, || call(&nodes, &SERIAL, 5, 0)).await;
+
     let plain = || call(&nodes, &SERIAL, 5, 0);
     for call in [plain().staged(Stage::after(MS)), plain().retry(Retry::up_to(3))] {
         assert!(call.majority().await.unwrap_err().is_overloaded());
     }
+
     let sets = per_set([(nodes.node_ids(), majority())]);
     assert!(plain().decide(sets).await.unwrap_err().is_overloaded());
     assert!(plain().send().all().await.unwrap_err().is_overloaded());
+
     let error =
         NodeTarget::rpc(&nodes.nodes()[0], &SERIAL, Work::default()).failover(&nodes).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Overloaded) && !error.is_ambiguous());
 }
 
-/// As under `tokio::time::timeout`, or in a handler of another framework whose client goes away.
+/// Callers give up early when they use `tokio::time::timeout`, or when they run in another framework's
+/// handler and its client disconnects.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn callers_that_give_up_before_the_deadline_still_get_useful_work() {
     for (rate, patience) in [(260.0, SECOND), (600.0, SECOND), (600.0, 2 * SECOND)] {
         let (nodes, log) = (World::new(3).client().await, Log::new().giving_up_after(patience));
         log.offer(rate, 20, None, || call(&nodes, &SERIAL, 5, 0)).await;
+
         assert!(log.counts(10..20)[0] >= 10 * 180, "{rate}/s, {patience:?}: {:?}", log.counts(10..20));
     }
 }
@@ -187,6 +206,7 @@ async fn calls_that_are_cancelled_together_do_not_end_a_burst() {
     };
     tokio::join!(log.offer(480.0, 3, None, || call(&nodes, &SERIAL, 5, 0)), cancelled);
     sleep(5 * SECOND).await;
+
     assert_eq!(log.counts(0..99)[1..], [0, 0]);
 }
 
@@ -215,6 +235,7 @@ mod sustained {
             log.counts(50..80)[0] / 30
         }))
         .await;
+
         assert!(shares.iter().all(|share| *share >= 50) && shares[0] + shares[1] >= 180, "{shares:?}");
     }
 }

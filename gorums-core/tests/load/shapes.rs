@@ -1,6 +1,6 @@
-//! Admission control under loads that are drawn from seeds. Its constants were tuned on the seeds below 2,000.
+//! Admission control under randomly generated loads. Its constants were tuned on the seeds below 2,000.
 //!
-//! `GORUMS_SHAPES=2000..2500` runs other seeds.
+//! Set `GORUMS_SHAPES=2000..2500` to run other seeds.
 
 mod run;
 mod shape;
@@ -16,7 +16,8 @@ fn seeds() -> Range<u64> {
     from.parse().unwrap()..to.parse().unwrap()
 }
 
-/// Where some calls fail anyway, it keeps at least 0.8 of the successes.
+/// If some calls fail even without admission control, enabling it must preserve at least 80% of the
+/// successes.
 #[test]
 #[ignore = "slow: minutes of load in virtual time"]
 fn where_all_calls_succeed_without_it_it_does_no_harm() {
@@ -28,7 +29,8 @@ fn where_all_calls_succeed_without_it_it_does_no_harm() {
             continue;
         }
         let without = run(&shape, false);
-        // Counts and not shares, because callers that are refused get to make more calls.
+
+        // Compare counts rather than rates, because rejected callers get to make more calls.
         let kept = seen.succeeded as f64 / without.succeeded as f64;
         eprintln!(
             "seed {seed}: {kept:.3} of the successes, where {:.3} succeed without it: {shape:?}",
@@ -36,6 +38,7 @@ fn where_all_calls_succeed_without_it_it_does_no_harm() {
         );
         harmed.extend((without.share() >= 1.0 && seen.share() < 0.99 || kept < 0.8).then_some(seed));
     }
+
     assert_eq!(harmed, [0; 0]);
 }
 
@@ -54,6 +57,7 @@ fn overloaded_nodes_do_useful_work_and_stay_alike() {
         }
         is_short
     };
+
     let short: Vec<_> = seeds().filter(falls_short).collect();
     assert!(short.len() <= seeds().count() / 10, "{short:?}");
 }
@@ -69,5 +73,6 @@ fn a_retry_storm_ends_within_five_timeouts_of_its_cause() {
         }
         succeeded < 0.95
     };
+
     assert_eq!(seeds().step_by(3).filter(goes_on).collect::<Vec<_>>(), [0; 0]);
 }

@@ -1,6 +1,6 @@
-//! G2: a slow minority costs the callers little, and a node that nearly keeps up misses nothing.
+//! G2: a slow minority barely slows the callers down, and a node that nearly keeps up misses no calls.
 //!
-//! Scenarios are drawn from seeds. `GORUMS_SEEDS=100..300` tries others.
+//! Scenarios are generated from seeds. Set `GORUMS_SEEDS=100..300` to try others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -25,7 +25,7 @@ trait Disk {
     async fn put(&self, blocks: Requests<Bytes>) -> Result<(), Status>;
 }
 
-/// Writes one block after the other, or any number at once.
+/// A simulated disk that writes blocks either one at a time or all concurrently.
 struct Drive {
     micros_per_block: AtomicU64,
     is_concurrent: bool,
@@ -39,6 +39,7 @@ impl Drive {
         if self.is_concurrent {
             return sleep(time).await;
         }
+
         let done = {
             let mut idle_at = self.idle_at.lock().unwrap();
             // Timers round up to a millisecond, which must not slow the disk down.
@@ -71,7 +72,7 @@ impl Disk for Drive {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Kind {
     Call,
-    /// A call with a rule that does more than count.
+    /// A call whose rule compares the replies instead of just counting them.
     Matching,
     Each,
     /// An upload of this many blocks.
@@ -84,17 +85,18 @@ struct Scenario {
     nodes: usize,
     len: usize,
     callers: usize,
-    /// The time that the majority needs for a block.
+    /// How long the majority takes to write one block.
     block_time: Duration,
-    /// The pace of the minority, as a share of the majority's.
+    /// The minority's speed, as a fraction of the majority's.
     speed: f64,
-    /// The minority is slow by its link, and not by its disk.
+    /// Whether the minority's bottleneck is its link rather than its disk.
     by_link: bool,
-    /// The disks of the majority work on all requests at once, so that their latency limits the callers.
+    /// Whether the majority's disks process all requests concurrently, so that their latency is what limits
+    /// the callers.
     is_concurrent: bool,
-    /// When the minority gets its speed. Until then, it has 0.9.
+    /// When the minority slows down to `speed`. Until then, its speed is 0.9.
     slows_after: Duration,
-    /// `None` for the default.
+    /// The queue limit, or `None` for the default.
     queue_limit: Option<usize>,
     short_pauses: bool,
 }
@@ -104,18 +106,20 @@ impl Scenario {
         let mut rng = fastrand::Rng::with_seed(number);
         let kind = rng.choice([Kind::Call, Kind::Call, Kind::Matching, Kind::Each, Kind::Upload(0)]).unwrap();
         let len: usize = rng.choice([100, 16 << 10, 64 << 10, 256 << 10, 1 << 20, (4 << 20) - 200]).unwrap();
-        // At most 10 MB/s and 125 blocks a second, which keeps the test cheap.
+        // Allow at most 10 MB and 125 blocks per second, to keep the test cheap.
         let block_time = (MS * (len / 10_000) as u32).max(8 * MS);
         let kind = if kind == Kind::Upload(0) {
             Kind::Upload((rng.usize(1..40) << 20).div_ceil(len.max(1 << 16)))
         } else {
             kind
         };
+
         let is_upload = matches!(kind, Kind::Upload(_));
         let most_callers =
             if is_upload { 2 } else { (SECOND.as_millis() / block_time.as_millis()).min(64) as usize };
         let speed =
             rng.choice([0.001, 0.05, rng.clone().f64() / 2.0, 0.45, 0.55, 0.7, 0.9, 0.9, 1.0]).unwrap();
+
         Self {
             kind,
             nodes: rng.choice([3, 5]).unwrap(),
@@ -131,7 +135,7 @@ impl Scenario {
         }
     }
 
-    /// Lets up to eight uploads run at once.
+    /// Raises the number of concurrent uploads to as many as eight.
     fn with_more_uploads(self, seed: u64) -> Self {
         let factor = if matches!(self.kind, Kind::Upload(_)) { 1 + seed as usize % 4 } else { 1 };
         Self { callers: factor * self.callers, ..self }
@@ -154,28 +158,33 @@ impl Scenario {
         .unwrap_or_else(|error| panic!("{self:?}: {error:#}"));
     }
 
-    /// Runs for about 30 s. Returns the callers' share of the majority's pace, and how many calls the slow nodes have missed.
+    /// Runs the scenario for about 30 s. Returns the callers' throughput as a fraction of the majority's
+    /// capacity, and the number of calls that the slow nodes missed.
     async fn run(self) -> (f64, u64) {
         let (network, majority) = (Network::new(), self.nodes / 2 + 1);
         let (mut disks, mut links, mut servers) = (Vec::new(), Vec::new(), JoinSet::new());
         for index in 0..self.nodes {
             let is_concurrent = self.is_concurrent && (index < majority || self.by_link);
-            // Concurrent disks take as long as the callers need to reach the same pace.
+            // Scale a concurrent disk's latency by the number of callers, so that the throughput stays the
+            // same.
             let time = if is_concurrent { self.block_time * self.callers as u32 } else { self.block_time };
             let (micros_per_block, idle_at) = ((time.as_micros() as u64).into(), Instant::now().into());
             disks.push(Arc::new(Drive { micros_per_block, is_concurrent, idle_at, completed: 0.into() }));
+
             let listener = network.listen(index.to_string());
             links.push(listener.faults());
             let service = DiskServer::from_arc(disks[index].clone());
             servers.spawn(Server::builder().add_service(service).serve_with_incoming(listener));
         }
+
         let builder = Configuration::builder().nodes(0..self.nodes).connector(network);
         let builder =
             self.queue_limit.into_iter().fold(builder, gorums_core::ConfigurationBuilder::queue_limit);
-        // At half the pace, a full backlog takes longer than the default timeout.
+        // At half speed, draining a full backlog takes longer than the default timeout.
         let builder =
             if !self.short_pauses && self.speed >= 0.5 { builder.timeout(60 * SECOND) } else { builder };
         let nodes = builder.short_pauses(self.short_pauses).jitter_seed(1).connect().await.unwrap();
+
         let set_speed = |speed: f64| {
             let time = self.block_time.div_f64(speed);
             for (disk, link) in disks.iter().zip(&links).skip(majority) {
@@ -187,6 +196,7 @@ impl Scenario {
             }
         };
         set_speed(if self.slows_after.is_zero() { self.speed } else { 0.9 });
+
         let (start, mut callers) = (Instant::now(), JoinSet::new());
         for _ in 0..self.callers {
             let (nodes, block) = (nodes.clone(), Bytes::from(vec![0; self.len]));
@@ -199,11 +209,15 @@ impl Scenario {
                 calls
             });
         }
+
         sleep(self.slows_after).await;
         set_speed(self.speed);
+
         let calls: u64 = callers.join_all().await.into_iter().sum();
         let blocks = calls * if let Kind::Upload(count) = self.kind { count as u64 } else { 1 };
         let share = self.block_time.as_secs_f64() * blocks as f64 / start.elapsed().as_secs_f64();
+
+        // Let the slow nodes drain their backlogs, then check that every call is accounted for.
         sleep(65 * SECOND).await;
         let mut all_missed = 0;
         for (node, disk) in nodes.iter().zip(&disks) {
@@ -214,15 +228,17 @@ impl Scenario {
             );
             all_missed += missed;
         }
+
         nodes.abort().await;
         (share, all_missed)
     }
 
-    /// What is wrong with the outcome, if anything.
+    /// Runs the scenario, and returns a description of the outcome if it violates the guarantee.
     async fn check(self) -> Option<String> {
         let (share, missed) = self.run().await;
         let outcome = format!("{share:.2} of the pace, {missed} missed: {self:?}");
         eprintln!("{outcome}");
+
         let is_right = if self.short_pauses {
             share >= if self.speed < 0.5 { 0.8 } else { 0.5 } && (self.speed < 0.9 || missed == 0)
         } else {
@@ -232,7 +248,7 @@ impl Scenario {
     }
 }
 
-/// How many scenarios a test draws by default.
+/// How many scenarios each test generates by default.
 const SCENARIOS: u64 = 12;
 
 #[tokio::test(start_paused = true)]
@@ -248,6 +264,7 @@ async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_mis
                 .map(|fault| format!("seed {seed}: {fault}")),
         );
     }
+
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
@@ -255,20 +272,23 @@ async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_mis
 #[ignore = "slow: minutes of load in virtual time"]
 async fn by_default_a_node_with_half_the_pace_misses_nothing_and_a_much_slower_one_costs_little() {
     let mut faults = Vec::new();
-    // With seed 14, the node needs longer for one large request than the callers need for a quarter of its queue.
+    // With seed 14, the node takes longer to process one large request than the callers take to fill a
+    // quarter of its queue.
     for seed in seeds(SCENARIOS).chain([14]) {
         let speeds = [0.001, 0.5, 0.1, 0.5, 0.24, 0.6, 0.33, 0.4, 0.45];
         let drawn = Scenario::draw(seed).with_more_uploads(seed);
         let scenario = Scenario { short_pauses: false, speed: speeds[seed as usize % speeds.len()], ..drawn };
         faults.extend(scenario.check().await.map(|fault| format!("seed {seed}: {fault}")));
     }
+
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call() {
-    // A short upload mostly fits into its first window, so the slow node seems to make progress with each new one.
+    // Most of a short upload fits in its first window, so the slow node appears to make progress with each
+    // new one.
     for kind in [Kind::Call, Kind::Each, Kind::Upload(8), Kind::Upload(128)] {
         let scenario = Scenario {
             kind,
@@ -283,6 +303,7 @@ async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call
             queue_limit: None,
             short_pauses: true,
         };
+
         let (share, _) = scenario.run().await;
         assert!(share > 0.9, "{kind:?}: {share}");
     }
@@ -300,6 +321,7 @@ async fn a_node_with_nine_tenths_of_the_pace_misses_nothing_when_work_comes_unev
         (9_960, "the first large chunks of two uploads only fill buffers"),
         (11_917, "many uploads fit into their first windows"),
     ];
+
     for (seed, cause) in seeds {
         let scenario = Scenario { speed: 0.9, ..Scenario::draw(seed) };
         assert_eq!(scenario.check().await, None, "{cause}");
@@ -314,12 +336,13 @@ async fn a_node_with_nine_tenths_of_the_pace_misses_none_of_many_concurrent_uplo
         (12_498, "the uploads end together"),
         (12_661, "one turn of each takes over 2 s"),
     ];
+
     for (seed, cause) in seeds {
         assert_eq!(Scenario::draw(seed).with_more_uploads(seed).check().await, None, "{cause}");
     }
 }
 
-/// The backlog holds a single upload. So the node soon works it off, and then lags again.
+/// The backlog holds only one upload, so the node soon drains it and then starts lagging again.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn a_node_that_lags_again_and_again_gets_no_fresh_budget() {
@@ -340,10 +363,11 @@ async fn a_node_that_lags_again_and_again_gets_no_fresh_budget() {
         };
         faults.extend(scenario.check().await);
     }
+
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
-/// Steady writes over three long links, of which one is too narrow for them.
+/// Sends steady writes over three high-latency links, one of which has too little bandwidth for them.
 async fn writes_beside_a_narrow_link(short_pauses: bool) -> Log {
     let world = World::linked([80; 3], 1_000);
     world.links[2].set_link(80 * MS, 10_000_000);

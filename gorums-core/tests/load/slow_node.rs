@@ -1,4 +1,4 @@
-//! Callers that check each reply themselves leave a slow node no worse off than a terminal does.
+//! A slow node is no worse off when callers read the replies themselves than when they use a terminal.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -14,12 +14,14 @@ async fn a_slow_node_gets_every_write_unless_the_replies_are_dropped() {
         let world = World::new(3);
         world.nodes[2].slowdown.store(10, Relaxed);
         let nodes = world.client().await;
+
         for _ in 0..100 {
             if way == "each" {
                 let write = |node| NodeTarget::rpc(&node, &SERIAL, Work { millis: 1, ..Work::default() });
                 nodes.each(write).majority().await.unwrap();
                 continue;
             }
+
             let mut replies = call(&nodes, &SERIAL, 1, 0).send();
             for _ in 0..2 {
                 replies.next().await.unwrap().result.unwrap();
@@ -29,6 +31,7 @@ async fn a_slow_node_gets_every_write_unless_the_replies_are_dropped() {
             }
         }
         sleep(5 * SECOND).await;
+
         assert_eq!(world.handled() == [100; 3], way != "drop", "{way}: {:?}", world.handled());
         assert_eq!((nodes.nodes()[2].stats().missed, nodes.pending()), (0, 0));
     }

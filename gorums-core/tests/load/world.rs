@@ -1,4 +1,4 @@
-//! Nodes with a known capacity, and callers that do not wait for one call before the next.
+//! Nodes with a known capacity, and open-loop callers that start calls without waiting for earlier ones.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
@@ -21,15 +21,16 @@ pub struct Work {
     pub data: Bytes,
 }
 
-/// The reply is the time that was left, in milliseconds.
+/// A method whose reply is the time that was left until the deadline when its handler started, in
+/// milliseconds.
 pub type Kind = Method<Work, u64>;
-/// Keeps its turn.
+/// The handler holds its turn, so each client's requests run one at a time.
 pub static SERIAL: Kind = Method::prost("load.Node.Serial", CallType::QuorumCall).idempotent();
-/// Needs one of four workers.
+/// The handler needs one of the node's four workers.
 pub static SHARED: Kind = Method::prost("load.Node.Shared", CallType::QuorumCall);
-/// Only waits.
+/// The handler only sleeps, so any number of requests can run concurrently.
 pub static PARALLEL: Kind = Method::prost("load.Node.Parallel", CallType::QuorumCall);
-/// The same, and may be retried.
+/// Like `PARALLEL`, but may be retried.
 pub static IDEMPOTENT: Kind = Method::prost("load.Node.Idempotent", CallType::QuorumCall).idempotent();
 
 pub struct Node {
@@ -45,6 +46,7 @@ fn service(node: Arc<Node>) -> impl Service {
         {
             methods.two_way(method, &node, move |node, ctx, work| async move {
                 let left = ctx.remaining().unwrap().as_millis() as u64;
+
                 if releases {
                     ctx.release();
                 }
@@ -52,6 +54,7 @@ fn service(node: Arc<Node>) -> impl Service {
                 if work.millis > 0 {
                     sleep(work.millis * node.slowdown.load(Relaxed) * MS).await;
                 }
+
                 node.handled.fetch_add(1, Relaxed);
                 Ok(left)
             });
@@ -108,6 +111,8 @@ pub fn call(nodes: &Configuration, method: &'static Kind, millis: u32, len: usiz
     QuorumTarget::quorum_call(nodes, method, Work { millis, data: ZEROS.slice(..len) })
 }
 
+/// A range of seconds that covers the whole run, for tests that last less than 99 s.
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Ok,
@@ -115,7 +120,9 @@ pub enum Outcome {
     Failed,
 }
 
-/// When each call ended, how, and how long it took.
+/// The number of calls with each outcome.
+
+/// Runs calls, and records the end time, outcome and latency of each.
 #[derive(Clone)]
 pub struct Log {
     start: Instant,
@@ -128,7 +135,7 @@ impl Log {
         Self { start: Instant::now(), patience: Duration::MAX, calls: Arc::default() }
     }
 
-    /// Drops each call after this time.
+    /// Makes the log drop each call that is still running after `patience`.
     pub fn giving_up_after(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
@@ -145,10 +152,12 @@ impl Log {
             }
             Ok(Err(_)) | Err(_) => Outcome::Failed,
         };
+
         self.calls.lock().unwrap().push((self.start.elapsed(), outcome, start.elapsed()));
     }
 
-    /// Starts calls for so many seconds, each in a task: at a fixed rate, or with a seed at random times.
+    /// Starts `rate` calls per second for the given number of seconds, each in its own task. The calls are
+    /// evenly spaced, or arrive at random times if there is a `seed`.
     pub async fn offer(
         &self,
         rate: f64,
@@ -158,7 +167,9 @@ impl Log {
     ) {
         let (mut next, mut rng) = (Instant::now(), seed.map(fastrand::Rng::with_seed));
         let end = next + seconds * SECOND;
+
         loop {
+            // Exponentially distributed gaps give Poisson arrivals.
             next += SECOND.mul_f64(rng.as_mut().map_or(1.0, |rng| -(1.0 - rng.f64()).ln()) / rate);
             sleep_until(next.min(end)).await;
             if next > end {
@@ -168,7 +179,7 @@ impl Log {
         }
     }
 
-    /// The sorted latencies of the calls that ended in this way, within these seconds.
+    /// Returns the sorted latencies of the calls that ended with `outcome` during the given seconds.
     pub fn latencies(&self, outcome: Outcome, seconds: Range<u64>) -> Vec<Duration> {
         let calls = self.calls.lock().unwrap();
         let calls = calls.iter().filter(|call| call.1 == outcome && seconds.contains(&call.0.as_secs()));
@@ -177,7 +188,7 @@ impl Log {
         latencies
     }
 
-    /// How many calls succeeded, were refused, and failed within these seconds.
+    /// Counts the calls that ended during the given seconds, by outcome.
     pub fn counts(&self, seconds: Range<u64>) -> [usize; 3] {
         [Outcome::Ok, Outcome::Refused, Outcome::Failed]
             .map(|outcome| self.latencies(outcome, seconds.clone()).len())

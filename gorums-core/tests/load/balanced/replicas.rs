@@ -14,7 +14,7 @@ use gorums_core::{
 use test_support::{MS, SECOND, service_fn, spawn};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Needs the node's worker, and replies with the node's id.
+/// Occupies the node's only worker, and replies with the node's id.
 static READ: Method<(), u32> = Method::prost("load.Replica.Read", CallType::QuorumCall).idempotent();
 /// Replies immediately.
 pub static WRITE: Method<(), u32> = Method::prost("load.Replica.Write", CallType::QuorumCall);
@@ -23,7 +23,7 @@ pub const READ_TIME: Duration = Duration::from_millis(10);
 const ROUND_TRIP: Duration = Duration::from_millis(2);
 pub const GIGABIT: u64 = 1_000_000_000;
 
-/// Each call needs `needed` of `nodes` replies.
+/// The size of a test, in which each call needs replies from `needed` out of `nodes` nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     pub needed: usize,
@@ -32,7 +32,8 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// The ideal number of calls per second, if the nodes together are as fast as `healthy_nodes` nodes.
+    /// Returns the ideal number of calls per second for a cluster that is as fast as `healthy_nodes` healthy
+    /// nodes.
     pub fn capacity_of(self, healthy_nodes: f64) -> f64 {
         healthy_nodes / READ_TIME.as_secs_f64() / self.needed as f64
     }
@@ -42,7 +43,7 @@ impl Shape {
     }
 }
 
-/// What a replica does with a read.
+/// How a replica responds to a read.
 #[derive(Clone, Copy, Debug)]
 pub enum Behaviour {
     Takes(Duration),
@@ -101,7 +102,7 @@ impl Replicas {
         Self::at_distances(shape, |_| ROUND_TRIP).await
     }
 
-    /// `round_trip` takes a node's index.
+    /// Starts the replicas. `round_trip` maps a node's index to its round-trip time.
     pub async fn at_distances(shape: Shape, round_trip: impl Fn(usize) -> Duration) -> Self {
         let replica = |id| {
             Arc::new(Replica {
@@ -134,7 +135,7 @@ impl Replicas {
         *self.nodes[index].behaviour.lock().unwrap() = behaviour;
     }
 
-    /// Makes reads at `rate` calls per second, each from a random client, and waits until all have ended.
+    /// Starts `rate` reads per second, each from a random client, and waits until all of them have ended.
     pub async fn offer(&self, choice: Choice, rate: f64, duration: Duration) -> Run {
         self.nodes.iter().for_each(|replica| replica.reads.store(0, Relaxed));
         let mut rng = fastrand::Rng::with_seed(1);
@@ -180,7 +181,7 @@ impl Replicas {
 
 struct Call {
     started_at: Duration,
-    /// `None` if the call failed.
+    /// The call's latency, or `None` if it failed.
     latency: Option<Duration>,
 }
 
@@ -195,7 +196,7 @@ impl Run {
         self.calls.iter().filter(|call| call.latency.is_none()).count()
     }
 
-    /// The latency at this percentile. A failed call counts as the slowest.
+    /// Returns the latency at the given percentile, counting failed calls as the slowest.
     pub fn percentile(&self, percent: usize) -> Duration {
         let mut latencies: Vec<_> =
             self.calls.iter().map(|call| call.latency.unwrap_or(Duration::MAX)).collect();
@@ -207,7 +208,7 @@ impl Run {
         self.reads.iter().sum::<usize>() as f64 / self.calls.len() as f64
     }
 
-    /// The calls per second that succeeded during this `period`.
+    /// Returns the number of successful calls per second during `period`.
     pub fn goodput(&self, period: &Range<Duration>) -> f64 {
         let ends = self.calls.iter().filter_map(|call| Some(call.started_at + call.latency?));
         let successes = ends.filter(|ended_at| period.contains(ended_at)).count();

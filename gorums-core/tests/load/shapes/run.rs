@@ -1,4 +1,4 @@
-//! Runs a shape on a paused clock.
+//! Runs the load that a `Shape` describes, on a paused clock.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -24,7 +24,7 @@ use super::shape::{Arrivals, Operation, Queue, Shape};
 struct Job {
     #[prost(uint64, tag = "1")]
     id: u64,
-    /// `None` for a cache hit.
+    /// How long the job takes, or `None` for a cache hit.
     #[prost(uint32, optional, tag = "2")]
     millis: Option<u32>,
 }
@@ -42,13 +42,13 @@ static ORDERED: [Method<Job, ()>; 4] = [
     Method::prost("shapes.Node.H", CallType::QuorumCall).idempotent(),
 ];
 
-/// What became of the operations that are judged.
+/// The outcomes of the measured operations.
 pub struct Seen {
     pub offered: usize,
     pub succeeded: usize,
-    /// Successes that a replica has not done.
+    /// The number of successful operations that at least one replica did not execute.
     pub incomplete: usize,
-    /// Refused calls of any operation.
+    /// The number of rejected calls, including those of operations that are not measured.
     pub refusals: usize,
 }
 
@@ -66,9 +66,9 @@ struct Scene {
     clients: Mutex<Vec<Configuration>>,
     ids: AtomicU64,
     refusals: AtomicUsize,
-    /// For each job, the nodes that have done it, as bits.
+    /// For each job, a bitmask of the nodes that have executed it.
     done: Mutex<HashMap<u64, u32>>,
-    /// The judged jobs, and whether they succeeded.
+    /// The id of each measured job, and whether it succeeded.
     results: Mutex<Vec<(u64, bool)>>,
 }
 
@@ -82,6 +82,7 @@ impl Replica {
     async fn work(&self, ctx: &ServerContext, job: Job) -> Result<(), Status> {
         let (scene, shape) = (&self.scene, &self.scene.shape);
         let Some(millis) = job.millis else { return Ok(()) };
+
         let _worker = match shape.queue {
             Queue::Limit | Queue::None => None,
             Queue::Semaphore | Queue::StubbornSemaphore | Queue::Turns => Some(self.workers.acquire().await),
@@ -92,6 +93,7 @@ impl Replica {
         if shape.queue != Queue::StubbornSemaphore && ctx.cancelled().now_or_never().is_some() {
             return Err(Status::cancelled("nobody waits"));
         }
+
         sleep(millis * MS).await;
         *scene.done.lock().unwrap().entry(job.id).or_default() |= 1 << self.index;
         Ok(())
@@ -114,6 +116,7 @@ pub fn run(shape: &Shape, admission_control: bool) -> Seen {
         });
         (0..shape.nodes).for_each(|index| scene.serve(index));
         scene.connect().await;
+
         let renew = async {
             loop {
                 sleep(shape.timeout / 2).await;
@@ -143,6 +146,7 @@ pub fn run(shape: &Shape, admission_control: bool) -> Seen {
 }
 
 impl Scene {
+    /// Returns the time since the start, in timeouts.
     fn time(&self) -> f64 {
         self.start.elapsed().div_duration_f64(self.shape.timeout)
     }
@@ -159,6 +163,7 @@ impl Scene {
                 methods.two_way(method, &replica, async |replica, ctx, job| replica.work(&ctx, job).await);
             }
         }));
+
         if self.shape.queue == Queue::Limit {
             server = server.max_concurrent_handlers(METHODS[0].name(), self.shape.workers);
         }
@@ -174,7 +179,8 @@ impl Scene {
         *self.clients.lock().unwrap() = clients.into_iter().map(Result::unwrap).collect();
     }
 
-    /// Starts the operations, and waits for them. The load goes on for as long as judged ones may be tried again.
+    /// Starts the operations and waits for them. The load continues for as long as the measured operations
+    /// may still be retried.
     async fn offer(self: &Arc<Self>) {
         let (shape, mut tasks) = (&self.shape, JoinSet::new());
         let (mut rng, end) = (Rng::with_seed(shape.seed), shape.judged.end + 2.0);
@@ -193,6 +199,7 @@ impl Scene {
                 return drop(tasks.join_all().await);
             }
         };
+
         let mut time = 0.0;
         while time < end {
             sleep_until(self.at(time)).await;
@@ -210,13 +217,16 @@ impl Scene {
         let (shape, time) = (&self.shape, self.time());
         let millis = (!is_cache_hit).then(|| (shape.draw_cost(&mut rng, time) + MS / 2).as_millis() as u32);
         let job = Job { id: self.ids.fetch_add(1, Relaxed), millis };
+
         let mut nodes = self.clients.lock().unwrap()[rng.usize(..shape.clients)].clone();
         if shape.replicas < shape.nodes {
             nodes = nodes.select(rng.choose_multiple(1..=shape.nodes as u32, shape.replicas)).unwrap();
         }
+
         let method =
             &if shape.queue == Queue::Turns { &ORDERED } else { &METHODS }[rng.usize(..shape.methods)];
         let is_ok = self.call(&nodes, method, rng.u8(..shape.keys), job).await;
+
         if !is_cache_hit && shape.judged.contains(&time) {
             self.results.lock().unwrap().push((job.id, is_ok));
         }
@@ -230,6 +240,7 @@ impl Scene {
                 .fetch_add(usize::from(result.as_ref().is_err_and(QuorumError::is_overloaded)), Relaxed);
             result.is_ok()
         };
+
         match self.shape.operation {
             Operation::Call => is_ok(call().majority().await),
             Operation::Each => {

@@ -1,4 +1,5 @@
-//! Draws a cluster, its callers and their load. Times are in timeouts, unless they are durations.
+//! Generates a random cluster, its callers and their load. Times are measured in timeouts, unless their type
+//! is `Duration`.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -10,15 +11,15 @@ use crate::world::MS;
 /// How the nodes limit their work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Queue {
-    /// A semaphore in the handler, which skips work that nobody waits for.
+    /// The handler acquires a semaphore, and skips the work if the call was cancelled.
     Semaphore,
-    /// The same, but the handler does all work.
+    /// The handler acquires a semaphore, and does the work even if the call was cancelled.
     StubbornSemaphore,
-    /// The semaphore, in handlers that keep their turn.
+    /// The handler acquires a semaphore while it holds its turn.
     Turns,
-    /// `max_concurrent_handlers`.
+    /// The server enforces `max_concurrent_handlers`.
     Limit,
-    /// Not at all: handlers only take long.
+    /// There is no limit, and the handlers are merely slow.
     None,
 }
 
@@ -26,7 +27,7 @@ pub enum Queue {
 pub enum Costs {
     Fixed,
     Exponential,
-    /// A fifth of the requests has most of the cost.
+    /// A fifth of the requests account for most of the cost.
     Bimodal,
 }
 
@@ -34,23 +35,24 @@ pub enum Costs {
 pub enum Operation {
     Call,
     Each,
-    /// With retries after half of the timeout.
+    /// The call is retried after half of the timeout.
     Attempts,
-    /// The caller tries three times.
+    /// The caller makes the call up to three times.
     Again,
-    /// The caller drops a call that has three times the timeout.
+    /// The call's own timeout is three times as long, but the caller drops it after one timeout.
     Dropped,
-    /// A second call follows, which is essential.
+    /// The call is followed by a second, essential call.
     TwoPhases,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub enum Arrivals {
-    /// At random times, at this share of the capacity.
+    /// Calls arrive at random times, at this fraction of the capacity.
     Open(f64),
-    /// The same, and at the second share from 2 to 4.
+    /// Like `Open`, but the load rises to the second fraction between times 2 and 4.
     Surge(f64, f64),
-    /// Callers that each wait for their call. Together, they keep the nodes busy for this time.
+    /// Each caller waits for its call before making the next. One call from every caller keeps the nodes busy
+    /// for this long.
     Closed(f64),
 }
 
@@ -58,7 +60,7 @@ pub enum Arrivals {
 pub struct Shape {
     pub seed: u64,
     pub nodes: usize,
-    /// Each operation goes to so many nodes, which are chosen at random.
+    /// The number of randomly chosen nodes that each operation goes to.
     pub replicas: usize,
     pub queue: Queue,
     pub workers: usize,
@@ -66,17 +68,17 @@ pub struct Shape {
     pub costs: Costs,
     pub timeout: Duration,
     pub clients: usize,
-    /// Each client is replaced after every half timeout.
+    /// Whether each client is replaced every half timeout.
     pub are_short_lived: bool,
     pub methods: usize,
     pub keys: u8,
     pub operation: Operation,
     pub arrivals: Arrivals,
-    /// The share of further requests that need no work.
+    /// The probability that an operation is accompanied by an extra request that needs no work.
     pub cache_hits: f64,
-    /// All nodes pause.
+    /// The period during which all nodes pause.
     pub stall: Range<f64>,
-    /// The operations that start in this time are judged.
+    /// Only operations that start during this period are measured.
     pub judged: Range<f64>,
 }
 
@@ -94,7 +96,7 @@ impl Shape {
         let queue = pick(rng, &[Queue::Semaphore, Queue::StubbornSemaphore, Queue::Turns, Queue::Limit]);
         let workers = if queue == Queue::Turns { 1 } else { pick(rng, &[1, 2, 4, 8]) };
         let timeout = pick(rng, &[300, 1_000, 5_000]);
-        // A node answers 40 to 100 requests in a timeout.
+        // A node can answer 40 to 100 requests per timeout.
         let cost = timeout * workers / rng.u32(40..=100) * MS;
         let clients = pick(rng, &[1, 1, 3, 10, 30]);
         let operations = [
@@ -104,6 +106,7 @@ impl Shape {
             Operation::Dropped,
             Operation::TwoPhases,
         ];
+
         Self {
             seed,
             nodes,
@@ -115,7 +118,8 @@ impl Shape {
             timeout: timeout * MS,
             clients,
             are_short_lived: clients <= 3 && queue != Queue::Turns && rng.u8(..4) == 0,
-            // The library limits each method by itself, and these share their workers.
+            // `max_concurrent_handlers` limits each method separately, but these methods must share their
+            // workers.
             methods: if queue == Queue::Limit { 1 } else { pick(rng, &[1, 1, 2, 4]) },
             keys: pick(rng, &[1, 1, 2]),
             operation: if rng.bool() { Operation::Call } else { pick(rng, &operations) },
@@ -130,12 +134,13 @@ impl Shape {
         }
     }
 
-    /// A load that the cluster can probably bear, although requests wait or take long.
+    /// Generates a load that the cluster can probably sustain, even though requests are queued or slow.
     pub fn near_capacity(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed);
         let mut shape = Self::any(seed, rng);
         let load = between(rng, 0.3, 0.8);
         shape.arrivals = Arrivals::Open(load);
+
         match rng.u8(..5) {
             0 => shape.arrivals = Arrivals::Open(between(rng, 0.8, 1.0)),
             1 => shape.arrivals = Arrivals::Surge(load, between(rng, 1.1, 1.45)),
@@ -152,30 +157,31 @@ impl Shape {
         Self { arrivals: Arrivals::Open(pick(rng, &[1.3, 2.0, 2.0, 4.0])), judged: 8.0..16.0, ..shape }
     }
 
-    /// A load that fits, a stall, and callers that try again.
+    /// Generates a sustainable load with a stall, and callers that retry.
     pub fn storm(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed);
         let shape = Self::any(seed, rng);
-        // After a longer stall, stubborn handlers would need the five timeouts for what has piled up during it.
+        // After a longer stall, stubborn handlers would need all five timeouts just to drain the backlog.
         let end = between(rng, 3.0, if shape.queue == Queue::StubbornSemaphore { 4.0 } else { 5.0 });
         let arrivals = Arrivals::Open(between(rng, 0.5, 0.75));
+
         let (operation, costs) = (Operation::Again, Costs::Fixed);
         Self { arrivals, operation, costs, stall: 2.0..end, judged: end + 5.0..end + 9.0, ..shape }
     }
 
-    /// The operations that the cluster can do in a timeout.
+    /// Returns how many operations the cluster can complete per timeout.
     pub fn capacity(&self) -> f64 {
         let calls = if self.operation == Operation::TwoPhases { 2 } else { 1 };
         self.timeout.div_duration_f64(self.cost) * (self.workers * self.nodes) as f64
             / (self.replicas * calls) as f64
     }
 
-    /// The same for the time that is judged.
+    /// Returns how many operations the cluster can complete during the measured period.
     pub fn possible(&self) -> f64 {
         self.capacity() * (self.judged.end - self.judged.start)
     }
 
-    /// The cost of a request that starts at `time`.
+    /// Returns a random cost for a request that starts at `time`.
     pub fn draw_cost(&self, rng: &mut Rng, time: f64) -> Duration {
         match (self.queue, self.costs) {
             (Queue::None, _) => self.cost.max(self.timeout.mul_f64((0.3 * (time - 2.0)).clamp(0.0, 0.9))),
