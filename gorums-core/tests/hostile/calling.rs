@@ -17,7 +17,7 @@ use crate::peer::{ECHO as ECHO_NAME, HIGH_BIT, framed, message, request};
 use crate::stopwatch::{Stopwatch, alone};
 
 /// A configuration in which node 1 is healthy and node 2 is malicious.
-struct Both {
+struct TwoNodes {
     configuration: Configuration,
     mallory: Mallory,
     serving: tokio::task::JoinHandle<()>,
@@ -25,7 +25,7 @@ struct Both {
     _alone: Stopwatch,
 }
 
-impl Both {
+impl TwoNodes {
     async fn start(callbacks: Option<Test>) -> Self {
         let guard = alone().await;
         let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
@@ -45,7 +45,7 @@ impl Both {
 
     /// Calls the malicious node. Returns that node's end of the stream, the request it received, and the
     /// pending call.
-    async fn called(&self) -> (Conversation, Envelope, gorums_core::RpcFuture<crate::common::Text>) {
+    async fn call_mallory(&self) -> (Conversation, Envelope, gorums_core::RpcFuture<crate::common::Text>) {
         let call = self.configuration.node(2).unwrap().rpc(&ECHO, text("x")).wait_for_ready(true);
         let call = call.timeout(20 * SECOND).send();
         let mut conversation = self.mallory.accept().await;
@@ -59,7 +59,7 @@ impl Both {
     }
 
     /// Asserts that the healthy node still answers, both directly and in a quorum call.
-    async fn others_go_on(&self) {
+    async fn assert_healthy_node_answers(&self) {
         let node = self.configuration.node(1).unwrap();
         within("a healthy call", node.rpc(&ECHO, text("x"))).await.unwrap();
         assert_eq!(node.stats().connections, 1, "the healthy node was disturbed");
@@ -79,39 +79,40 @@ fn reply(request: &Envelope) -> Envelope {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn what_cannot_be_read_costs_the_stream() {
+async fn unreadable_reply_ends_stream_and_client_reconnects() {
     for (what, bytes) in [
         ("4 GiB", Bytes::from_static(&[0, 0xff, 0xff, 0xff, 0xff])),
-        ("too long, and nobody knows whose", [&[0, 0, 0x40, 0, 1][..], &[0xff; 64]].concat().into()),
+        ("too long, with no readable id", [&[0, 0, 0x40, 0, 1][..], &[0xff; 64]].concat().into()),
         ("compressed", Bytes::from_static(&[1, 0, 0, 0, 1, 0])),
-        ("no protobuf", framed(&[0x0a, 1, 0])),
+        ("invalid protobuf", framed(&[0x0a, 1, 0])),
         ("a method that is not UTF-8", framed(&[8, 1, 0x12, 1, 0xff])),
     ] {
-        let both = Both::start(None).await;
-        let (mut conversation, _, call) = both.called().await;
+        let nodes = TwoNodes::start(None).await;
+        let (mut conversation, _, call) = nodes.call_mallory().await;
 
         conversation.send(bytes).await;
         let error = within("the call", call).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{what}: {error}");
 
-        conversation.given_up().await;
-        both.others_go_on().await;
-        // The next attempt may be better.
-        let (mut conversation, request, call) = both.called().await;
+        conversation.closed().await;
+        nodes.assert_healthy_node_answers().await;
+
+        // The client reconnects, and the next call can succeed.
+        let (mut conversation, request, call) = nodes.call_mallory().await;
         conversation.send(message(&reply(&request))).await;
         within("the call", call).await.unwrap();
-        both.end().await;
+        nodes.end().await;
     }
 }
 
 /// Only the first reply to a call counts, and only if it comes from a node that was called.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn replies_to_nobody_are_counted_and_dropped() {
-    let both = Both::start(None).await;
-    let (mut conversation, request, call) = both.called().await;
-    let node = both.configuration.node(2).unwrap();
-    let healthy = both.configuration.node(1).unwrap().rpc(&ECHO, text("sleep:300")).send();
+async fn unsolicited_replies_are_counted_and_dropped() {
+    let nodes = TwoNodes::start(None).await;
+    let (mut conversation, request, call) = nodes.call_mallory().await;
+    let node = nodes.configuration.node(2).unwrap();
+    let healthy = nodes.configuration.node(1).unwrap().rpc(&ECHO, text("sleep:300")).send();
 
     let mut batch = BytesMut::new();
     let mut forged = 0;
@@ -137,19 +138,19 @@ async fn replies_to_nobody_are_counted_and_dropped() {
     assert_eq!(
         within("the healthy call", healthy).await.unwrap().text,
         "sleep:300",
-        "answered by another node"
+        "the malicious node must not be able to answer this call"
     );
 
-    both.others_go_on().await;
-    both.end().await;
+    nodes.assert_healthy_node_answers().await;
+    nodes.end().await;
 }
 
 /// A malformed reply fails its own call without affecting any others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn senseless_replies_fail_their_calls() {
-    let both = Both::start(None).await;
-    let (mut conversation, first, call) = both.called().await;
+async fn malformed_reply_fails_only_its_own_call() {
+    let nodes = TwoNodes::start(None).await;
+    let (mut conversation, first, call) = nodes.call_mallory().await;
 
     conversation
         .send(message(&Envelope { payload: Bytes::from_static(&[0x0a, 0x7f]), ..reply(&first) }))
@@ -157,7 +158,7 @@ async fn senseless_replies_fail_their_calls() {
     let error = within("the call", call).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Decode), "{error}");
 
-    let node = both.configuration.node(2).unwrap();
+    let node = nodes.configuration.node(2).unwrap();
     for (code, expected) in [(-1, Code::Unknown), (99, Code::Unknown), (13, Code::Internal)] {
         let call = node.rpc(&ECHO, text("x")).send();
         let request = conversation.next().await.unwrap();
@@ -175,23 +176,23 @@ async fn senseless_replies_fail_their_calls() {
     conversation.send(message(&Envelope { status: Some(RpcStatus::default()), ..reply(&request) })).await;
     assert_eq!(within("the call", call).await.unwrap(), text(""));
 
-    both.others_go_on().await;
-    both.end().await;
+    nodes.assert_healthy_node_answers().await;
+    nodes.end().await;
 }
 
 /// A node may never end a streaming call, so the call's mailbox has to be bounded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn replies_without_end_are_bounded() {
-    let both = Both::start(None).await;
-    let (mut conversation, first, call) = both.called().await;
+async fn endless_streaming_replies_use_bounded_memory() {
+    let nodes = TwoNodes::start(None).await;
+    let (mut conversation, first, call) = nodes.call_mallory().await;
     conversation.send(message(&reply(&first))).await;
     within("the call", call).await.unwrap();
 
     let before = resident_bytes();
-    let mut replies = both.configuration.streaming_call(&COUNT, number(1)).no_timeout().send();
-    let asked = conversation.next().await.unwrap();
-    let batch: BytesMut = (0..100).flat_map(|_| message(&reply(&asked))).collect();
+    let mut replies = nodes.configuration.streaming_call(&COUNT, number(1)).no_timeout().send();
+    let streaming_request = conversation.next().await.unwrap();
+    let batch: BytesMut = (0..100).flat_map(|_| message(&reply(&streaming_request))).collect();
     for _ in 0..length(2_000, 20_000) {
         assert!(conversation.send(batch.clone().freeze()).await);
     }
@@ -203,7 +204,7 @@ async fn replies_without_end_are_bounded() {
 
     if let (Some(before), Some(now)) = (before, resident_bytes()) {
         let kept = now.saturating_sub(before);
-        report("replies without end", &format!("{} KiB kept", kept >> 10));
+        report("endless replies", &format!("{} KiB kept", kept >> 10));
         assert!(kept < 32 << 20, "{kept} bytes");
     }
 
@@ -211,33 +212,38 @@ async fn replies_without_end_are_bounded() {
     while let Some(reply) = within("a reply", replies.next()).await {
         overrun |= matches!(reply.result, Err(error) if matches!(error.kind(), NodeErrorKind::Overrun));
     }
-    assert!(overrun, "the replies were not taken in time");
-    both.others_go_on().await;
-    both.end().await;
+    assert!(overrun, "the unread replies should have overrun the mailbox");
+
+    nodes.assert_healthy_node_answers().await;
+    nodes.end().await;
 }
 
 /// The client answers callbacks to the methods that it serves, and rejects all others. If the node does not
 /// read the replies, the client buffers only a bounded number of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn calls_back_to_what_is_not_offered_are_refused() {
+async fn callbacks_to_unknown_methods_are_rejected() {
     for offers in [None, Some(Test::new(3))] {
         let seen = offers.clone().map(|test| test.seen);
-        let both = Both::start(offers).await;
-        let (mut conversation, first, call) = both.called().await;
+        let nodes = TwoNodes::start(offers).await;
+        let (mut conversation, first, call) = nodes.call_mallory().await;
         conversation.send(message(&reply(&first))).await;
         within("the call", call).await.unwrap();
 
         for id in [HIGH_BIT, HIGH_BIT | 1, u64::MAX] {
             conversation.send(message(&request(id, "test.Test.Unknown", "x"))).await;
-            let refusal = conversation.next().await.unwrap();
-            assert_eq!(refusal.message_seq_no, id);
-            assert_eq!(refusal.status.unwrap().to_status().code(), Code::Unimplemented);
+            let rejection = conversation.next().await.unwrap();
+            assert_eq!(rejection.message_seq_no, id);
+            assert_eq!(rejection.status.unwrap().to_status().code(), Code::Unimplemented);
         }
 
         conversation.send(message(&request(HIGH_BIT, ECHO_NAME, "called back"))).await;
         let answer = conversation.next().await.unwrap();
-        assert_eq!(answer.status.is_none(), seen.is_some(), "offered, or not");
+        assert_eq!(
+            answer.status.is_none(),
+            seen.is_some(),
+            "the callback succeeds only if the client serves it"
+        );
 
         let cancel = Envelope { method: gorums_core::wire::CANCEL.into(), ..request(HIGH_BIT | 5, "", "") };
         conversation.send(message(&cancel)).await;
@@ -245,16 +251,16 @@ async fn calls_back_to_what_is_not_offered_are_refused() {
             assert_eq!(*seen.texts.lock().unwrap(), ["called back"]);
         }
 
-        both.others_go_on().await;
-        both.end().await;
+        nodes.assert_healthy_node_answers().await;
+        nodes.end().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn a_flood_of_calls_back_is_bounded() {
-    let both = Both::start(None).await;
-    let (mut conversation, first, call) = both.called().await;
+async fn callback_flood_uses_bounded_memory() {
+    let nodes = TwoNodes::start(None).await;
+    let (mut conversation, first, call) = nodes.call_mallory().await;
     conversation.send(message(&reply(&first))).await;
     within("the call", call).await.unwrap();
 
@@ -267,20 +273,20 @@ async fn a_flood_of_calls_back_is_bounded() {
 
     if let (Some(before), Some(now)) = (before, resident_bytes()) {
         let kept = now.saturating_sub(before);
-        report("a flood of calls back", &format!("{} KiB kept", kept >> 10));
+        report("a flood of callbacks", &format!("{} KiB kept", kept >> 10));
         assert!(kept < 64 << 20, "{kept} bytes");
     }
 
-    both.others_go_on().await;
-    both.end().await;
+    nodes.assert_healthy_node_answers().await;
+    nodes.end().await;
 }
 
 /// A node that speaks another protocol or hangs up immediately counts as down, and is redialled with backoff.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: floods a node"]
-async fn what_is_no_node_is_down_and_not_dialled_in_a_rush() {
+async fn non_gorums_server_counts_as_down_and_is_redialled_with_backoff() {
     let _alone = alone().await;
-    let words: [&[u8]; 5] = [
+    let responses: [&[u8]; 5] = [
         b"",
         b"HTTP/1.1 400 Bad Request\r\n\r\n",
         &[0xff; 64],
@@ -290,14 +296,14 @@ async fn what_is_no_node_is_down_and_not_dialled_in_a_rush() {
         &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 11],
     ];
 
-    for first_words in words {
+    for response in responses {
         let dials = Arc::new(AtomicUsize::new(0));
         let dialled = dials.clone();
         let connector = move |_: Arc<str>| -> BoxFuture<'static, std::io::Result<BoxedIo>> {
             dialled.fetch_add(1, Relaxed);
             let (client, mut server) = tokio::io::duplex(1 << 16);
             tokio::spawn(async move {
-                let _ = server.write_all(first_words).await;
+                let _ = server.write_all(response).await;
                 let mut greeting = [0; 24];
                 let _ = server.read_exact(&mut greeting).await;
             });
@@ -310,7 +316,7 @@ async fn what_is_no_node_is_down_and_not_dialled_in_a_rush() {
 
         tokio::time::sleep(60 * SECOND).await;
         let dials = dials.load(Relaxed);
-        assert!((5..200).contains(&dials), "{dials} dials in a minute, for {first_words:?}");
+        assert!((5..200).contains(&dials), "{dials} dials in a minute, for {response:?}");
 
         let error = configuration.nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
         assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");

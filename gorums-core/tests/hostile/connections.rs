@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{ECHO, OnNode, Test, number, soon};
 use crate::raw::{PREFACE, Raw, SETTINGS, frame};
-use crate::scene::{Scene, connections};
+use crate::scene::{Fixture, wait_for_connections};
 use crate::stopwatch::alone;
 
 /// Returns how many more connections this process can open. Each one takes two file descriptors.
@@ -30,7 +30,9 @@ fn spare_connections() -> usize {
 fn up_to(count: usize) -> usize {
     let spare = spare_connections();
     if spare < count {
-        println!("{spare} instead of {count} connections, for want of file descriptors: see `ulimit -n`");
+        println!(
+            "using {spare} instead of {count} connections because file descriptors are limited: see `ulimit -n`"
+        );
     }
     count.min(spare)
 }
@@ -39,8 +41,8 @@ fn up_to(count: usize) -> usize {
 async fn connect(address: SocketAddr, count: usize) -> Vec<Raw> {
     let mut connections = Vec::new();
     while connections.len() < count {
-        let some = (count - connections.len()).min(50);
-        connections.extend(join_all((0..some).map(|_| Raw::connect(address))).await);
+        let batch = (count - connections.len()).min(50);
+        connections.extend(join_all((0..batch).map(|_| Raw::connect(address))).await);
     }
     connections
 }
@@ -50,7 +52,7 @@ async fn connect(address: SocketAddr, count: usize) -> Vec<Raw> {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 #[ignore = "slow: floods a node"]
-async fn a_burst_waits_until_it_is_accepted() {
+async fn listen_backlog_absorbs_connection_burst() {
     let _alone = alone().await;
     let most: usize =
         std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap().trim().parse().unwrap();
@@ -68,17 +70,18 @@ async fn a_burst_waits_until_it_is_accepted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn half_open() {
+async fn half_open_connections_are_closed_after_handshake_timeout() {
     let handshake = length(3, 5) * SECOND;
-    let scene = Scene::with(|server| server.handshake_timeout(handshake)).await.counting_allocations();
+    let fixture = Fixture::with(|server| server.handshake_timeout(handshake)).await.counting_allocations();
     let most = up_to(length(400, 10_000));
-    scene
-        .bears("half-open connections", [most, most], async |scene, count| {
-            let silent = connect(scene.address, count).await;
-            // While they are open, others can still connect and call.
-            connections(&scene.server, 2 + count).await;
+    fixture
+        .survives("half-open connections", [most, most], async |fixture, count| {
+            let silent = connect(fixture.address, count).await;
+
+            // While the silent connections are open, other clients can still connect and make calls.
+            wait_for_connections(&fixture.server, 2 + count).await;
             let one_more =
-                Configuration::builder().node(1, scene.address.to_string()).connect_lazy().unwrap();
+                Configuration::builder().node(1, fixture.address.to_string()).connect_lazy().unwrap();
             one_more.nodes()[0].rpc(&ECHO, number(0)).await.unwrap();
             one_more.close().await;
 
@@ -89,12 +92,12 @@ async fn half_open() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn a_preface_and_then_nothing() {
-    let scene = Scene::start().await.counting_allocations();
+async fn connections_that_go_silent_after_preface_are_closed() {
+    let fixture = Fixture::start().await.counting_allocations();
     let most = up_to(length(200, 10_000));
-    scene
-        .bears("a preface and then nothing", [most, most], async |scene, count| {
-            let mut silent = connect(scene.address, count).await;
+    fixture
+        .survives("silence after the preface", [most, most], async |fixture, count| {
+            let mut silent = connect(fixture.address, count).await;
             let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
             for raw in &mut silent {
                 raw.write(&greeting).await;
@@ -107,7 +110,7 @@ async fn a_preface_and_then_nothing() {
 /// Runs in memory with a paused clock, so that both the number of connections and the timing are exact.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: floods a node"]
-async fn ten_thousand_of_them_in_memory() {
+async fn ten_thousand_silent_connections_are_closed_on_time() {
     let _alone = alone().await;
     let network = Network::new();
     let server = Server::builder().add_service(Test::new(1)).with_incoming(network.listen("node:1"));
@@ -126,13 +129,13 @@ async fn ten_thousand_of_them_in_memory() {
     let attacks = async {
         // A complete greeting counts as a sign of life, which restarts the timeout for the first ping.
         let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
-        for (first_words, closed_after) in
+        for (first_bytes, closed_after) in
             [(&[][..], 5 * SECOND), (&PREFACE[..7], 5 * SECOND), (&greeting[..], 6 * SECOND)]
         {
             let mut silent = Vec::new();
             for _ in 0..10_000 {
                 let mut io = network.connect("node:1".into()).await.unwrap();
-                io.write_all(first_words).await.unwrap();
+                io.write_all(first_bytes).await.unwrap();
                 silent.push(io);
             }
 
@@ -145,7 +148,9 @@ async fn ten_thousand_of_them_in_memory() {
             assert!(took <= closed_after + 200 * MS, "closed after {took:?}");
 
             let mut healthy_only = ServerStats::default();
-            (healthy_only.connections, healthy_only.streams, healthy_only.named_clients) = (1, 1, 1);
+            healthy_only.connections = 1;
+            healthy_only.streams = 1;
+            healthy_only.named_clients = 1;
             soon("all are gone", 20 * SECOND, || handle.stats() == healthy_only).await;
         }
     };
@@ -176,16 +181,16 @@ fn garbage(rng: &mut StdRng) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn garbage_instead_of_the_preface() {
-    let scene = Scene::start().await;
-    scene
-        .bears(
+async fn garbage_instead_of_preface_closes_connection() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives(
             "garbage instead of the preface",
             length([250, 1_000], [2_500, 10_000]),
-            async |scene, count| {
+            async |fixture, count| {
                 let mut rng = StdRng::seed_from_u64(1);
                 for _ in 0..count {
-                    let mut raw = Raw::connect(scene.address).await;
+                    let mut raw = Raw::connect(fixture.address).await;
                     raw.write(&garbage(&mut rng)).await;
                     raw.drained(3 * SECOND).await;
                 }
@@ -198,25 +203,30 @@ async fn garbage_instead_of_the_preface() {
 /// one, or at the latest when its ping goes unanswered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn garbage_after_the_preface() {
-    let scene = Scene::start().await;
-    scene
-        .bears("garbage after the preface", length([250, 1_000], [2_500, 10_000]), async |scene, count| {
-            let mut rng = StdRng::seed_from_u64(2);
-            for _ in 0..count {
-                let mut raw = Raw::greet(scene.address).await;
-                for _ in 0..rng.random_range(1..20) {
-                    let mut payload = vec![0; rng.random_range(0..300)];
-                    rng.fill_bytes(&mut payload);
-                    let (kind, stream) = (rng.random_range(0..12), rng.random_range(0..9));
-                    if !raw.write(&frame(kind, rng.random(), stream, &payload)).await {
-                        break;
+async fn garbage_after_preface_closes_connection() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives(
+            "garbage after the preface",
+            length([250, 1_000], [2_500, 10_000]),
+            async |fixture, count| {
+                let mut rng = StdRng::seed_from_u64(2);
+                for _ in 0..count {
+                    let mut raw = Raw::greet(fixture.address).await;
+                    for _ in 0..rng.random_range(1..20) {
+                        let mut payload = vec![0; rng.random_range(0..300)];
+                        rng.fill_bytes(&mut payload);
+                        let kind = rng.random_range(0..12);
+                        let stream = rng.random_range(0..9);
+                        if !raw.write(&frame(kind, rng.random(), stream, &payload)).await {
+                            break;
+                        }
                     }
 
+                    let _ = raw.io.shutdown().await;
+                    raw.drained(Duration::from_secs(4)).await;
                 }
-                let _ = raw.io.shutdown().await;
-                raw.drained(Duration::from_secs(4)).await;
-            }
-        })
+            },
+        )
         .await;
 }

@@ -12,7 +12,7 @@ use crate::raw::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CALM, GOAWAY, HEADERS, PING, PREFACE,
     PROTOCOL_ERROR, RST_STREAM, Raw, SETTINGS, STREAM_CLOSED, WINDOW_UPDATE, frame, open, open_block, reset,
 };
-use crate::scene::Scene;
+use crate::scene::Fixture;
 use crate::stopwatch::alone;
 
 const FLOOD: [usize; 2] = [5_000, 20_000];
@@ -21,10 +21,10 @@ const LONG_FLOOD: [usize; 2] = [250_000, 1_000_000];
 /// Floods the server with frames of one kind, and checks that it acknowledges each one. The server stops
 /// reading from a peer that does not read the acknowledgements.
 async fn flood(attack: &str, kind: u8, payload: &'static [u8]) {
-    let scene = Scene::start().await;
-    scene
-        .bears(attack, length(FLOOD, LONG_FLOOD), async |scene, count| {
-            let mut raw = Raw::greet(scene.address).await;
+    let fixture = Fixture::start().await;
+    fixture
+        .survives(attack, length(FLOOD, LONG_FLOOD), async |fixture, count| {
+            let mut raw = Raw::greet(fixture.address).await;
             // Without a stream, the connection would be closed as idle during a long flood.
             raw.write(&open(1, &[])).await;
 
@@ -37,7 +37,7 @@ async fn flood(attack: &str, kind: u8, payload: &'static [u8]) {
             }
 
             // Flood again, this time without reading the acknowledgements.
-            let mut raw = Raw::greet(scene.address).await;
+            let mut raw = Raw::greet(fixture.address).await;
             let chunk = frame(kind, 0, 0, payload).repeat(10_000);
             for _ in 0..count / 100 {
                 let write = tokio::io::AsyncWriteExt::write_all(&mut raw.io, &chunk);
@@ -64,13 +64,13 @@ async fn acknowledged(raw: &mut Raw, kind: u8) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn pings() {
+async fn server_survives_ping_flood() {
     flood("a flood of pings", PING, &[7; 8]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn settings() {
+async fn server_survives_settings_flood() {
     flood("a flood of settings", SETTINGS, &[0, 3, 0, 0, 0, 100]).await;
 }
 
@@ -78,13 +78,13 @@ async fn settings() {
 /// streams are waiting to be accepted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn rapid_resets() {
-    let scene = Scene::start().await;
-    scene
-        .bears("rapid resets", length(FLOOD, LONG_FLOOD), async |scene, count| {
+async fn rapid_resets_close_connection() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("rapid resets", length(FLOOD, LONG_FLOOD), async |fixture, count| {
             let mut made = 0;
             while made < count {
-                let mut raw = Raw::greet(scene.address).await;
+                let mut raw = Raw::greet(fixture.address).await;
                 let mut chunk = Vec::new();
                 for stream in 0..500 {
                     chunk.extend_from_slice(&open(2 * stream + 1, &[("gorums-node-id", "0")]));
@@ -103,11 +103,11 @@ async fn rapid_resets() {
 /// stream supersedes the previous one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn slow_resets() {
-    let scene = Scene::start().await;
-    scene
-        .bears("slow resets", length([250, 1_000], [5_000, 20_000]), async |scene, count| {
-            let mut peer = Peer::connect(scene.address).await;
+async fn slow_resets_leak_nothing() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("slow resets", length([250, 1_000], [5_000, 20_000]), async |fixture, count| {
+            let mut peer = Peer::connect(fixture.address).await;
             for dial in 0..count {
                 let name = format!("mallory{count}-{dial}");
                 let mut stream = peer.open(&[("gorums-node-id", "0"), ("gorums-client", &name)]).await;
@@ -122,7 +122,7 @@ async fn slow_resets() {
 /// Resetting one stream must not affect others on the same connection, which matters behind a proxy.
 #[tokio::test]
 #[ignore = "slow: floods a node"]
-async fn a_stream_that_is_reset_at_once_takes_no_other_one_with_it() {
+async fn immediate_reset_does_not_affect_other_streams() {
     let _alone = alone().await;
     let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr();
@@ -146,15 +146,15 @@ async fn a_stream_that_is_reset_at_once_takes_no_other_one_with_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn data_after_the_end_of_a_stream() {
-    let scene = Scene::start().await;
-    scene
-        .bears(
+async fn data_after_end_of_stream_is_an_error() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives(
             "data after the end of a stream",
             length([250, 1_000], [2_500, 10_000]),
-            async |scene, count| {
+            async |fixture, count| {
                 for _ in 0..count / 10 {
-                    let mut raw = Raw::greet(scene.address).await;
+                    let mut raw = Raw::greet(fixture.address).await;
                     raw.write(&open(1, &[])).await;
                     raw.write(&frame(DATA, END_STREAM, 1, &message(&request(1, ECHO, "x")))).await;
 
@@ -163,7 +163,8 @@ async fn data_after_the_end_of_a_stream() {
                     }
 
                     let error = loop {
-                        let frame = raw.next().await.expect("closed without a word");
+                        let frame =
+                            raw.next().await.expect("the connection was closed without an error frame");
                         if [RST_STREAM, GOAWAY].contains(&frame.kind) && frame.code() != 0 {
                             break frame.code();
                         }
@@ -179,35 +180,41 @@ async fn data_after_the_end_of_a_stream() {
 /// working. A peer that ignores 1,024 refusals loses its connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn many_streams_on_one_connection() {
+async fn streams_over_advertised_limit_are_refused() {
     const REFUSALS: u32 = 1_024;
-    let scene = Scene::start().await;
-    scene
-        .bears("many streams on one connection", length([1, 2], [3, 10]), async |scene, connections| {
+    const SETTINGS_MAX_CONCURRENT_STREAMS: u8 = 3;
+    const REFUSED_STREAM: u32 = 7;
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("many streams on one connection", length([1, 2], [3, 10]), async |fixture, connections| {
             for _ in 0..connections {
-                let mut raw = Raw::greet(scene.address).await;
+                let mut raw = Raw::greet(fixture.address).await;
                 let limit = loop {
                     let frame = raw.next_of(SETTINGS).await.unwrap();
                     let mut settings = frame.payload.chunks(6);
-                    if let Some(limit) = settings.find(|setting| setting[1] == 3) {
+                    if let Some(limit) =
+                        settings.find(|setting| setting[1] == SETTINGS_MAX_CONCURRENT_STREAMS)
+                    {
                         break u32::from_be_bytes(limit[2..].try_into().unwrap());
                     }
                 };
 
                 let open = |stream: u32| open(2 * stream + 1, &[("gorums-node-id", "0")]);
-                let (mut answered, mut refused) = (0, 0);
+                let mut answered = 0;
+                let mut refused = 0;
                 for stream in 0..limit + REFUSALS {
                     raw.write(&open(stream)).await;
                     loop {
                         let frame = raw.next().await.expect("closed");
                         answered += u32::from(frame.kind == HEADERS);
-                        refused += u32::from(frame.kind == RST_STREAM && frame.code() == 7);
+                        refused += u32::from(frame.kind == RST_STREAM && frame.code() == REFUSED_STREAM);
                         if [HEADERS, RST_STREAM].contains(&frame.kind) {
                             break;
                         }
                     }
                 }
-                assert_eq!((answered, refused), (limit, REFUSALS));
+                assert_eq!(answered, limit);
+                assert_eq!(refused, REFUSALS);
 
                 raw.write(&frame(DATA, 0, 1, &message(&request(1, ECHO, "x")))).await;
                 assert_eq!(raw.next_of(DATA).await.unwrap().stream, 1);
@@ -222,29 +229,29 @@ async fn many_streams_on_one_connection() {
 /// Each of these protocol violations closes the connection immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn violations() {
-    let scene = Scene::start().await;
+async fn protocol_violations_close_connection() {
+    let fixture = Fixture::start().await;
     let endless = || {
         [frame(HEADERS, 0, 1, &open_block(&[])), frame(CONTINUATION, 0, 1, &open_block(&[])).repeat(1_000)]
     };
     let violations: Vec<(&str, Vec<u8>)> = vec![
         ("data on stream 0", frame(DATA, 0, 0, b"x")),
         ("data on a stream that is not open", frame(DATA, 0, 9, b"x")),
-        ("a stream of the server's", open(2, &[])),
-        ("streams that go back", [open(5, &[]), open(3, &[])].concat()),
+        ("a server-initiated stream id", open(2, &[])),
+        ("decreasing stream ids", [open(5, &[]), open(3, &[])].concat()),
         ("a window that overflows", frame(WINDOW_UPDATE, 0, 0, &0x7fff_ffff_u32.to_be_bytes())),
-        ("a window that does not grow", frame(WINDOW_UPDATE, 0, 0, &0_u32.to_be_bytes())),
+        ("a window update of zero", frame(WINDOW_UPDATE, 0, 0, &0_u32.to_be_bytes())),
         ("a ping that is too short", frame(PING, 0, 0, &[1])),
-        ("settings that make no sense", frame(SETTINGS, 0, 0, &[0, 5, 0, 0, 0, 1])),
-        ("headers that no table has", frame(HEADERS, END_HEADERS, 1, &[0xff; 64])),
+        ("invalid settings", frame(SETTINGS, 0, 0, &[0, 5, 0, 0, 0, 1])),
+        ("an invalid header table index", frame(HEADERS, END_HEADERS, 1, &[0xff; 64])),
         ("headers that never end", endless().concat()),
         ("a frame that is too long", frame(DATA, 0, 1, &vec![0; (1 << 20) + 1])),
     ];
 
-    scene
-        .bears("violations of HTTP/2", length([5, 20], [100, 400]), async |scene, count| {
+    fixture
+        .survives("violations of HTTP/2", length([5, 20], [100, 400]), async |fixture, count| {
             for (what, bytes) in violations.iter().cycle().take(count * violations.len()) {
-                let mut raw = Raw::greet(scene.address).await;
+                let mut raw = Raw::greet(fixture.address).await;
                 raw.write(bytes).await;
                 assert_ne!(raw.closed().await, Some(0), "{what}");
             }
@@ -256,13 +263,13 @@ async fn violations() {
 /// connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn headers_that_are_too_long() {
-    let scene = Scene::start().await;
-    scene
-        .bears("headers that are too long", length([8, 32], [250, 1_000]), async |scene, count| {
+async fn oversized_headers_are_rejected() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("headers that are too long", length([8, 32], [250, 1_000]), async |fixture, count| {
             for _ in 0..count {
                 let value = "x".repeat(10_000);
-                let mut peer = Peer::connect(scene.address).await;
+                let mut peer = Peer::connect(fixture.address).await;
                 let names: Vec<_> = (0..100).map(|number| format!("x-{number}")).collect();
                 let headers: Vec<_> = names.iter().map(|name| (&**name, &*value)).collect();
 
@@ -280,22 +287,26 @@ async fn headers_that_are_too_long() {
 /// A peer that half-closes its stream cleanly gets its replies, followed by a final status.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn streams_that_end_at_once() {
-    let scene = Scene::start().await;
-    scene
-        .bears("streams that end at once", length([500, 2_000], [12_500, 50_000]), async |scene, count| {
-            let mut peer = Peer::connect(scene.address).await;
-            for _ in 0..count {
-                let mut stream = peer.open(&[("gorums-node-id", "0")]).await;
-                stream.sink.send_data(Bytes::new(), true).unwrap();
-                let end = stream.end().await;
-                assert!(
-                    matches!(&end, Ended::Status(status) if status.code() == gorums_core::Code::Ok),
-                    "{end:?}"
-                );
-            }
-            peer.close().await;
-        })
+async fn immediately_half_closed_stream_ends_with_ok() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives(
+            "streams that end immediately",
+            length([500, 2_000], [12_500, 50_000]),
+            async |fixture, count| {
+                let mut peer = Peer::connect(fixture.address).await;
+                for _ in 0..count {
+                    let mut stream = peer.open(&[("gorums-node-id", "0")]).await;
+                    stream.sink.send_data(Bytes::new(), true).unwrap();
+                    let end = stream.end().await;
+                    assert!(
+                        matches!(&end, Ended::Status(status) if status.code() == gorums_core::Code::Ok),
+                        "{end:?}"
+                    );
+                }
+                peer.close().await;
+            },
+        )
         .await;
 }
 
@@ -303,14 +314,14 @@ async fn streams_that_end_at_once() {
 /// connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn lean_frames() {
+async fn server_survives_lean_frame_flood() {
     const LEAN_DATA: u8 = 0xf6;
     const CREDIT: u8 = 0xf7;
 
-    let scene = Scene::start().await;
-    scene
-        .bears("a flood of lean frames", length(FLOOD, LONG_FLOOD), async |scene, count| {
-            let mut raw = Raw::connect(scene.address).await;
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("a flood of lean frames", length(FLOOD, LONG_FLOOD), async |fixture, count| {
+            let mut raw = Raw::connect(fixture.address).await;
             raw.write(&[PREFACE, &frame(SETTINGS, 0, 0, b"\xf6\x07gor1"), &open(1, &[])].concat()).await;
 
             let junk = [

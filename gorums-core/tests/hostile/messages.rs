@@ -9,7 +9,7 @@ use rand::{Rng, RngCore, SeedableRng};
 use test_support::soak::length;
 
 use crate::peer::{ECHO, Ended, HIGH_BIT, Peer, Stream, framed, message, open, request};
-use crate::scene::Scene;
+use crate::scene::Fixture;
 
 const FEW: [usize; 2] = [250, 1_000];
 const MANY: [usize; 2] = [5_000, 20_000];
@@ -21,35 +21,35 @@ fn unreadable() -> Vec<(&'static str, Bytes, Code)> {
     vec![
         ("4 GiB", raw(&[0, 0xff, 0xff, 0xff, 0xff]), Code::ResourceExhausted),
         (
-            "too long, and of nobody",
+            "too long, with no readable id",
             [&[0, 0, 0x40, 0, 1][..], &[0xff; 64]].concat().into(),
             Code::ResourceExhausted,
         ),
         ("compressed", raw(&[1, 0, 0, 0, 1, 0]), Code::Internal),
-        ("neither compressed nor not", raw(&[0xff, 0, 0, 0, 1, 0]), Code::Internal),
-        ("no protobuf", framed(&[0x0a, 1, 0]), Code::Internal),
+        ("invalid compression flag", raw(&[0xff, 0, 0, 0, 1, 0]), Code::Internal),
+        ("invalid protobuf", framed(&[0x0a, 1, 0]), Code::Internal),
         ("a field that is longer than its message", framed(&[8, 1, 0x12, 0x7f, 1]), Code::Internal),
-        ("groups in groups", framed(&[0x0b; 1_000]), Code::Internal),
+        ("deeply nested groups", framed(&[0x0b; 1_000]), Code::Internal),
         ("a method that is not UTF-8", framed(&[8, 1, 0x12, 1, 0xff]), Code::Internal),
     ]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn that_cannot_be_read() {
-    let scene = Scene::start().await;
-    scene
-        .bears("messages that cannot be read", length(FEW, MANY), async |scene, count| {
+async fn unreadable_message_ends_only_its_stream() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("messages that cannot be read", length(FEW, MANY), async |fixture, count| {
             for (what, bytes, code) in unreadable().into_iter().cycle().take(count) {
-                let (mut peer, mut stream) = open(scene.address, &[("gorums-node-id", "0")]).await;
-                stream.is_served().await;
+                let (mut peer, mut stream) = open(fixture.address, &[("gorums-node-id", "0")]).await;
+                stream.assert_served().await;
 
                 stream.send(bytes).await;
                 let end = stream.end().await;
                 assert_eq!(end.code(), Some(code), "{what}: {end:?}");
 
                 // The connection survives, and can still open new streams.
-                peer.open(&[]).await.is_served().await;
+                peer.open(&[]).await.assert_served().await;
                 peer.close().await;
             }
         })
@@ -58,13 +58,13 @@ async fn that_cannot_be_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn of_random_bytes() {
-    let scene = Scene::start().await;
-    scene
-        .bears("messages of random bytes", length(FEW, MANY), async |scene, count| {
+async fn random_bytes_end_stream_with_a_status() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("messages of random bytes", length(FEW, MANY), async |fixture, count| {
             let mut rng = StdRng::seed_from_u64(3);
             for _ in 0..count {
-                let (peer, mut stream) = open(scene.address, &[]).await;
+                let (peer, mut stream) = open(fixture.address, &[]).await;
 
                 let mut bytes = vec![0; rng.random_range(5..5_000)];
                 rng.fill_bytes(&mut bytes);
@@ -89,11 +89,11 @@ async fn of_random_bytes() {
 /// The sender chooses the id, and the server echoes it in the reply whatever its value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn with_ids_that_no_client_gives() {
-    let scene = Scene::start().await;
-    scene
-        .bears("ids that no client gives", length(MANY, [50_000, 200_000]), async |scene, count| {
-            let (peer, mut stream) = open(scene.address, &[]).await;
+async fn requests_with_unusual_ids_are_answered() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("unusual ids", length(MANY, [50_000, 200_000]), async |fixture, count| {
+            let (peer, mut stream) = open(fixture.address, &[]).await;
             for _ in 0..count / 8 {
                 let mut batch = BytesMut::new();
                 for id in [0, 0, 1, 1, HIGH_BIT - 1, HIGH_BIT - 1, 0, 5] {
@@ -103,7 +103,7 @@ async fn with_ids_that_no_client_gives() {
 
                 stream.send(batch.freeze()).await;
                 for id in [0, 0, 1, 1, HIGH_BIT - 1, HIGH_BIT - 1, 0, 5] {
-                    stream.reply(id).await;
+                    stream.expect_reply(id).await;
                 }
             }
             peer.close().await;
@@ -114,18 +114,18 @@ async fn with_ids_that_no_client_gives() {
 /// Requests that share an id are still handled separately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn with_one_id_for_many() {
-    let scene = Scene::start().await;
-    scene
-        .bears("one id for many requests", length([25, 100], [250, 1_000]), async |scene, count| {
+async fn requests_with_duplicate_ids_are_all_answered() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("one id for many requests", length([25, 100], [250, 1_000]), async |fixture, count| {
             for _ in 0..count {
-                let (peer, mut stream) = open(scene.address, &[("gorums-features", "cancel")]).await;
+                let (peer, mut stream) = open(fixture.address, &[("gorums-features", "cancel")]).await;
 
                 for _ in 0..20 {
                     stream.send(message(&request(7, ECHO, "release-sleep:1"))).await;
                 }
                 for _ in 0..20 {
-                    stream.reply(7).await;
+                    stream.expect_reply(7).await;
                 }
 
                 for _ in 0..3 {
@@ -141,17 +141,17 @@ async fn with_one_id_for_many() {
 /// clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn that_reply_to_nobody() {
-    let scene = Scene::start().await;
-    scene
-        .bears(
-            "replies to nobody",
+async fn forged_replies_are_counted_and_dropped() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives(
+            "forged replies",
             length([40_000, 160_000], [1_000_000, 4_000_000]),
-            async |scene, count| {
+            async |fixture, count| {
                 let headers = [("gorums-node-id", "0"), ("gorums-features", "cancel,end")];
-                let (peer, mut stream) = open(scene.address, &headers).await;
-                stream.is_served().await;
-                let mallory = scene.server.clients().nodes().last().unwrap().clone();
+                let (peer, mut stream) = open(fixture.address, &headers).await;
+                stream.assert_served().await;
+                let mallory = fixture.server.clients().nodes().last().unwrap().clone();
 
                 let mut batch = BytesMut::new();
                 for turn in 0..count as u64 {
@@ -174,9 +174,9 @@ async fn that_reply_to_nobody() {
                 }
                 stream.send(batch.freeze()).await;
 
-                stream.is_served().await;
+                stream.assert_served().await;
                 assert_eq!(mallory.stats().late_replies, count as u64);
-                let seen = scene.service.seen.texts.lock().unwrap().clone();
+                let seen = fixture.service.seen.texts.lock().unwrap().clone();
                 assert!(!seen.iter().any(|text| text == "forged"), "a reply was handled as a request");
                 peer.close().await;
             },
@@ -186,14 +186,14 @@ async fn that_reply_to_nobody() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn that_cancel_what_does_not_run() {
-    let scene = Scene::start().await;
-    scene
-        .bears(
-            "cancellations of nothing",
+async fn cancellations_of_unknown_calls_are_ignored() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives(
+            "cancellations of unknown calls",
             length([20_000, 80_000], [500_000, 2_000_000]),
-            async |scene, count| {
-                let (peer, mut stream) = open(scene.address, &[("gorums-features", "cancel")]).await;
+            async |fixture, count| {
+                let (peer, mut stream) = open(fixture.address, &[("gorums-features", "cancel")]).await;
                 // Send in small batches, because the attacker's memory is measured too.
                 for first in (0..count as u64).step_by(1_000) {
                     let mut batch = BytesMut::new();
@@ -205,7 +205,7 @@ async fn that_cancel_what_does_not_run() {
                     assert!(stream.send(batch.freeze()).await);
                 }
 
-                stream.is_served().await;
+                stream.assert_served().await;
                 peer.close().await;
             },
         )
@@ -215,11 +215,11 @@ async fn that_cancel_what_does_not_run() {
 /// Each request is rejected, in order. The server stops reading from a peer that does not read the replies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn to_methods_that_are_not_there() {
-    let scene = Scene::start().await;
-    scene
-        .bears("unknown methods", length([10_000, 40_000], [100_000, 400_000]), async |scene, count| {
-            let (peer, mut stream) = open(scene.address, &[]).await;
+async fn unknown_methods_are_rejected_in_order() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("unknown methods", length([10_000, 40_000], [100_000, 400_000]), async |fixture, count| {
+            let (peer, mut stream) = open(fixture.address, &[]).await;
             for batch in 0..count as u64 / 100 {
                 let mut bytes = BytesMut::new();
                 for id in 1..=100 {
@@ -229,7 +229,7 @@ async fn to_methods_that_are_not_there() {
 
                 stream.send(bytes.freeze()).await;
                 for id in 1..=100 {
-                    stream.refusal(batch * 100 + id, Code::Unimplemented).await;
+                    stream.expect_error(batch * 100 + id, Code::Unimplemented).await;
                 }
             }
             peer.close().await;
@@ -239,10 +239,10 @@ async fn to_methods_that_are_not_there() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn with_names_and_metadata_of_a_megabyte() {
-    let scene = Scene::start().await;
-    let (long, short) =
-        (Bytes::from("x".repeat(1 << 20)), Entry { key: "x-trace".into(), value: "x".into() });
+async fn megabyte_method_names_and_metadata_are_answered_or_rejected() {
+    let fixture = Fixture::start().await;
+    let long = Bytes::from("x".repeat(1 << 20));
+    let short = Entry { key: "x-trace".into(), value: "x".into() };
     // Encode up front, because this many entries take 6 MiB, which would otherwise count as server memory.
     let encoded = |entry| Envelope { entry: vec![entry], ..Envelope::default() }.encode_to_vec();
     let metadata = [
@@ -251,9 +251,9 @@ async fn with_names_and_metadata_of_a_megabyte() {
         encoded(short).repeat(100_000),
     ];
 
-    scene
-        .bears("names and metadata of a megabyte", length([8, 16], [100, 400]), async |scene, count| {
-            let (mut peer, mut stream) = open(scene.address, &[]).await;
+    fixture
+        .survives("names and metadata of a megabyte", length([8, 16], [100, 400]), async |fixture, count| {
+            let (mut peer, mut stream) = open(fixture.address, &[]).await;
             for id in 0..count as u64 {
                 let method = String::from_utf8(long.to_vec()).unwrap();
                 stream.send(message(&request(id, &method, "x"))).await;
@@ -265,8 +265,8 @@ async fn with_names_and_metadata_of_a_megabyte() {
                 for entries in &metadata {
                     let envelope = [&request(id, ECHO, "meta").encode_to_vec()[..], entries].concat();
                     stream.send(framed(&envelope)).await;
-                    answered_or_refused(&mut stream, id).await;
-                    if stream.sink.poll_reset(&mut noop()).is_ready() {
+                    assert_answered_or_rejected(&mut stream, id).await;
+                    if stream.sink.poll_reset(&mut noop_context()).is_ready() {
                         stream = peer.open(&[]).await;
                     }
                 }
@@ -276,12 +276,12 @@ async fn with_names_and_metadata_of_a_megabyte() {
         .await;
 }
 
-fn noop() -> std::task::Context<'static> {
+fn noop_context() -> std::task::Context<'static> {
     std::task::Context::from_waker(std::task::Waker::noop())
 }
 
 /// Asserts that the server either replies or ends the stream with a status, so the peer learns the outcome.
-async fn answered_or_refused(stream: &mut Stream, id: u64) {
+async fn assert_answered_or_rejected(stream: &mut Stream, id: u64) {
     match stream.next().await {
         Ok(reply) => assert_eq!(reply.message_seq_no, id),
         Err(Ended::Status(status)) => assert_eq!(status.code(), Code::ResourceExhausted),
@@ -292,19 +292,19 @@ async fn answered_or_refused(stream: &mut Stream, id: u64) {
 /// The peer makes handlers panic, fail and hang, and then disconnects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn that_make_handlers_fail() {
-    let scene = Scene::start().await;
-    say_nothing_of_panics_that_are_asked_for();
-    scene
-        .bears("handlers that fail", length([100, 400], [1_000, 4_000]), async |scene, count| {
+async fn failing_and_hung_handlers_leak_nothing() {
+    let fixture = Fixture::start().await;
+    silence_expected_panics();
+    fixture
+        .survives("handlers that fail", length([100, 400], [1_000, 4_000]), async |fixture, count| {
             for turn in 0..count {
-                let (peer, mut stream) = open(scene.address, &[]).await;
+                let (peer, mut stream) = open(fixture.address, &[]).await;
                 let (text, code) = [("panic", Code::Internal), ("fail", Code::FailedPrecondition)][turn % 2];
 
                 stream.send(message(&request(1, ECHO, text))).await;
-                stream.refusal(1, code).await;
-                stream.send(not_a_text()).await;
-                stream.refusal(2, Code::InvalidArgument).await;
+                stream.expect_error(1, code).await;
+                stream.send(undecodable_request()).await;
+                stream.expect_error(2, Code::InvalidArgument).await;
                 stream.send(message(&request(3, ECHO, "hang"))).await;
                 peer.close().await;
             }
@@ -312,17 +312,17 @@ async fn that_make_handlers_fail() {
         .await;
 }
 
-fn say_nothing_of_panics_that_are_asked_for() {
-    let usual = std::panic::take_hook();
+fn silence_expected_panics() {
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if panic.payload().downcast_ref() != Some(&"told to panic") {
-            usual(panic);
+            default_hook(panic);
         }
     }));
 }
 
 /// Returns a request whose payload is not a valid `Text`.
-fn not_a_text() -> Bytes {
+fn undecodable_request() -> Bytes {
     let payload = Bytes::from_static(&[0x0a, 0x7f, 1]);
     message(&Envelope { payload, ..request(2, ECHO, "") })
 }
@@ -331,16 +331,17 @@ fn not_a_text() -> Bytes {
 /// nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn that_are_announced_and_never_come() {
-    let scene = Scene::start().await;
-    scene
-        .bears("messages that never come", length([200, 200], [1_000, 1_000]), async |scene, count| {
-            let (mut peers, mut streams) = (Vec::new(), Vec::new());
+async fn incomplete_large_messages_leak_nothing() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("incomplete messages", length([200, 200], [1_000, 1_000]), async |fixture, count| {
+            let mut peers = Vec::new();
+            let mut streams = Vec::new();
             for _ in 0..count / 10 {
-                let mut peer = Peer::connect(scene.address).await;
+                let mut peer = Peer::connect(fixture.address).await;
                 for _ in 0..10 {
                     let mut stream = peer.open(&[]).await;
-                    stream.is_served().await;
+                    stream.assert_served().await;
 
                     let mut prefix = BytesMut::new();
                     prefix.put_u8(0);

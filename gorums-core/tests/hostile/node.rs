@@ -93,7 +93,7 @@ impl Conversation {
     }
 
     /// Waits until the client closes the stream.
-    pub(crate) async fn given_up(mut self) {
+    pub(crate) async fn closed(mut self) {
         while self.next().await.is_some() {}
         self.io.abort();
     }

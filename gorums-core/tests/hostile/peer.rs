@@ -144,7 +144,7 @@ impl Stream {
 
     /// Waits for the stream's response headers.
     pub(crate) async fn headers(&mut self) -> Result<http::response::Parts, h2::Error> {
-        let Source::Awaited(response) = &mut self.source else { panic!("the headers were taken") };
+        let Source::Awaited(response) = &mut self.source else { panic!("the headers were already read") };
         let (head, body) = within("response headers", response).await?.into_parts();
         self.source = Source::Open(body);
         Ok(head)
@@ -183,15 +183,17 @@ impl Stream {
     }
 
     /// Asserts that the next message is a successful reply with the given id.
-    pub(crate) async fn reply(&mut self, id: u64) {
+    pub(crate) async fn expect_reply(&mut self, id: u64) {
         let reply = self.next().await.unwrap();
-        assert_eq!((reply.message_seq_no, &reply.status), (id, &None));
+        assert_eq!(reply.message_seq_no, id);
+        assert_eq!(reply.status, None);
     }
 
     /// Asserts that the next message is an error reply with the given id and code.
-    pub(crate) async fn refusal(&mut self, id: u64, code: Code) {
+    pub(crate) async fn expect_error(&mut self, id: u64, code: Code) {
         let reply = self.next().await.unwrap();
-        assert_eq!((reply.message_seq_no, reply.status.unwrap().to_status().code()), (id, code));
+        assert_eq!(reply.message_seq_no, id);
+        assert_eq!(reply.status.unwrap().to_status().code(), code);
     }
 
     /// Discards messages until the server ends the stream, and returns how it ended.
@@ -204,9 +206,9 @@ impl Stream {
     }
 
     /// Asserts that the server answers a call on this stream, and sends nothing before the reply.
-    pub(crate) async fn is_served(&mut self) {
+    pub(crate) async fn assert_served(&mut self) {
         assert!(self.send(message(&request(77, ECHO, "served?"))).await);
-        self.reply(77).await;
+        self.expect_reply(77).await;
     }
 }
 

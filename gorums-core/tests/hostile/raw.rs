@@ -125,7 +125,7 @@ pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
 
 /// Encodes the header block that opens a node stream, followed by the extra `headers`.
 pub(crate) fn open_block(headers: &[(&str, &str)]) -> Vec<u8> {
-    let usual = [
+    let standard = [
         (":method", "POST"),
         (":scheme", "http"),
         (":path", NODE_STREAM),
@@ -134,7 +134,7 @@ pub(crate) fn open_block(headers: &[(&str, &str)]) -> Vec<u8> {
     ];
 
     let mut block = Vec::new();
-    for (name, value) in usual.iter().chain(headers) {
+    for (name, value) in standard.iter().chain(headers) {
         // A literal header field without indexing, with a new name (RFC 7541, section 6.2.2).
         block.put_u8(0);
         for text in [name, value] {

@@ -39,7 +39,7 @@ const MAX_MEASURED: usize = 100_000;
 
 /// A server on a TCP port with two healthy clients: one calls the server, and the other receives callbacks
 /// from it.
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub(crate) address: SocketAddr,
     pub(crate) server: ServerHandle,
     /// The service that the server runs.
@@ -49,7 +49,7 @@ pub(crate) struct Scene {
     stop: Arc<AtomicBool>,
     callers: Vec<JoinHandle<Calls>>,
     /// The server's stats when only the healthy clients are connected.
-    before: ServerStats,
+    baseline: ServerStats,
     memory: fn() -> Option<u64>,
     /// Keeps other tests from running at the same time and skewing the measurements.
     _alone: Stopwatch,
@@ -62,7 +62,7 @@ struct Calls {
     errors: Vec<NodeError>,
 }
 
-impl Scene {
+impl Fixture {
     pub(crate) async fn start() -> Self {
         Self::with(|server| server).await
     }
@@ -74,7 +74,8 @@ impl Scene {
         let service = Test::new(1);
         let server = options(Server::builder().add_service(service.clone())).bind("127.0.0.1:0").await;
         let server = server.unwrap();
-        let (address, handle) = (server.local_addr(), server.handle());
+        let address = server.local_addr();
+        let handle = server.handle();
         let serving = tokio::spawn(async { server.serve().await.unwrap() });
 
         let dial = || Configuration::builder().node(1, address.to_string());
@@ -93,11 +94,10 @@ impl Scene {
         let call = |(node, service)| tokio::spawn(call_until(stop.clone(), node, service));
         let callers = targets.into_iter().zip(services).map(call).collect();
 
-        let before = {
-            let mut before = ServerStats::default();
-            (before.connections, before.streams, before.named_clients) = (2, 2, 2);
-            before
-        };
+        let mut baseline = ServerStats::default();
+        baseline.connections = 2;
+        baseline.streams = 2;
+        baseline.named_clients = 2;
 
         let clients = vec![caller, offering];
         let memory = resident_bytes;
@@ -109,7 +109,7 @@ impl Scene {
             clients,
             stop,
             callers,
-            before,
+            baseline,
             memory,
             _alone: guard,
         }
@@ -124,7 +124,7 @@ impl Scene {
     /// Runs an attack once for each size, and asserts that the server recovers and its memory does not grow.
     /// The `run` closure checks the server's responses itself, and must release all its resources before it
     /// returns.
-    pub(crate) async fn bears(self, attack: &str, sizes: [usize; 2], run: impl AsyncFn(&Self, usize)) {
+    pub(crate) async fn survives(self, attack: &str, sizes: [usize; 2], run: impl AsyncFn(&Self, usize)) {
         // Measure a baseline latency before the attack starts.
         let calm = Instant::now();
         tokio::time::sleep(if is_soak() { SECOND } else { 50 * MS }).await;
@@ -133,33 +133,33 @@ impl Scene {
         let mut memory = Vec::new();
         for size in sizes {
             run(&self, size).await;
-            self.recovers(attack).await;
+            self.wait_for_recovery(attack).await;
             memory.extend((self.memory)());
         }
         let end = Instant::now();
 
-        let mut grown = String::new();
+        let mut growth = String::new();
         if let [first, second] = memory[..] {
             let more = second.saturating_sub(first);
-            grown = format!("; {} KiB more memory after {} than after {}", more >> 10, sizes[1], sizes[0]);
-            assert!(more < NOISE, "{attack}{grown}");
+            growth = format!("; {} KiB more memory after {} than after {}", more >> 10, sizes[1], sizes[0]);
+            assert!(more < NOISE, "{attack}{growth}");
         }
 
         let (before, during) = self.end(calm, start, end).await;
-        report(attack, &format!("median of a healthy call {before:.0?} before, {during:.0?} during{grown}"));
+        report(attack, &format!("median of a healthy call {before:.0?} before, {during:.0?} during{growth}"));
     }
 
     /// Shuts down after an attack that the test ran itself, and asserts that the healthy clients were not
     /// disturbed.
-    pub(crate) async fn has_borne(self, attack: &str) {
-        self.recovers(attack).await;
+    pub(crate) async fn finish(self, attack: &str) {
+        self.wait_for_recovery(attack).await;
         let now = Instant::now();
         self.end(now, now, now).await;
     }
 
     /// Waits until the server holds resources only for the healthy clients, and panics if that takes too
     /// long.
-    async fn recovers(&self, attack: &str) {
+    async fn wait_for_recovery(&self, attack: &str) {
         let start = Instant::now();
         let open = || {
             let mut open = self.server.stats();
@@ -167,13 +167,13 @@ impl Scene {
             open.calls = open.calls.saturating_sub(1);
             open
         };
-        while open() != self.before {
-            assert!(start.elapsed() < 15 * SECOND, "{attack} has left {:?}", self.server.stats());
+        while open() != self.baseline {
+            assert!(start.elapsed() < 15 * SECOND, "{attack} left resources open: {:?}", self.server.stats());
             tokio::time::sleep(MS).await;
         }
 
-        assert_eq!(self.server.clients().len(), 1, "{attack} has left clients: {}", self.server.clients());
-        assert!(self.clients[0].pending() <= 1, "calls in flight at a client that has one at most");
+        assert_eq!(self.server.clients().len(), 1, "{attack} left clients behind: {}", self.server.clients());
+        assert!(self.clients[0].pending() <= 1, "the healthy client should have at most one call in flight");
     }
 
     /// Shuts down, and asserts that the healthy clients were not disturbed. Returns their median call latency
@@ -181,20 +181,21 @@ impl Scene {
     async fn end(self, calm: Instant, start: Instant, end: Instant) -> (Duration, Duration) {
         self.stop.store(true, Relaxed);
 
-        let (mut before, mut during) = (vec![], vec![]);
+        let mut before = vec![];
+        let mut during = vec![];
         for caller in self.callers {
             let calls = within("a healthy caller", caller).await.unwrap();
             assert!(calls.errors.is_empty(), "healthy calls failed: {:?}", calls.errors);
             for (at, latency) in calls.latencies {
-                let when = if at < start { &mut before } else { &mut during };
+                let period = if at < start { &mut before } else { &mut during };
                 if (calm..end).contains(&at) {
-                    when.push(latency);
+                    period.push(latency);
                 }
             }
         }
 
         for client in &self.clients {
-            assert_eq!(client.nodes()[0].stats().connections, 1, "a healthy client had to connect again");
+            assert_eq!(client.nodes()[0].stats().connections, 1, "a healthy client had to reconnect");
             within("close", client.close()).await;
         }
         within("shutdown", self.server.shutdown()).await;
@@ -235,6 +236,6 @@ async fn call_until(stop: Arc<AtomicBool>, node: Node, service: Test) -> Calls {
 }
 
 /// Polls until the server has exactly `count` connections.
-pub(crate) async fn connections(server: &ServerHandle, count: usize) {
+pub(crate) async fn wait_for_connections(server: &ServerHandle, count: usize) {
     soon("connections", 15 * SECOND, || server.stats().connections == count).await;
 }

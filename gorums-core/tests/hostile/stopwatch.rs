@@ -22,13 +22,14 @@ pub(crate) async fn alone() -> Stopwatch {
 
     // This is several times what all the tests need together, so that a busy machine does not reach it.
     let bound = length(300, 3_600) * SECOND;
-    let (name, start) = (thread::current().name().unwrap_or("a scene").to_owned(), Instant::now());
+    let name = thread::current().name().unwrap_or("a test").to_owned();
+    let start = Instant::now();
 
     let (ended, end) = channel();
     // Use a separate thread, so that a stuck runtime is detected too.
     let watchdog = thread::spawn(move || {
         let is_overdue = end.recv_timeout(bound) == Err(RecvTimeoutError::Timeout);
-        let state = if is_overdue { "has exceeded its bound after" } else { "took" };
+        let state = if is_overdue { "timed out after" } else { "took" };
         // The test harness would hide the output of `eprintln!` unless the test fails.
         let _ = writeln!(std::io::stderr(), "{name} {state} {:.1?}", start.elapsed());
         if is_overdue {

@@ -7,19 +7,20 @@ use test_support::soak::length;
 
 use crate::common::{ECHO as ECHO_METHOD, OnNode, number, soon, within};
 use crate::peer::{Ended, Peer, open};
-use crate::scene::Scene;
+use crate::scene::Fixture;
 
 const FEW: [usize; 2] = [250, 1_000];
 const MANY: [usize; 2] = [5_000, 20_000];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn other_paths_and_methods() {
-    // The connection of the attack has no node stream until its end, however slow this machine is.
-    let scene = Scene::with(|server| server.idle_timeout(3_600 * SECOND)).await;
-    scene
-        .bears("other paths and methods", length(FEW, MANY), async |scene, count| {
-            let mut peer = Peer::connect(scene.address).await;
+async fn unknown_paths_and_http_methods_are_rejected() {
+    // The attacker opens a node stream only at the very end, so keep its connection from timing out on a slow
+    // machine.
+    let fixture = Fixture::with(|server| server.idle_timeout(3_600 * SECOND)).await;
+    fixture
+        .survives("other paths and methods", length(FEW, MANY), async |fixture, count| {
+            let mut peer = Peer::connect(fixture.address).await;
             let long = format!("/{}", "x".repeat(10_000));
             for turn in 0..count {
                 let path = ["/", "/stream.Gorums/Other", "/grpc.health.v1.Health/Check", &long][turn % 4];
@@ -30,14 +31,15 @@ async fn other_paths_and_methods() {
                 let mut stream = peer.request(&Method::POST, path, &grpc).await;
                 let head = stream.headers().await.unwrap();
                 let status = tonic::Status::from_header_map(&head.headers).unwrap();
-                assert_eq!((head.status.as_u16(), status.code()), (200, Code::Unimplemented));
+                assert_eq!(head.status.as_u16(), 200);
+                assert_eq!(status.code(), Code::Unimplemented);
 
                 let mut stream = peer.request(&Method::GET, gorums_core::wire::NODE_STREAM, &[]).await;
                 assert_eq!(stream.headers().await.unwrap().status, 405);
             }
 
             // The connection can still carry a node stream.
-            peer.open(&[]).await.is_served().await;
+            peer.open(&[]).await.assert_served().await;
             peer.close().await;
         })
         .await;
@@ -47,23 +49,24 @@ async fn other_paths_and_methods() {
 /// callbacks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn ids_that_are_none() {
-    let scene = Scene::start().await;
-    scene
-        .bears("ids that are none", length([50, 200], MANY), async |scene, count| {
+async fn peer_with_invalid_node_id_is_an_ordinary_client() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("invalid node ids", length([50, 200], MANY), async |fixture, count| {
             for turn in 0..count {
                 let id = ["0", "", "x", "-1", "4294967296", "00", "\u{e4}"][turn % 7];
                 let name = "n".repeat(turn % 200);
                 let (peer, mut stream) =
-                    open(scene.address, &[("gorums-node-id", id), ("gorums-client", &name)]).await;
-                stream.is_served().await;
-                let clients = scene.server.clients();
+                    open(fixture.address, &[("gorums-node-id", id), ("gorums-client", &name)]).await;
+                stream.assert_served().await;
+
+                let clients = fixture.server.clients();
                 assert_eq!(clients.len(), 2, "{id}: {clients}");
                 assert!(clients.node_ids().all(|id| id.get() >= 1 << 20), "{id}: {clients}");
-                assert!(scene.server.peers().is_empty());
+                assert!(fixture.server.peers().is_empty());
 
                 peer.close().await;
-                soon("gone", 10 * SECOND, || scene.server.clients().len() == 1).await;
+                soon("gone", 10 * SECOND, || fixture.server.clients().len() == 1).await;
             }
         })
         .await;
@@ -72,76 +75,77 @@ async fn ids_that_are_none() {
 /// The server is node 1 in a system of nodes 1 to 3, and node 2 is healthy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn ids_of_others() {
-    let scene = Scene::with(|server| server.membership(1, 1..=3).unwrap()).await;
-    let (two, mut healthy) = open(scene.address, &[("gorums-node-id", "2")]).await;
-    healthy.is_served().await;
-    let peers =
-        |scene: &Scene| scene.server.peers().node_ids().map(gorums_core::NodeId::get).collect::<Vec<_>>();
+async fn false_node_id_claims_do_not_disturb_other_members() {
+    let fixture = Fixture::with(|server| server.membership(1, 1..=3).unwrap()).await;
+    let (two, mut healthy) = open(fixture.address, &[("gorums-node-id", "2")]).await;
+    healthy.assert_served().await;
+    let peers = |fixture: &Fixture| {
+        fixture.server.peers().node_ids().map(gorums_core::NodeId::get).collect::<Vec<_>>()
+    };
 
     for _ in 0..length(50, 1_000) {
         for id in ["1", "4", "1048575", "1048576", "4294967295"] {
-            let (peer, mut stream) = open(scene.address, &[("gorums-node-id", id)]).await;
-            // It is served, as anybody is, and can not be called, as it may not be who it says it is.
-            stream.is_served().await;
-            assert_eq!(peers(&scene), [1, 2], "with one that claims to be {id}");
-            assert_eq!(scene.server.clients().len(), 1, "with one that claims to be {id}");
+            let (peer, mut stream) = open(fixture.address, &[("gorums-node-id", id)]).await;
+            // The peer is served like any other, but cannot be called back, because its claim may be false.
+            stream.assert_served().await;
+            assert_eq!(peers(&fixture), [1, 2], "while a peer claims to be {id}");
+            assert_eq!(fixture.server.clients().len(), 1, "while a peer claims to be {id}");
             peer.close().await;
         }
-        healthy.is_served().await;
+        healthy.assert_served().await;
     }
 
     // The most recent peer to claim node 3 becomes node 3, because only a certificate could tell the
     // claimants apart.
-    let (three, mut first) = open(scene.address, &[("gorums-node-id", "3")]).await;
-    first.is_served().await;
-    let node = scene.server.peers().node(3).unwrap().clone();
+    let (three, mut first) = open(fixture.address, &[("gorums-node-id", "3")]).await;
+    first.assert_served().await;
+    let node = fixture.server.peers().node(3).unwrap().clone();
     let call = node.rpc(&ECHO_METHOD, number(1)).send();
 
-    let (other, mut second) = open(scene.address, &[("gorums-node-id", "3")]).await;
-    second.is_served().await;
-    assert_eq!(peers(&scene), [1, 2, 3]);
+    let (other, mut second) = open(fixture.address, &[("gorums-node-id", "3")]).await;
+    second.assert_served().await;
+    assert_eq!(peers(&fixture), [1, 2, 3]);
 
     let end = first.end().await;
-    assert!(matches!(&end, Ended::Status(status) if status.code() == Code::Ok), "the older one: {end:?}");
-    within("the call on the older one", call).await.unwrap_err();
+    assert!(matches!(&end, Ended::Status(status) if status.code() == Code::Ok), "the older stream: {end:?}");
+    within("the call on the older stream", call).await.unwrap_err();
 
     // Closing the older connection does not affect the newer one.
     three.close().await;
-    soon("gone", 10 * SECOND, || scene.server.stats().connections == 4).await;
-    second.is_served().await;
-    assert_eq!(peers(&scene), [1, 2, 3]);
+    soon("gone", 10 * SECOND, || fixture.server.stats().connections == 4).await;
+    second.assert_served().await;
+    assert_eq!(peers(&fixture), [1, 2, 3]);
 
     other.close().await;
-    healthy.is_served().await;
+    healthy.assert_served().await;
     two.close().await;
-    soon("peers", 10 * SECOND, || peers(&scene) == [1]).await;
-    scene.has_borne("ids of others").await;
+    soon("peers", 10 * SECOND, || peers(&fixture) == [1]).await;
+    fixture.finish("false node ids").await;
 }
 
 /// A client name affects only that client's own streams, so a peer cannot supersede a client whose name it
 /// does not know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
-async fn names_of_clients() {
-    let scene = Scene::start().await;
-    scene
-        .bears("names of clients", length([50, 200], MANY), async |scene, count| {
-            let mut peer = Peer::connect(scene.address).await;
+async fn stale_stream_cannot_supersede_newer_one_with_same_client_name() {
+    let fixture = Fixture::start().await;
+    fixture
+        .survives("client names", length([50, 200], MANY), async |fixture, count| {
+            let mut peer = Peer::connect(fixture.address).await;
             for dial in 0..count {
                 let newest = format!("{:032x}.0-{}", 7, u64::MAX);
                 let late = format!("{:032x}.0-{dial}", 7);
 
                 let mut served = peer.open(&[("gorums-client", &newest)]).await;
-                served.is_served().await;
+                served.assert_served().await;
 
                 let mut refused = peer.open(&[("gorums-client", &late)]).await;
                 let error = refused.headers().await.unwrap_err();
                 assert_eq!(error.reason(), Some(h2::Reason::REFUSED_STREAM));
 
-                served.is_served().await;
+                served.assert_served().await;
                 served.sink.send_reset(h2::Reason::CANCEL);
-                soon("gone", 10 * SECOND, || scene.server.stats().streams == 2).await;
+                soon("gone", 10 * SECOND, || fixture.server.stats().streams == 2).await;
             }
             peer.close().await;
         })

@@ -45,7 +45,7 @@ with_each_shape!(
     keeps_up_with_rotation_at_high_load,
     quick_writes_cause_no_hedges,
     avoids_a_slow_node,
-    survives_a_faulty_node_and_returns_to_it,
+    tolerates_faulty_node_and_uses_it_again_after_recovery,
     prefers_near_nodes_at_light_load,
     uses_distant_nodes_at_high_load,
     keeps_its_goodput_under_overload,
@@ -101,7 +101,7 @@ async fn avoids_a_slow_node(shape: Shape) {
     assert!(balanced.percentile(99) < rotated.percentile(99), "{shape:?}");
 }
 
-async fn survives_a_faulty_node_and_returns_to_it(shape: Shape) {
+async fn tolerates_faulty_node_and_uses_it_again_after_recovery(shape: Shape) {
     let rate = 0.6 * shape.capacity_of(shape.nodes as f64 - 1.0);
     // `None` stands for a crash.
     for fault in [Some(Behaviour::Hangs), Some(Behaviour::Fails), None] {

@@ -15,10 +15,11 @@ use crate::world::{Log, MS, SECOND, SERIAL, World, call};
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_request_that_waited_or_is_sent_again_has_the_time_that_is_left() {
+async fn queued_or_resent_request_carries_remaining_time() {
     for (len, was_sent) in [(0, false), (0, true), (50_000, false), (1 << 20, false), (1 << 20, true)] {
         let world = World::new(1);
-        let (nodes, link) = (world.client().await, &world.links[0]);
+        let nodes = world.client().await;
+        let link = &world.links[0];
         link.set_both(Traffic::Hold);
         if !was_sent {
             link.reset();
@@ -39,7 +40,7 @@ async fn a_request_that_waited_or_is_sent_again_has_the_time_that_is_left() {
 
 /// Returns a service that computes for 10 ms without awaiting, and counts the handlers that start after their
 /// deadline.
-fn computes(late: Arc<AtomicUsize>) -> ServiceFn {
+fn cpu_bound_service(late: Arc<AtomicUsize>) -> ServiceFn {
     answering(&SERIAL, late, |late, ctx, _| async move {
         late.fetch_add(usize::from(Some(Instant::now()) >= ctx.deadline()), Relaxed);
         // `advance` moves the clock on its first poll, so there is no need to await it.
@@ -50,9 +51,9 @@ fn computes(late: Arc<AtomicUsize>) -> ServiceFn {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn handlers_that_never_await_let_their_replies_out() {
+async fn replies_are_sent_even_if_handlers_never_await() {
     let late = Arc::new(AtomicUsize::new(0));
-    let service = computes(late.clone());
+    let service = cpu_bound_service(late.clone());
     let local = Configuration::builder().local_node(1, service.clone()).connect_lazy().unwrap();
     let mut cluster = cluster_of(&[service]).await;
 
@@ -62,7 +63,7 @@ async fn handlers_that_never_await_let_their_replies_out() {
         sleep(SECOND).await;
 
         eprintln!("of 500 possible: {:?}", log.counts(0..5));
-        assert!(log.counts(0..5)[0] >= 400);
+        assert!(log.counts(0..5).succeeded >= 400);
         assert_eq!(late.load(Relaxed), 0);
     }
 }

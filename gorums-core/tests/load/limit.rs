@@ -52,10 +52,11 @@ async fn start(is_intercepted: bool) -> (Cluster, Started) {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn requests_of_all_clients_wait_in_one_line() {
+async fn requests_from_all_clients_share_one_queue() {
     for is_intercepted in [false, true] {
         let (mut cluster, started) = start(is_intercepted).await;
-        let (clients, begin) = ([(); 3].map(|()| cluster.configuration()), Instant::now());
+        let clients = [(); 3].map(|()| cluster.configuration());
+        let begin = Instant::now();
         let call = async |number: u32| {
             sleep(number * 10 * MS).await;
             let method = if number == 6 { &FREE } else { &LIMITED };
@@ -70,19 +71,17 @@ async fn requests_of_all_clients_wait_in_one_line() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn requests_that_nobody_waits_for_are_dropped() {
+async fn expired_and_cancelled_requests_are_dropped() {
     for is_intercepted in [false, true] {
         let (mut cluster, started) = start(is_intercepted).await;
         let nodes = cluster.configuration();
         let call = |number| NodeTarget::rpc(&nodes.nodes()[0], &LIMITED, number);
 
-        let (first, second, expired, cancelled, last) = (
-            call(0).send(),
-            call(1).send(),
-            call(2).timeout(SECOND / 2).send(),
-            timeout(SECOND / 2, call(3).send()),
-            call(4).send(),
-        );
+        let first = call(0).send();
+        let second = call(1).send();
+        let expired = call(2).timeout(SECOND / 2).send();
+        let cancelled = timeout(SECOND / 2, call(3).send());
+        let last = call(4).send();
 
         let ends = tokio::join!(first, second, expired, cancelled, last);
         assert!(matches!(ends, (Ok(()), Ok(()), Err(_), Err(_), Ok(()))), "{ends:?}");
@@ -92,7 +91,7 @@ async fn requests_that_nobody_waits_for_are_dropped() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn one_way_messages_still_run_after_their_sender_has_gone() {
+async fn one_way_messages_still_run_after_sender_disconnects() {
     let (mut cluster, started) = start(false).await;
     let nodes = cluster.configuration();
 

@@ -10,7 +10,7 @@ use gorums_core::quorum::newest;
 use gorums_core::{CallOptions, Configuration, NodeTarget, Retry, Status};
 use tokio::time::sleep;
 
-use crate::world::{IDEMPOTENT, Log, MS, PARALLEL, SECOND, SHARED, Work, World, call};
+use crate::world::{IDEMPOTENT, Log, MS, PARALLEL, SECOND, SHARED, WHOLE_RUN, Work, World, call};
 
 /// Starts nodes that have a ten-second backlog of `SHARED` calls, from clients that have stopped sending.
 /// Every further `SHARED` call with the default timeout is rejected.
@@ -27,7 +27,7 @@ async fn swamped() -> (World, Configuration) {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn the_first_call_of_a_client_is_refused_by_the_reported_wait() {
+async fn new_clients_first_call_is_rejected_based_on_reported_wait() {
     let (_world, nodes) = swamped().await;
 
     let wait = nodes.nodes()[0].stats().wait;
@@ -44,34 +44,33 @@ async fn the_first_call_of_a_client_is_refused_by_the_reported_wait() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_wait_ends_with_the_connection_on_which_it_was_reported() {
+async fn reported_wait_is_cleared_when_connection_ends() {
     let (world, nodes) = swamped().await;
 
     world.links[0].set_both(gorums_core::testing::Traffic::Hold);
     world.links[0].reset();
     sleep(10 * MS).await;
 
-    assert_eq!(
-        nodes.iter().map(|node| node.stats().wait.is_zero()).collect::<Vec<_>>(),
-        [true, false, false]
-    );
+    let is_cleared: Vec<_> = nodes.iter().map(|node| node.stats().wait.is_zero()).collect();
+    assert_eq!(is_cleared, [true, false, false]);
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_slow_minority_refuses_only_calls_that_need_it() {
+async fn slow_minority_causes_rejection_only_of_calls_that_need_it() {
     let world = World::new(3);
     world.nodes[2].slowdown.store(10, Relaxed);
-    let (nodes, log) = (world.client().await, Log::new());
+    let nodes = world.client().await;
+    let log = Log::new();
     log.offer(100.0, 20, Some(1), || call(&nodes, &SHARED, 20, 0)).await;
 
-    assert_eq!(log.counts(0..99)[1..], [0, 0]);
+    log.assert_no_errors(WHOLE_RUN);
     assert!(call(&nodes, &SHARED, 20, 0).all().await.unwrap_err().is_overloaded());
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn essential_calls_and_write_backs_are_sent() {
+async fn essential_calls_and_write_backs_bypass_admission_control() {
     let (_world, nodes) = swamped().await;
     let sent = || nodes.nodes()[0].stats().queue.sent;
     let mut read = call(&nodes, &PARALLEL, 0, 0).decide(newest(|_: &u64| 0)).await.unwrap();
@@ -93,7 +92,7 @@ async fn essential_calls_and_write_backs_are_sent() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn each_is_refused_as_a_whole_once_its_method_is_known() {
+async fn each_is_rejected_as_a_whole_once_its_method_is_known() {
     let (_world, nodes) = swamped().await;
     let runs = AtomicUsize::new(0);
     let each = |method| {
@@ -109,15 +108,18 @@ async fn each_is_refused_as_a_whole_once_its_method_is_known() {
     assert!(nodes.iter().all(|node| node.stats().queue.sent == 1));
 
     let error = each(&SHARED).majority().await.unwrap_err();
-    assert!(error.is_overloaded() && error.is_transient() && error.nodes().len() == 3, "{error}");
-    assert_eq!((runs.load(Relaxed), nodes.nodes()[0].stats().refused), (3, 1));
+    assert!(error.is_overloaded(), "{error}");
+    assert!(error.is_transient(), "{error}");
+    assert_eq!(error.nodes().len(), 3, "{error}");
+    assert_eq!(runs.load(Relaxed), 3);
+    assert_eq!(nodes.nodes()[0].stats().refused, 1);
 
     assert!(!each(&SHARED).essential(true).majority().await.unwrap_err().is_overloaded());
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn retries_have_a_budget_only_under_overload() {
+async fn retry_budget_applies_only_under_overload() {
     for (is_swamped, allowed) in [(true, 110..=125), (false, 300..=300)] {
         let (_world, nodes) = if is_swamped {
             swamped().await
@@ -126,7 +128,9 @@ async fn retries_have_a_budget_only_under_overload() {
             let nodes = world.client().await;
             (world, nodes)
         };
-        let (nodes, attempts) = (nodes.select([1]).unwrap(), Arc::new(AtomicUsize::new(0)));
+        let nodes = nodes.select([1]).unwrap();
+
+        let attempts = Arc::new(AtomicUsize::new(0));
         let retry = Retry::up_to(3).attempt_timeout(MS);
         let calls = (0..100).map(async |number| {
             sleep(number * 10 * MS).await;

@@ -10,7 +10,9 @@ use gorums_core::testing::Traffic;
 use gorums_core::{NodeErrorKind, NodeTarget, Retry, Stage};
 use tokio::time::{sleep, timeout};
 
-use crate::world::{Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, Work, World, call};
+use crate::world::{
+    Counts, Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, WHOLE_RUN, Work, World, call,
+};
 
 /// Overloads the nodes for at least 70 s, and then offers half their capacity. At that rate, a queue of
 /// almost one timeout drains within two timeouts.
@@ -25,7 +27,8 @@ async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u
     let end = 70.max(filling.as_secs() + 50);
 
     let logs = join_all((0..clients).map(async |client| {
-        let (nodes, log) = (world.client().await, Log::new());
+        let nodes = world.client().await;
+        let log = Log::new();
         for (rate, seconds) in [(rate, end as u32), (capacity as f64 / 2.0, 13)] {
             log.offer(rate / clients as f64, seconds, (clients > 1).then_some(client), || {
                 call(&nodes, method, millis, 0)
@@ -33,33 +36,38 @@ async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u
             .await;
         }
         sleep(5 * SECOND).await;
-        assert_eq!(nodes.nodes()[0].stats().refused, log.counts(0..999)[1] as u64);
+        assert_eq!(nodes.nodes()[0].stats().refused, log.counts(0..999).rejected as u64);
         log
     }))
     .await;
 
-    let sum = |from, to, outcome: usize| logs.iter().map(|log| log.counts(from..to)[outcome]).sum::<usize>();
-    let least = logs.iter().map(|log| log.counts(end - 30..end)[0]).min().unwrap() as f64 * clients as f64
-        / (30 * capacity) as f64;
-    let after = logs.iter().flat_map(|log| log.latencies(Outcome::Ok, end + 10..999)).max().unwrap();
-    let (useful, failed) = (sum(end - 30, end, 0) / 30, sum(0, 999, 2));
-    let figures = format!("{useful}/s, least share {least:.2}, {failed} failed, {after:?} afterwards");
+    let total =
+        |outcome, from, to| logs.iter().map(|log| log.latencies(outcome, from..to).len()).sum::<usize>();
+    let goodput = total(Outcome::Ok, end - 30, end) / 30;
+    let failed = total(Outcome::Failed, 0, 999);
+    let fewest_successes = logs.iter().map(|log| log.counts(end - 30..end).succeeded).min().unwrap();
+    let least_share = fewest_successes as f64 * clients as f64 / (30 * capacity) as f64;
+    let latency_after = logs.iter().flat_map(|log| log.latencies(Outcome::Ok, end + 10..999)).max().unwrap();
+    let figures =
+        format!("{goodput}/s, least share {least_share:.2}, {failed} failed, {latency_after:?} afterwards");
     eprintln!("{} at {rate}/s, {clients} clients: {figures}", method.name());
 
     // During the overload, goodput stays near capacity, and every client gets a fair share.
-    assert!(
-        10 * useful >= 9 * capacity && least >= 0.5 && after < 150 * MS && sum(end + 5, 999, 1) == 0,
-        "{figures}"
-    );
-    assert_eq!(sum(end + 5, 999, 2), 0);
-    // No node has got a refused call.
-    let admitted = sum(0, 999, 0) + failed;
-    assert!(
-        world
-            .handled()
-            .into_iter()
-            .all(|handled| 100 * handled >= 99 * sum(0, 999, 0) && handled <= admitted)
-    );
+    assert!(10 * goodput >= 9 * capacity, "{figures}");
+    assert!(least_share >= 0.5, "{figures}");
+
+    // After the overload, the latency recovers and all calls succeed.
+    assert!(latency_after < 150 * MS, "{figures}");
+    assert_eq!(total(Outcome::Rejected, end + 5, 999), 0, "{figures}");
+    assert_eq!(total(Outcome::Failed, end + 5, 999), 0);
+
+    // Every node handled nearly all of the successful calls, and none of the rejected ones.
+    let succeeded = total(Outcome::Ok, 0, 999);
+    let admitted = succeeded + failed;
+    for handled in world.handled() {
+        assert!(100 * handled >= 99 * succeeded);
+        assert!(handled <= admitted);
+    }
 }
 
 macro_rules! overloads {
@@ -73,27 +81,30 @@ macro_rules! overloads {
 }
 
 overloads! {
-    serial_at_260: 3, 1, (&SERIAL, 5), 260.0;
-    shared_at_600: 3, 1, (&SHARED, 20), 600.0;
-    eight_clients_on_five_nodes: 5, 8, (&SHARED, 20), 600.0;
+    serial_method_keeps_goodput_at_260_calls_per_second: 3, 1, (&SERIAL, 5), 260.0;
+    shared_workers_keep_goodput_at_600_calls_per_second: 3, 1, (&SHARED, 20), 600.0;
+    eight_clients_keep_goodput_on_five_nodes: 5, 8, (&SHARED, 20), 600.0;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_burst_that_fits_its_deadline_waits() {
-    let (nodes, log) = (World::new(3).client().await, Log::new());
+async fn burst_that_can_meet_its_deadline_is_not_rejected() {
+    let nodes = World::new(3).client().await;
+    let log = Log::new();
     for (rate, seconds) in [(50.0, 2), (950.0, 1), (1.0, 6), (480.0, 3), (1.0, 6)] {
         log.offer(rate, seconds, None, || call(&nodes, &SERIAL, 5, 0)).await;
     }
 
-    assert_eq!(log.counts(0..99)[1..], [0, 0]);
+    log.assert_no_errors(WHOLE_RUN);
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn slow_handlers_and_a_hung_node_are_no_overload() {
+async fn slow_handlers_and_hung_node_are_not_mistaken_for_overload() {
     let world = World::new(3);
-    let (nodes, log, mut rng) = (world.client().await, Log::new(), fastrand::Rng::with_seed(1));
+    let nodes = world.client().await;
+    let log = Log::new();
+    let mut rng = fastrand::Rng::with_seed(1);
     world.links[2].set_both(Traffic::Hold);
     for (rate, millis) in [
         (5.0, 0..2),
@@ -107,27 +118,31 @@ async fn slow_handlers_and_a_hung_node_are_no_overload() {
         log.offer(rate, 10, Some(1), || call(&nodes, &PARALLEL, rng.u32(millis.clone()), 0)).await;
     }
 
-    assert_eq!(log.counts(0..99)[1..], [0, 0]);
+    log.assert_no_errors(WHOLE_RUN);
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_tail_of_requests_that_outlast_their_timeout_is_no_overload() {
-    let (nodes, log, mut rng) = (World::new(3).client().await, Log::new(), fastrand::Rng::with_seed(1));
+async fn long_tail_of_timeouts_is_not_mistaken_for_overload() {
+    let nodes = World::new(3).client().await;
+    let log = Log::new();
+    let mut rng = fastrand::Rng::with_seed(1);
     let mixed = || call(&nodes, &PARALLEL, if rng.u8(..4) == 0 { 2_000 } else { 20 }, 0).timeout(SECOND);
     log.offer(200.0, 20, Some(1), mixed).await;
 
-    assert_eq!(log.counts(0..99)[1], 0);
+    assert_eq!(log.counts(WHOLE_RUN).rejected, 0);
 }
 
 /// All 700 callers can meet their deadlines, except while the capacity is halved.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn callers_that_retry_at_once_follow_the_capacity() {
+async fn goodput_tracks_capacity_when_callers_retry_immediately() {
     let world = World::new(3);
-    let (nodes, log) = (world.client().await, Log::new());
+    let nodes = world.client().await;
+    let log = Log::new();
     for _ in 0..700 {
-        let (nodes, log) = (nodes.clone(), log.clone());
+        let nodes = nodes.clone();
+        let log = log.clone();
         tokio::spawn(timeout(70 * SECOND, async move {
             loop {
                 log.clone().run(call(&nodes, &SERIAL, 5, 0)).await;
@@ -140,16 +155,24 @@ async fn callers_that_retry_at_once_follow_the_capacity() {
         sleep(seconds * SECOND).await;
     }
 
-    let counts @ [before, halved, after] = [0..20, 35..45, 60..70].map(|seconds| log.counts(seconds));
-    assert!(before[1..] == [0, 0] && after[1..] == [0, 0] && after[0] >= 1_800, "{counts:?}");
-    assert!(halved[0] >= 900 && halved[1] <= 70_000, "{counts:?}");
+    log.assert_no_errors(0..20);
+
+    let halved = log.counts(35..45);
+    assert!(halved.succeeded >= 900, "{halved:?}");
+    assert!(halved.rejected <= 70_000, "{halved:?}");
+
+    log.assert_no_errors(60..70);
+    let after = log.counts(60..70);
+    assert!(after.succeeded >= 1_800, "{after:?}");
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn mixed_costs_and_deadlines_do_not_shut_out_another_method() {
-    let (nodes, mut rng) = (World::new(3).client().await, fastrand::Rng::with_seed(1));
-    let (heavy, light) = (Log::new(), Log::new());
+async fn overloaded_method_with_mixed_costs_does_not_starve_another_method() {
+    let nodes = World::new(3).client().await;
+    let mut rng = fastrand::Rng::with_seed(1);
+    let heavy = Log::new();
+    let light = Log::new();
     let mixed =
         || call(&nodes, &SHARED, [2, 38][rng.usize(..2)], 0).timeout([1, 2, 5][rng.usize(..3)] * SECOND);
     tokio::join!(
@@ -157,15 +180,16 @@ async fn mixed_costs_and_deadlines_do_not_shut_out_another_method() {
         light.offer(20.0, 40, None, || call(&nodes, &PARALLEL, 1, 0))
     );
 
-    assert!(heavy.counts(20..40)[0] >= 20 * 180, "{:?}", heavy.counts(20..40));
-    assert_eq!(light.counts(0..40)[1], 0);
-    assert_eq!(light.counts(20..40), [400, 0, 0]);
+    assert!(heavy.counts(20..40).succeeded >= 20 * 180, "{:?}", heavy.counts(20..40));
+    assert_eq!(light.counts(0..40).rejected, 0);
+    assert_eq!(light.counts(20..40), Counts { succeeded: 400, rejected: 0, failed: 0 });
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn stages_retries_and_failovers_are_refused_like_other_calls() {
-    let (nodes, log) = (World::new(3).client().await, Log::new());
+async fn stages_retries_and_failovers_are_rejected_like_other_calls() {
+    let nodes = World::new(3).client().await;
+    let log = Log::new();
     log.offer(2_000.0, 2, None, || call(&nodes, &SERIAL, 5, 0)).await;
 
     let plain = || call(&nodes, &SERIAL, 5, 0);
@@ -179,26 +203,30 @@ async fn stages_retries_and_failovers_are_refused_like_other_calls() {
 
     let error =
         NodeTarget::rpc(&nodes.nodes()[0], &SERIAL, Work::default()).failover(&nodes).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::Overloaded) && !error.is_ambiguous());
+    assert!(matches!(error.kind(), NodeErrorKind::Overloaded));
+    assert!(!error.is_ambiguous());
 }
 
 /// Callers give up early when they use `tokio::time::timeout`, or when they run in another framework's
 /// handler and its client disconnects.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn callers_that_give_up_before_the_deadline_still_get_useful_work() {
+async fn goodput_holds_when_callers_give_up_before_deadline() {
     for (rate, patience) in [(260.0, SECOND), (600.0, SECOND), (600.0, 2 * SECOND)] {
-        let (nodes, log) = (World::new(3).client().await, Log::new().giving_up_after(patience));
+        let nodes = World::new(3).client().await;
+        let log = Log::new().giving_up_after(patience);
         log.offer(rate, 20, None, || call(&nodes, &SERIAL, 5, 0)).await;
 
-        assert!(log.counts(10..20)[0] >= 10 * 180, "{rate}/s, {patience:?}: {:?}", log.counts(10..20));
+        let counts = log.counts(10..20);
+        assert!(counts.succeeded >= 10 * 180, "{rate}/s, {patience:?}: {counts:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn calls_that_are_cancelled_together_do_not_end_a_burst() {
-    let (nodes, log) = (World::new(3).client().await, Log::new());
+async fn mass_cancellation_does_not_cause_rejections_during_burst() {
+    let nodes = World::new(3).client().await;
+    let log = Log::new();
     let cancelled = async {
         sleep(SECOND).await;
         let calls = join_all((0..50).map(|_| call(&nodes, &SERIAL, 5, 0).majority()));
@@ -207,35 +235,37 @@ async fn calls_that_are_cancelled_together_do_not_end_a_burst() {
     tokio::join!(log.offer(480.0, 3, None, || call(&nodes, &SERIAL, 5, 0)), cancelled);
     sleep(5 * SECOND).await;
 
-    assert_eq!(log.counts(0..99)[1..], [0, 0]);
+    log.assert_no_errors(WHOLE_RUN);
 }
 
 mod sustained {
     use super::*;
 
     overloads! {
-        serial_at_600: 3, 1, (&SERIAL, 5), 600.0;
-        serial_at_2000_on_five_nodes: 5, 1, (&SERIAL, 5), 2_000.0;
-        shared_at_260: 3, 1, (&SHARED, 20), 260.0;
-        eight_clients_at_220: 3, 8, (&SHARED, 20), 220.0;
-        eight_clients_at_2000: 3, 8, (&SHARED, 20), 2_000.0;
-        eight_serial_clients: 3, 8, (&SERIAL, 5), 2_400.0;
-        a_hundred_clients_at_220: 3, 100, (&SHARED, 20), 220.0;
-        a_hundred_clients_at_2000: 3, 100, (&SHARED, 20), 2_000.0;
+        serial_method_keeps_goodput_at_600_calls_per_second: 3, 1, (&SERIAL, 5), 600.0;
+        five_serial_nodes_keep_goodput_at_2000_calls_per_second: 5, 1, (&SERIAL, 5), 2_000.0;
+        shared_workers_keep_goodput_at_260_calls_per_second: 3, 1, (&SHARED, 20), 260.0;
+        eight_clients_keep_goodput_at_220_calls_per_second: 3, 8, (&SHARED, 20), 220.0;
+        eight_clients_keep_goodput_at_2000_calls_per_second: 3, 8, (&SHARED, 20), 2_000.0;
+        eight_clients_keep_goodput_on_serial_method: 3, 8, (&SERIAL, 5), 2_400.0;
+        hundred_clients_keep_goodput_at_220_calls_per_second: 3, 100, (&SHARED, 20), 220.0;
+        hundred_clients_keep_goodput_at_2000_calls_per_second: 3, 100, (&SHARED, 20), 2_000.0;
     }
 
     #[tokio::test(start_paused = true)]
     #[ignore = "slow: minutes of load in virtual time"]
-    async fn a_client_that_comes_later_gets_its_share_and_leaves_the_rest() {
+    async fn late_client_shares_capacity_with_existing_client() {
         let world = World::new(3);
         let shares = join_all([0, 20].map(async |late| {
-            let (nodes, log) = (world.client().await, Log::new());
+            let nodes = world.client().await;
+            let log = Log::new();
             sleep(late * SECOND).await;
             log.offer(400.0, 80 - late, Some(late.into()), || call(&nodes, &SHARED, 20, 0)).await;
-            log.counts(50..80)[0] / 30
+            log.counts(50..80).succeeded / 30
         }))
         .await;
 
-        assert!(shares.iter().all(|share| *share >= 50) && shares[0] + shares[1] >= 180, "{shares:?}");
+        assert!(shares.iter().all(|share| *share >= 50), "{shares:?}");
+        assert!(shares[0] + shares[1] >= 180, "{shares:?}");
     }
 }

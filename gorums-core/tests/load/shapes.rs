@@ -7,7 +7,7 @@ mod shape;
 
 use std::ops::Range;
 
-use self::run::{Seen, run};
+use self::run::{Summary, run};
 use self::shape::Shape;
 
 fn seeds() -> Range<u64> {
@@ -20,23 +20,24 @@ fn seeds() -> Range<u64> {
 /// successes.
 #[test]
 #[ignore = "slow: minutes of load in virtual time"]
-fn where_all_calls_succeed_without_it_it_does_no_harm() {
+fn admission_control_does_no_harm_when_load_fits() {
     let mut harmed = Vec::new();
     for seed in seeds() {
         let shape = Shape::near_capacity(seed);
-        let seen = run(&shape, true);
-        if seen.refusals == 0 {
+        let with = run(&shape, true);
+        if with.rejections == 0 {
             continue;
         }
         let without = run(&shape, false);
 
         // Compare counts rather than rates, because rejected callers get to make more calls.
-        let kept = seen.succeeded as f64 / without.succeeded as f64;
+        let kept = with.succeeded as f64 / without.succeeded as f64;
         eprintln!(
-            "seed {seed}: {kept:.3} of the successes, where {:.3} succeed without it: {shape:?}",
-            without.share()
+            "seed {seed}: kept {kept:.3} of the successes; {:.3} succeed without admission control: {shape:?}",
+            without.success_rate()
         );
-        harmed.extend((without.share() >= 1.0 && seen.share() < 0.99 || kept < 0.8).then_some(seed));
+        let is_harmed = without.success_rate() >= 1.0 && with.success_rate() < 0.99 || kept < 0.8;
+        harmed.extend(is_harmed.then_some(seed));
     }
 
     assert_eq!(harmed, [0; 0]);
@@ -44,10 +45,10 @@ fn where_all_calls_succeed_without_it_it_does_no_harm() {
 
 #[test]
 #[ignore = "slow: minutes of load in virtual time"]
-fn overloaded_nodes_do_useful_work_and_stay_alike() {
+fn overloaded_nodes_keep_goodput_and_do_not_diverge() {
     let falls_short = |&seed: &u64| {
         let shape = Shape::overloaded(seed);
-        let Seen { succeeded, incomplete, .. } = run(&shape, true);
+        let Summary { succeeded, incomplete, .. } = run(&shape, true);
         let useful = succeeded as f64 / shape.possible();
         let is_short = useful < 0.8 || 10 * incomplete > succeeded;
         if is_short {
@@ -64,15 +65,15 @@ fn overloaded_nodes_do_useful_work_and_stay_alike() {
 
 #[test]
 #[ignore = "slow: minutes of load in virtual time"]
-fn a_retry_storm_ends_within_five_timeouts_of_its_cause() {
-    let goes_on = |&seed: &u64| {
+fn retry_storm_ends_within_five_timeouts_of_stall() {
+    let storm_persists = |&seed: &u64| {
         let shape = Shape::storm(seed);
-        let succeeded = run(&shape, true).share();
+        let succeeded = run(&shape, true).success_rate();
         if succeeded < 0.95 {
             eprintln!("seed {seed}: {succeeded:.2} succeed: {shape:?}");
         }
         succeeded < 0.95
     };
 
-    assert_eq!(seeds().step_by(3).filter(goes_on).collect::<Vec<_>>(), [0; 0]);
+    assert_eq!(seeds().step_by(3).filter(storm_persists).collect::<Vec<_>>(), [0; 0]);
 }

@@ -15,7 +15,7 @@ use test_support::seeds;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::world::{self, Log, MS, Outcome, SECOND, World};
+use crate::world::{self, Log, MS, Outcome, SECOND, WHOLE_RUN, World};
 
 #[gorums_macros::service(package = "load", crate = "::gorums_core")]
 trait Disk {
@@ -142,7 +142,8 @@ impl Scenario {
     }
 
     async fn write(self, nodes: &Configuration, block: Bytes) {
-        let (needed, timeout) = (self.nodes / 2 + 1, 60 * SECOND);
+        let needed = self.nodes / 2 + 1;
+        let timeout = 60 * SECOND;
         match self.kind {
             Kind::Call => nodes.write(block).majority().await,
             Kind::Matching => nodes.write(block).decide(matching(needed)).await.map(drop),
@@ -161,14 +162,19 @@ impl Scenario {
     /// Runs the scenario for about 30 s. Returns the callers' throughput as a fraction of the majority's
     /// capacity, and the number of calls that the slow nodes missed.
     async fn run(self) -> (f64, u64) {
-        let (network, majority) = (Network::new(), self.nodes / 2 + 1);
-        let (mut disks, mut links, mut servers) = (Vec::new(), Vec::new(), JoinSet::new());
+        let network = Network::new();
+        let majority = self.nodes / 2 + 1;
+
+        let mut disks = Vec::new();
+        let mut links = Vec::new();
+        let mut servers = JoinSet::new();
         for index in 0..self.nodes {
             let is_concurrent = self.is_concurrent && (index < majority || self.by_link);
             // Scale a concurrent disk's latency by the number of callers, so that the throughput stays the
             // same.
             let time = if is_concurrent { self.block_time * self.callers as u32 } else { self.block_time };
-            let (micros_per_block, idle_at) = ((time.as_micros() as u64).into(), Instant::now().into());
+            let micros_per_block = (time.as_micros() as u64).into();
+            let idle_at = Instant::now().into();
             disks.push(Arc::new(Drive { micros_per_block, is_concurrent, idle_at, completed: 0.into() }));
 
             let listener = network.listen(index.to_string());
@@ -197,9 +203,11 @@ impl Scenario {
         };
         set_speed(if self.slows_after.is_zero() { self.speed } else { 0.9 });
 
-        let (start, mut callers) = (Instant::now(), JoinSet::new());
+        let start = Instant::now();
+        let mut callers = JoinSet::new();
         for _ in 0..self.callers {
-            let (nodes, block) = (nodes.clone(), Bytes::from(vec![0; self.len]));
+            let nodes = nodes.clone();
+            let block = Bytes::from(vec![0; self.len]);
             callers.spawn(async move {
                 let mut calls = 0;
                 while start.elapsed() < 30 * SECOND {
@@ -221,11 +229,11 @@ impl Scenario {
         sleep(65 * SECOND).await;
         let mut all_missed = 0;
         for (node, disk) in nodes.iter().zip(&disks) {
-            let (has, missed) = (disk.completed.load(Relaxed), node.stats().missed);
-            assert!(
-                has + missed >= calls && missed <= calls,
-                "{self:?}: {node} has {has} of {calls}, missed {missed}"
-            );
+            let completed = disk.completed.load(Relaxed);
+            let missed = node.stats().missed;
+            let context = format!("{self:?}: {node} completed {completed} of {calls}, missed {missed}");
+            assert!(completed + missed >= calls, "{context}");
+            assert!(missed <= calls, "{context}");
             all_missed += missed;
         }
 
@@ -236,14 +244,15 @@ impl Scenario {
     /// Runs the scenario, and returns a description of the outcome if it violates the guarantee.
     async fn check(self) -> Option<String> {
         let (share, missed) = self.run().await;
-        let outcome = format!("{share:.2} of the pace, {missed} missed: {self:?}");
+        let outcome = format!("{share:.2} of full throughput, {missed} missed: {self:?}");
         eprintln!("{outcome}");
 
-        let is_right = if self.short_pauses {
-            share >= if self.speed < 0.5 { 0.8 } else { 0.5 } && (self.speed < 0.9 || missed == 0)
+        let (min_share, may_miss) = if self.short_pauses {
+            (if self.speed < 0.5 { 0.8 } else { 0.5 }, self.speed < 0.9)
         } else {
-            share >= if self.speed < 0.25 { 0.8 } else { 0.25 } && (self.speed < 0.5 || missed == 0)
+            (if self.speed < 0.25 { 0.8 } else { 0.25 }, self.speed < 0.5)
         };
+        let is_right = share >= min_share && (may_miss || missed == 0);
         (!is_right).then_some(outcome)
     }
 }
@@ -253,16 +262,11 @@ const SCENARIOS: u64 = 12;
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_misses_nothing() {
+async fn short_pauses_keep_majority_throughput_and_nearly_as_fast_node_misses_nothing() {
     let mut faults = Vec::new();
     for seed in seeds(SCENARIOS) {
-        faults.extend(
-            Scenario::draw(seed)
-                .with_more_uploads(seed)
-                .check()
-                .await
-                .map(|fault| format!("seed {seed}: {fault}")),
-        );
+        let scenario = Scenario::draw(seed).with_more_uploads(seed);
+        faults.extend(scenario.check().await.map(|fault| format!("seed {seed}: {fault}")));
     }
 
     assert!(faults.is_empty(), "{faults:#?}");
@@ -270,7 +274,7 @@ async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_mis
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn by_default_a_node_with_half_the_pace_misses_nothing_and_a_much_slower_one_costs_little() {
+async fn by_default_half_speed_node_misses_nothing_and_much_slower_node_costs_little() {
     let mut faults = Vec::new();
     // With seed 14, the node takes longer to process one large request than the callers take to fill a
     // quarter of its queue.
@@ -286,7 +290,7 @@ async fn by_default_a_node_with_half_the_pace_misses_nothing_and_a_much_slower_o
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call() {
+async fn very_slow_disk_is_left_behind_by_every_call_kind() {
     // Most of a short upload fits in its first window, so the slow node appears to make progress with each
     // new one.
     for kind in [Kind::Call, Kind::Each, Kind::Upload(8), Kind::Upload(128)] {
@@ -311,13 +315,13 @@ async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_node_with_nine_tenths_of_the_pace_misses_nothing_when_work_comes_unevenly() {
+async fn node_at_90_percent_speed_misses_nothing_under_uneven_load() {
     let seeds = [
         (7101, "two uploads overlap"),
-        (7124, "the end of an upload comes apart from its large chunk"),
-        (7227, "the node works off its own buffer"),
+        (7124, "the end of an upload arrives separately from its large chunk"),
+        (7227, "the node drains its own buffer"),
         (7301, "calls complete in waves"),
-        (7307, "the pace of throttled calls is noisy"),
+        (7307, "the rate of throttled calls is noisy"),
         (9_960, "the first large chunks of two uploads only fill buffers"),
         (11_917, "many uploads fit into their first windows"),
     ];
@@ -330,11 +334,11 @@ async fn a_node_with_nine_tenths_of_the_pace_misses_nothing_when_work_comes_unev
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_node_with_nine_tenths_of_the_pace_misses_none_of_many_concurrent_uploads() {
+async fn node_at_90_percent_speed_misses_no_concurrent_uploads() {
     let seeds = [
         (7227, "the node buffers a part of each upload"),
         (12_498, "the uploads end together"),
-        (12_661, "one turn of each takes over 2 s"),
+        (12_661, "one round through all uploads takes over 2 s"),
     ];
 
     for (seed, cause) in seeds {
@@ -345,7 +349,7 @@ async fn a_node_with_nine_tenths_of_the_pace_misses_none_of_many_concurrent_uplo
 /// The backlog holds only one upload, so the node soon drains it and then starts lagging again.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_node_that_lags_again_and_again_gets_no_fresh_budget() {
+async fn repeatedly_lagging_node_does_not_get_fresh_budget() {
     let mut faults = Vec::new();
     for (callers, blocks, speed) in [(2, 8, 0.33), (2, 8, 0.45), (1, 8, 0.33), (3, 6, 0.25), (2, 12, 0.45)] {
         let scenario = Scenario {
@@ -368,32 +372,34 @@ async fn a_node_that_lags_again_and_again_gets_no_fresh_budget() {
 }
 
 /// Sends steady writes over three high-latency links, one of which has too little bandwidth for them.
-async fn writes_beside_a_narrow_link(short_pauses: bool) -> Log {
+async fn write_with_one_slow_link(short_pauses: bool) -> Log {
     let world = World::linked([80; 3], 1_000);
     world.links[2].set_link(80 * MS, 10_000_000);
-    let (nodes, log) = (world.builder().short_pauses(short_pauses).connect().await.unwrap(), Log::new());
+    let nodes = world.builder().short_pauses(short_pauses).connect().await.unwrap();
+
+    let log = Log::new();
     log.offer(10e6 / 65_536.0, 30, None, || world::call(&nodes, &world::SERIAL, 0, 64 << 10)).await;
     log
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn one_narrow_link_among_long_ones_delays_calls_once() {
-    let log = writes_beside_a_narrow_link(false).await;
+async fn one_low_bandwidth_link_delays_calls_only_once() {
+    let log = write_with_one_slow_link(false).await;
     let slowest = |second| log.latencies(Outcome::Ok, second..second + 1).pop().unwrap_or_default();
     let slow: Vec<_> = (0..31).filter(|second| slowest(*second) >= 130 * MS).collect();
     // The queue is full after about 2.5 s.
-    assert!(
-        slow.iter().all(|second| *second < 4) && log.counts(0..99)[1..] == [0, 0],
-        "slow seconds: {slow:?}"
-    );
+    assert!(slow.iter().all(|second| *second < 4), "slow seconds: {slow:?}");
+    log.assert_no_errors(WHOLE_RUN);
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn with_short_pauses_one_narrow_link_among_long_ones_does_not_show_in_the_latency() {
-    let log = writes_beside_a_narrow_link(true).await;
-    let latencies = log.latencies(Outcome::Ok, 0..99);
+async fn short_pauses_hide_one_low_bandwidth_link_from_p99_latency() {
+    let log = write_with_one_slow_link(true).await;
+
+    let latencies = log.latencies(Outcome::Ok, WHOLE_RUN);
     let p99 = latencies[latencies.len() * 99 / 100];
-    assert!(p99 < 130 * MS && log.counts(0..99)[1..] == [0, 0], "{p99:?}, {:?}", log.counts(0..99));
+    assert!(p99 < 130 * MS, "{p99:?}, {:?}", log.counts(WHOLE_RUN));
+    log.assert_no_errors(WHOLE_RUN);
 }

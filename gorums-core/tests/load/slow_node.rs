@@ -9,7 +9,7 @@ use crate::world::{SECOND, SERIAL, Work, World, call};
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn a_slow_node_gets_every_write_unless_the_replies_are_dropped() {
+async fn slow_node_receives_every_write_unless_replies_are_dropped() {
     for way in ["drop", "detach", "each"] {
         let world = World::new(3);
         world.nodes[2].slowdown.store(10, Relaxed);
@@ -33,6 +33,7 @@ async fn a_slow_node_gets_every_write_unless_the_replies_are_dropped() {
         sleep(5 * SECOND).await;
 
         assert_eq!(world.handled() == [100; 3], way != "drop", "{way}: {:?}", world.handled());
-        assert_eq!((nodes.nodes()[2].stats().missed, nodes.pending()), (0, 0));
+        assert_eq!(nodes.nodes()[2].stats().missed, 0);
+        assert_eq!(nodes.pending(), 0);
     }
 }

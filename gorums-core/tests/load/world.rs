@@ -112,22 +112,36 @@ pub fn call(nodes: &Configuration, method: &'static Kind, millis: u32, len: usiz
 }
 
 /// A range of seconds that covers the whole run, for tests that last less than 99 s.
+pub const WHOLE_RUN: Range<u64> = 0..99;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Ok,
-    Refused,
+    Rejected,
     Failed,
 }
 
 /// The number of calls with each outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Counts {
+    pub succeeded: usize,
+    pub rejected: usize,
+    pub failed: usize,
+}
+
+struct Record {
+    /// When the call ended, relative to the start of the log.
+    ended_at: Duration,
+    outcome: Outcome,
+    latency: Duration,
+}
 
 /// Runs calls, and records the end time, outcome and latency of each.
 #[derive(Clone)]
 pub struct Log {
     start: Instant,
     patience: Duration,
-    calls: Arc<Mutex<Vec<(Duration, Outcome, Duration)>>>,
+    calls: Arc<Mutex<Vec<Record>>>,
 }
 
 impl Log {
@@ -145,15 +159,16 @@ impl Log {
         let outcome = match timeout(self.patience, call.majority()).await {
             Ok(Ok(_)) => Outcome::Ok,
             Ok(Err(error)) if error.is_overloaded() => {
-                assert!(
-                    error.is_transient() && !error.is_ambiguous() && error.to_string().contains("overloaded")
-                );
-                Outcome::Refused
+                assert!(error.is_transient());
+                assert!(!error.is_ambiguous());
+                assert!(error.to_string().contains("overloaded"));
+                Outcome::Rejected
             }
             Ok(Err(_)) | Err(_) => Outcome::Failed,
         };
 
-        self.calls.lock().unwrap().push((self.start.elapsed(), outcome, start.elapsed()));
+        let record = Record { ended_at: self.start.elapsed(), outcome, latency: start.elapsed() };
+        self.calls.lock().unwrap().push(record);
     }
 
     /// Starts `rate` calls per second for the given number of seconds, each in its own task. The calls are
@@ -165,12 +180,14 @@ impl Log {
         seed: Option<u64>,
         mut call: impl FnMut() -> QuorumCall<Work, u64>,
     ) {
-        let (mut next, mut rng) = (Instant::now(), seed.map(fastrand::Rng::with_seed));
+        let mut next = Instant::now();
+        let mut rng = seed.map(fastrand::Rng::with_seed);
         let end = next + seconds * SECOND;
 
         loop {
             // Exponentially distributed gaps give Poisson arrivals.
-            next += SECOND.mul_f64(rng.as_mut().map_or(1.0, |rng| -(1.0 - rng.f64()).ln()) / rate);
+            let gap = rng.as_mut().map_or(1.0, |rng| -(1.0 - rng.f64()).ln());
+            next += SECOND.mul_f64(gap / rate);
             sleep_until(next.min(end)).await;
             if next > end {
                 return;
@@ -182,15 +199,28 @@ impl Log {
     /// Returns the sorted latencies of the calls that ended with `outcome` during the given seconds.
     pub fn latencies(&self, outcome: Outcome, seconds: Range<u64>) -> Vec<Duration> {
         let calls = self.calls.lock().unwrap();
-        let calls = calls.iter().filter(|call| call.1 == outcome && seconds.contains(&call.0.as_secs()));
-        let mut latencies: Vec<_> = calls.map(|call| call.2).collect();
+        let calls =
+            calls.iter().filter(|call| call.outcome == outcome && seconds.contains(&call.ended_at.as_secs()));
+        let mut latencies: Vec<_> = calls.map(|call| call.latency).collect();
         latencies.sort_unstable();
         latencies
     }
 
     /// Counts the calls that ended during the given seconds, by outcome.
-    pub fn counts(&self, seconds: Range<u64>) -> [usize; 3] {
-        [Outcome::Ok, Outcome::Refused, Outcome::Failed]
-            .map(|outcome| self.latencies(outcome, seconds.clone()).len())
+    pub fn counts(&self, seconds: Range<u64>) -> Counts {
+        let count = |outcome| self.latencies(outcome, seconds.clone()).len();
+        Counts {
+            succeeded: count(Outcome::Ok),
+            rejected: count(Outcome::Rejected),
+            failed: count(Outcome::Failed),
+        }
+    }
+
+    /// Asserts that no call was rejected or failed during the given seconds.
+    #[track_caller]
+    pub fn assert_no_errors(&self, seconds: Range<u64>) {
+        let counts = self.counts(seconds);
+        assert_eq!(counts.rejected, 0, "{counts:?}");
+        assert_eq!(counts.failed, 0, "{counts:?}");
     }
 }

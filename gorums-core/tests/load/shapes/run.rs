@@ -43,29 +43,29 @@ static ORDERED: [Method<Job, ()>; 4] = [
 ];
 
 /// The outcomes of the measured operations.
-pub struct Seen {
+pub struct Summary {
     pub offered: usize,
     pub succeeded: usize,
     /// The number of successful operations that at least one replica did not execute.
     pub incomplete: usize,
     /// The number of rejected calls, including those of operations that are not measured.
-    pub refusals: usize,
+    pub rejections: usize,
 }
 
-impl Seen {
-    pub fn share(&self) -> f64 {
+impl Summary {
+    pub fn success_rate(&self) -> f64 {
         self.succeeded as f64 / self.offered as f64
     }
 }
 
-struct Scene {
+struct Simulation {
     shape: Shape,
     admission_control: bool,
     network: Network,
     start: Instant,
     clients: Mutex<Vec<Configuration>>,
     ids: AtomicU64,
-    refusals: AtomicUsize,
+    rejections: AtomicUsize,
     /// For each job, a bitmask of the nodes that have executed it.
     done: Mutex<HashMap<u64, u32>>,
     /// The id of each measured job, and whether it succeeded.
@@ -74,78 +74,81 @@ struct Scene {
 
 struct Replica {
     index: usize,
-    scene: Arc<Scene>,
+    simulation: Arc<Simulation>,
     workers: Semaphore,
 }
 
 impl Replica {
     async fn work(&self, ctx: &ServerContext, job: Job) -> Result<(), Status> {
-        let (scene, shape) = (&self.scene, &self.scene.shape);
+        let simulation = &self.simulation;
+        let shape = &simulation.shape;
         let Some(millis) = job.millis else { return Ok(()) };
 
         let _worker = match shape.queue {
             Queue::Limit | Queue::None => None,
             Queue::Semaphore | Queue::StubbornSemaphore | Queue::Turns => Some(self.workers.acquire().await),
         };
-        if shape.stall.contains(&scene.time()) {
-            sleep_until(scene.at(shape.stall.end)).await;
+        if shape.stall.contains(&simulation.time()) {
+            sleep_until(simulation.at(shape.stall.end)).await;
         }
         if shape.queue != Queue::StubbornSemaphore && ctx.cancelled().now_or_never().is_some() {
-            return Err(Status::cancelled("nobody waits"));
+            return Err(Status::cancelled("the caller has given up"));
         }
 
         sleep(millis * MS).await;
-        *scene.done.lock().unwrap().entry(job.id).or_default() |= 1 << self.index;
+        *simulation.done.lock().unwrap().entry(job.id).or_default() |= 1 << self.index;
         Ok(())
     }
 }
 
-pub fn run(shape: &Shape, admission_control: bool) -> Seen {
+pub fn run(shape: &Shape, admission_control: bool) -> Summary {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {
-        let scene = Arc::new(Scene {
+        let simulation = Arc::new(Simulation {
             shape: shape.clone(),
             admission_control,
             network: Network::new(),
             start: Instant::now(),
             clients: Mutex::default(),
             ids: AtomicU64::new(0),
-            refusals: AtomicUsize::new(0),
+            rejections: AtomicUsize::new(0),
             done: Mutex::default(),
             results: Mutex::default(),
         });
-        (0..shape.nodes).for_each(|index| scene.serve(index));
-        scene.connect().await;
+        (0..shape.nodes).for_each(|index| simulation.serve(index));
+        simulation.connect().await;
 
         let renew = async {
             loop {
                 sleep(shape.timeout / 2).await;
                 if shape.are_short_lived {
-                    scene.connect().await;
+                    simulation.connect().await;
                 }
             }
         };
         tokio::select! {
             biased;
-            () = scene.offer() => {}
+            () = simulation.offer() => {}
             () = renew => {}
         }
         sleep(2 * shape.timeout).await;
-        scene.clients.lock().unwrap().clear();
-        let (results, done) = (scene.results.lock().unwrap(), scene.done.lock().unwrap());
+        simulation.clients.lock().unwrap().clear();
+
+        let results = simulation.results.lock().unwrap();
+        let done = simulation.done.lock().unwrap();
         let successes = || results.iter().filter(|(_, is_ok)| *is_ok);
-        Seen {
+        Summary {
             offered: results.len(),
             succeeded: successes().count(),
             incomplete: successes()
                 .filter(|(id, _)| (done[id].count_ones() as usize) < shape.replicas)
                 .count(),
-            refusals: scene.refusals.load(Relaxed),
+            rejections: simulation.rejections.load(Relaxed),
         }
     })
 }
 
-impl Scene {
+impl Simulation {
     /// Returns the time since the start, in timeouts.
     fn time(&self) -> f64 {
         self.start.elapsed().div_duration_f64(self.shape.timeout)
@@ -156,8 +159,11 @@ impl Scene {
     }
 
     fn serve(self: &Arc<Self>, index: usize) {
-        let replica =
-            Arc::new(Replica { index, scene: self.clone(), workers: Semaphore::new(self.shape.workers) });
+        let replica = Arc::new(Replica {
+            index,
+            simulation: self.clone(),
+            workers: Semaphore::new(self.shape.workers),
+        });
         let mut server = Server::builder().add_service(service_fn(move |methods| {
             for method in METHODS.iter().chain(&ORDERED) {
                 methods.two_way(method, &replica, async |replica, ctx, job| replica.work(&ctx, job).await);
@@ -182,17 +188,21 @@ impl Scene {
     /// Starts the operations and waits for them. The load continues for as long as the measured operations
     /// may still be retried.
     async fn offer(self: &Arc<Self>) {
-        let (shape, mut tasks) = (&self.shape, JoinSet::new());
-        let (mut rng, end) = (Rng::with_seed(shape.seed), shape.judged.end + 2.0);
-        let (usual, surge) = match shape.arrivals {
+        let shape = &self.shape;
+        let mut tasks = JoinSet::new();
+        let mut rng = Rng::with_seed(shape.seed);
+        let end = shape.measured.end + 2.0;
+
+        let (base, surge) = match shape.arrivals {
             Arrivals::Open(load) => (load, load),
-            Arrivals::Surge(usual, surge) => (usual, surge),
+            Arrivals::Surge(base, surge) => (base, surge),
             Arrivals::Closed(busy) => {
                 for _ in (1..u32::MAX).take_while(|&callers| f64::from(callers) <= busy * shape.capacity()) {
-                    let (scene, mut rng) = (self.clone(), rng.fork());
+                    let simulation = self.clone();
+                    let mut rng = rng.fork();
                     tasks.spawn(async move {
-                        while scene.time() < end {
-                            scene.clone().operate(rng.fork(), false).await;
+                        while simulation.time() < end {
+                            simulation.clone().operate(rng.fork(), false).await;
                         }
                     });
                 }
@@ -207,14 +217,15 @@ impl Scene {
             if rng.f64() < shape.cache_hits {
                 tasks.spawn(self.clone().operate(rng.fork(), true));
             }
-            let load = if (2.0..4.0).contains(&time) { surge } else { usual };
+            let load = if (2.0..4.0).contains(&time) { surge } else { base };
             time -= (1.0 - rng.f64()).ln() / (load * shape.capacity());
         }
         tasks.join_all().await;
     }
 
     async fn operate(self: Arc<Self>, mut rng: Rng, is_cache_hit: bool) {
-        let (shape, time) = (&self.shape, self.time());
+        let shape = &self.shape;
+        let time = self.time();
         let millis = (!is_cache_hit).then(|| (shape.draw_cost(&mut rng, time) + MS / 2).as_millis() as u32);
         let job = Job { id: self.ids.fetch_add(1, Relaxed), millis };
 
@@ -223,11 +234,11 @@ impl Scene {
             nodes = nodes.select(rng.choose_multiple(1..=shape.nodes as u32, shape.replicas)).unwrap();
         }
 
-        let method =
-            &if shape.queue == Queue::Turns { &ORDERED } else { &METHODS }[rng.usize(..shape.methods)];
+        let methods = if shape.queue == Queue::Turns { &ORDERED } else { &METHODS };
+        let method = &methods[rng.usize(..shape.methods)];
         let is_ok = self.call(&nodes, method, rng.u8(..shape.keys), job).await;
 
-        if !is_cache_hit && shape.judged.contains(&time) {
+        if !is_cache_hit && shape.measured.contains(&time) {
             self.results.lock().unwrap().push((job.id, is_ok));
         }
     }
@@ -236,8 +247,8 @@ impl Scene {
         let time = self.shape.timeout;
         let call = || QuorumTarget::quorum_call(nodes, method, job).order_key(key).timeout(time);
         let is_ok = |result: Result<(), QuorumError>| {
-            self.refusals
-                .fetch_add(usize::from(result.as_ref().is_err_and(QuorumError::is_overloaded)), Relaxed);
+            let is_rejected = result.as_ref().is_err_and(QuorumError::is_overloaded);
+            self.rejections.fetch_add(usize::from(is_rejected), Relaxed);
             result.is_ok()
         };
 

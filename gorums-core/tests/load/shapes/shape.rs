@@ -79,7 +79,7 @@ pub struct Shape {
     /// The period during which all nodes pause.
     pub stall: Range<f64>,
     /// Only operations that start during this period are measured.
-    pub judged: Range<f64>,
+    pub measured: Range<f64>,
 }
 
 fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
@@ -130,7 +130,7 @@ impl Shape {
                 pick(rng, &[0.0, 0.0, 0.1, 0.5])
             },
             stall: 0.0..0.0,
-            judged: 0.0..10.0,
+            measured: 0.0..10.0,
         }
     }
 
@@ -154,7 +154,7 @@ impl Shape {
     pub fn overloaded(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed);
         let shape = Self::any(seed, rng);
-        Self { arrivals: Arrivals::Open(pick(rng, &[1.3, 2.0, 2.0, 4.0])), judged: 8.0..16.0, ..shape }
+        Self { arrivals: Arrivals::Open(pick(rng, &[1.3, 2.0, 2.0, 4.0])), measured: 8.0..16.0, ..shape }
     }
 
     /// Generates a sustainable load with a stall, and callers that retry.
@@ -165,8 +165,14 @@ impl Shape {
         let end = between(rng, 3.0, if shape.queue == Queue::StubbornSemaphore { 4.0 } else { 5.0 });
         let arrivals = Arrivals::Open(between(rng, 0.5, 0.75));
 
-        let (operation, costs) = (Operation::Again, Costs::Fixed);
-        Self { arrivals, operation, costs, stall: 2.0..end, judged: end + 5.0..end + 9.0, ..shape }
+        Self {
+            arrivals,
+            operation: Operation::Again,
+            costs: Costs::Fixed,
+            stall: 2.0..end,
+            measured: end + 5.0..end + 9.0,
+            ..shape
+        }
     }
 
     /// Returns how many operations the cluster can complete per timeout.
@@ -178,7 +184,7 @@ impl Shape {
 
     /// Returns how many operations the cluster can complete during the measured period.
     pub fn possible(&self) -> f64 {
-        self.capacity() * (self.judged.end - self.judged.start)
+        self.capacity() * (self.measured.end - self.measured.start)
     }
 
     /// Returns a random cost for a request that starts at `time`.
