@@ -1,4 +1,4 @@
-//! Plain gRPC calls that have stalled hold no more memory than the threat model says.
+//! Stalled plain gRPC calls hold no more memory than the threat model allows.
 
 use std::future::pending;
 
@@ -11,14 +11,15 @@ use tokio::time::sleep;
 use crate::{Faults, MIB, SECOND, live_bytes};
 
 const ADDRESS: &str = "node:1";
-/// The calls of one connection.
+/// The number of calls per connection.
 const CALLS: usize = 8;
-/// What one call may hold. An upload has a window of 4 MiB.
+/// How much memory one call may hold. An upload has a 4 MiB window.
 const DOWNLOAD_BYTES: usize = MIB;
 const STRICT_DOWNLOAD_BYTES: usize = 5 * MIB;
 const UPLOAD_BYTES: usize = 9 * MIB / 2;
 
-/// Zeros are also a sequence of empty gRPC messages. They are static, so that the client needs no heap for them.
+/// A run of zeros is also a valid sequence of empty gRPC messages. The buffer is static, so the client needs
+/// no heap memory for it.
 static ZEROS: [u8; 5 * MIB] = [0; 5 * MIB];
 
 #[gorums_macros::service(package = "rest")]
@@ -40,18 +41,19 @@ impl Files for () {}
 
 #[derive(Clone, Copy, Debug)]
 enum Stall {
-    /// Messages of this length wait for the window of the client.
+    /// Replies of this length are blocked by the client's flow-control window.
     Window(u64),
-    /// They wait for the socket, because the client grants huge windows and does not read.
+    /// Replies of this length are blocked by the socket, because the client grants huge windows but does not
+    /// read.
     Socket(u64),
-    /// The handler does not read.
+    /// The handler does not read the upload.
     Upload,
 }
 
 pub async fn stalled_calls(faults: &mut Faults) {
     let like_tonic = || Server::builder().plain_grpc_like_tonic();
     for len in [100, 10_000, 20_000, 100_000, 1_000_000] {
-        // Of long replies, one is in `h2`, one waits for it, and one is in the outbox.
+        // With long replies, one is buffered in `h2`, one is waiting for `h2`, and one is in the outbox.
         let bound = DOWNLOAD_BYTES.max(3 * len as usize + MIB / 4);
         for stall in [Stall::Window(len), Stall::Socket(len)] {
             check(faults, like_tonic(), stall, 1, CALLS * bound).await;
@@ -61,12 +63,13 @@ pub async fn stalled_calls(faults: &mut Faults) {
             }
         }
     }
+
     check(faults, like_tonic(), Stall::Upload, 1, CALLS * UPLOAD_BYTES).await;
     let limited = like_tonic().max_streams(2).max_connections(2);
     check(faults, limited, Stall::Upload, 4, 2 * 2 * UPLOAD_BYTES).await;
 }
 
-/// Stalls [`CALLS`] calls on each connection, and compares the heap of client and server with the `bound`.
+/// Stalls [`CALLS`] calls on each connection, and checks the combined client and server heap against `bound`.
 async fn check(faults: &mut Faults, server: ServerBuilder, stall: Stall, connections: usize, bound: usize) {
     let network = Network::new();
     let listener = network.listen(ADDRESS);
@@ -76,15 +79,18 @@ async fn check(faults: &mut Faults, server: ServerBuilder, stall: Stall, connect
     let server = server.add_service(FilesServer::new(())).with_incoming(listener);
     let handle = server.handle();
     tokio::spawn(server.serve());
+
     let idle = live_bytes();
     let mut calls = Vec::new();
     for _ in 0..connections {
         calls.extend(open_calls(&network, stall).await);
     }
     sleep(SECOND).await;
+
     let name = format!("{connections} connections with {CALLS} gRPC calls, {stall:?}");
     assert!(handle.stats().handlers >= CALLS / 2, "{name}: {:?}", handle.stats());
     faults.check_heap(&name, idle, bound);
+
     drop(calls);
     handle.shutdown().await;
     sleep(SECOND).await;
@@ -99,6 +105,7 @@ async fn open_calls(network: &Network, stall: Stall) -> Vec<Call> {
     let io = network.connect(ADDRESS.into()).await.unwrap();
     let (client, connection) = builder.handshake::<_, Bytes>(io).await.unwrap();
     tokio::spawn(connection);
+
     let (method, body) = match stall {
         Stall::Upload => ("Store", Bytes::from_static(&ZEROS)),
         Stall::Window(len) | Stall::Socket(len) => {
@@ -106,6 +113,7 @@ async fn open_calls(network: &Network, stall: Stall) -> Vec<Call> {
             ("Fetch", [&[0, 0, 0, 0, request.len() as u8][..], &request].concat().into())
         }
     };
+
     let open = |_| {
         let head = http::Request::post(format!("http://{ADDRESS}/rest.Files/{method}"));
         let (response, mut requests) = client.clone().send_request(head.body(()).unwrap(), false).unwrap();

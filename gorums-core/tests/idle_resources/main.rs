@@ -1,7 +1,9 @@
-//! Once its work has ended, the runtime rests: it frees the memory of that work, and only keepalive wakes it. Waiting costs nothing either.
-//! After a shutdown, it drops what the user gave to it.
+//! Once its work has ended, the runtime goes idle: it frees the memory used for that work, and wakes up only
+//! for keepalives. Waiting costs nothing either. After a shutdown, it drops all the values that the user
+//! passed to it.
 //!
-//! The witnesses are the allocator, Tokio and weak references, not the counters of gorums. There is only one test, because threads share the heap.
+//! The checks rely on the allocator, Tokio's metrics and weak references, not on gorums' own counters. There
+//! is only one test, because all threads share the heap.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 extern crate gorums_core as gorums;
@@ -28,11 +30,12 @@ static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
-/// What a client and two servers may keep beyond idle connections. The guide's page on tuning lists the parts.
+/// How much memory a client and two servers may retain beyond that of idle connections. The guide's tuning
+/// page gives the breakdown.
 const KEPT_BYTES: usize = 6 * MIB;
-/// The longest frame. A connection needs a buffer of this size to receive one.
+/// The maximum frame size. A connection needs a buffer this large to receive such a frame.
 const FRAME_BYTES: usize = 256 << 10;
-/// How often keepalive may wake them in a minute.
+/// The maximum number of keepalive wake-ups per minute.
 const KEEPALIVE_WAKEUPS: u64 = 100;
 
 #[gorums_macros::service(package = "rest")]
@@ -99,12 +102,12 @@ async fn wakeups_in_a_minute() -> u64 {
     parks() - before
 }
 
-/// The ways in which the runtime has failed to rest.
+/// Collects the cases in which the runtime failed to go idle.
 #[derive(Default)]
 struct Faults(Vec<String>);
 
 impl Faults {
-    /// Runs `work` on a fast and a slow node, and judges the time after it.
+    /// Runs `work` on one fast and one slow node, then checks the memory and wake-ups that remain afterwards.
     async fn after(&mut self, name: &str, work: impl AsyncFnOnce(&Configuration, &mut Self)) {
         let witness = Arc::new(());
         let services = Arc::downgrade(&witness);
@@ -115,11 +118,14 @@ impl Faults {
         .await;
         let nodes = cluster.configuration();
         nodes.read(0).all().await.unwrap();
+
         let idle = live_bytes();
         work(&nodes, self).await;
         sleep(60 * SECOND).await;
+
         self.check_heap(name, idle, KEPT_BYTES);
         self.check_wakeups(name, KEEPALIVE_WAKEUPS).await;
+
         cluster.finish().await;
         assert_eq!(services.strong_count(), 0, "{name}: a service outlives its server");
     }
@@ -137,7 +143,8 @@ impl Faults {
     }
 }
 
-/// Once a connection is warm, short calls are encoded without growing a buffer, however they are started.
+/// Once a connection is warm, short calls are encoded without reallocating a buffer, however they are
+/// started.
 async fn short_calls_reuse_their_buffers(nodes: &Configuration, faults: &mut Faults) {
     const CALLS: usize = 400;
     let calls: [(_, &dyn Fn() -> _); 3] = [
@@ -145,12 +152,14 @@ async fn short_calls_reuse_their_buffers(nodes: &Configuration, faults: &mut Fau
         ("staged", &|| nodes.read(0).staged(gorums::Stage::adaptive())),
         ("with a request for each node", &|| nodes.read(0).map_request(|len, _| Some(*len))),
     ];
+
     for (name, call) in calls {
         call().all().await.unwrap();
         let before = HEAP.stats().reallocations;
         for _ in 0..CALLS {
             call().all().await.unwrap();
         }
+
         let grown = HEAP.stats().reallocations - before;
         faults
             .0
@@ -167,6 +176,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             assert!(writes.join_all().await.iter().all(Result::is_ok));
         })
         .await;
+
     faults
         .after("idempotent stragglers", async |nodes, faults| {
             let idle = live_bytes();
@@ -177,6 +187,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             faults.check_heap("while stragglers are read", idle, 40 * MIB);
         })
         .await;
+
     faults
         .after("a burst of calls", async |nodes, _| {
             let calls: Vec<_> = (0..40_000).map(|_| nodes.nodes()[0].read(0).send()).collect();
@@ -185,6 +196,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             }
         })
         .await;
+
     faults
         .after("a burst of messages", async |nodes, _| {
             for _ in 0..70_000 {
@@ -192,6 +204,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             }
         })
         .await;
+
     faults
         .after("large replies, uploads and streams", async |nodes, _| {
             for _ in 0..3 {
@@ -201,15 +214,18 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             }
         })
         .await;
+
     faults
         .after("long frames", async |nodes, faults| {
             let idle = live_bytes();
             nodes.read(4 * FRAME_BYTES as u64).all().await.unwrap();
             sleep(60 * SECOND).await;
-            // The pipes of the network in memory keep about two frames' worth. A buffer that a connection keeps adds another.
+            // The in-memory network's pipes retain about two frames' worth. A buffer retained by a connection
+            // would add a third.
             faults.check_heap("after long frames", idle, 5 * FRAME_BYTES / 2);
         })
         .await;
+
     faults.after("short calls in a row", short_calls_reuse_their_buffers).await;
     faults
         .after("waiting senders", async |nodes, faults| {
@@ -219,6 +235,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             assert!(senders.join_all().await.iter().all(Result::is_ok));
         })
         .await;
+
     faults
         .after("a node that has hung", async |nodes, _| {
             nodes.only([2]).stall(30).await.unwrap();
@@ -228,6 +245,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             nodes.put(stream::repeat(zeros(MIB)).take(7)).first().await.unwrap();
         })
         .await;
+
     grpc::stalled_calls(&mut faults).await;
     peers::come_and_go(&mut faults).await;
     shutdown::in_every_way(&mut faults).await;

@@ -1,4 +1,4 @@
-//! A process keeps next to nothing of the peers that have come and gone.
+//! A process retains almost no memory for peers that have connected and left.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
@@ -15,16 +15,19 @@ use tokio::time::sleep;
 
 use crate::{Faults, Replica, SECOND, StoreClient, StoreServer, live_bytes};
 
-/// How many peers come and go.
+/// The number of peers that connect and leave.
 const PEERS: u32 = 150;
-/// What may be kept of them all. A server remembers why each former member is refused, and Tokio's queues do not shrink.
+/// How much memory may be retained for all of them together. A server remembers why it rejects each former
+/// member, and Tokio's queues never shrink.
 const KEPT_BYTES: usize = 32 << 10;
-/// No connection is left, so only the test's own timer runs. Tokio's timer wheel wakes up to once for each of its levels.
+/// With no connections left, only the test's own timer runs. Tokio's timer wheel wakes up at most once per
+/// level.
 const IDLE_WAKEUPS: u64 = 6;
 
 pub async fn come_and_go(faults: &mut Faults) {
     let limits = PeerLimits::new().requests_per_second(100).bytes_per_second(1 << 20);
     let limited = Server::builder().peer_limits(limits).max_peer_memory(1 << 30);
+
     after(faults, "clients", Server::builder(), async |world, ids| world.visit(ids, World::client).await)
         .await;
     after(faults, "clients with limits", limited, async |world, ids| world.visit(ids, World::client).await)
@@ -33,6 +36,7 @@ pub async fn come_and_go(faults: &mut Faults) {
         world.visit(ids, |world| world.client().serve_callbacks(replica())).await;
     })
     .await;
+
     after(faults, "order keys", Server::builder().max_streams(256), async |world, keys| {
         let nodes = world.client().connect().await.unwrap();
         for key in keys {
@@ -40,16 +44,18 @@ pub async fn come_and_go(faults: &mut Faults) {
         }
     })
     .await;
+
     after(faults, "bans and refusals", Server::builder(), async |world, ids| {
         let server = world.system.server();
         (0..10 * ids.end).for_each(|number| server.ban(ip(number), 20 * SECOND));
-        // A ban that lasts must neither keep the others in memory, nor wake the server.
+        // A long ban must neither keep the expired bans in memory nor wake the server.
         server.ban(ip(u32::MAX), 3_600 * SECOND);
         for _ in ids {
             world.client().connect().await.unwrap_err();
         }
     })
     .await;
+
     after(faults, "members that left", Server::builder(), async |world, ids| {
         world.system.set_committee(&committee(ids.chain([1]))).unwrap();
         sleep(SECOND).await;
@@ -58,7 +64,8 @@ pub async fn come_and_go(faults: &mut Faults) {
     .await;
 }
 
-/// Runs `work` with a few peers, so that all that is needed only once exists. Then judges the time after many more.
+/// Runs `work` with a few peers to trigger all one-time allocations. Then runs it with many more, and checks
+/// the memory and wake-ups that remain afterwards.
 async fn after(
     faults: &mut Faults,
     name: &str,
@@ -68,15 +75,17 @@ async fn after(
     let mut world = World::new(server);
     work(&mut world, 2..4).await;
     sleep(60 * SECOND).await;
+
     let idle = live_bytes();
     work(&mut world, 4..4 + PEERS).await;
     sleep(60 * SECOND).await;
+
     faults.check_heap(name, idle, KEPT_BYTES);
     faults.check_wakeups(name, IDLE_WAKEUPS).await;
     world.system.stop().await.unwrap();
 }
 
-/// One member, each of whose clients has an IP address of its own.
+/// A single member, whose clients each have their own IP address.
 struct World {
     network: Network,
     system: System,
@@ -88,6 +97,7 @@ impl World {
         let incoming = network.listen("node1:1").zip(stream::iter(0..)).map(|(incoming, number)| {
             incoming.map(|incoming| Incoming::new(incoming.into_io(), Some(SocketAddr::new(ip(number), 1))))
         });
+
         let configuration = Configuration::builder().connector(network.clone());
         let builder =
             System::builder().own(1).committee(&committee([1])).server(server).configuration(configuration);
@@ -98,7 +108,7 @@ impl World {
         Configuration::builder().connector(self.network.clone()).nodes(["node1:1"])
     }
 
-    /// Clients connect and make a call. They leave when all have done so.
+    /// Connects one client per id and makes a call from each, then disconnects them all.
     async fn visit(&self, ids: Range<u32>, client: impl Fn(&Self) -> ConfigurationBuilder) {
         let mut clients = Vec::new();
         for _ in ids {
@@ -106,7 +116,8 @@ impl World {
             nodes.read(0).all().await.unwrap();
             clients.push(nodes);
         }
-        // A list of the clients that somebody has asked for must not keep them in memory.
+
+        // Asking for the list of clients must not keep them in memory.
         drop(self.system.clients());
     }
 }

@@ -1,6 +1,7 @@
-//! However a server, a configuration or a system ends, it drops what the user gave to it.
+//! However a server, configuration or system ends, it drops all the values that the user passed to it.
 //!
-//! Each scene keeps the handles that remain, because a service may hold one of them, and would then never be dropped.
+//! Each scenario keeps the remaining handles alive. A service may hold such a handle, and must be dropped all
+//! the same.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -35,6 +36,7 @@ async fn servers(faults: &mut Faults) {
         let server = gifts.server().health(&Health::new()).add_service(gifts.member(&seeds));
         let bound = server.with_incoming(gifts.network.listen(ADDRESS));
         let handle = bound.handle();
+
         let serving = (way != "never served").then(|| tokio::spawn(bound.serve()));
         if let Some(serving) = serving {
             gifts.keep_busy(&seeds).await;
@@ -44,6 +46,7 @@ async fn servers(faults: &mut Faults) {
                 _ => serving.abort(),
             }
         }
+
         gifts.check(faults, "server", way).await;
         drop((handle, seeds));
     }
@@ -54,10 +57,12 @@ async fn mounted_servers(faults: &mut Faults) {
         let mut gifts = Gifts::default();
         let mounted = gifts.server().mount().unwrap();
         let handle = mounted.handle();
+
         let kept = (way == "shutdown").then_some(mounted);
         if kept.is_some() {
             handle.shutdown().await;
         }
+
         gifts.check(faults, "mounted server", way).await;
         drop((handle, kept));
     }
@@ -75,6 +80,7 @@ async fn configurations(faults: &mut Faults) {
             .unwrap();
         gifts.keep_busy(&nodes).await;
         gifts.keep_busy(&server.clients()).await;
+
         match way {
             "close" => nodes.close().await,
             "abort" => nodes.abort().await,
@@ -82,6 +88,7 @@ async fn configurations(faults: &mut Faults) {
             _ => {}
         }
         let kept = (way != "last handle").then_some(nodes);
+
         gifts.check(faults, "configuration", way).await;
         drop(kept);
         server.abort().await;
@@ -93,6 +100,7 @@ async fn systems(faults: &mut Faults) {
         let mut gifts = Gifts::default();
         let (bound, other) = (gifts.system(1), gifts.system(2).serve());
         let (handle, nodes) = (bound.server().clone(), bound.configuration().clone());
+
         match way {
             "stop before serving" => bound.stop().await.unwrap(),
             "dropped before serving" => drop(bound),
@@ -106,12 +114,13 @@ async fn systems(faults: &mut Faults) {
             }
         }
         drop(other);
+
         gifts.check(faults, "system", way).await;
         drop((handle, nodes));
     }
 }
 
-/// Makes the things that a user gives to gorums, and watches whether they are dropped.
+/// Creates the values that a user passes to gorums, and tracks whether they are dropped.
 #[derive(Default)]
 struct Gifts {
     network: Network,
@@ -150,7 +159,7 @@ impl Gifts {
         Configuration::builder().connector(move |address| holding(&connector, network.connect(address)))
     }
 
-    /// A client of node 1 that has nothing to drop.
+    /// Returns a builder for a client of node 1 that holds no tracked values.
     fn plain_client(&self) -> ConfigurationBuilder {
         Configuration::builder().connector(self.network.clone()).node(1, ADDRESS)
     }
@@ -163,7 +172,7 @@ impl Gifts {
         bound.on_stop(async move { holding(&on_stop, ready(Ok::<_, Infallible>(()))).await })
     }
 
-    /// Leaves a handler that runs, and a request that waits behind it, for two order keys.
+    /// Leaves a running handler, and a request queued behind it, on each of two order keys.
     async fn keep_busy(&mut self, nodes: &Configuration) {
         for key in [0, 1] {
             let nodes = nodes.with_options(CallOptions::new().order_key(key));
@@ -184,7 +193,7 @@ impl AsRef<[u8]> for Request {
     }
 }
 
-/// Makes a closure own a witness.
+/// Returns `value`. Calling this in a `move` closure makes the closure capture the witness.
 fn holding<T>(_: &Arc<()>, value: T) -> T {
     value
 }

@@ -1,4 +1,4 @@
-//! Increments of a counter while connections are reset at random moments.
+//! Callers increment a counter while their connection is reset at random moments.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::common::{OnNode, Transport, soon, within};
 use crate::tools::*;
 
 const CALLERS: u32 = 8;
-/// Calls that a caller makes before it waits for them.
+/// The number of calls that a caller starts before it waits for them.
 const BATCH: u64 = 10;
-/// A run proves something only with more connections than this, and with a call that was lost.
+/// A run is meaningful only if it uses more connections than this, and loses at least one call.
 const CONNECTIONS: u64 = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,8 +43,8 @@ async fn increments_under_resets_on_one_thread() {
     increments(Transport::Tcp, length(12, 1_250)).await;
 }
 
-/// What became of the requests of one caller. Odd numbers are increments, which must not be repeated; even ones are of
-/// a method that may be.
+/// The outcomes of one caller's requests. Odd numbers are increments, which must not be repeated, and even
+/// numbers are idempotent requests.
 #[derive(Default)]
 struct Outcome {
     made: usize,
@@ -53,8 +53,8 @@ struct Outcome {
     never_sent: Vec<u64>,
 }
 
-/// G1 and G5: what was acknowledged ran once, what was lost at most once, what was never sent not at all; what may be
-/// repeated succeeds. In order.
+/// G1 and G5: an acknowledged increment ran exactly once, a lost one at most once, and an unsent one never.
+/// Idempotent requests always succeed, and all requests run in order.
 async fn increments(transport: Transport, batches: u64) {
     let soak = Soak::keeping();
     let service = soak.clone();
@@ -63,12 +63,14 @@ async fn increments(transport: Transport, batches: u64) {
         Transport::Memory => Cluster::in_memory(1, server).await,
         Transport::Tcp => Cluster::over_tcp(1, server).await,
     };
+
     let backoff = Backoff { initial: 2 * MS, max: 20 * MS };
     let configure =
         |builder: gorums_core::ConfigurationBuilder| builder.backoff(backoff).timeout(60 * SECOND);
     let configuration = cluster.configure(configure).unwrap();
     configuration.wait_connected().await.unwrap();
     let node = configuration.nodes()[0].clone();
+
     let answered = Arc::<AtomicBool>::default();
     let callers =
         (0..CALLERS).map(|caller| tokio::spawn(call(node.clone(), caller, 2 * batches, answered.clone())));
@@ -78,7 +80,8 @@ async fn increments(transport: Transport, batches: u64) {
     let outcomes: Vec<_> = calling.await.into_iter().map(Result::unwrap).collect();
     resetting.abort();
     let _ = resetting.await;
-    // What is left of broken streams is handled before this, or with it.
+
+    // Any requests left over from broken streams are handled before this call or concurrently with it.
     node.rpc(&SAFE, item(CALLERS, 1)).wait_for_ready(true).await.unwrap();
     let handlers = || cluster.server(1).unwrap().stats().streams <= 1;
     soon("the streams that broke have ended", 5 * SECOND, handlers).await;
@@ -90,6 +93,7 @@ async fn increments(transport: Transport, batches: u64) {
         ran_lost += assert_at_most_once(&of_caller, outcome);
         assert_order(&of_caller);
     }
+
     let count =
         |of: fn(&Outcome) -> &Vec<u64>| outcomes.iter().map(|outcome| of(outcome).len()).sum::<usize>();
     let (acknowledged, lost, never_sent) =
@@ -104,6 +108,7 @@ async fn increments(transport: Transport, batches: u64) {
             made / 2
         ),
     );
+
     assert_eq!(acknowledged + lost + never_sent, made);
     assert!(made as u64 >= 2 * u64::from(CALLERS) * batches * BATCH, "only {made} calls");
     assert!(
@@ -112,13 +117,15 @@ async fn increments(transport: Transport, batches: u64) {
     );
     assert_counters_add_up(&configuration);
     assert_eq!(configuration.pending(), 0);
+
     drop((configuration, node));
     cluster.finish().await;
 }
 
-/// Cuts the connections now and then, and once in a while for long enough for the node to be known as down.
+/// Resets the connections at random intervals, occasionally for long enough that the node is marked as down.
 ///
-/// The pauses grow until a call is `answered`: on a slow machine, no connection would otherwise live to carry a reply.
+/// The intervals grow until a call is `answered`. Otherwise, on a slow machine, no connection would last long
+/// enough to carry a reply.
 async fn reset_at_random(faults: Faults, answered: Arc<AtomicBool>) {
     let mut longest = MS;
     loop {
@@ -126,6 +133,7 @@ async fn reset_at_random(faults: Faults, answered: Arc<AtomicBool>) {
         let pause = longest.mul_f64(rand::rng().random_range(0.0..1.0));
         sleep(pause).await;
         faults.reset();
+
         if rand::rng().random_ratio(1, 10) {
             let until = Instant::now() + 10 * MS;
             while Instant::now() < until {
@@ -136,7 +144,8 @@ async fn reset_at_random(faults: Faults, answered: Arc<AtomicBool>) {
     }
 }
 
-/// Makes at least so many batches. How many resets they meet depends on the machine, so it goes on until there were enough.
+/// Makes at least `batches` batches of calls. The number of resets that they hit depends on the machine, so
+/// it continues until there have been enough.
 async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) -> Outcome {
     let mut outcome = Outcome::default();
     let latest = Instant::now() + 30 * SECOND;
@@ -145,6 +154,7 @@ async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) 
         if batch >= batches && (is_enough() || Instant::now() > latest) {
             break;
         }
+
         outcome.made += BATCH as usize;
         let numbers = batch * BATCH + 1..=(batch + 1) * BATCH;
         let calls: Vec<_> = numbers
@@ -155,6 +165,7 @@ async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) 
                 (number, node.rpc(method, item(caller, number)).wait_for_ready(waits).send())
             })
             .collect();
+
         for (number, call) in calls {
             match within("increment", call).await {
                 Ok(reply) => {
@@ -176,13 +187,14 @@ async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) 
     outcome
 }
 
-/// Gives how many of the lost ones ran.
+/// Checks how often each request ran, and returns how many of the lost requests did run.
 fn assert_at_most_once(runs: &[u64], outcome: &Outcome) -> usize {
     let mut counts: HashMap<u64, u32> = HashMap::new();
     for number in runs {
         *counts.entry(*number).or_default() += 1;
     }
     let count = |number: &u64| counts.get(number).copied().unwrap_or(0);
+
     for number in &outcome.acknowledged {
         let ran = count(number);
         assert!(ran == 1 || number % 2 == 0 && ran > 1, "acknowledged {number} ran {ran} times");
@@ -193,10 +205,11 @@ fn assert_at_most_once(runs: &[u64], outcome: &Outcome) -> usize {
     for number in &outcome.never_sent {
         assert_eq!(count(number), 0, "{number} ran, and the error says that it was never sent");
     }
+
     outcome.lost.iter().filter(|number| count(number) == 1).count()
 }
 
-/// The first runs of a caller's requests are in the order of its calls, those of the lost ones too.
+/// Asserts that a caller's requests, including the lost ones, first ran in the order in which they were made.
 fn assert_order(runs: &[u64]) {
     let (mut seen, mut last) = (HashSet::new(), 0);
     for &number in runs.iter().filter(|number| seen.insert(**number)) {

@@ -1,6 +1,6 @@
-//! A node whose packets vanish, with no word to anybody.
+//! A node whose packets are silently dropped.
 //!
-//! After the failure of the redpanda operator, whose loops stood still behind one such node.
+//! Based on a failure in the Redpanda operator, whose loops stalled behind one such node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::namespaces::{self, Role, SERVERS, Servers};
 use crate::tools::*;
 
 const FIRST_PORT: u16 = 7_001;
-/// Three nodes, and three others beside them. The third is the black hole.
+/// Two groups of three nodes. Node 3 is the black hole, and the second group is the healthy baseline.
 const NODES: u32 = 6;
 const BLACK_HOLE: u32 = 3;
 const CALLERS: u32 = 4;
-/// The default.
+/// The default connect timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What makes packets vanish.
+/// The mechanism that drops the packets.
 enum Hole {
     Namespace(Servers),
     Proxy(Faults),
@@ -42,8 +42,8 @@ impl Hole {
     }
 }
 
-/// G2, G3 and G7, with packets that are dropped by the kernel where that is possible. Calls on the three nodes of
-/// which one is the black hole alternate with calls on three healthy ones.
+/// G2, G3 and G7, with the kernel dropping the packets where possible. Calls to the group that contains the
+/// black hole alternate with calls to the healthy group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_black_hole_disturbs_nobody_else_and_is_noticed() {
@@ -64,6 +64,7 @@ async fn a_black_hole_disturbs_nobody_else_and_is_noticed() {
             let Some(why) = tokio::task::spawn_blocking(namespaces::missing).await.unwrap() else {
                 return tokio::task::spawn_blocking(|| namespaces::run_client(TEST, FIGURES)).await.unwrap();
             };
+
             report("a black hole", &format!("no namespace of its own, a proxy instead ({why})"));
             let (mut cluster, _) = over_tcp(NODES).await;
             let configuration = cluster.configuration();
@@ -91,7 +92,8 @@ async fn black_hole(configuration: &Configuration, hole: &Hole, how: &str) {
     for configuration in [&holed, &healthy] {
         configuration.quorum_call(&CALL, item(1, 1)).all().await.unwrap();
     }
-    // The first ping has just been answered, so that the next one is due in 10 s.
+
+    // The first ping has just been answered, so the next one is due in 10 s.
     hole.set(true);
     let start = Instant::now();
     let heals = start + length(14 * SECOND, 180 * SECOND);
@@ -104,6 +106,7 @@ async fn black_hole(configuration: &Configuration, hole: &Hole, how: &str) {
     let closed = closed_after(&node, start).await;
     assert!((10 * SECOND..15 * SECOND).contains(&closed), "closed after {closed:?}");
     all_ends_at_its_deadline(&holed, true).await;
+
     sleep_until(heals).await;
     done.store(true, Relaxed);
     let (mut with_hole, mut without) = (Vec::new(), Vec::new());
@@ -119,6 +122,7 @@ async fn black_hole(configuration: &Configuration, hole: &Hole, how: &str) {
     let healed = Instant::now();
     node.rpc(&CALL, item(9, 1)).wait_for_ready(true).timeout(60 * SECOND).await.unwrap();
     let delivered = healed.elapsed();
+
     let [ratio, p99, healthy_p99, p50, healthy_p50] = {
         let (p99, healthy_p99) = (percentile(&mut with_hole, 99), percentile(&mut without, 99));
         [
@@ -138,8 +142,10 @@ async fn black_hole(configuration: &Configuration, hole: &Hole, how: &str) {
             heals - start
         ),
     );
-    // A majority of three with a black hole is the slower of two nodes, not the second of three: on a busy machine that
-    // alone shows in a short run. A call that waited for the hole would show as hundreds of times as long.
+
+    // With a black hole, a majority waits for the slower of two nodes instead of the second fastest of three.
+    // On a busy machine, that alone is visible in a short run. A call that waited for the black hole would
+    // take hundreds of times longer.
     let bound = length(3.0, 1.2);
     assert!(ratio <= bound, "p99 with a black hole is {ratio:.3} of that without");
     assert!(delivered < 6 * SECOND, "first delivery {delivered:?} after healing");
@@ -151,8 +157,8 @@ fn us(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e6
 }
 
-/// Majority calls on one configuration and the other in turns, each as often right after a pause as right after the
-/// other; gives how long each took.
+/// Alternates majority calls between the two configurations, and returns the latencies for each. The order is
+/// swapped every round, so that each configuration follows the pause equally often.
 async fn alternate(
     holed: Configuration,
     healthy: Configuration,
@@ -167,6 +173,7 @@ async fn alternate(
         if number % 2 == 0 {
             turns.reverse();
         }
+
         for (configuration, latencies) in turns {
             let start = Instant::now();
             configuration.quorum_call(&CALL, item(caller + 10, number)).majority().await.unwrap();
@@ -177,18 +184,20 @@ async fn alternate(
     (with_hole, without)
 }
 
-/// G3: a call that needs the black hole ends at its deadline and names the node. One that does not wait for a node
-/// that is known to be down ends at once, and names it too.
+/// G3: asserts that a call that needs the black hole fails at its deadline and names that node. If the node
+/// is known to be `down`, a call that does not wait for it must fail immediately, and name it too.
 async fn all_ends_at_its_deadline(configuration: &Configuration, down: bool) {
     let start = Instant::now();
     let call = configuration.quorum_call(&CALL, item(8, 1 + u64::from(down)));
     let error = call.timeout(SECOND).wait_for_ready(true).all().await.unwrap_err();
+
     let took = start.elapsed();
     assert!((SECOND..SECOND + 100 * MS).contains(&took), "a call with a deadline of 1 s took {took:?}");
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
     let named: Vec<_> = error.nodes().iter().map(|error| error.node().get()).collect();
     assert_eq!((error.replies(), named), (2, vec![BLACK_HOLE]), "{error}");
-    // The first call may wait for the first dial, which gets no answer either.
+
+    // The first call may have to wait for the first redial, which also goes unanswered.
     for (number, limit) in [(3, CONNECT_TIMEOUT + 100 * MS), (4, 100 * MS)].into_iter().filter(|_| down) {
         let start = Instant::now();
         let error = configuration.quorum_call(&CALL, item(8, number)).all().await.unwrap_err();
@@ -199,32 +208,36 @@ async fn all_ends_at_its_deadline(configuration: &Configuration, down: bool) {
     }
 }
 
-/// When the connection was closed.
+/// Waits until the node becomes unreachable, and returns the time since `start`.
 async fn closed_after(node: &Node, start: Instant) -> Duration {
     let mut states = node.states().filter(|state| std::future::ready(*state == NodeState::Unreachable));
     within("closed", states.next()).await.unwrap();
     start.elapsed()
 }
 
-/// G7, with the clock paused, for black holes that begin at any time after a ping: the connection is closed 3 s after
-/// the next ping, and what waits goes out soon after healing, however long that takes to come.
+/// G7, on a paused clock, with the black hole starting at different times after a ping. The connection is
+/// closed 3 s after the next ping, and waiting calls are sent soon after the link heals, however long the
+/// outage lasted.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_black_hole_is_noticed_whenever_it_begins_and_left_when_it_ends() {
     let nodes: Vec<_> = (1..=3).map(|_| Soak::default()).collect();
     let mut cluster = cluster_of(&nodes).await;
     let mut slowest = Duration::ZERO;
+
     for phase in 0..40_u32 {
         let configuration = cluster.configuration();
         configuration.wait_connected().await.unwrap();
         let connected = Instant::now();
         sleep(phase * 250 * MS).await;
+
         cluster.faults(BLACK_HOLE).set_both(Traffic::Drop);
         let start = Instant::now();
         let majorities = join_all((0..100).map(|_| configuration.quorum_call(&SAFE, item(1, 1)).majority()));
         assert!(majorities.await.iter().all(Result::is_ok));
         assert!(start.elapsed() < 10 * MS, "majorities waited for the black hole");
         all_ends_at_its_deadline(&configuration, false).await;
+
         let node = configuration.node(BLACK_HOLE).unwrap();
         closed_after(node, start).await;
         let since_pong = connected.elapsed();
@@ -232,6 +245,7 @@ async fn a_black_hole_is_noticed_whenever_it_begins_and_left_when_it_ends() {
             (13 * SECOND..13 * SECOND + 10 * MS).contains(&since_pong),
             "closed {since_pong:?} after the last pong"
         );
+
         sleep(start + 180 * SECOND - Instant::now() + phase * 100 * MS).await;
         cluster.faults(BLACK_HOLE).set_both(Traffic::Forward);
         let healed = Instant::now();
@@ -239,6 +253,7 @@ async fn a_black_hole_is_noticed_whenever_it_begins_and_left_when_it_ends() {
         slowest = slowest.max(healed.elapsed());
         assert_eq!(configuration.pending(), 0);
     }
+
     report(
         "a black hole, simulated",
         &format!("40 times 180 s; first delivery at most {slowest:?} after healing"),

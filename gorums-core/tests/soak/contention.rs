@@ -1,12 +1,13 @@
-//! Quorum calls one after the other, as fast as they go: none is incomplete, none out of order.
+//! Back-to-back quorum calls at full speed, none of which may be incomplete or out of order.
 //!
-//! After `TestSystemLocalDispatchContention` of Go Gorums, where such calls now and then ended incomplete. This is the
-//! long form, straight over TCP; the one of the original's length, on each transport, is in `from_gorums`.
+//! Based on `TestSystemLocalDispatchContention` from Go Gorums, where such calls occasionally ended as
+//! incomplete. This is the long version, which runs directly over TCP. `from_gorums` contains a version of
+//! the original length for each transport.
 
 use crate::common::{Cluster, ECHO, OnConfiguration, Test, Text, number};
 use gorums_core::Configuration;
 
-/// How many calls of each pattern: `GORUMS_CALLS`, or a few of them.
+/// Returns the number of calls to make in each test, which `GORUMS_CALLS` can override.
 fn calls() -> u64 {
     std::env::var("GORUMS_CALLS").map_or(3_000, |calls| calls.parse().expect("GORUMS_CALLS is a number"))
 }
@@ -26,6 +27,7 @@ async fn alternate(local_node: bool, terminals: [Terminal; 2]) {
         builder = builder.local_node(3, local.clone());
     }
     let configuration = builder.connect_lazy().unwrap();
+
     let calls = calls();
     for call in 0..calls {
         let terminal = terminals[call as usize % 2];
@@ -33,6 +35,7 @@ async fn alternate(local_node: bool, terminals: [Terminal; 2]) {
         assert!(result.is_ok(), "call {call}: {}", result.unwrap_err());
     }
     configuration.quorum_call(&ECHO, number(calls)).all().await.unwrap();
+
     let in_order: Vec<_> = (0..=calls).collect();
     for index in 0..cluster.nodes.len() {
         assert!(cluster.seen(index) == in_order, "node {} saw calls out of order or not at all", index + 1);
@@ -40,6 +43,7 @@ async fn alternate(local_node: bool, terminals: [Terminal; 2]) {
     if local_node {
         assert!(*local.seen.numbers.lock().unwrap() == in_order, "the local node saw calls out of order");
     }
+
     assert_eq!(configuration.pending(), 0);
     assert!(configuration.iter().all(|node| node.pending() == 0 && node.stats().queue.queued == 0));
     configuration.close().await;

@@ -1,5 +1,5 @@
-//! The host of a Go node is gone. A Go server with nothing to say is pinged once in five minutes, so that it is up to TCP to
-//! notice.
+//! A Go node's host disappears. An idle Go server is pinged only every five minutes, so TCP has to detect the
+//! failure.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -15,7 +15,8 @@ use crate::namespaces::{self, Role, SERVERS, Servers};
 
 const PORT: u16 = 7_101;
 
-/// G7, with packets that are dropped by the kernel. There is no other way: a proxy would answer for the host.
+/// G7, with the kernel dropping the packets. A proxy cannot simulate this, because it would acknowledge
+/// packets on the host's behalf.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time, and needs root"]
 async fn a_go_node_whose_host_is_gone_is_noticed() {
@@ -35,7 +36,7 @@ async fn a_go_node_whose_host_is_gone_is_noticed() {
     }
 }
 
-/// Accepts streams with the settings of a Go node, and has nothing to say.
+/// Accepts streams with a Go node's HTTP/2 settings, and never sends any messages.
 async fn serve() {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await.unwrap();
     tokio::spawn(async move {
@@ -58,12 +59,14 @@ async fn is_noticed(servers: &Servers) {
         .connect_lazy()
         .unwrap();
     configuration.wait_connected().await.unwrap();
+
     servers.drop_packets(PORT, true);
     let start = Instant::now();
     let node = configuration.node(1).unwrap();
     let mut states = node.states().filter(|state| std::future::ready(*state == NodeState::Unreachable));
     within("noticed", states.next()).await.unwrap();
     let noticed = start.elapsed();
+
     report(
         "a dead host",
         &format!("of a Go node, noticed after {noticed:?}, with {interval:?} and {timeout:?}"),

@@ -1,4 +1,4 @@
-//! One-way messages as fast as they go, and calls right behind them.
+//! Floods of one-way messages, immediately followed by calls.
 
 use futures_util::future::join_all;
 use gorums_core::{Configuration, Overflow};
@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use crate::common::{OnConfiguration, OnNode, within};
 use crate::tools::*;
 
-/// The sender of the calls behind the flood.
+/// The sender id of the calls that follow the flood.
 const CALLER: u32 = 0;
-/// Messages that a sender sends in one go: more than have room.
+/// The number of messages that a sender sends without yielding, which is more than the queue can hold.
 const BURST: u64 = 300;
 const CALLS: u64 = 100;
 
@@ -46,17 +46,19 @@ async fn a_flood_of_multicasts_on_one_thread() {
     flood(Form::Multicast, "one thread").await;
 }
 
-/// G1, G5 and G6: senders of several policies, and then calls at once. No connection is lost, the counters
-/// add up, what was sent is handled, in order, and the calls succeed in time and after all that was before them.
+/// G1, G5 and G6: senders with different overflow policies flood the nodes, and calls follow immediately.
+/// Checks that no connection is lost, the counters add up, and every sent message is handled in order. The
+/// calls must succeed in time, and only after all earlier messages.
 async fn flood(form: Form, threads: &str) {
     let _alone = alone().await;
     let (mut cluster, nodes) = over_tcp(3).await;
     // The default queue is too large for the flood to fill it.
     let configuration = cluster.configure(|builder| builder.queue_limit(32 << 10)).unwrap();
     configuration.wait_connected().await.unwrap();
+
     let start = Instant::now();
     let until = start + length(SECOND, 60 * SECOND);
-    // A sender that lets others' messages be dropped is not among those of which all are to arrive.
+    // `DropOldest` evicts other senders' messages, so leave it out where all accepted messages must arrive.
     let policies = match form {
         Form::Unicast => [Overflow::Fail, Overflow::Wait, Overflow::DropNewest],
         Form::Multicast => [Overflow::Fail, Overflow::DropNewest, Overflow::DropOldest],
@@ -67,11 +69,12 @@ async fn flood(form: Form, threads: &str) {
     });
     let accepted: Vec<u64> = join_all(senders).await.into_iter().map(Result::unwrap).collect();
 
-    // The caller floods too, so that its calls come behind full queues.
+    // The caller sends a burst too, so that its calls wait behind full queues.
     for number in 1..=BURST {
         let _ = configuration.multicast(&NOTE, item(4, number)).send();
     }
     let flooded: Vec<_> = configuration.iter().map(|node| node.stats().queue).collect();
+
     let (end, calls) = (Instant::now(), CALLS);
     for number in 1..=calls {
         let reply = configuration.quorum_call(&CALL, item(CALLER, number)).all().await.unwrap();
@@ -86,28 +89,33 @@ async fn flood(form: Form, threads: &str) {
         let counts = node.stats().queue;
         assert_eq!(node.stats().connections, 1, "{node} lost its connection");
         assert_eq!(counts.queued, 0, "{counts:?}");
+
         let messages = handled.count - handled.senders[&CALLER].count;
         assert_eq!(messages, flooded.sent + flooded.queued, "{node} has lost something: {flooded:?}");
         assert_eq!(handled.disorder, [], "sender, number, number before");
         assert_eq!(handled.after_first_call, 0, "messages were handled after a call that was behind them");
         assert!(counts.dropped > 0 && counts.failed > 0, "no flood: {counts:?}");
+
         if matches!(form, Form::Unicast) && node.id().get() == 1 {
-            // Nothing that was taken gives way to what refuses or drops what comes later.
+            // These policies reject or drop only new messages, so an accepted message is never evicted.
             assert_eq!(handled.senders[&1].count, accepted[0], "refused or lost");
             assert_eq!(handled.senders[&2].count, accepted[1], "a sender that waits has lost something");
         }
+
         (offered, sent) = (offered + counts.offered, sent + counts.sent);
     }
+
     assert_counters_add_up(&configuration);
     report(
         &format!("a flood, {form:?}, {threads}"),
         &format!("{offered} messages offered, {sent} sent; {calls} calls at once behind them took {took:?}"),
     );
+
     drop(configuration);
     cluster.finish().await;
 }
 
-/// Sends for a while; gives how many were taken by all nodes, as far as the sender is told.
+/// Sends messages until `until`, and returns how many of the sends reported success.
 async fn send(
     configuration: Configuration,
     form: Form,
@@ -126,7 +134,7 @@ async fn send(
                     within("room", node.unicast(&NOTE, message).overflow(policy)).await.is_ok()
                 }
                 (Form::Unicast, _) => {
-                    // The other nodes get theirs from the two senders that do not wait.
+                    // The other nodes receive messages only from the two senders that do not wait.
                     for node in &configuration.nodes()[1..] {
                         let _ = node.unicast(&NOTE, message.clone()).overflow(policy).send();
                     }

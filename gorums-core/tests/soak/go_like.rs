@@ -1,6 +1,6 @@
-//! Peers that send each message as a DATA frame of its own, as Go does, at an end that is busy.
+//! Peers that send each message in its own DATA frame, as Go does, while the receiver is busy.
 //!
-//! h2 closes a connection on which many small frames wait to be read, unless it is told how many there may be.
+//! Unless its limit is raised, `h2` closes a connection on which many small frames are waiting to be read.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use crate::common::{OnConfiguration, OnNode, within};
 use crate::tools::*;
 
 const WATCH: Method<Item, Item> = Method::prost("soak.Soak.Watch", CallType::StreamingQuorumCall);
-/// Replies that a server sends in one go.
+/// The number of replies that the server sends in one burst.
 const REPLIES: u64 = 100_000;
 
 fn framed(id: u64, method: &'static str, item: &Item) -> Bytes {
@@ -32,7 +32,7 @@ fn framed(id: u64, method: &'static str, item: &Item) -> Bytes {
     frame.freeze()
 }
 
-/// Sends one DATA frame when there is room for it.
+/// Waits for flow-control capacity, then sends one DATA frame.
 async fn send(sink: &mut SendStream<Bytes>, frame: Bytes) {
     sink.reserve_capacity(frame.len());
     while sink.capacity() < frame.len() {
@@ -41,7 +41,7 @@ async fn send(sink: &mut SendStream<Bytes>, frame: Bytes) {
     sink.send_data(frame, false).unwrap();
 }
 
-/// The next message, and the room for it given back.
+/// Receives the next message, and releases its flow-control capacity.
 async fn receive(body: &mut RecvStream, messages: &mut Messages) -> Envelope {
     loop {
         if let Some(message) = messages.next_message().unwrap() {
@@ -53,7 +53,8 @@ async fn receive(body: &mut RecvStream, messages: &mut Messages) -> Envelope {
     }
 }
 
-/// G1 and G2, at the server: all that the peer sends while a handler keeps the turn is handled, in order.
+/// G1 and G2 at the server: everything that the peer sends while a handler holds the turn is handled, in
+/// order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_peer_that_sends_small_frames_at_a_busy_handler_keeps_its_connection() {
@@ -73,10 +74,12 @@ async fn a_peer_that_sends_small_frames_at_a_busy_handler_keeps_its_connection()
         .body(())
         .unwrap();
     let (response, mut sink) = client.ready().await.unwrap().send_request(request, false).unwrap();
+
     let start = Instant::now();
     let hold = Item { what: BUSY, ..item(1, busy.as_millis() as u64) };
     send(&mut sink, framed(1, CALL.name(), &hold)).await;
-    // As much as there is room for, and some more when the handler has returned.
+
+    // Send as much as flow control allows, and some more after the handler has returned.
     let (mut number, mut before) = (0, 0);
     while start.elapsed() < busy + SECOND / 2 {
         number += 1;
@@ -85,6 +88,7 @@ async fn a_peer_that_sends_small_frames_at_a_busy_handler_keeps_its_connection()
             before = number;
         }
     }
+
     let last = number + 2;
     send(&mut sink, framed(last, CALL.name(), &item(3, 1))).await;
     let mut body = within("headers", response).await.unwrap().into_body();
@@ -96,19 +100,21 @@ async fn a_peer_that_sends_small_frames_at_a_busy_handler_keeps_its_connection()
         assert_eq!(handled.count, number + 2, "lost");
         assert_eq!(handled.disorder, [], "sender, number, number before");
     }
+
     report(
         "small frames at a busy handler",
         &format!("{before} frames while it was busy for {busy:?}, {} after", number - before),
     );
     assert!(before > 50_000, "only {before} frames were sent while the handler was busy");
+
     drop((sink, body));
     connection.abort();
     handle.shutdown().await;
     serving.await.unwrap().unwrap();
 }
 
-/// A server on a thread of its own: sends replies to the one call on its one stream, each as a frame of its own, and
-/// goes on answering others.
+/// Starts a server on its own thread. It answers the first call with a burst of replies, each in its own
+/// frame, and then answers one more call.
 fn start_server() -> SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
@@ -118,21 +124,25 @@ fn start_server() -> SocketAddr {
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
             let (io, _) = listener.accept().await.unwrap();
-            // With the settings of a Go node, so that the first message is the request, and never a probe.
+            // Use a Go node's settings, so that the first message is the request and never a probe.
             let mut connection =
                 h2::server::Builder::new().max_frame_size(16_384).handshake(io).await.unwrap();
             let (request, mut respond) = connection.accept().await.unwrap().unwrap();
-            // Drives the connection until the client closes it.
+
+            // Drive the connection until the client closes it.
             let driving = tokio::spawn(async move { while let Some(Ok(_)) = connection.accept().await {} });
+
             let (mut body, mut messages) = (request.into_body(), Messages::new(1 << 20));
             let mut response = http::Response::new(());
             response.headers_mut().insert("content-type", "application/grpc".parse().unwrap());
             let call = receive(&mut body, &mut messages).await;
             assert_eq!(call.method, WATCH.name());
+
             let mut sink = respond.send_response(response, false).unwrap();
             for number in 1..=REPLIES {
                 send(&mut sink, framed(call.message_seq_no, WATCH.name(), &item(1, number))).await;
             }
+
             let call = receive(&mut body, &mut messages).await;
             send(&mut sink, framed(call.message_seq_no, CALL.name(), &item(1, REPLIES + 1))).await;
             driving.await.unwrap();
@@ -141,7 +151,7 @@ fn start_server() -> SocketAddr {
     address
 }
 
-/// The same at the client, whose only thread is busy with something else.
+/// G1 and G2 at the client: every reply arrives in order, even though the client's only thread is busy.
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_server_that_sends_small_frames_at_a_busy_client_keeps_its_connection() {
@@ -152,6 +162,7 @@ async fn a_server_that_sends_small_frames_at_a_busy_client_keeps_its_connection(
         .timeout(60 * SECOND)
         .connect_lazy()
         .unwrap();
+
     let watch = configuration.streaming_call(&WATCH, item(1, 1));
     let mut replies = watch.mailbox(2 * REPLIES as usize, MailboxOverflow::Fail).send();
     let mut number = 0;
@@ -160,17 +171,19 @@ async fn a_server_that_sends_small_frames_at_a_busy_client_keeps_its_connection(
         number += 1;
         assert_eq!(reply.result.unwrap().number, number, "out of order");
         if number == 1 {
-            // The one thread of this runtime does something else, and so its task cannot read.
+            // Block the runtime's only thread, so that the connection task cannot read.
             std::thread::sleep(busy);
         }
     }
     drop(replies);
+
     let node = &configuration.nodes()[0];
     assert_eq!(within("reply", node.rpc(&CALL, item(1, 2))).await.unwrap().number, REPLIES + 1);
     report(
         "small frames at a busy client",
         &format!("{REPLIES} frames, of which most while it was busy for {busy:?}"),
     );
+
     assert_eq!(node.stats().connections, 1);
     assert_eq!(configuration.pending(), 0);
     within("close", configuration.close()).await;

@@ -1,4 +1,4 @@
-//! Ordinary load on healthy nodes, with default options: nothing fails, and no node misses anything.
+//! Under ordinary load and with default options, no call fails and no healthy node misses a request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -29,17 +29,17 @@ pub(crate) const WRITE_SLOWLY: Method<Value, ()> =
 const FORWARD: Method<Value, ()> = Method::prost("load.Store.Forward", CallType::QuorumCall);
 const TELL: Method<Value, ()> = Method::prost("load.Store.Tell", CallType::Multicast);
 
-/// Counts what it is asked to write.
+/// A service that counts its writes.
 #[derive(Clone, Default)]
 pub(crate) struct Store {
     pub(crate) written: Arc<AtomicU64>,
     members: Option<Configuration>,
-    /// How long it takes for each request.
+    /// How long each write takes.
     pause: Option<Duration>,
 }
 
 impl Store {
-    /// A store that takes so long for each request.
+    /// Creates a store that takes `pause` for each write.
     pub(crate) fn slow(pause: Duration) -> Self {
         Self { pause: Some(pause), ..Self::default() }
     }
@@ -51,7 +51,7 @@ impl Service for Store {
     fn register(self, methods: &mut Methods) {
         let store = Arc::new(self);
         let write = |store: Arc<Self>, ctx: ServerContext, _: Value| async move {
-            // Keeps the turn.
+            // Keep the context alive, so that the handler holds its turn.
             let _ctx = ctx;
             if let Some(pause) = store.pause {
                 sleep(pause).await;
@@ -60,25 +60,28 @@ impl Service for Store {
             Ok(())
         };
         methods.two_way(&WRITE, &store, write);
+
         methods.two_way(&WRITE_SLOWLY, &store, |store, ctx, _| async move {
             ctx.release();
             sleep(MS).await;
             store.written.fetch_add(1, Relaxed);
             Ok(())
         });
+
         methods.one_way(&TELL, &store, |store, _, _| async move {
             store.written.fetch_add(1, Relaxed);
         });
+
         methods.two_way(&FORWARD, &store, |store, ctx, value| async move {
             ctx.release();
             let members = store.members.as_ref().unwrap();
-            // The time of the outer call, which a build without optimization raises.
+            // Inherit the outer call's timeout, which is longer in unoptimized builds.
             Ok(members.quorum_call(&WRITE, value).timeout(ctx.remaining().unwrap()).all().await?)
         });
     }
 }
 
-/// Three servers over TCP with default options, and a configuration of them.
+/// Three TCP servers with default options, and a configuration that contains them.
 pub(crate) struct Stores {
     pub(crate) nodes: Vec<Store>,
     pub(crate) configuration: Configuration,
@@ -95,11 +98,12 @@ impl Stores {
             servers.push(server);
             addresses.push(address);
         }
+
         let configuration = Configuration::builder().nodes(addresses).connect().await.unwrap();
         Self { nodes, configuration, servers }
     }
 
-    /// Every node has handled so many requests, or will soon.
+    /// Waits for every node to handle `count` requests, and asserts that none was missed.
     async fn all_have(&self, what: &str, count: u64) {
         for (index, node) in self.nodes.iter().enumerate() {
             let missing = || count - node.written.load(Relaxed).min(count);
@@ -107,6 +111,7 @@ impl Stores {
             while missing() > 0 && start.elapsed() < 10 * SECOND {
                 sleep(5 * MS).await;
             }
+
             let stats = self.configuration.nodes()[index].stats();
             assert_eq!(node.written.load(Relaxed), count, "{what}: node {} of {stats:?}", index + 1);
             assert_eq!(stats.missed, 0, "{what}: {stats:?}");
@@ -123,7 +128,8 @@ pub(crate) fn value(len: usize) -> Value {
     Value { bytes: vec![7; len].into() }
 }
 
-/// Callers that each wait for a call before they make the next. Gives how many succeeded; none may fail.
+/// Runs `count` callers that each wait for one call before making the next. Returns the number of successful
+/// calls, and panics if any call fails.
 pub(crate) async fn callers<F: Future<Output = Result<(), String>> + Send>(
     what: &str,
     count: usize,
@@ -141,16 +147,17 @@ pub(crate) async fn callers<F: Future<Output = Result<(), String>> + Send>(
             Ok::<u64, String>(succeeded)
         })
     };
+
     let succeeded = join_all((0..count).map(|_| caller())).await.into_iter().map(|result| result.unwrap());
     succeeded.map(|result| result.unwrap_or_else(|error| panic!("{what}: {error}"))).sum()
 }
 
-/// Each was refused or lost requests once.
+/// Each of these loads once caused rejected calls or lost requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
     let _alone = alone().await;
-    // Earlier tests leave memory with the allocator.
+    // The allocator may still hold memory from earlier tests.
     let before = resident_bytes().unwrap_or(0) >> 20;
     for (method, len, count) in [
         (&WRITE, 100, 16),
@@ -171,21 +178,25 @@ async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
             let call = configuration.quorum_call(method, request.clone()).majority();
             async { call.await.map_err(|error| error.to_string()) }
         };
+
         take_peak_mib();
         let start = Instant::now();
         let succeeded = callers(&what, count, call).await;
         let rate = succeeded as f64 / start.elapsed().as_secs_f64();
         stores.all_have(&what, succeeded).await;
+
         let grown = take_peak_mib().map(|peak| peak.saturating_sub(before));
         report(&what, &format!("{succeeded} succeeded, {rate:.0}/s, memory grown by at most {grown:?} MiB"));
-        // The guide allows 27 MiB for each of the three nodes, beside what callers hold. The nodes are in this process, too.
+        // The guide allows 27 MiB for each of the three nodes, in addition to what the callers hold. The
+        // nodes also run in this process.
         let allowed = 3 * 27 + ((count * len) >> 20) as u64;
         assert!(!is_soak() || grown.is_none_or(|grown| grown <= allowed), "{what}: {grown:?} MiB");
+
         stores.stop().await;
     }
 }
 
-/// Callers far beyond the number that is of use do not slow the others down.
+/// Adding far more callers than are needed to saturate the nodes does not reduce throughput.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn throughput_does_not_collapse_under_many_callers() {
@@ -200,9 +211,11 @@ async fn throughput_does_not_collapse_under_many_callers() {
         let start = Instant::now();
         callers("many callers", count, call).await as f64 / start.elapsed().as_secs_f64()
     };
+
     let (mut ratios, mut before) = ([Vec::new(), Vec::new()], rate_of(256).await);
     for _ in 0..length(3, 45) {
-        // The speed of a machine changes from one second to the next, so the control runs just before and after each load.
+        // A machine's speed varies from second to second, so measure the baseline just before and after each
+        // load.
         for (ratios, count) in ratios.iter_mut().zip([1_000, 5_000]) {
             let (rate, after) = (rate_of(count).await, rate_of(256).await);
             report(
@@ -213,6 +226,7 @@ async fn throughput_does_not_collapse_under_many_callers() {
             before = after;
         }
     }
+
     let ratios = ratios.map(|mut ratios| median(&mut ratios));
     report("of the speed with 256 callers, in the median", &format!("{ratios:.2?}"));
     let least = length(0.4, 0.9);
@@ -230,13 +244,14 @@ async fn awaited_multicasts_reach_every_node() {
         let call = configuration.multicast(&TELL, request.clone());
         async { call.all().await.map_err(|error| error.to_string()) }
     };
+
     let succeeded = callers("multicasts", 16, call).await;
     stores.all_have("multicasts", succeeded).await;
     report("multicasts of 100 KiB, 16 callers", &format!("{succeeded} succeeded"));
     stores.stop().await;
 }
 
-/// A client with one caller gets its part of a server that another one keeps busy.
+/// A client with a single caller gets its share of a server that another client keeps busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn clients_share_a_server_fairly() {
@@ -244,6 +259,7 @@ async fn clients_share_a_server_fairly() {
     let stores = Stores::start().await;
     let addresses = stores.configuration.iter().map(gorums_core::Node::address);
     let light = Configuration::builder().nodes(addresses).connect().await.unwrap();
+
     let call = |configuration: &Configuration| {
         let configuration = configuration.clone();
         move || {
@@ -251,35 +267,40 @@ async fn clients_share_a_server_fairly() {
             async { call.await.map_err(|error| error.to_string()) }
         }
     };
+
     let (heavy, light) =
         tokio::join!(callers("heavy", 1_000, call(&stores.configuration)), callers("light", 1, call(&light)));
+
     report("one caller beside 1,000 of another client", &format!("{light} and {heavy} calls"));
     // At least half of what each caller of the other client gets.
     assert!(light > heavy / 2_000 && light > 5, "{light} and {heavy}");
     stores.stop().await;
 }
 
-/// There is room for what a caller holds.
+/// The queue limit does not apply to requests whose caller still holds the call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn calls_that_are_sent_ahead_succeed() {
     let _alone = alone().await;
     let stores = Stores::start().await;
+
     let sent: Vec<_> =
         (0..10_000).map(|_| stores.configuration.quorum_call(&WRITE, value(100)).send()).collect();
     for replies in sent {
         replies.majority().await.unwrap();
     }
+
     stores.all_have("sent ahead", 10_000).await;
     stores.stop().await;
 }
 
-/// Members that call one another, and whose handlers call all members: nobody waits in a circle.
+/// Members call one another, and their handlers in turn call all members, without deadlocking.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn members_call_one_another() {
     let _alone = alone().await;
-    // With more callers than handlers may run, they would wait for one another for ever if handlers that wait counted.
+    // There are more callers than handler slots, so the members would deadlock if waiting handlers counted
+    // towards the limit.
     for (method, count) in [(&WRITE, 64), (&FORWARD, length(1_200, 2_000))] {
         let what = format!("{} by {count} callers at each member", method.name());
         let stores: [Store; 3] = Default::default();
@@ -290,17 +311,19 @@ async fn members_call_one_another() {
                 bound.add_service(Store { members, ..store.clone() }).serve()
             })
             .collect();
+
         let calls = systems.iter().map(|system| {
             let configuration = system.configuration().clone();
             let call = move || {
                 let call = configuration.quorum_call(method, value(16));
-                // A build without optimization is too slow for the default.
+                // An unoptimized build is too slow for the default timeout.
                 let call = if is_soak() { call } else { call.timeout(30 * SECOND) }.majority();
                 async { call.await.map_err(|error| error.to_string()) }
             };
             callers(&what, count, call)
         });
         let succeeded: u64 = join_all(calls).await.into_iter().sum();
+
         let expected = if method.name() == FORWARD.name() { 9 * succeeded } else { 3 * succeeded };
         let written = || stores.iter().map(|store| store.written.load(Relaxed)).sum::<u64>();
         eventually(&what, || written() >= expected).await;
@@ -312,6 +335,7 @@ async fn members_call_one_another() {
                 .all(|node| node.stats().missed == 0),
             "{what}"
         );
+
         report(&what, &format!("{succeeded} succeeded"));
         for system in systems {
             system.stop().await.unwrap();

@@ -1,4 +1,5 @@
-//! A node that does not keep up is left behind: it sets nobody's pace, and what it misses is known.
+//! A node that cannot keep up is left behind. It does not slow the callers down, and every call that it
+//! misses is accounted for.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -17,16 +18,14 @@ use crate::common::{OnConfiguration, soon, spawn_tcp, within};
 use crate::healthy::{Store, WRITE, value};
 
 const CALLERS: usize = 64;
-/// A block with the slow node is this many times as long as one without it.
+/// A measurement block with the slow node lasts this many times as long as one without it.
 const LONGER: u32 = 3;
 
-/// Serves `store` on a free port, and gives the address.
+/// Serves `store` on a free port, and returns the address.
 async fn serve(store: Store) -> String {
     spawn_tcp(Server::builder().add_service(store)).await.0.to_string()
 }
 
-/// Callers that write for a while, each one value after the other, to so many nodes of a configuration. Gives how many were
-/// written, and the longest time that one took.
 async fn write(configuration: &Configuration, needed: usize, len: usize, time: Duration) -> (u64, Duration) {
     let end = Instant::now() + time;
     let caller = || {
@@ -41,12 +40,14 @@ async fn write(configuration: &Configuration, needed: usize, len: usize, time: D
             (written, longest)
         })
     };
+
     let callers = join_all((0..CALLERS).map(|_| caller())).await.into_iter().map(Result::unwrap);
     callers.fold((0, Duration::ZERO), |all, one| (all.0 + one.0, all.1.max(one.1)))
 }
 
-/// G2: one of three nodes needs 5 ms for each request. Calls are as fast as without it; it is shown as lagging, and each
-/// call was handled by it or is counted as missed; when it has caught up, it is a node like the others.
+/// G2: one of three nodes takes 5 ms per request. Calls are as fast as they are without it. The node is
+/// reported as lagging, and each call is either handled by it or counted as missed. Once it catches up, it is
+/// treated like the other nodes again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
@@ -56,7 +57,8 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
     let addresses = join_all(stores.iter().map(|store| serve(store.clone()))).await;
     let all = Configuration::builder().nodes(addresses).connect().await.unwrap();
     let (others, slow) = (all.only([1, 2]), all.node(3).unwrap().clone());
-    // The short form fills the queue with larger requests.
+
+    // The short version uses larger requests, to fill the queue sooner.
     let (len, runs, blocks) = length((64 << 10, 3, 3), (100, 5, 60));
     let block = 100 * MS;
     let (mut succeeded, mut ratios, mut rates) = (0, Vec::new(), Vec::new());
@@ -66,10 +68,12 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
         }
     })
     .await;
+
     for _ in 0..runs {
-        // Short blocks in turns, because the speed of a machine changes within a second. Sums, so that each pause counts.
-        // The slow node is tried again whenever its requests have expired. All of those trials fall into the blocks with it. These
-        // get most of the time, so that a trial weighs only a little more here than under a steady load.
+        // Alternate short blocks, because a machine's speed varies within a second, and sum them so that
+        // every pause counts. The slow node is probed again whenever its requests expire, and all of those
+        // probes fall in the blocks that include it. These blocks get most of the time, so that a probe
+        // weighs only slightly more here than under a steady load.
         let (mut with_slow, mut without) = (0, 0);
         for _ in 0..blocks {
             with_slow += write(&all, 2, len, LONGER * block).await.0;
@@ -79,12 +83,14 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
         rates.push(with_slow);
         ratios.push(with_slow as f64 / f64::from(LONGER) / without as f64);
     }
+
     report("of the calls without the slow node", &format!("{ratios:.3?}"));
     let known = || stores[2].written.load(Relaxed) + slow.stats().missed;
     soon("all is accounted for", 20 * SECOND, || known() >= succeeded).await;
     let caught_up = Instant::now();
     soon("an ordinary node again", SECOND, || slow.state() == NodeState::Connected).await;
     let (stats, ratio) = (slow.stats(), median(&mut ratios));
+
     report(
         "one of three nodes takes 5 ms for each request",
         &format!(
@@ -98,16 +104,17 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
             take_peak_mib(),
         ),
     );
+
     assert_eq!(known(), succeeded, "{stats:?}");
     assert!(stats.missed > 0, "{stats:?}");
     assert!(ratio >= length(0.5, 0.95), "{ratio}");
     all.abort().await;
 }
 
-/// Set for the process that is a node and gets frozen.
+/// The environment variable that is set in the child process, which runs the node to be frozen.
 const NODE: &str = "GORUMS_FROZEN_NODE";
 
-/// No test: the other process of the next one.
+/// Not a real test. This is the entry point of the child process that `node_process` starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_node_in_a_process_of_its_own() {
@@ -117,7 +124,7 @@ async fn a_node_in_a_process_of_its_own() {
     }
 }
 
-/// Starts a node in a process of its own, and gives its address.
+/// Starts a node in a child process, and returns the process and the node's address.
 async fn node_process() -> (Child, String) {
     let test = "lagging::a_node_in_a_process_of_its_own";
     let mut process = Command::new(std::env::current_exe().unwrap())
@@ -127,6 +134,7 @@ async fn node_process() -> (Child, String) {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
+
     let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
     while let Some(line) = lines.next_line().await.unwrap() {
         if let Some(address) = line.strip_prefix("listens on ") {
@@ -143,7 +151,8 @@ async fn signal(process: &Child, signal: &str) {
     assert!(Command::new("kill").args([signal, &id]).status().await.unwrap().success());
 }
 
-/// G2: a process that stops for two seconds and goes on costs one short pause, and each call that it has missed is named.
+/// G2: a process that freezes for two seconds causes one short pause, and every call that it misses is
+/// reported.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_frozen_process_costs_one_short_pause() {
@@ -155,6 +164,7 @@ async fn a_frozen_process_costs_one_short_pause() {
     let node = configuration.node(3).unwrap().clone();
     let len = length(8 << 10, 1 << 10);
     let without = write(&configuration, 2, len, 2 * SECOND).await;
+
     let freezing = async {
         sleep(500 * MS).await;
         signal(&process, "-STOP").await;
@@ -163,6 +173,7 @@ async fn a_frozen_process_costs_one_short_pause() {
     };
     let (with, ()) = tokio::join!(write(&configuration, 2, len, 4 * SECOND), freezing);
     soon("an ordinary node again", 10 * SECOND, || node.state() == NodeState::Connected).await;
+
     let missed = node.stats().missed;
     report(
         "one of three nodes is frozen for 2 s",
@@ -174,10 +185,11 @@ async fn a_frozen_process_costs_one_short_pause() {
             take_peak_mib()
         ),
     );
+
     assert!(missed > 0);
     assert!(with.1 < length(500 * MS, 150 * MS) + without.1, "{:?}", with.1);
 
-    // Now with somebody who wants to know what it misses.
+    // Freeze the node again, this time reading the stragglers to see which calls it misses.
     let before = node.stats().missed;
     let named = Arc::new(AtomicU64::new(0));
     signal(&process, "-STOP").await;
@@ -199,6 +211,7 @@ async fn a_frozen_process_costs_one_short_pause() {
             });
         }
     }
+
     signal(&process, "-CONT").await;
     within("the stragglers", stragglers.join_all()).await;
     let missed = node.stats().missed - before;

@@ -1,6 +1,6 @@
-//! Faults that last: each guarantee under the fault that hurts it most, for as long as it takes to believe it.
+//! Soak tests, which check each guarantee under a sustained instance of the fault that threatens it most.
 //!
-//! Each test has a short form, and a long one, which prints what it measured:
+//! Each test has a short and a long version. To run the long versions and print their measurements:
 //!
 //! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test soak -- --ignored --test-threads=1 --nocapture`
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::cast_precision_loss)]

@@ -1,6 +1,6 @@
-//! Many clients that offer services, on one server: what is left of them when they go, in whatever way.
+//! Many clients serve callbacks for one server, which must release all their resources however they leave.
 //!
-//! The long forms, over TCP and with figures:
+//! To run the long versions over TCP and print their measurements:
 //!
 //! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test soak many_clients -- --ignored --test-threads=1 --nocapture`
 
@@ -17,12 +17,12 @@ use test_support::{MS, SECOND};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Pings every 10 s, and 3 s for the answer: the defaults.
+/// The default time to detect a dead peer: a ping every 10 s, plus 3 s to answer it.
 const KEEPALIVE: Duration = Duration::from_secs(13);
-/// For the timers of Tokio, which count in milliseconds, and for the tasks that then end.
+/// Allows for the millisecond granularity of Tokio's timers, and for tasks to finish.
 const MARGIN: Duration = Duration::from_millis(100);
 
-/// What a client offers: it counts notes, and never answers a call.
+/// Returns the service that each client runs. It counts notes, and never answers a call.
 fn callee(notes: Arc<AtomicU64>) -> impl Service {
     service_fn(move |methods| {
         methods.one_way(&NOTE, &notes, |notes, _, _| async move {
@@ -36,7 +36,7 @@ fn callee(notes: Arc<AtomicU64>) -> impl Service {
     })
 }
 
-/// A server that is reached over two links: those who come over the second one can be made to vanish.
+/// A server that is reachable over two links. The test can make the clients on the second link vanish.
 struct World {
     server: ServerHandle,
     serving: JoinHandle<()>,
@@ -70,7 +70,7 @@ impl World {
         Self { server: handle, serving, links, notes: Arc::default() }
     }
 
-    /// The faults of the second link.
+    /// Returns the fault controls for the second link.
     fn faults(&self) -> &Faults {
         match &self.links {
             Links::Memory { faults, .. } => faults,
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    /// A client with callbacks, over one of the links.
+    /// Creates a client that serves callbacks and connects over the given link.
     fn client(&self, link: usize) -> Configuration {
         let builder =
             Configuration::builder().serve_callbacks(callee(self.notes.clone())).drain_timeout(10 * MS);
@@ -91,7 +91,7 @@ impl World {
         .unwrap()
     }
 
-    /// Connects this many clients, half of them over each link.
+    /// Connects `count` clients, half of them over each link.
     async fn clients(&self, count: usize) -> Vec<Configuration> {
         let clients: Vec<_> = (0..count).map(|client| self.client(client * 2 / count)).collect();
         for client in &clients {
@@ -108,33 +108,38 @@ impl World {
     }
 }
 
-/// What a server with so many clients has open.
+/// Returns the stats expected of a server with the given numbers of clients and calls in flight.
 fn with_clients(clients: usize, calls: usize) -> ServerStats {
     let mut stats = ServerStats::default();
     (stats.connections, stats.streams, stats.named_clients, stats.calls) = (clients, clients, clients, calls);
     stats
 }
 
-/// Every client gets one multicast; half of them vanish without closing, with a call to each in flight; what the
-/// server has of them is gone within the keepalive time, and what it has of the others is not touched.
+/// Sends a multicast to every client, then makes half of them vanish without closing, each with a call in
+/// flight. Asserts that the server releases their resources within the keepalive time, and leaves the other
+/// clients untouched.
 async fn half_vanish(world: World, count: usize) -> Duration {
     let _alone = alone().await;
     let mut clients = world.clients(count).await;
     let server = world.server.clone();
     let everybody = server.clients();
     assert_eq!(server.stats(), with_clients(count, 0));
+
     everybody.multicast(&NOTE, text("to all")).all().await.unwrap();
     let notes = world.notes.clone();
     crate::common::soon("the multicast", 10 * SECOND, || notes.load(Relaxed) == count as u64).await;
-    // One call to all, and one to each: none is answered.
+
+    // Start one quorum call to all clients and one call to each. None of them is answered.
     let replies = everybody.quorum_call(&crate::common::ECHO, text("hang")).timeout(1_000 * SECOND).send();
     let calls: Vec<_> = everybody.iter().map(call).collect();
     assert_eq!((server.stats().calls, everybody.pending()), (1 + count, 1 + count));
+
     world.faults().set_both(Traffic::Drop);
     let start = Instant::now();
-    // The clients are gone, as if their machines had lost power: nothing of their ends gets through.
+    // The clients vanish as if their machines had lost power: the server never sees them close.
     let vanished = clients.drain(count / 2..).map(|client| async move { client.abort().await });
     futures_util::future::join_all(vanished).await;
+
     let left = with_clients(count - count / 2, 1 + count - count / 2);
     let gone = || server.stats() == left && server.clients().len() == clients.len();
     while !gone() {
@@ -144,12 +149,14 @@ async fn half_vanish(world: World, count: usize) -> Duration {
     let took = start.elapsed();
     assert!(took > 3 * SECOND, "vanished ends were told apart after {took:?}, before any ping was due");
     ends_lost(replies, count / 2).await;
+
     for call in calls.into_iter().skip(count / 2) {
         let error = within("a call to a client that has vanished", call).await.unwrap().unwrap_err();
         assert!(matches!(error, NodeErrorKind::ConnectionLost), "{error:?}");
     }
     assert_eq!(server.stats().calls, count - count / 2, "the calls to the others go on");
-    // The others have noticed nothing.
+
+    // The remaining clients are unaffected.
     let rest = server.clients();
     assert!(rest.node_ids().eq(everybody.node_ids().take(count - count / 2)), "others than the first half");
     rest.multicast(&NOTE, text("to the rest")).all().await.unwrap();
@@ -158,6 +165,7 @@ async fn half_vanish(world: World, count: usize) -> Duration {
     for client in &clients {
         assert_eq!(client.nodes()[0].stats().connections, 1, "connected again");
     }
+
     for client in clients {
         client.abort().await;
     }
@@ -170,13 +178,13 @@ async fn half_vanish(world: World, count: usize) -> Duration {
 
 type Call = JoinHandle<Result<(), NodeErrorKind>>;
 
-/// A call that is not answered. The clients have been numbered in the order in which they have connected.
+/// Starts a call that is never answered. Clients are numbered in the order in which they connected.
 fn call(client: &gorums_core::Node) -> Call {
     let call = client.rpc(&crate::common::ECHO, text("hang")).timeout(1_000 * SECOND).send();
     tokio::spawn(async { call.await.map(|_| ()).map_err(|error| error.kind().clone()) })
 }
 
-/// A quorum call has heard of the loss of so many, and of no others.
+/// Asserts that the quorum call reports exactly `lost` lost connections.
 async fn ends_lost(mut replies: Replies<crate::common::Text>, lost: usize) {
     for _ in 0..lost {
         let reply = within("a reply", replies.next()).await.unwrap();
@@ -192,7 +200,7 @@ async fn half_of_a_thousand_clients_vanish_in_memory() {
     half_vanish(World::in_memory(), 1_000).await;
 }
 
-/// The clock is the real one, and so this takes as long as it does.
+/// Uses the real clock, so it has to wait out the keepalive time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn half_of_a_thousand_clients_vanish_over_tcp() {
@@ -200,7 +208,7 @@ async fn half_of_a_thousand_clients_vanish_over_tcp() {
     report("1,000 clients over TCP, of which 500 vanish", &format!("gone from all tables after {took:.1?}"));
 }
 
-/// How a client goes.
+/// How a client disconnects.
 #[derive(Clone, Copy, Debug)]
 enum Leave {
     Close,
@@ -209,7 +217,8 @@ enum Leave {
     Reset,
 }
 
-/// Clients come, are called, and go, again and again: nothing of them is left.
+/// Clients repeatedly connect, receive calls and disconnect. Asserts that the server retains nothing for
+/// them.
 async fn come_and_go(world: World, rounds: usize, at_once: usize) {
     let _alone = alone().await;
     let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
@@ -222,9 +231,11 @@ async fn come_and_go(world: World, rounds: usize, at_once: usize) {
             let node = &client.nodes()[0];
             within("a call", node.rpc(&SAFE, text("x"))).await.unwrap_or_else(|e| panic!("{leave:?}: {e}"));
         }
+
         let known = within("known", server.wait_for_clients(|known| known.len() == at_once)).await.unwrap();
         known.multicast(&NOTE, text("x")).all().await.unwrap();
         let unanswered = known.quorum_call(&crate::common::ECHO, text("hang")).send();
+
         if matches!(leave, Leave::Reset) {
             world.faults().reset();
         }
@@ -236,6 +247,7 @@ async fn come_and_go(world: World, rounds: usize, at_once: usize) {
             }
         }
         drop((known, unanswered));
+
         let what = format!("after {leave:?} in round {round}");
         crate::common::soon(&what, 10 * SECOND, || server.stats() == ServerStats::default()).await;
         assert!(server.clients().is_empty(), "{what}");
@@ -243,6 +255,7 @@ async fn come_and_go(world: World, rounds: usize, at_once: usize) {
             resident.extend(resident_bytes());
         }
     }
+
     let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     crate::common::soon("tasks", 10 * SECOND, || alive() <= tasks).await;
     if let [half, full] = resident[..] {
@@ -250,7 +263,7 @@ async fn come_and_go(world: World, rounds: usize, at_once: usize) {
         let figures =
             format!("{} clients: grown by {} KiB in the second half", rounds * at_once, grown >> 10);
         report("clients that come and go", &figures);
-        // 1 KiB kept of each of 5,000 clients would be 5 MiB.
+        // Leaking 1 KiB for each of 5,000 clients would add up to 5 MiB.
         assert!(grown < 4 << 20, "{figures}");
     }
     world.end().await;

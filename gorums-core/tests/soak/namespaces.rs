@@ -1,7 +1,7 @@
-//! Servers in a network namespace of their own, where packets can be made to vanish.
+//! Runs servers in a separate network namespace, where the test can drop their packets.
 //!
-//! A test runs itself again, once in a namespace for its clients and from there once more in one for its servers.
-//! Neither namespace has a name, so that nothing is left of them when the processes are gone, however they go.
+//! A test re-executes itself in a namespace for its clients, and from there again in a namespace for its
+//! servers. Both namespaces are anonymous, so they disappear with their processes, however those exit.
 
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
@@ -10,13 +10,13 @@ use std::process::{Child, Command, Stdio};
 const ROLE: &str = "GORUMS_NAMESPACE";
 const CLIENT_ADDRESS: &str = "10.77.0.1/24";
 const SERVER_ADDRESS: &str = "10.77.0.2/24";
-/// Where the servers listen.
+/// The address that the servers listen on.
 pub(crate) const SERVERS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 
-/// Which of the processes of a test this is.
+/// The role of the current process in a test.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The one that was started first, outside of any namespace.
+    /// The original process, which runs outside any namespace.
     Outside,
     Client,
     Server,
@@ -30,7 +30,7 @@ pub(crate) fn role() -> Role {
     }
 }
 
-/// This test again, in a new namespace.
+/// Returns a command that runs `test` again in a new namespace.
 fn this_test(test: &str, role: &str) -> Command {
     let mut command = Command::new("unshare");
     command.arg("--net").arg(std::env::current_exe().unwrap());
@@ -38,7 +38,7 @@ fn this_test(test: &str, role: &str) -> Command {
     command
 }
 
-/// Runs a command, or says what it complained about.
+/// Runs a command, and returns its error output if it fails.
 fn run(command: &[&str]) -> Result<(), String> {
     let output = Command::new(command[0]).args(&command[1..]).output();
     let output = output.map_err(|error| format!("{}: {error}", command[0]))?;
@@ -48,7 +48,7 @@ fn run(command: &[&str]) -> Result<(), String> {
     Err(format!("{}: {}", command.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// Why there can be no namespaces here, if so: this takes root, and some tools.
+/// Returns the reason why namespaces are unavailable, if they are. They require root and a few tools.
 pub(crate) fn missing() -> Option<String> {
     run(&["nsenter", "--version"]).err().or_else(|| {
         let probe = "ip link add near type veth peer name far && iptables -A INPUT -p tcp -j DROP";
@@ -56,23 +56,25 @@ pub(crate) fn missing() -> Option<String> {
     })
 }
 
-/// Runs the test in a namespace for clients, and fails as it does. Passes on what it says of its figures.
+/// Runs `test` in the clients' namespace, and panics if it fails. Prints the output lines that contain the
+/// `figures` prefix.
 pub(crate) fn run_client(test: &str, figures: &str) {
     let output = this_test(test, "client").stderr(Stdio::inherit()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     // The harness begins the line with the name of the test.
     let figures = said.lines().filter_map(|line| line.find(figures).map(|start| &line[start..]));
     figures.for_each(|line| println!("{line}"));
+
     assert!(output.status.success(), "failed in its namespace:\n{said}");
 }
 
-/// The process with the servers, in a namespace that is linked to the one of this process.
+/// The process that runs the servers, in a namespace that is linked to the current one.
 pub(crate) struct Servers {
     process: Child,
 }
 
 impl Servers {
-    /// Runs the test as the process with the servers. Returns when it says that it is ready.
+    /// Runs `test` as the server process, and returns once that process reports that it is ready.
     pub(crate) fn start(test: &str) -> Self {
         let mut command = this_test(test, "server");
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -80,12 +82,15 @@ impl Servers {
         let servers = Self { process };
         let ready = said.lines().map_while(Result::ok).any(|line| line.ends_with(READY));
         assert!(ready, "the process with the servers has ended");
+
+        // Link the two namespaces with a veth pair.
         let pid = servers.pid();
         run(&["ip", "link", "add", "near", "type", "veth", "peer", "name", "far", "netns", &pid]).unwrap();
         run(&["ip", "addr", "add", CLIENT_ADDRESS, "dev", "near"]).unwrap();
         run(&["ip", "link", "set", "near", "up"]).unwrap();
         servers.inside(&["ip", "addr", "add", SERVER_ADDRESS, "dev", "far"]);
         servers.inside(&["ip", "link", "set", "far", "up"]);
+
         servers
     }
 
@@ -93,13 +98,13 @@ impl Servers {
         self.process.id().to_string()
     }
 
-    /// Runs a command in the namespace of the servers.
+    /// Runs a command in the servers' namespace.
     fn inside(&self, command: &[&str]) {
         let pid = self.pid();
         run(&[&["nsenter", "-t", &pid, "-n"], command].concat()).unwrap();
     }
 
-    /// Drops all packets from and to a port, without a word to anybody, or no longer.
+    /// Starts or stops silently dropping all packets to and from `port`.
     pub(crate) fn drop_packets(&self, port: u16, drop: bool) {
         let (change, port) = (if drop { "-I" } else { "-D" }, port.to_string());
         self.inside(&["iptables", change, "INPUT", "-p", "tcp", "--dport", &port, "-j", "DROP"]);
@@ -109,7 +114,7 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        // It ends when its input does; this is for one that hangs.
+        // The process normally exits when its stdin closes. Kill it in case it hangs.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -117,7 +122,7 @@ impl Drop for Servers {
 
 const READY: &str = "the servers are ready";
 
-/// Says that the servers are ready, and waits until the process that started this one ends or is done.
+/// Reports that the servers are ready, then waits until the parent process exits or closes stdin.
 pub(crate) async fn serve_until_parent_ends() {
     println!("{READY}");
     let wait = || std::io::copy(&mut std::io::stdin(), &mut std::io::sink());

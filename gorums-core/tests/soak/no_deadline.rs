@@ -1,4 +1,4 @@
-//! Calls without a deadline of their own, to nodes that never reply.
+//! Calls without an explicit deadline, to nodes that never reply.
 
 use std::time::Duration;
 
@@ -13,24 +13,24 @@ use crate::common::OnConfiguration;
 use crate::tools::*;
 
 const RATE: u32 = 200;
-/// The default of a configuration.
+/// A configuration's default timeout.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// G3 and G4, with the clock paused: the handlers keep the turn, so that requests pile up behind the first.
+/// G3 and G4, on a paused clock. The handlers hold the turn, so requests pile up behind the first one.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
 async fn calls_without_a_deadline_end_behind_a_handler_that_hangs() {
     never_answered(HANG, cluster_in_memory().await, "the first handler hangs, simulated").await;
 }
 
-/// The same with handlers that pass their turn on: all of them run at once.
+/// Here the handlers release their turn, so all of them hang concurrently.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
 async fn calls_without_a_deadline_end_whose_handlers_hang() {
     never_answered(RELEASE_AND_HANG, cluster_in_memory().await, "all handlers hang, simulated").await;
 }
 
-/// The same over TCP, with the real clock.
+/// Runs both cases over TCP, on the real clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn calls_without_a_deadline_end_over_tcp() {
@@ -46,9 +46,11 @@ async fn cluster_in_memory() -> Cluster {
 async fn never_answered(what: u32, mut cluster: Cluster, how: &str) {
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
+
     let mut tick = interval(SECOND / RATE);
-    // After a delay, what was missed is not made up for: the rate is an upper bound.
+    // Do not catch up on missed ticks, so that the rate is an upper bound.
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let (mut calls, mut most, mut most_of_node) = (JoinSet::new(), 0, 0);
     for number in 1..=u64::from(length(7, 30) * RATE) {
         tick.tick().await;
@@ -57,7 +59,9 @@ async fn never_answered(what: u32, mut cluster: Cluster, how: &str) {
             let start = Instant::now();
             let error = call.majority().await.unwrap_err();
             assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded, "{error}");
-            // A node in whose line a request has waited up to its deadline says so, now and then first.
+
+            // A node also reports a request that expired in its queue, and that report sometimes beats the
+            // caller's timer.
             let is_late = |node: &NodeError| match node.kind() {
                 NodeErrorKind::DeadlineExceeded => true,
                 NodeErrorKind::Status(status) => status.code() == Code::DeadlineExceeded,
@@ -67,9 +71,11 @@ async fn never_answered(what: u32, mut cluster: Cluster, how: &str) {
             assert!(late && error.nodes().len() == 3, "{error}");
             start.elapsed()
         });
+
         most = most.max(configuration.pending());
         most_of_node = most_of_node.max(configuration.iter().map(gorums_core::Node::pending).max().unwrap());
     }
+
     let took: Vec<_> = calls.join_all().await;
     let (shortest, longest) = (took.iter().min().unwrap(), took.iter().max().unwrap());
     report(
@@ -79,6 +85,7 @@ async fn never_answered(what: u32, mut cluster: Cluster, how: &str) {
             took.len()
         ),
     );
+
     assert!(*shortest >= 4_800 * MS && *longest <= 6 * SECOND, "{shortest:?} to {longest:?}");
     let bound = RATE as usize * DEADLINE.as_secs() as usize * 11 / 10;
     assert!((bound / 2..=bound).contains(&most), "{most} calls in flight");
@@ -87,6 +94,7 @@ async fn never_answered(what: u32, mut cluster: Cluster, how: &str) {
     assert!(configuration.iter().all(|node| node.pending() == 0 && node.stats().queue.queued == 0));
     assert_counters_add_up(&configuration);
     assert!(configuration.iter().all(|node| node.stats().connections == 1));
+
     drop(configuration);
     cluster.finish().await;
 }

@@ -1,4 +1,4 @@
-//! A node that is restarted again and again while it is used.
+//! A node is restarted repeatedly while it is in use.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::tools::*;
 
 const RESTARTED: u32 = 3;
 const RESTARTS: u32 = 100;
-/// The senders of the load.
+/// The number of senders that generate load.
 const SENDERS: u32 = 4;
 
-/// The services of each start of a node that is restarted, so that each has its own record.
+/// One service instance per start of the restarted node, so that each incarnation keeps its own record.
 #[derive(Clone, Default)]
 struct Starts(Arc<std::sync::Mutex<Vec<Soak>>>);
 
@@ -47,22 +47,23 @@ async fn a_node_is_restarted_under_load_over_tcp_on_one_thread() {
     storm(Transport::Tcp, SENDERS, length(20, RESTARTS)).await;
 }
 
-/// In simulated time, as often as it is to be.
+/// Runs in virtual time, so it always performs the full number of restarts.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_node_is_restarted_under_load_in_memory() {
     storm(Transport::Memory, SENDERS, RESTARTS).await;
 }
 
-/// Without a load, which would wake up what has slept through the reconnect.
+/// Runs without load, because other traffic would hide a wake-up that was lost during the reconnect.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_node_is_restarted_in_silence() {
     storm(Transport::Memory, 0, RESTARTS).await;
 }
 
-/// G1, G2, G4, G5 and I3: after each restart a call to the node succeeds soon; majority calls never notice; within
-/// one life of the node, which is one connection, messages of each sender are in order; nothing is left.
+/// G1, G2, G4, G5 and I3: after each restart, a call to the node soon succeeds, and majority calls are never
+/// affected. Within one incarnation of the node, which is one connection, each sender's messages arrive in
+/// order. Nothing is left pending at the end.
 async fn storm(transport: Transport, senders: u32, restarts: u32) {
     let starts = Starts::default();
     let (of_restarted, others) = (starts.clone(), Soak::default());
@@ -74,26 +75,32 @@ async fn storm(transport: Transport, senders: u32, restarts: u32) {
         Transport::Memory => Cluster::in_memory(3, server).await,
         Transport::Tcp => Cluster::over_tcp(3, server).await,
     };
-    // Something is always on its way.
+
+    // Delay the link, so that some messages are always in flight.
     cluster.faults(RESTARTED).set_both(Traffic::Delay(2 * MS));
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();
     let node = configuration.node(RESTARTED).unwrap().clone();
+
     let (stop, failed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
     let load: Vec<_> = (1..=senders)
         .map(|sender| tokio::spawn(load(configuration.clone(), sender, stop.clone(), failed.clone())))
         .collect();
+
     let mut slowest = Duration::ZERO;
     for restart in 1..=u64::from(restarts) {
         let pause = 20 * MS.mul_f64(rand::rng().random_range(0.0..1.0));
         sleep(pause).await;
         cluster.restart(RESTARTED).await;
+
         let start = Instant::now();
-        // Not known to be down, known to be down, or already back: wherever the restart has left it.
+        // At this point, the client may not have noticed the restart yet, may consider the node down, or may
+        // have reconnected.
         let call = node.rpc(&SAFE, item(SENDERS + 1, restart)).wait_for_ready(true).timeout(60 * SECOND);
         within("call after a restart", call).await.unwrap();
         slowest = slowest.max(start.elapsed());
     }
+
     stop.store(true, Relaxed);
     let calls: u64 = join_all(load).await.into_iter().map(Result::unwrap).sum();
 
@@ -105,13 +112,15 @@ async fn storm(transport: Transport, senders: u32, restarts: u32) {
              succeeded at most {slowest:?} after each"
         ),
     );
-    // The back-off grows only while dials fail, and the node was not away for long.
+
+    // The backoff grows only while dials fail, and the node was down only briefly.
     assert!(slowest < SECOND, "a call succeeded only {slowest:?} after a restart");
     assert!(
         connections > u64::from(restarts),
         "{connections} connections: the node was not really restarted"
     );
     assert!(failed > 0 || senders == 0, "no call was in flight when the node was restarted");
+
     let starts = starts.0.lock().unwrap().split_off(0);
     assert_eq!(starts.len() as u32, restarts + 1);
     for (start, soak) in starts.iter().enumerate() {
@@ -121,11 +130,12 @@ async fn storm(transport: Transport, senders: u32, restarts: u32) {
     assert_handled_once(&starts);
     assert_counters_add_up(&configuration);
     assert_eq!(configuration.pending(), 0);
+
     drop((configuration, node));
     cluster.finish().await;
 }
 
-/// Calls of all kinds; on the node that is restarted they may fail, on the others not.
+/// Makes calls of every kind until `stop` is set. They may fail on the restarted node, but not on the others.
 async fn load(
     configuration: Configuration,
     sender: u32,
@@ -138,8 +148,9 @@ async fn load(
         number += 1;
         item(sender, number)
     };
+
     while !stop.load(Relaxed) {
-        // One after the other, without waiting, so that each kind of call has others before and behind it.
+        // Send back to back without waiting, so that each kind of call has others ahead of it and behind it.
         let majority = configuration.quorum_call(&CALL, next()).send();
         let send = |item| node.unicast(&NOTE, item).overflow(Overflow::DropNewest).send();
         let again = |item| node.rpc(&SAFE, item).wait_for_ready(true).timeout(60 * SECOND).send();
@@ -148,6 +159,7 @@ async fn load(
         let first = again(next());
         let _ = send(next());
         let second = again(next());
+
         within("majority", majority.majority()).await.unwrap();
         if let Err(error) = within("call", once).await {
             let expected = matches!(error.kind(), NodeErrorKind::ConnectionLost | NodeErrorKind::Unavailable);
@@ -162,8 +174,8 @@ async fn load(
     number
 }
 
-/// G5: what may not be repeated was handled once over all lives of the node. Of six messages of a sender, the fourth
-/// and the sixth may be.
+/// G5: asserts that no non-idempotent request was handled more than once across all incarnations of the node.
+/// In each round of six messages from a sender, only the fourth and sixth are idempotent.
 fn assert_handled_once(starts: &[Soak]) {
     let mut runs: HashMap<(u32, u64), u32> = HashMap::new();
     for soak in starts {
@@ -174,6 +186,7 @@ fn assert_handled_once(starts: &[Soak]) {
             *runs.entry(*run).or_default() += 1;
         }
     }
+
     let repeated: Vec<_> = runs.iter().filter(|(_, count)| **count > 1).collect();
     assert!(repeated.is_empty(), "{repeated:?}");
 }

@@ -1,4 +1,4 @@
-//! A peer whose process has stopped, while many callers push large requests.
+//! A peer stops reading while many callers are sending large requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -17,35 +17,35 @@ use crate::tools::*;
 
 const CALLERS: u32 = 64;
 const LARGEST: usize = 16 << 10;
-/// Senders that are parked, and given up, at once.
+/// The number of senders that block on the full queue and then give up at the same time.
 const PARKED: u64 = 96;
 
-/// What calls may leave to a queue, by default.
+/// The default queue limit, in bytes.
 const LIMIT: u64 = 16 << 20;
-/// What callers hold themselves.
+/// The bytes that the callers themselves hold.
 const HELD: u64 = (CALLERS as u64 + PARKED + 8) * LARGEST as u64;
-/// What may be kept for a node that does not read: its queue, a batch that did not go out, what h2 keeps, and the
-/// idempotent requests that were sent and have not been answered. Of those some that were answered are kept until
-/// the list is pruned, which is when it has doubled and grown by 64.
+/// The most memory that a node that does not read may tie up: its queue, one unsent batch, the `h2` buffers,
+/// and the idempotent requests that were sent but not answered. That last list also retains answered requests
+/// until it is pruned, which happens once it has doubled and grown by 64.
 const PER_NODE: u64 = LIMIT + HELD + (1 << 20) + (1 << 20) + (2 * CALLERS as u64 + 64) * LARGEST as u64;
-/// What the allocator may hold on to beside.
+/// An allowance for memory that the allocator retains.
 const ALLOCATOR: u64 = 32 << 20;
 
-/// G2 and G6. Three nodes of which one does not read are compared with two nodes that both have to answer: in
-/// either case two nodes work, and a call waits for both of them. All that the calls on three nodes do more is to
-/// queue for the one that does not read. (Compared with three nodes that all read, they would win, as a third node
-/// at work takes its part of the processor.)
+/// G2 and G6. Compares three nodes, one of which does not read, with two nodes that must both answer. In both
+/// cases, two nodes do the work and each call waits for both, so the only extra cost is queueing for the
+/// stopped node. (Three healthy nodes would be an unfair baseline, because the third node would use its share
+/// of the CPU.)
 ///
-/// Blocks of the two alternate, and the medians count. While those of the short form say that the throughput fell,
-/// more blocks are measured: other processes may have had their part in it.
+/// The two setups are measured in alternating blocks, and the median ratio counts. If the short version sees
+/// throughput fall, it measures more blocks, because other processes may have been the cause.
 ///
-/// The keepalive of both ends is slow, so that the connection is not given up: the queue is full for the whole time.
+/// Both ends use a very long keepalive, so the connection stays open and the queue stays full throughout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
     let _alone = alone().await;
-    // The short form runs unoptimized, where what a call costs the caller itself weighs more: from machine to machine, its
-    // ratio is between 0.87 and 0.96.
+    // The short version runs unoptimized, where the caller's own cost per call weighs more. Its ratio varies
+    // between 0.87 and 0.96 from machine to machine.
     let (block, blocks, at_most, least) = length((100 * MS, 12, 120, 0.8), (SECOND, 60, 60, 0.9));
     let never = 3_600 * SECOND;
     let (mut cluster, _) = over_tcp_with(5, move || Server::builder().keepalive(never, never)).await;
@@ -57,11 +57,13 @@ async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
 
     cluster.faults(3).set(Direction::ToServer, Traffic::StopReading);
     push(&with_stopped, block).await;
+
     let (mut ratios, mut throughputs, mut lateness, mut queued) = (vec![], vec![], vec![], 0);
     for round in 0..at_most {
         if round >= blocks && median(&mut ratios.clone()) >= least {
             break;
         }
+
         let [stopped, alone] = if round % 2 == 0 {
             [push(&with_stopped, block).await, push(&healthy, block).await]
         } else {
@@ -71,11 +73,13 @@ async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
         ratios.push(f64::from(stopped) / f64::from(alone));
         throughputs.push(stopped);
         queued = queued.max(with_stopped.nodes()[2].stats().queue.queued_bytes);
+
         if round % 4 == 0 {
             let load = push(&with_stopped, 500 * MS);
             lateness.extend(tokio::join!(load, give_up_parked_senders(&with_stopped)).1);
         }
     }
+
     let stats = with_stopped.nodes()[2].stats();
     let (growth, ratio) = (memory.end().await, median(&mut ratios));
     let latest = *lateness.iter().max().unwrap();
@@ -94,6 +98,7 @@ async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
             lateness.len(),
         ),
     );
+
     assert!(ratio >= least, "throughput fell to {ratio:.3}");
     assert!(latest < 100 * MS, "a parked sender ended {latest:?} after it had been given up");
     assert!(queued > 512 << 10, "the queue never filled: {stats:?}");
@@ -102,11 +107,12 @@ async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
     assert_eq!(stats.connections, 1, "the node was given up: {stats:?}");
     assert_counters_add_up(&all);
     assert_eq!(all.pending(), 0);
+
     drop((with_stopped, healthy, all));
     cluster.finish().await;
 }
 
-/// Majority calls of many callers for a while; gives their number.
+/// Runs many callers that make majority calls for the given time, and returns the number of calls.
 async fn push(configuration: &Configuration, time: Duration) -> u32 {
     let until = Instant::now() + time;
     let padding = Bytes::from(vec![b'x'; LARGEST]);
@@ -128,15 +134,16 @@ async fn push(configuration: &Configuration, time: Duration) -> u32 {
     join_all(callers).await.into_iter().map(Result::unwrap).sum()
 }
 
-/// Fills the queue of the third node with senders that wait, gives each up in one of four ways, and tells how much
-/// later each of them ended.
+/// Fills the third node's queue with waiting senders, and makes each give up in one of four ways. Returns how
+/// long each sender took to end after giving up.
 async fn give_up_parked_senders(configuration: &Configuration) -> Vec<Duration> {
     let node = configuration.nodes()[2].clone();
     let padding = Bytes::from(vec![b'x'; LARGEST]);
     let request = |number| Item { padding: padding.clone(), ..item(CALLERS, number) };
     let give_up = Instant::now() + 400 * MS;
+
     let mut senders = Vec::new();
-    // Calls first: there is no room for them behind messages that wait.
+    // Start the calls first, because they could not enter the queue behind waiting messages.
     for number in 0..8 {
         let call = node.rpc(&CALL, request(number)).send();
         senders.push(tokio::spawn(async move {
@@ -144,6 +151,7 @@ async fn give_up_parked_senders(configuration: &Configuration) -> Vec<Duration> 
             give_up.elapsed()
         }));
     }
+
     let mut aborted = Vec::new();
     for number in 0..PARKED {
         let message = node.unicast(&NOTE, request(number)).overflow(Overflow::Wait);
@@ -160,10 +168,13 @@ async fn give_up_parked_senders(configuration: &Configuration) -> Vec<Duration> 
             _ => aborted.push(tokio::spawn(async move { message.await.unwrap() })),
         }
     }
-    // There is room for what they hold, also when there is none for what nobody holds.
+
+    // The queue has room for requests that their senders still hold, even when it rejects fire-and-forget
+    // messages.
     let refused = std::iter::repeat_with(|| node.unicast(&NOTE, request(PARKED)).send().err());
     let refused = refused.flatten().next().unwrap();
     assert!(matches!(refused.kind(), NodeErrorKind::QueueFull), "{refused}");
+
     tokio::time::sleep_until(give_up).await;
     let mut lateness = Vec::new();
     for sender in aborted {
@@ -172,13 +183,14 @@ async fn give_up_parked_senders(configuration: &Configuration) -> Vec<Duration> 
         assert!(sender.await.unwrap_err().is_cancelled());
         lateness.push(start.elapsed());
     }
+
     for sender in senders {
         lateness.push(sender.await.unwrap());
     }
     lateness
 }
 
-/// By how much the memory of this process grows at most.
+/// Tracks the peak growth of this process's resident memory.
 struct Peak {
     before: u64,
     highest: Arc<AtomicU64>,

@@ -1,4 +1,4 @@
-//! The service that the long tests share, which uses little memory.
+//! The service that the soak tests share. It uses little memory, even in long runs.
 #![allow(missing_docs, unreachable_pub)]
 
 use std::collections::HashMap;
@@ -12,27 +12,27 @@ use gorums_core::{
 };
 use test_support::SECOND;
 
-/// 16 bytes without padding.
+/// A test message, which encodes to 16 bytes when it has no padding.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Item {
     #[prost(fixed64, tag = "1")]
     pub number: u64,
     #[prost(fixed32, tag = "2")]
     pub sender: u32,
-    /// What the handler does: one of the constants below.
+    /// What the handler should do, given as one of the constants below.
     #[prost(uint32, tag = "3")]
     pub what: u32,
     #[prost(bytes = "bytes", tag = "4")]
     pub padding: Bytes,
 }
 
-/// Reply at once.
+/// Reply immediately.
 pub const REPLY: u32 = 1;
-/// Keep the turn for [`Item::number`] milliseconds, and reply then.
+/// Hold the turn for [`Item::number`] milliseconds, then reply.
 pub const BUSY: u32 = 2;
-/// Keep the turn until the caller has gone.
+/// Hold the turn until the call is cancelled.
 pub const HANG: u32 = 3;
-/// Pass the turn on, and wait until the caller has gone.
+/// Release the turn, then wait until the call is cancelled.
 pub const RELEASE_AND_HANG: u32 = 4;
 
 pub fn item(sender: u32, number: u64) -> Item {
@@ -43,17 +43,17 @@ pub const CALL: Method<Item, Item> = Method::prost("soak.Soak.Call", CallType::Q
 pub const SAFE: Method<Item, Item> = Method::prost("soak.Soak.Safe", CallType::QuorumCall).idempotent();
 pub const NOTE: Method<Item, ()> = Method::prost("soak.Soak.Note", CallType::Multicast);
 
-/// What a node has handled.
+/// A record of the messages that a node has handled.
 #[derive(Default)]
 pub struct Handled {
-    /// How many messages.
+    /// The total number of messages.
     pub count: u64,
     pub senders: HashMap<u32, OfSender>,
-    /// Messages that came after one of their sender with a higher number, or the same: sender, number, last.
+    /// Messages that arrived out of order or twice, as `(sender, number, previous number)`.
     pub disorder: Vec<(u32, u64, u64)>,
-    /// Messages of others that came after the first one of sender 0.
+    /// The number of messages from other senders that arrived after sender 0's first message.
     pub after_first_call: u64,
-    /// Each message, if they are kept: sender and number.
+    /// The sender and number of every message, if full recording is enabled.
     pub all: Option<Vec<(u32, u64)>>,
 }
 
@@ -61,12 +61,14 @@ impl Handled {
     fn take(&mut self, item: &Item) {
         self.count += 1;
         self.after_first_call += u64::from(item.sender != 0 && self.senders.contains_key(&0));
+
         let sender = self.senders.entry(item.sender).or_default();
         if item.number <= sender.last {
             self.disorder.push((item.sender, item.number, sender.last));
         }
         sender.last = item.number;
         sender.count += 1;
+
         if let Some(all) = &mut self.all {
             all.push((item.sender, item.number));
         }
@@ -79,14 +81,14 @@ pub struct OfSender {
     pub last: u64,
 }
 
-/// A service that keeps what it has handled. Numbers of a sender begin with 1.
+/// A service that records the messages it handles. Each sender must number its messages from 1.
 #[derive(Clone, Default)]
 pub struct Soak {
     pub handled: Arc<Mutex<Handled>>,
 }
 
 impl Soak {
-    /// Keeps every message.
+    /// Creates a service that records every message in [`Handled::all`].
     pub fn keeping() -> Self {
         let handled = Handled { all: Some(Vec::new()), ..Handled::default() };
         Self { handled: Arc::new(Mutex::new(handled)) }
@@ -94,6 +96,7 @@ impl Soak {
 
     async fn handle(&self, ctx: ServerContext, item: Item) -> Result<Item, Status> {
         self.handled.lock().unwrap().take(&item);
+
         match item.what {
             BUSY => tokio::time::sleep(Duration::from_millis(item.number)).await,
             HANG => gone(&ctx).await,
@@ -103,6 +106,7 @@ impl Soak {
             }
             _ => {}
         }
+
         Ok(Item { padding: Bytes::new(), ..item })
     }
 }
@@ -121,18 +125,19 @@ impl Service for Soak {
     }
 }
 
-/// Waits until the caller has certainly gone: at its deadline the handler may hear of that before the caller.
+/// Waits until the caller has definitely given up. The handler may notice the deadline before the caller
+/// does.
 async fn gone(ctx: &ServerContext) {
     ctx.cancelled().await;
     tokio::time::sleep(SECOND).await;
 }
 
-/// Servers behind faulty links over TCP, and their services, which outlive a restart.
+/// Starts servers behind fault-injecting TCP proxies. Also returns their services, which survive restarts.
 pub async fn over_tcp(size: u32) -> (Cluster, Vec<Soak>) {
     over_tcp_with(size, Server::builder).await
 }
 
-/// Nodes with other options.
+/// Like [`over_tcp`], but with custom server options.
 pub async fn over_tcp_with(
     size: u32,
     options: impl Fn() -> ServerBuilder + Send + Sync + 'static,
@@ -141,7 +146,7 @@ pub async fn over_tcp_with(
     (Cluster::over_tcp(size, crate::common::servers(options, &nodes)).await, nodes)
 }
 
-/// G6: what was offered went somewhere, on every node.
+/// G6: asserts that every node's queue counters account for all the messages that were offered to it.
 pub fn assert_counters_add_up(configuration: &Configuration) {
     for node in configuration {
         let counts = node.stats().queue;

@@ -1,4 +1,4 @@
-//! Cancellations, credit, replies and chunks get through, whatever requests wait for their turn.
+//! Cancellations, credit, replies and chunks are never blocked by requests that are waiting for their turn.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -16,23 +16,23 @@ use tokio::time::{sleep, timeout};
 
 use crate::world::{MIB, PING, Part, REMOTE, SECOND, WAYS, Way, World, part, parts};
 
-/// Takes the lock for a moment, in its turn.
+/// Briefly takes the lock while holding its turn.
 static WRITE: Method<Part, ()> = Method::prost("test.Store.Write", CallType::Rpc);
-/// Keeps the turn until it is cancelled.
+/// Holds its turn until it is cancelled.
 static HOLD: Method<(), ()> = Method::prost("test.Store.Hold", CallType::Rpc);
-/// Answers after a tenth of a second, unless it is cancelled.
+/// Replies after 100 ms, unless it is cancelled first.
 static NAP: Method<(), ()> = Method::prost("test.Store.Nap", CallType::Rpc).idempotent().concurrent();
-/// Calls its caller back after a second, in its turn.
+/// Waits one second and then calls its caller back, while holding its turn.
 static ASK: Method<(), ()> = Method::prost("test.Store.Ask", CallType::Rpc);
-/// Sends so many MiB under the lock.
+/// Streams the requested number of MiB while holding the lock.
 static DUMP: Method<u64, Part> = Method::prost("test.Store.Dump", CallType::StreamingQuorumCall);
 /// Releases its turn, and returns `Ok` when it is cancelled.
 static WATCH: Method<(), ()> = Method::prost("test.Store.Watch", CallType::StreamingQuorumCall);
-/// Counts the parts under the lock. Returns `Ok` even if the upload breaks.
+/// Counts the parts while holding the lock. Returns `Ok` even if the upload fails.
 static RESTORE: UploadMethod<Part, u64> =
     UploadMethod::with_codecs("test.Store.Restore", CallType::QuorumUpload, prost(), prost());
 
-/// The default of `max_concurrent_requests`.
+/// The default value of `max_concurrent_requests`.
 const HANDLERS: usize = 1024;
 
 fn store() -> ServiceFn {
@@ -42,21 +42,25 @@ fn store() -> ServiceFn {
             drop(lock.lock().await);
             Ok(())
         });
+
         methods.two_way(&HOLD, &lock, async |_, context, ()| {
             context.cancelled().await;
             Ok(())
         });
+
         methods.two_way(&NAP, &lock, async |_, context, ()| {
             if timeout(SECOND / 10, context.cancelled()).await.is_ok() {
                 return Err(gorums_core::Status::cancelled("woken"));
             }
             Ok(())
         });
+
         methods.two_way(&ASK, &lock, async |_, context, ()| {
             sleep(SECOND).await;
             NodeTarget::rpc(context.caller().unwrap(), &PING, ()).await?;
             Ok(())
         });
+
         methods.streaming(&DUMP, &lock, async |lock, _context, count, mut updates| {
             let _locked = lock.lock().await;
             for number in 0..count {
@@ -64,11 +68,13 @@ fn store() -> ServiceFn {
             }
             Ok(())
         });
+
         methods.streaming(&WATCH, &lock, async |_, context, (), _updates| {
             context.release();
             context.cancelled().await;
             Ok(())
         });
+
         methods.upload(&RESTORE, &lock, async |lock, _context, mut parts| {
             let (_locked, mut count) = (lock.lock().await, 0);
             while let Ok(Some(_)) = parts.message().await {
@@ -83,19 +89,21 @@ async fn start(way: Way) -> World {
     World::with_service(way, Some(store())).await
 }
 
-/// Runs `work` while three windows of writes wait behind it. None of them has a deadline, and all have to end.
+/// Runs `work` while three windows' worth of writes are queued behind it. The writes have no deadline, and
+/// all of them must succeed.
 async fn beside_writes<T>(world: &World, len: usize, work: impl Future<Output = T>) -> T {
     let write = |_| NodeTarget::rpc(&world.node, &WRITE, part(0, len)).no_timeout().into_future();
     let writes = async {
         sleep(SECOND / 2).await;
         join_all((0..12 * MIB / len).map(write)).await
     };
+
     let (output, writes) = timeout(60 * SECOND, async { tokio::join!(work, writes) }).await.expect("stuck");
     assert!(writes.iter().all(Result::is_ok));
     output
 }
 
-/// An upload of five parts that takes five seconds.
+/// Uploads five parts over five seconds.
 async fn restore(world: &World) -> Result<u64, NodeError> {
     let slow = parts(5, 1 << 10).then(async |part| {
         sleep(SECOND).await;
@@ -139,9 +147,11 @@ async fn a_call_whose_mailbox_overran_withdraws_its_unsent_requests() {
     cluster.faults(2).set_both(Traffic::Hold);
     let fill = |_| crate::world::get(&nodes, 0, 3 * MIB).send();
     let _window_is_full: Vec<_> = (0..3).map(fill).collect();
+
     let replies = crate::world::get(&nodes, 10, 1).mailbox(2, MailboxOverflow::Fail).send();
     sleep(SECOND).await;
     drop(replies);
+
     cluster.faults(2).set_both(Traffic::Forward);
     crate::world::ping(&nodes).await;
     assert_eq!(blobs.map(|blobs| blobs.sent()), [10, 0]);
@@ -176,8 +186,10 @@ async fn a_call_that_waits_at_the_limit_of_handlers_names_it() {
         let node = &world.node;
         let watch = |_| QuorumTarget::streaming_call(&world.nodes, &WATCH, ()).no_timeout().send();
         let watches: Vec<_> = (0..HANDLERS).map(watch).collect();
+
         let error = NodeTarget::rpc(node, &PING, ()).await.unwrap_err();
         assert!(format!("{error:#}").contains("`max_concurrent_requests` of 1024"), "{error:#}");
+
         drop(watches);
         let _holding = NodeTarget::rpc(node, &HOLD, ()).no_timeout().send();
         let error = NodeTarget::rpc(node, &PING, ()).await.unwrap_err();
@@ -190,7 +202,7 @@ fn is_late(error: &NodeError) -> bool {
         || error.status().is_some_and(|status| status.code() == Code::DeadlineExceeded)
 }
 
-/// The caller looks only after the node has answered, and an answer wins over the deadline (I6).
+/// The caller polls only after the node has replied, and a reply takes precedence over the deadline (I6).
 #[tokio::test(start_paused = true)]
 async fn an_ok_after_the_deadline_is_no_regular_end() {
     for &way in WAYS {
@@ -199,37 +211,44 @@ async fn an_ok_after_the_deadline_is_no_regular_end() {
         let unfinished = parts(1, 10).chain(stream::once(pending()));
         let upload = NodeTarget::upload(&world.node, &RESTORE, unfinished).timeout(SECOND);
         let mut upload = Box::pin(upload.into_future());
+
         timeout(SECOND / 2, &mut upload).await.unwrap_err();
         sleep(2 * SECOND).await;
+
         assert!(is_late(&watch.next().await.expect("a regular end").result.unwrap_err()));
         assert!(is_late(&upload.await.unwrap_err()));
     }
 }
 
-/// The stream of a new order key carries requests before the node has said that it understands cancellations.
+/// The stream for a new order key carries requests before the node has announced that it supports
+/// cancellation.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_dropped_before_the_headers_of_its_stream_arrive_is_cancelled() {
     let mut cluster = cluster_of(&[store()]).await;
     let nodes = connect(&mut cluster).await;
     let node = nodes.nodes()[0].with_order_key(1);
+
     cluster.faults(1).set_both(Traffic::Hold);
     timeout(SECOND, NodeTarget::rpc(&node, &HOLD, ()).timeout(600 * SECOND)).await.unwrap_err();
     assert_eq!(node.stats().queue.sent, 1);
+
     cluster.faults(1).set_both(Traffic::Forward);
     NodeTarget::rpc(&node, &WRITE, part(0, 1)).await.unwrap();
 }
 
-/// All attempts of a call have the same id.
+/// All attempts of a call share one id, so a delayed cancellation could hit the wrong attempt.
 #[tokio::test(start_paused = true)]
 async fn a_cancellation_that_waits_for_headers_spares_the_next_attempt() {
     let mut cluster = cluster_of(&[store()]).await;
     let nodes = connect(&mut cluster).await;
     let node = nodes.nodes()[0].with_order_key(1);
+
     cluster.faults(1).set_both(Traffic::Hold);
     let retry = gorums_core::Retry::up_to(2).attempt_timeout(SECOND);
     let nap = tokio::spawn(NodeTarget::rpc(&node, &NAP, ()).retry(retry).send());
     sleep(3 * SECOND / 2).await;
     assert_eq!(node.stats().queue.sent, 2);
+
     cluster.faults(1).set_both(Traffic::Forward);
     nap.await.unwrap().unwrap();
 }

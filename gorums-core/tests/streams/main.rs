@@ -1,4 +1,4 @@
-//! Streams of replies and of requests: flow control for each call, on every kind of link, in virtual time.
+//! Tests per-call flow control for streaming replies and uploads, on every kind of link, in virtual time.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 mod control;

@@ -1,4 +1,5 @@
-//! G2: how long calls wait for a replica that they do not need, judged by the data that it has and by the callers' clocks.
+//! G2: how long calls wait for a replica that they do not need. The tests check both the data that the
+//! replica stores and the latency that the callers see.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -12,7 +13,7 @@ use test_support::{MIB, MS, SECOND, answering, cluster_of};
 use tokio::time::{Instant, sleep};
 
 const HANGS: Duration = Duration::from_secs(3_600);
-/// What a healthy disk needs for a block.
+/// How long a healthy disk takes to write a block.
 const HEALTHY: Duration = Duration::from_millis(6);
 
 #[gorums_macros::service(package = "test", crate = "::gorums_core")]
@@ -23,7 +24,8 @@ trait Disk {
     async fn put(&self, blocks: Requests<Bytes>) -> Result<(), Status>;
 }
 
-/// The time that a disk needs for a block, by the number of the block in its file, or of the write.
+/// Returns how long a disk takes to write a block, given the block's index in its file or the write's
+/// sequence number.
 type Speed = Box<dyn Fn(u64) -> Duration + Send>;
 
 struct Drive {
@@ -49,7 +51,7 @@ impl Drive {
         sleep(time).await;
     }
 
-    /// How many files and writes it has, once all stragglers have ended.
+    /// Waits for all stragglers to end, then returns how many files and writes the disk has stored.
     async fn stored(&self) -> u64 {
         sleep(60 * SECOND).await;
         self.stored.load(SeqCst)
@@ -74,7 +76,7 @@ impl Disk for Drive {
     }
 }
 
-/// Two healthy replicas, and the disk of a third.
+/// Starts three replicas, and returns the third one's disk so that the test can slow it down.
 async fn replicas(
     configure: impl FnOnce(ConfigurationBuilder) -> ConfigurationBuilder,
 ) -> (Cluster, Configuration, Arc<Drive>) {
@@ -98,7 +100,7 @@ fn file_of_unknown_length(blocks: usize) -> BoxStream<'static, Bytes> {
     file(blocks).filter(|_| async { true }).boxed()
 }
 
-/// Uploads to a majority. Returns how long that took.
+/// Uploads `file` to a majority, and returns how long the upload took.
 async fn put(nodes: &Configuration, file: BoxStream<'static, Bytes>, timeout: Duration) -> Duration {
     let start = Instant::now();
     nodes.put(file).timeout(timeout).majority().await.unwrap();
@@ -110,12 +112,14 @@ async fn a_replica_that_pauses_has_every_file() {
     for (blocks, pause, gap) in [(&[0][..], 1_900, 60), (&[16], 1_000, 0), (&[5, 45], 1_500, 1)] {
         let (_cluster, nodes, disk) = replicas(|builder| builder).await;
         disk.pause_at(blocks, pause * MS);
+
         for _ in 0..3 {
             put(&nodes, file(90), 5 * SECOND).await;
             sleep(gap * SECOND).await;
         }
         assert_eq!(disk.stored().await, 3, "{pause} ms at {blocks:?}");
     }
+
     let (_cluster, nodes, disk) = replicas(|builder| builder).await;
     disk.pause_at(&[16], 1_500 * MS);
     put(&nodes, file_of_unknown_length(64), 5 * SECOND).await;
@@ -127,6 +131,7 @@ async fn a_replica_with_half_the_speed_has_every_write() {
     for is_each in [false, true] {
         let (_cluster, nodes, disk) = replicas(|builder| builder).await;
         disk.set_speed(|_| 2 * HEALTHY);
+
         for _ in 0..400 {
             if is_each {
                 let each = nodes.each(|node| node.write(Bytes::new()));
@@ -135,6 +140,7 @@ async fn a_replica_with_half_the_speed_has_every_write() {
                 nodes.write(block()).majority().await.unwrap();
             }
         }
+
         assert_eq!(disk.stored().await, 400, "each: {is_each}");
     }
 }
@@ -143,12 +149,14 @@ async fn a_replica_with_half_the_speed_has_every_write() {
 async fn calls_wait_a_tenth_of_a_second_at_a_full_queue() {
     let (_cluster, nodes, disk) = replicas(|builder| builder).await;
     disk.set_speed(|_| HANGS);
+
     let mut longest = Duration::ZERO;
     for _ in 0..100 {
         let start = Instant::now();
         nodes.write(block()).majority().await.unwrap();
         longest = longest.max(start.elapsed());
     }
+
     assert!((100 * MS..170 * MS).contains(&longest), "{longest:?}");
 }
 
@@ -157,13 +165,16 @@ async fn a_replica_that_stays_slow_or_hung_costs_the_wait_once_and_earns_it_back
     for (from, time) in [(0, HANGS), (30, HANGS), (0, 20 * HEALTHY)] {
         let (_cluster, nodes, disk) = replicas(|builder| builder).await;
         disk.set_speed(move |block| if block < from { HEALTHY } else { time });
+
         assert!(put(&nodes, file(80), 5 * SECOND).await > 2 * SECOND);
+
         for gap in [0, 60] {
             sleep(gap * SECOND).await;
             let took = put(&nodes, file(80), 5 * SECOND).await;
             assert!(took < 80 * HEALTHY + 200 * MS, "{took:?} with {time:?} from block {from}");
         }
         assert_eq!(disk.stored().await, 0);
+
         for pause in [HEALTHY, SECOND] {
             disk.pause_at(&[0], pause);
             put(&nodes, file(50), 5 * SECOND).await;
@@ -189,6 +200,7 @@ async fn a_handler_that_waits_for_a_replica_still_replies_in_time() {
     for is_each in [false, true] {
         let (_cluster, nodes, disk) = replicas(|builder| builder.queue_limit(MIB)).await;
         disk.set_speed(|_| HANGS);
+
         let coordinator = answering(&DiskMethods::WRITE, nodes, move |nodes, context, _| async move {
             let _keeps_turn = context;
             if is_each {
@@ -203,6 +215,7 @@ async fn a_handler_that_waits_for_a_replica_still_replies_in_time() {
             sleep(HEALTHY).await;
             Ok(())
         });
+
         let client = Configuration::builder().local_node(9, coordinator).connect().await.unwrap();
         // Stragglers with distant deadlines fill the backlog.
         for timeout in [5 * SECOND, 60 * MS, 60 * MS].repeat(25) {
@@ -217,6 +230,7 @@ async fn short_pauses_leave_a_replica_behind_sooner() {
     disk.pause_at(&[16], SECOND);
     let took = put(&nodes, file(64), 5 * SECOND).await;
     assert!(took < 64 * HEALTHY + 170 * MS, "{took:?}");
+
     disk.set_speed(|_| 2 * HEALTHY);
     let start = Instant::now();
     for _ in 0..400 {

@@ -1,4 +1,4 @@
-//! Peers that know no credit, or do not keep to it. They spell out the wire format.
+//! Peers that do not support credit, or that exceed it. These tests write the wire format by hand.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -32,7 +32,8 @@ impl Peer {
         (Self::open(&network, wire::FEATURES, features).await.unwrap(), blobs)
     }
 
-    /// A client whose upload takes the server's only place for a handler, so that all further requests wait.
+    /// Opens a client whose upload occupies the server's only handler slot, so that all further requests
+    /// wait.
     async fn at_limit(features: &str) -> Self {
         let (network, _) = serve(Server::builder().max_concurrent_requests(1));
         let mut peer = Self::open(&network, wire::FEATURES, features).await.unwrap();
@@ -45,6 +46,7 @@ impl Peer {
         let io = gorums_core::Connector::connect(network, "node:1".into()).await.unwrap();
         let (mut streams, connection) = h2::client::handshake(io).await.unwrap();
         tokio::spawn(connection);
+
         let request = http::Request::post(format!("http://node{}", wire::NODE_STREAM));
         let request = request.header("content-type", "application/grpc").header(header, value);
         let (response, output) = streams.send_request(request.body(()).unwrap(), false).unwrap();
@@ -65,12 +67,13 @@ impl Peer {
             ..Envelope::default()
         };
         let message = message.encode_to_vec();
+
         self.output
             .send_data([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into(), false)
             .unwrap();
     }
 
-    /// All messages until there is silence, without probes.
+    /// Receives messages until none arrives for a second, and returns all of them except probes.
     async fn receive(&mut self) -> Vec<Envelope> {
         let mut all = Vec::new();
         while let Ok(Some(Ok(data))) = timeout(SECOND, self.input.data()).await {
@@ -80,6 +83,7 @@ impl Peer {
                 all.push(Envelope::from_message(message).unwrap());
             }
         }
+
         all.retain(|message| message.method != wire::PROBE);
         all
     }
@@ -99,15 +103,19 @@ async fn a_caller_without_credit_gets_all_replies_and_no_signal() {
 #[tokio::test(start_paused = true)]
 async fn credit_is_counted_in_bytes_and_cannot_overflow() {
     let (mut peer, _) = Peer::client("credit,short").await;
+
     peer.send(1, GET.name(), part(7, MIB).encode_to_vec());
     assert_eq!(peer.methods().await, ["", "", "", "", "gorums.Blocked"]);
+
     peer.send(1, "gorums.Credit", vec![0x80, 0x80, 0x40]);
     assert_eq!(peer.methods().await, ["", "gorums.Blocked"]);
+
     for method in ["gorums.Credit", "gorums.Data", "gorums.DataEnd", "gorums.DataBlocked", "gorums.DataStop"]
     {
         peer.send(1, method, vec![0xff]);
         peer.send(2, method, vec![0xff]);
     }
+
     for _ in 0..3 {
         peer.send(1, "gorums.Credit", [&[0xff; 9][..], &[1]].concat());
     }
@@ -119,6 +127,7 @@ async fn a_grant_that_allows_no_reply_gets_no_answer() {
     let (mut peer, _) = Peer::client("credit,short").await;
     peer.send(1, GET.name(), part(7, MIB).encode_to_vec());
     assert_eq!(peer.methods().await.last().unwrap(), "gorums.Blocked");
+
     for credit in [0, 1, 0] {
         peer.send(1, "gorums.Credit", vec![credit]);
         assert_eq!(peer.methods().await, [""; 0]);
@@ -128,11 +137,13 @@ async fn a_grant_that_allows_no_reply_gets_no_answer() {
 #[tokio::test(start_paused = true)]
 async fn expired_requests_free_the_window_of_an_older_client() {
     let mut peer = Peer::at_limit("credit").await;
+
     for id in 2..8 {
         let timeout = Entry { key: "grpc-timeout".into(), value: "500m".into() };
         peer.send_with(id, PING.name(), part(0, MIB).encode_to_vec(), vec![timeout]);
     }
     peer.send(1, "gorums.DataEnd", "");
+
     let answers = peer.receive().await;
     let first = answers[0].status.as_ref().unwrap().to_status();
     assert_eq!((answers[0].message_seq_no, first.code()), (2, Code::DeadlineExceeded));
@@ -154,18 +165,21 @@ async fn a_client_that_ignores_its_credit_for_requests_is_stopped_by_the_window(
         peer.send(id, PING.name(), part(0, len).encode_to_vec());
         sent += len;
     }
+
     assert!((5 * MIB..9 * MIB).contains(&sent), "{sent}");
     assert_eq!(peer.methods().await, [wire::LOAD], "no credit");
 }
 
-/// G1: a proxy may hold a stream up for longer than the next one lives.
+/// G1: a proxy may delay a stream until after its successor has already ended.
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_arrives_after_the_end_of_its_successor_is_refused() {
     let (network, _) = serve(Server::builder());
     drop(Peer::open(&network, wire::CLIENT, "name-2").await.unwrap());
     sleep(500 * SECOND).await;
+
     let refusal = Peer::open(&network, wire::CLIENT, "name-1").await.map(drop).unwrap_err();
     assert_eq!(refusal.reason(), Some(h2::Reason::REFUSED_STREAM));
+
     let mut peer = Peer::open(&network, wire::CLIENT, "name-3").await.unwrap();
     peer.send(1, PING.name(), "");
     assert_eq!(peer.methods().await, [PING.name()]);
@@ -175,10 +189,12 @@ async fn a_stream_that_arrives_after_the_end_of_its_successor_is_refused() {
 async fn an_upload_beyond_its_credit_or_without_an_end_is_broken() {
     let (mut peer, blobs) = Peer::client("credit").await;
     blobs.paused.send_replace(true);
+
     peer.send(1, PUT.name(), OPENING);
     assert_eq!(peer.methods().await, ["gorums.DataCredit"]);
     (0..5).for_each(|number| peer.send(1, "gorums.Data", part(number, MIB).encode_to_vec()));
     peer.send(1, "gorums.DataEnd", "");
+
     sleep(SECOND).await;
     blobs.paused.send_replace(false);
     assert_eq!(blobs.ends().await, [Code::DataLoss]);
@@ -186,6 +202,7 @@ async fn an_upload_beyond_its_credit_or_without_an_end_is_broken() {
     peer.send(2, PUT.name(), OPENING);
     peer.send(2, "gorums.DataEnd", "");
     assert_eq!(blobs.ends().await, [Code::Ok]);
+
     peer.send(3, PUT.name(), OPENING);
     peer.output.send_data(Bytes::new(), true).unwrap();
     assert_eq!(blobs.ends().await, [Code::Cancelled]);
@@ -210,6 +227,7 @@ async fn a_node_without_credit_is_bounded_in_bytes_and_fails_alone() {
         .header(wire::FEATURES, "cancel,end");
     let output = respond.send_response(response.body(()).unwrap(), false).unwrap();
     let mut peer = Peer { output, input: request.into_body(), messages: Messages::new(usize::MAX) };
+
     let id = peer.receive().await[0].message_seq_no;
     (0..30).for_each(|number| peer.send(id, GET.name(), part(number, MIB).encode_to_vec()));
     sleep(SECOND).await;
@@ -219,12 +237,13 @@ async fn a_node_without_credit_is_bounded_in_bytes_and_fails_alone() {
     assert!(own.len() == 20 && own.iter().all(|reply| reply.result.is_ok()));
     assert_eq!(old.len(), 17);
     assert!(matches!(&old[16].result, Err(error) if matches!(error.kind(), NodeErrorKind::Overrun)));
+
     let mut told = peer.methods().await;
     told.dedup();
     assert_eq!(told, [wire::CANCEL]);
 }
 
-/// A Go server drops its replies, and cancels its handlers, as soon as the client ends its side of the stream.
+/// A Go server drops its replies and cancels its handlers as soon as the client ends its side of the stream.
 #[tokio::test(start_paused = true)]
 async fn closing_waits_for_the_replies_of_a_node_without_features() {
     for is_straggler in [false, true] {
@@ -236,8 +255,10 @@ async fn closing_waits_for_the_replies_of_a_node_without_features() {
         };
         let builder = Configuration::builder().node(1, "go:1").local_node(2, Blobs::default());
         let nodes = builder.connector(connector).drain_timeout(5 * SECOND).connect_lazy().unwrap();
+
         let call: gorums_core::QuorumCall<_, _> = gorums_core::QuorumTarget::quorum_call(&nodes, &PING, ());
         let call = tokio::spawn(if is_straggler { call.first() } else { call.all() });
+
         let mut connection = h2::server::handshake(far).await.unwrap();
         let (request, mut respond) = connection.accept().await.unwrap().unwrap();
         tokio::spawn(async move { connection.accept().await });
@@ -248,9 +269,11 @@ async fn closing_waits_for_the_replies_of_a_node_without_features() {
         let id = peer.receive().await[0].message_seq_no;
         tokio::join!(nodes.close(), async {
             assert!(peer.receive().await.is_empty() && !peer.input.is_end_stream());
+
             peer.send(id, PING.name(), "");
             assert!(peer.receive().await.is_empty() && peer.input.is_end_stream());
         });
+
         call.await.unwrap().unwrap();
         assert_eq!(nodes.node(1).unwrap().stats().missed, 0);
     }
@@ -271,16 +294,19 @@ async fn a_caller_that_cannot_cancel_loses_its_oldest_watches_at_the_limit() {
     for (features, answered) in [("", &[1, 2, 9][..]), ("cancel", &[])] {
         let (network, _) = serve(Server::builder().max_concurrent_requests(4).add_service(watches.clone()));
         let mut peer = Peer::open(&network, wire::FEATURES, features).await.unwrap();
+
         (1..=4).for_each(|id| peer.send(id, WATCH.name(), ""));
         sleep(8 * SECOND).await;
         assert!(peer.receive().await.is_empty(), "nothing needs their places");
+
         peer.send(9, PING.name(), "");
         let ids: Vec<_> = peer.receive().await.iter().map(|answer| answer.message_seq_no).collect();
         assert_eq!(ids, answered);
     }
 }
 
-/// Later requests get the memory of the watches.
+/// The watches ignore their eviction, and later requests reuse their memory. Those requests must still get
+/// their error replies.
 #[tokio::test(start_paused = true)]
 async fn errors_are_answered_after_watches_were_ended_without_noticing() {
     static WATCH: Method<(), ()> = Method::prost("test.Deaf.Watch", CallType::StreamingQuorumCall);
@@ -301,10 +327,12 @@ async fn errors_are_answered_after_watches_were_ended_without_noticing() {
 
     let (network, _) = serve(Server::builder().max_concurrent_requests(4).add_service(deaf));
     let mut peer = Peer::open(&network, wire::FEATURES, "").await.unwrap();
+
     (1..=4).for_each(|id| peer.send(id, WATCH.name(), ""));
     sleep(6 * SECOND).await;
     (10..20).for_each(|id| peer.send(id, FAIL.name(), ""));
     sleep(2 * SECOND).await;
+
     let answered = peer.receive().await.into_iter().map(|answer| answer.message_seq_no);
     assert_eq!(answered.filter(|id| *id >= 10).collect::<Vec<_>>(), (10..20).collect::<Vec<_>>());
 }
@@ -315,9 +343,11 @@ async fn expired_requests_of_a_caller_that_does_not_read_cost_nothing_until_it_d
     peer.send(1, GET.name(), part(8, MIB).encode_to_vec());
     peer.send_with(2, PING.name(), "", vec![Entry { key: "grpc-timeout".into(), value: "1S".into() }]);
     sleep(2 * SECOND).await;
+
     let parks = || tokio::runtime::Handle::current().metrics().worker_park_count(0);
     let before = parks();
     sleep(5 * SECOND).await;
     assert!(parks() - before < 20, "{} wake-ups", parks() - before);
+
     assert!(peer.receive().await.iter().any(|answer| answer.message_seq_no == 2 && answer.status.is_some()));
 }

@@ -1,4 +1,5 @@
-//! G5: a request that is reported as not run never runs, and a one-way message that is refused does not vanish.
+//! G5: a request that is reported as not having run never runs, and a rejected one-way message is never lost
+//! silently.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Barrier, OnceLock};
@@ -36,8 +37,9 @@ async fn refused_messages_are_missed_and_warned_of_at_a_limited_rate() {
     for &way in WAYS {
         let World { node, .. } = &World::with_service(way, Some(notes())).await;
         let (log, _guard) = Log::capture(Level::WARN);
+
         for (method, missed) in [(&UNDECODABLE, 200), (&UNKNOWN, 400)] {
-            // The refusals wait behind this call, whose own late error is no miss.
+            // The rejections queue up behind this call, whose own late error must not count as a miss.
             tokio::time::timeout(SECOND / 2, NodeTarget::rpc(node, &FAIL_LATE, ())).await.unwrap_err();
             for _ in 0..100 {
                 NodeTarget::unicast(node, method, "text".to_owned()).await.unwrap();
@@ -45,6 +47,7 @@ async fn refused_messages_are_missed_and_warned_of_at_a_limited_rate() {
                 NodeTarget::unicast(node, &NOTE, 1).await.unwrap();
             }
             sleep(60 * SECOND).await;
+
             assert_eq!(node.stats().missed, missed);
             let warnings = log.take_lines("refused a one-way message");
             assert!(matches!(&warnings[..], [one] if one.contains(method.name())), "{warnings:?}");
@@ -65,15 +68,18 @@ async fn a_message_that_an_interceptor_or_a_limit_keeps_from_its_handler_is_miss
     })
     .await;
     let node = cluster.configuration().node(1).unwrap().clone();
+
     for number in 0..5 {
         NodeTarget::unicast(&node, &NOTE, number).await.unwrap();
     }
     NodeTarget::unicast(&node, &UNDECODABLE, "x".repeat(2_000)).await.unwrap();
     sleep(SECOND).await;
+
     assert_eq!(node.stats().missed, 2);
 }
 
-/// The handler learns of its deadlock and releases its turn while the own node is busy taking another message.
+/// The handler detects its deadlock and releases its turn while the local node is busy taking another message
+/// from its queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_to_the_own_node_that_is_reported_as_not_run_never_runs() {
     static OUTER: Method<(), bool> = Method::prost("test.Own.Outer", CallType::Rpc);
@@ -86,7 +92,8 @@ async fn a_request_to_the_own_node_that_is_reported_as_not_run_never_runs() {
         has_inner_run: AtomicBool,
     }
 
-    /// The own node wakes a sender when it takes its message. This waker keeps it there until the handler is done.
+    /// The local node wakes a sender when it takes that sender's message. This waker blocks the node at that
+    /// point until the handler is done.
     impl Wake for Scene {
         fn wake(self: Arc<Self>) {
             self.step.wait();
@@ -126,6 +133,7 @@ async fn a_request_to_the_own_node_that_is_reported_as_not_run_never_runs() {
         .find_map(|mut note| {
             note.as_mut().poll(&mut Context::from_waker(&waker)).is_pending().then_some(note)
         });
+
     assert!(!outer.await.unwrap(), "the error is ambiguous");
     nodes.close().await;
     assert!(!scene.has_inner_run.load(SeqCst));

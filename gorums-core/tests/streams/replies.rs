@@ -1,4 +1,4 @@
-//! A handler waits for the caller that reads its replies.
+//! A streaming handler is paced by the caller that reads its replies.
 
 use futures_util::StreamExt;
 use gorums_core::testing::Traffic;
@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::world::{DIALLED, MIB, Part, REMOTE, SECOND, WAYS, Way, World, cluster, get, ping};
 
-/// How many replies come, in order and without an error.
+/// Reads all replies, asserts that they are successful and in order, and returns their count.
 async fn read(mut replies: Replies<Part>) -> u64 {
     let mut count = 0;
     while let Some(reply) = replies.next().await {
@@ -17,7 +17,7 @@ async fn read(mut replies: Replies<Part>) -> u64 {
     count
 }
 
-/// A call for 10 replies, whose handler waits for credit.
+/// Starts a call for 10 replies, and returns once its handler is blocked waiting for credit.
 async fn blocked(world: &World) -> Replies<Part> {
     let before = world.blobs.sent();
     let replies = get(&world.nodes, 10, MIB).send();
@@ -43,15 +43,18 @@ async fn many_short_replies_all_arrive() {
 async fn nodes_are_never_far_ahead_of_a_slow_reader() {
     let (cluster, nodes, blobs) = cluster::<3>().await;
     let mut replies = get(&nodes, 170, MIB).send();
+
     for read in 1..=510 {
         replies.next().await.unwrap().result.unwrap();
-        // A fast start lets the windows grow.
+        // Read quickly at first, so that the windows grow.
         if read > 200 {
             sleep(SECOND / 10).await;
         }
+
         let ahead = blobs.iter().map(crate::world::Blobs::sent).sum::<u64>() - read;
         assert!(ahead < 32, "{ahead} MiB");
     }
+
     assert!(replies.next().await.is_none());
     cluster.finish().await;
 }
@@ -61,6 +64,7 @@ async fn a_handler_that_waits_delays_no_other_call() {
     for &way in WAYS {
         let world = World::start(way).await;
         let (first, second) = (blocked(&world).await, blocked(&world).await);
+
         ping(&world.nodes).await;
         assert_eq!((read(second).await, read(first).await), (10, 10));
     }
@@ -70,8 +74,10 @@ async fn a_handler_that_waits_delays_no_other_call() {
 async fn a_handler_that_waits_ends_with_its_call() {
     for &way in WAYS {
         let world = World::start(way).await;
+
         drop(blocked(&world).await);
         assert_eq!(world.blobs.ends().await, [Code::Cancelled]);
+
         let _unread = get(&world.nodes, 10, MIB).timeout(SECOND).send();
         assert_eq!(world.blobs.ends().await, [Code::DeadlineExceeded]);
     }
@@ -84,9 +90,11 @@ async fn a_mailbox_lets_no_node_wait() {
         let newest = get(&world.nodes, 10, MIB).mailbox(1, MailboxOverflow::KeepNewest).send();
         let all = get(&world.nodes, 20, MIB).mailbox(20, MailboxOverflow::Fail).send();
         sleep(10 * SECOND).await;
+
         assert_eq!(world.blobs.ends().await, [Code::Ok; 2]);
         assert_eq!(newest.successes().map(|(_, part)| part.number).collect::<Vec<_>>().await, [9]);
         assert_eq!(read(all).await, 20);
+
         let mut value = blocked(&world).await.correctable(10);
         assert_eq!(world.blobs.ends().await, [Code::Ok]);
         assert_eq!(value.done().await.unwrap().number, 9);
@@ -105,9 +113,11 @@ async fn credit_reaches_a_retired_stream() {
     for &way in REMOTE {
         let world = World::start(way).await;
         let replies = blocked(&world).await;
+
         world.front.go_away();
         sleep(SECOND).await;
         ping(&world.nodes).await;
+
         assert_eq!(read(replies).await, 10);
         sleep(2 * SECOND).await;
         assert_eq!(world.front.connections(), [1, 1]);
@@ -119,6 +129,7 @@ async fn both_ends_learn_of_a_broken_connection() {
     for &way in REMOTE {
         let world = World::start(way).await;
         let replies = blocked(&world).await;
+
         world.front.cut();
         assert_lost(replies).await;
         assert_eq!(world.blobs.ends().await, [Code::Cancelled]);
@@ -145,6 +156,7 @@ async fn a_configuration_that_closes_still_grants_credit() {
             sleep(SECOND / 10).await;
             read(replies).await
         };
+
         assert_eq!(tokio::join!(world.nodes.close(), later).1, 10);
         assert!(start.elapsed() < 2 * SECOND);
     }
@@ -154,6 +166,7 @@ async fn a_configuration_that_closes_still_grants_credit() {
 async fn the_window_grows_on_a_long_link() {
     let (cluster, nodes, [blobs]) = cluster().await;
     cluster.faults(1).set_both(Traffic::Delay(SECOND / 10));
+
     let mut replies = get(&nodes, 1000, MIB / 4).send();
     assert_eq!(replies.by_ref().take(200).count().await, 200);
     sleep(10 * SECOND).await;
@@ -167,15 +180,18 @@ async fn replies_that_fill_a_link_let_calls_back_through() {
         cluster.faults(1).set_link(round_trip * SECOND / 1_000, 100_000_000);
         let nodes =
             cluster.configure(|builder| builder.serve_callbacks(crate::world::Blobs::default())).unwrap();
+
         let readers: Vec<_> = (0..streams)
             .map(|_| tokio::spawn(read(get(&nodes, 10_000, 64 << 10).no_timeout().send())))
             .collect();
+
         for _ in 0..3 {
             sleep(2 * SECOND).await;
             let start = Instant::now();
             ping(&cluster.server(1).unwrap().clients()).await;
             assert!(start.elapsed() < SECOND, "{streams} streams: {:?}", start.elapsed());
         }
+
         readers.iter().for_each(tokio::task::JoinHandle::abort);
     }
 }

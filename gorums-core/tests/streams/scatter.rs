@@ -13,7 +13,7 @@ use crate::world::{Blobs, MIB, PUT, Part, SECOND, WAYS, World, cluster, part, pu
 
 const SHARD: usize = MIB / 4;
 
-/// Stripes in which the shard at each index is that many bytes longer than `len`.
+/// Returns `count` stripes, in which the shard at index `i` is `len + i` bytes long.
 fn stripes(count: u64, nodes: usize, len: usize) -> impl Stream<Item = Vec<Part>> {
     stream::iter(0..count).map(move |number| (0..nodes).map(|index| part(number, len + index)).collect())
 }
@@ -25,11 +25,14 @@ fn received(blobs: &[Blobs]) -> Vec<u64> {
 #[tokio::test(start_paused = true)]
 async fn chunks_follow_the_order_of_the_configuration() {
     let (_cluster, nodes, blobs) = cluster::<3>().await;
+
     assert_eq!(put(&nodes, scatter(stripes(1_000, 3, 1))).all().await.unwrap(), 1_000);
     assert_eq!(received(&blobs), [1_000, 2_000, 3_000]);
+
     let reversed = nodes.sorted_by(|node| std::cmp::Reverse(node.id()));
     put(&reversed, scatter(stripes(10, 3, 1).map(Ok::<_, io::Error>))).order_key(1).all().await.unwrap();
     assert_eq!(received(&blobs), [30, 20, 10]);
+
     assert_eq!(put(&nodes, scatter(stripes(0, 3, 1))).all().await.unwrap(), 0);
 }
 
@@ -45,6 +48,7 @@ async fn it_works_on_every_kind_of_link() {
 #[tokio::test(start_paused = true)]
 async fn a_bad_stripe_breaks_the_upload_on_every_node() {
     let (_cluster, nodes, blobs) = cluster::<3>().await;
+
     for (stripe, cause) in [
         (Ok(vec![part(1, 1)]), "1 chunks for 3 nodes"),
         (Ok(vec![part(1, 1); 4]), "4 chunks for 3 nodes"),
@@ -53,6 +57,7 @@ async fn a_bad_stripe_breaks_the_upload_on_every_node() {
     ] {
         let late = stream::once(async { (sleep(SECOND).await, stripe).1 });
         let error = put(&nodes, scatter(stripes(1, 3, 1).map(Ok).chain(late))).first().await.unwrap_err();
+
         assert!(error.to_string().contains(cause), "{error}");
         for blobs in &blobs {
             assert_eq!(blobs.ends().await, [Code::Cancelled]);
@@ -65,6 +70,7 @@ async fn short_pauses_of_different_nodes_leave_no_holes() {
     let (cluster, nodes, blobs) = cluster::<6>().await;
     let heal = |id: u32| cluster.faults(id).set_link(SECOND / 500, 1_000_000_000);
     (1..=6).for_each(heal);
+
     let pauses = async {
         for id in [2, 3] {
             sleep(SECOND / 50).await;
@@ -74,6 +80,7 @@ async fn short_pauses_of_different_nodes_leave_no_holes() {
         }
     };
     let (result, ()) = tokio::join!(put(&nodes, scatter(stripes(120, 6, SHARD))).threshold(5), pauses);
+
     assert_eq!(result.unwrap(), 120);
     for (blobs, node) in blobs.iter().zip(&nodes) {
         assert_eq!((blobs.ends().await, node.stats().missed), (vec![Code::Ok], 0));
@@ -84,14 +91,18 @@ async fn short_pauses_of_different_nodes_leave_no_holes() {
 async fn a_hung_node_bounds_the_read_ahead_and_is_then_left_behind() {
     let (_cluster, nodes, blobs) = cluster::<3>().await;
     blobs[2].paused.send_replace(true);
+
     let (read, start) = (Arc::new(AtomicU64::new(0)), Instant::now());
     let counted = read.clone();
     let source = stripes(100, 3, SHARD).inspect(move |_| _ = counted.fetch_add(1, SeqCst));
     let upload = tokio::spawn(put(&nodes, scatter(source)).majority());
+
     sleep(SECOND).await;
     assert!(read.load(SeqCst) as usize * SHARD < 12 * MIB, "{read:?}");
+
     assert_eq!(upload.await.unwrap().unwrap(), 100);
     assert!(start.elapsed() < 3 * SECOND, "{:?}", start.elapsed());
+
     blobs[2].paused.send_replace(false);
     assert_eq!(blobs[2].ends().await, [Code::Cancelled]);
     assert_eq!(nodes.iter().map(|node| node.stats().missed).collect::<Vec<_>>(), [0, 0, 1]);

@@ -1,4 +1,4 @@
-//! A limit does nothing but limit, and a call that is stuck behind a turn or a limit says so.
+//! Limits have no side effects, and a call that is stuck behind a turn or a limit reports the cause.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -17,7 +17,8 @@ use crate::world::{Blobs, PING, SECOND, WAYS, World};
 
 static HANG: Method<(), ()> = Method::prost("test.Stalls.Hang", CallType::Rpc);
 static HANG_BESIDE: Method<(), ()> = Method::prost("test.Stalls.HangBeside", CallType::Rpc).concurrent();
-/// Releases its turn, and pings through its caller's configuration, with the order key in the request.
+/// Releases its turn, then pings the node through the caller's configuration, using the order key in the
+/// request.
 static NEST: Method<u32, ()> = Method::prost("test.Stalls.Nest", CallType::Rpc);
 static NEST_BESIDE: Method<u32, ()> = Method::prost("test.Stalls.NestBeside", CallType::Rpc).concurrent();
 
@@ -41,7 +42,8 @@ async fn node(server: fn() -> ServerBuilder) -> (Cluster, Node) {
     let service = stalls(own.clone());
     let server = move |_| server().add_service(service.clone()).add_service(Blobs::default());
     let mut cluster = Cluster::in_memory(1, server).await;
-    // With a delay, the caller's timer fires before the node's answer arrives.
+
+    // Add some latency, so that the caller's timer fires before the node's reply arrives.
     cluster.faults(1).set_link(SECOND / 100, 1_000_000_000);
     let node = own.get_or_init(|| cluster.configuration().nodes()[0].clone()).clone();
     (cluster, node)
@@ -58,8 +60,10 @@ async fn a_timeout_behind_a_turn_names_the_handler_and_the_node_warns_of_it() {
     for &way in WAYS {
         let World { node, .. } = &World::with_service(way, Some(stalls(Arc::default()))).await;
         let (log, _guard) = Log::capture(Level::WARN);
+
         let own_fault = NodeTarget::rpc(node, &HANG, ()).await.unwrap_err();
         assert!(!format!("{own_fault:#}").contains("release"));
+
         for timeout in [SECOND / 10, 20 * SECOND, SECOND] {
             let error = NodeTarget::rpc(node, &PING, ()).timeout(timeout).await.unwrap_err();
             assert_names(&error, &[HANG.name(), "`concurrent`", "ctx.release()"]);
@@ -77,12 +81,16 @@ async fn a_timeout_behind_a_limit_names_the_limit_and_a_remedy_that_works() {
     })
     .await;
     let nest = |key| join_all([(); 3].map(|()| NodeTarget::rpc(&node, &NEST, key)));
+
     for result in nest(0).await {
         assert_names(&result.unwrap_err(), &[NEST.name(), "`max_concurrent_handlers`", "order key"]);
     }
+
     assert!(nest(1).await.iter().all(Result::is_ok));
+
     let own_fault = NodeTarget::rpc(&node, &HANG_BESIDE, ()).await.unwrap_err();
     assert!(!format!("{own_fault:#}").contains("max_concurrent"));
+
     let error = NodeTarget::rpc(&node, &HANG_BESIDE, ()).await.unwrap_err();
     assert_names(&error, &[HANG_BESIDE.name(), "`max_concurrent_handlers`"]);
 }
@@ -92,6 +100,7 @@ async fn requests_that_wait_for_one_limit_do_not_use_up_another() {
     let (_cluster, node) =
         node(|| Server::builder().max_concurrent_requests(8).max_concurrent_handlers(NEST_BESIDE.name(), 2))
             .await;
+
     for result in join_all([(); 20].map(|()| NodeTarget::rpc(&node, &NEST_BESIDE, 0))).await {
         result.unwrap();
     }
@@ -114,6 +123,7 @@ async fn calls_have_a_node_dialled_soon_at_a_bounded_rate_unless_a_backoff_is_se
             .fold(builder, gorums_core::ConfigurationBuilder::backoff)
             .connect_lazy()
             .unwrap();
+
         let ping = || NodeTarget::rpc(&nodes.nodes()[0], &PING, ()).order_key(key);
         ping().await.unwrap_err();
         let start = Instant::now();
@@ -123,9 +133,11 @@ async fn calls_have_a_node_dialled_soon_at_a_bounded_rate_unless_a_backoff_is_se
         }
         assert_eq!(start.elapsed(), 30 * SECOND, "calls fail at once");
         assert!(expected_dials.contains(&dials.load(SeqCst)), "{dials:?}");
+
         dials.store(0, SeqCst);
         sleep(30 * SECOND).await;
         assert!(dials.swap(0, SeqCst) < 25, "without calls");
+
         ping().wait_for_ready(true).timeout(30 * SECOND).await.unwrap_err();
         assert!(expected_dials.contains(&dials.load(SeqCst)), "{dials:?} for a call that waits");
     }
@@ -143,12 +155,14 @@ async fn a_server_can_drop_abandoned_handlers() {
             let hang = || NodeTarget::rpc(&node, method, ());
             assert!(hang().await.unwrap_err().is_ambiguous());
             tokio::time::timeout(SECOND, hang().no_timeout()).await.unwrap_err();
+
             let cut_off = hang().no_timeout().send();
             sleep(SECOND).await;
             cluster.faults(1).reset();
             cut_off.await.unwrap_err();
             NodeTarget::rpc(&node, &PING, ()).await.unwrap();
         }
+
         cluster.finish().await;
     }
 }

@@ -1,4 +1,4 @@
-//! Streams of requests, to one node and to a quorum.
+//! Uploads to a single node and to a quorum.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -17,7 +17,7 @@ use crate::world::{
     Blobs, DIALLED, MIB, PING, PUT, Part, REMOTE, SECOND, WAYS, World, cluster, part, parts, ping, put,
 };
 
-/// An upload of 10 parts, of which the handler has read one.
+/// Starts an upload of 10 parts, and returns once the handler has read one part and paused.
 async fn paused(world: &World) -> JoinHandle<Result<u64, QuorumError>> {
     world.blobs.paused.send_replace(true);
     let taken = Arc::new(AtomicU64::new(0));
@@ -25,6 +25,7 @@ async fn paused(world: &World) -> JoinHandle<Result<u64, QuorumError>> {
     let upload = tokio::spawn(
         put(&world.nodes, parts(10, MIB).inspect(move |_| _ = count.fetch_add(1, SeqCst))).all(),
     );
+
     sleep(2 * SECOND).await;
     assert!((2..=4).contains(&taken.load(SeqCst)), "{taken:?}");
     upload
@@ -62,8 +63,10 @@ async fn a_slow_handler_holds_up_only_its_own_upload() {
 async fn calls_and_uploads_share_a_full_link() {
     let (cluster, nodes, [_]) = cluster().await;
     cluster.faults(1).set(Direction::ToServer, Traffic::Limit(10 << 20));
+
     tokio::spawn(put(&nodes, parts(u64::MAX, MIB / 16)).all());
     sleep(3 * SECOND).await;
+
     timeout(SECOND, ping(&nodes)).await.unwrap();
     assert_eq!(put(&nodes, parts(2, MIB)).timeout(3 * SECOND).all().await.unwrap(), 2);
 }
@@ -97,6 +100,7 @@ async fn a_request_that_the_node_skips_breaks_the_upload() {
         Cluster::in_memory(1, |_| Server::builder().max_message_size(1000).add_service(Blobs::default()))
             .await;
     let nodes = cluster.configuration();
+
     let error = put(&nodes, stream::iter([part(0, 10), part(1, 2000)])).all().await.unwrap_err();
     assert_eq!(error.nodes()[0].status().unwrap().code(), Code::DataLoss);
     cluster.finish().await;
@@ -111,6 +115,7 @@ async fn ends_that_disagree_about_a_method_get_errors() {
         UploadMethod::with_codecs("test.No", CallType::Upload, prost(), prost());
     static TEXTS: UploadMethod<String, u64> =
         UploadMethod::with_codecs(PUT.name(), CallType::Upload, prost(), prost());
+
     for &way in WAYS {
         let world = World::start(way).await;
         let node = &world.nodes.nodes()[0];
@@ -130,9 +135,11 @@ async fn an_upload_stays_on_its_retired_stream() {
     for &way in REMOTE {
         let world = World::start(way).await;
         let upload = paused(&world).await;
+
         world.front.go_away();
         sleep(SECOND).await;
         ping(&world.nodes).await;
+
         resume(&world, upload).await;
         sleep(2 * SECOND).await;
         assert_eq!(world.front.connections(), [1, 1]);
@@ -144,11 +151,13 @@ async fn an_upload_is_not_sent_again() {
     for &way in REMOTE {
         let world = World::start(way).await;
         let upload = paused(&world).await;
+
         world.front.cut();
         assert!(matches!(
             upload.await.unwrap().unwrap_err().nodes()[0].kind(),
             NodeErrorKind::ConnectionLost
         ));
+
         world.blobs.paused.send_replace(false);
         assert_eq!(world.blobs.ends().await, [Code::Cancelled]);
     }
@@ -160,6 +169,7 @@ async fn an_upload_finishes_while_either_end_drains() {
         let world = World::start(way).await;
         let upload = paused(&world).await;
         tokio::join!(world.server.shutdown(), resume(&world, upload));
+
         let world = World::start(way).await;
         let upload = paused(&world).await;
         tokio::join!(world.nodes.close(), resume(&world, upload));
@@ -172,8 +182,10 @@ async fn a_far_node_gets_the_rest_after_the_quorum() {
         let (mut cluster, _, blobs) = cluster::<3>().await;
         cluster.faults(3).set_both(Traffic::Delay(SECOND / 10));
         let nodes = cluster.configure(|builder| builder).unwrap();
+
         assert_eq!(put(&nodes, parts(count, MIB)).majority().await.unwrap(), count);
         nodes.close().await;
+
         assert_eq!(blobs[2].ends().await, [Code::Ok]);
         cluster.finish().await;
     }
@@ -183,9 +195,11 @@ async fn a_far_node_gets_the_rest_after_the_quorum() {
 async fn an_upload_that_has_left_a_node_behind_and_then_breaks_is_not_late() {
     let (cluster, nodes, blobs) = cluster::<3>().await;
     blobs[2].paused.send_replace(true);
+
     let breaks = parts(20, MIB).map(Ok).chain(stream::iter([Err(std::io::Error::other("no disk"))]));
     let error = put(&nodes, breaks).majority().await.unwrap_err();
     assert_eq!(error.kind(), gorums_core::QuorumErrorKind::Incomplete, "{error:#}");
+
     blobs[2].paused.send_replace(false);
     cluster.finish().await;
 }
@@ -194,12 +208,15 @@ async fn an_upload_that_has_left_a_node_behind_and_then_breaks_is_not_late() {
 async fn a_stalled_node_is_dropped_only_if_a_quorum_is_left() {
     let (mut cluster, nodes, blobs) = cluster::<3>().await;
     blobs[2].paused.send_replace(true);
+
     let start = Instant::now();
     assert_eq!(put(&nodes, parts(20, MIB)).majority().await.unwrap(), 20);
     assert_eq!((start.elapsed().as_secs(), nodes.nodes()[2].stats().missed), (2, 1));
+
     let replies = put(&nodes, parts(20, MIB)).patience(SECOND).replies().into_map().await;
     assert_eq!(replies.values().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false]);
 
+    // With node 1 down, the stalled node is needed for a quorum, so the upload waits for it.
     cluster.stop(1).await;
     let upload = tokio::spawn(put(&nodes, parts(20, MIB)).majority());
     sleep(60 * SECOND).await;
@@ -213,11 +230,13 @@ async fn a_stalled_node_is_dropped_only_if_a_quorum_is_left() {
 async fn short_uploads_leave_a_bounded_rest_for_a_hung_node() {
     let (cluster, nodes, blobs) = cluster::<3>().await;
     cluster.faults(3).set_both(Traffic::Hold);
+
     let start = Instant::now();
     for _ in 0..40 {
         put(&nodes, parts(1, MIB)).majority().await.unwrap();
     }
     assert!(start.elapsed() < SECOND / 4, "they wait for the node once: {:?}", start.elapsed());
+
     cluster.faults(3).set_both(Traffic::Forward);
     let whole = blobs[2].ends().await.into_iter().filter(|end| *end == Code::Ok).count();
     assert_eq!((whole, nodes.nodes()[2].stats().missed), (15, 25));
@@ -227,12 +246,13 @@ async fn short_uploads_leave_a_bounded_rest_for_a_hung_node() {
 #[tokio::test(start_paused = true)]
 async fn an_upload_that_a_node_does_not_finish_after_the_quorum_is_missed_once() {
     for cause in ["deadline", "broken stream", "shutdown", "nothing"] {
-        // The node has received all of the short upload, and only a part of the long one.
+        // The node receives all of the short upload, but only part of the long one.
         for (count, len) in [(2, 10), (6, MIB)] {
             let (mut cluster, nodes, blobs) = cluster::<3>().await;
             blobs[2].paused.send_replace(true);
             put(&nodes, parts(count, len)).timeout(20 * SECOND).majority().await.unwrap();
             sleep(SECOND).await;
+
             match cause {
                 "deadline" => {
                     sleep(30 * SECOND).await;
@@ -242,6 +262,7 @@ async fn an_upload_that_a_node_does_not_finish_after_the_quorum_is_missed_once()
                 "shutdown" => cluster.stop(3).await,
                 _ => {}
             }
+
             blobs[2].paused.send_replace(false);
             sleep(60 * SECOND).await;
             assert_eq!(nodes.nodes()[2].stats().missed, u64::from(cause != "nothing"), "{cause}, {len}");
@@ -252,7 +273,8 @@ async fn an_upload_that_a_node_does_not_finish_after_the_quorum_is_missed_once()
 #[tokio::test(start_paused = true)]
 async fn any_error_is_ambiguous_once_the_node_has_got_a_chunk() {
     for read in [0, 2] {
-        // Reads this many parts, and then refuses the upload with a status that usually denies any effect.
+        // The handler reads `read` parts, then fails with a status that normally means that the call had no
+        // effect.
         let refuses = service_fn(move |methods| {
             methods.upload(&PUT, &Arc::new(read), async |count, _context, mut parts| {
                 for _ in 0..*count {
@@ -261,8 +283,10 @@ async fn any_error_is_ambiguous_once_the_node_has_got_a_chunk() {
                 Err(Status::out_of_range("too much"))
             });
         });
+
         let mut cluster = cluster_of(&[refuses]).await;
         let error = put(&cluster.configuration(), parts(5, 10)).all().await.unwrap_err();
+
         assert_eq!(
             (error.is_ambiguous(), error.nodes()[0].status().unwrap().code()),
             (read > 0, Code::OutOfRange)
@@ -279,23 +303,27 @@ async fn a_kept_handle_past_its_deadline_does_not_keep_a_retired_stream() {
         timeout(SECOND / 2, &mut upload).await.unwrap_err();
         let _replies = crate::world::get(&world.nodes, 100, MIB).timeout(SECOND).send();
         sleep(SECOND / 4).await;
+
         world.front.go_away();
         world.blobs.paused.send_replace(false);
         sleep(10 * SECOND).await;
         ping(&world.nodes).await;
+
         assert_eq!(world.front.connections(), [1, 1]);
     }
 }
 
-/// G2, for uploads that fill the backlog by their number and not by their bytes.
+/// G2: these uploads fill the backlog by their number rather than by their size.
 #[tokio::test(start_paused = true)]
 async fn tiny_uploads_leave_a_hung_node_behind() {
     let (mut cluster, _, _) = cluster::<3>().await;
     let nodes = cluster.configure(|builder| builder.queue_limit(MIB)).unwrap();
     ping(&nodes).await;
+
     for (node, traffic) in [(1, Traffic::Delay(SECOND / 1000)), (3, Traffic::Hold)] {
         cluster.faults(node).set(Direction::ToServer, traffic);
     }
+
     for _ in 0..400 {
         timeout(2 * SECOND, put(&nodes, parts(1, 1)).majority()).await.expect("held up").unwrap();
     }
@@ -307,6 +335,7 @@ async fn uploads_whose_opening_was_lost_keep_no_room_in_the_backlog() {
     let nodes = cluster.configure(|builder| builder.queue_limit(2_000).jitter_seed(1)).unwrap();
     ping(&nodes).await;
     let upload = || put(&nodes, parts(1, 1)).no_timeout().majority();
+
     cluster.faults(3).set_both(Traffic::Hold);
     upload().await.unwrap();
     let (blocked, ()) = tokio::join!(upload(), async {
@@ -316,6 +345,7 @@ async fn uploads_whose_opening_was_lost_keep_no_room_in_the_backlog() {
         cluster.faults(3).set_both(Traffic::Delay(SECOND / 2));
     });
     blocked.unwrap();
+
     sleep(10 * SECOND).await;
     timeout(SECOND / 10, upload()).await.expect("no room").unwrap();
     assert_eq!((blobs[2].ends().await, nodes.nodes()[2].stats().missed), (vec![Code::Ok], 2));
@@ -325,14 +355,16 @@ async fn uploads_whose_opening_was_lost_keep_no_room_in_the_backlog() {
 async fn a_node_may_reply_early() {
     let (cluster, nodes, blobs) = cluster::<2>().await;
     blobs[0].enough.store(2, SeqCst);
+
     let replies = put(&nodes, parts(20, MIB)).replies().into_map().await;
     assert_eq!(replies.into_values().map(Result::unwrap).collect::<Vec<_>>(), [2, 20]);
+
     assert_eq!(put(&nodes, parts(u64::MAX, MIB)).first().await.unwrap(), 2);
     assert_eq!(blobs[1].ends().await, [Code::Ok, Code::Cancelled]);
     cluster.finish().await;
 }
 
-/// A lost wake-up between threads would end in the deadline.
+/// A lost wake-up between threads would make a call run into its deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn many_streams_at_once_on_threads() {
     let (_cluster, nodes, _) = cluster::<3>().await;

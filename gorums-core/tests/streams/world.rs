@@ -1,4 +1,4 @@
-//! A service of blobs, and the ways in which a node of it can be reached.
+//! A blob service, and the kinds of link over which a test can reach it.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -17,9 +17,10 @@ use tokio::sync::watch;
 
 use crate::route::{Front, Route};
 
-/// Replies with `number` parts that have the data of the request. Never releases its turn itself.
+/// Streams `number` parts, each with a copy of the request's data. The handler never releases its turn
+/// explicitly.
 pub static GET: Method<Part, Part> = Method::prost("test.Blobs.Get", CallType::StreamingQuorumCall);
-/// Replies with the number of parts.
+/// Replies with the number of parts that it received.
 pub static PUT: UploadMethod<Part, u64> =
     UploadMethod::with_codecs("test.Blobs.Put", CallType::QuorumUpload, prost(), prost());
 pub static PING: Method<(), u64> = Method::prost("test.Blobs.Ping", CallType::QuorumCall);
@@ -56,11 +57,11 @@ pub async fn ping(nodes: &Configuration) {
 #[derive(Clone, Default)]
 pub struct Blobs {
     sent: Arc<AtomicU64>,
-    /// Uploads are not read meanwhile.
+    /// While this is `true`, upload handlers stop reading.
     pub paused: watch::Sender<bool>,
-    /// Uploads are answered after this many parts, unless it is 0.
+    /// If nonzero, upload handlers reply after this many parts.
     pub enough: Arc<AtomicU64>,
-    /// The total length of the data in the parts that uploads have delivered.
+    /// The total number of data bytes received in uploads.
     pub received_bytes: Arc<AtomicU64>,
     ends: Arc<Mutex<Vec<Code>>>,
 }
@@ -70,7 +71,7 @@ impl Blobs {
         self.sent.load(SeqCst)
     }
 
-    /// How the handlers have ended since this was last asked.
+    /// Waits briefly, then returns the status codes of the handlers that have ended since the last call.
     pub async fn ends(&self) -> Vec<Code> {
         tokio::time::sleep(2 * SECOND).await;
         std::mem::take(&mut self.ends.lock().unwrap())
@@ -87,6 +88,7 @@ impl Blobs {
             assert_eq!(part.number, count);
             count += 1;
             self.received_bytes.fetch_add(part.data.len() as u64, SeqCst);
+
             if count == self.enough.load(SeqCst) {
                 break;
             }
@@ -101,6 +103,7 @@ impl Service for Blobs {
 
     fn register(self, methods: &mut Methods) {
         let blobs = Arc::new(self);
+
         methods.two_way(&PING, &blobs, async |_, _, ()| Ok(0));
         methods.upload(&PUT, &blobs, async |blobs, _context, parts| blobs.ended(blobs.put(parts).await));
         methods.streaming(&GET, &blobs, async |blobs, _context, request, mut updates| {
@@ -139,10 +142,10 @@ pub const REMOTE: &[Way] = WAYS.split_at(6).0;
 pub const WAYS: &[Way] =
     &[Way::Plain, Way::OrderKey, Way::Intercepted, Way::Proxied, Way::Mounted, Way::Back, Way::Local];
 
-/// One node.
+/// A single node, reached over one kind of link.
 pub struct World {
     pub nodes: Configuration,
-    /// The same node, with the same order key.
+    /// The only node in `nodes`, with the same order key.
     pub node: Node,
     pub blobs: Blobs,
     pub front: Arc<Front>,
@@ -155,11 +158,12 @@ impl World {
         Self::with_service(way, None).await
     }
 
-    /// With a further service, both ends offer it beside the blobs.
+    /// Starts the node. If `service` is given, both ends serve it in addition to the blob service.
     pub async fn with_service(way: Way, service: Option<ServiceFn>) -> Self {
         eprintln!("{way:?}");
         let (network, blobs) = (Network::new(), Blobs::default());
         let methods = || service.iter().cloned().fold(Methods::from(blobs.clone()), Methods::add_service);
+
         let mut server = Server::builder().add_service(blobs.clone());
         if let Some(service) = service.clone() {
             server = server.add_service(service);
@@ -170,6 +174,7 @@ impl World {
                 next.run(call).await
             });
         }
+
         let route = match way {
             Way::Proxied => Route::Pooling,
             Way::Mounted => Route::Mounted,
@@ -178,6 +183,7 @@ impl World {
         let (server, _) = route.serve(server, network.listen("node:1"));
         let front = Front::new(route, &network, "node:1");
         let route = front.clone();
+
         let builder = Configuration::builder().connector(move |_: Arc<str>| route.clone().connect());
         let builder = match way {
             Way::Local => builder.local_node(1, methods()),
@@ -188,6 +194,7 @@ impl World {
         };
         let dialler = builder.connect_lazy().unwrap();
         dialler.wait_connected().await.unwrap();
+
         let nodes = match way {
             Way::Back => server.wait_for_clients(|clients| !clients.nodes().is_empty()).await.unwrap(),
             Way::OrderKey => dialler.with_options(CallOptions::new().order_key(3)),
