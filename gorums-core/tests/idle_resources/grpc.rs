@@ -8,7 +8,7 @@ use gorums::{Connector, Requests, Server, ServerBuilder, Status, Updates};
 use prost::Message;
 use tokio::time::sleep;
 
-use crate::{Faults, MIB, SECOND, live_bytes};
+use crate::{MIB, SECOND, Violations, live_bytes};
 
 const ADDRESS: &str = "node:1";
 /// The number of calls per connection.
@@ -50,27 +50,39 @@ enum Stall {
     Upload,
 }
 
-pub async fn stalled_calls(faults: &mut Faults) {
+pub async fn stalled_calls(violations: &mut Violations) {
     let like_tonic = || Server::builder().plain_grpc_like_tonic();
     for len in [100, 10_000, 20_000, 100_000, 1_000_000] {
         // With long replies, one is buffered in `h2`, one is waiting for `h2`, and one is in the outbox.
         let bound = DOWNLOAD_BYTES.max(3 * len as usize + MIB / 4);
         for stall in [Stall::Window(len), Stall::Socket(len)] {
-            check(faults, like_tonic(), stall, 1, CALLS * bound).await;
+            check(violations, like_tonic(), stall, 1, CALLS * bound).await;
             if len <= 100_000 {
-                check(faults, Server::builder().plain_grpc(true), stall, 1, CALLS * STRICT_DOWNLOAD_BYTES)
-                    .await;
+                check(
+                    violations,
+                    Server::builder().plain_grpc(true),
+                    stall,
+                    1,
+                    CALLS * STRICT_DOWNLOAD_BYTES,
+                )
+                .await;
             }
         }
     }
 
-    check(faults, like_tonic(), Stall::Upload, 1, CALLS * UPLOAD_BYTES).await;
+    check(violations, like_tonic(), Stall::Upload, 1, CALLS * UPLOAD_BYTES).await;
     let limited = like_tonic().max_streams(2).max_connections(2);
-    check(faults, limited, Stall::Upload, 4, 2 * 2 * UPLOAD_BYTES).await;
+    check(violations, limited, Stall::Upload, 4, 2 * 2 * UPLOAD_BYTES).await;
 }
 
 /// Stalls [`CALLS`] calls on each connection, and checks the combined client and server heap against `bound`.
-async fn check(faults: &mut Faults, server: ServerBuilder, stall: Stall, connections: usize, bound: usize) {
+async fn check(
+    violations: &mut Violations,
+    server: ServerBuilder,
+    stall: Stall,
+    connections: usize,
+    bound: usize,
+) {
     let network = Network::new();
     let listener = network.listen(ADDRESS);
     if let Stall::Socket(_) = stall {
@@ -89,7 +101,7 @@ async fn check(faults: &mut Faults, server: ServerBuilder, stall: Stall, connect
 
     let name = format!("{connections} connections with {CALLS} gRPC calls, {stall:?}");
     assert!(handle.stats().handlers >= CALLS / 2, "{name}: {:?}", handle.stats());
-    faults.check_heap(&name, idle, bound);
+    violations.check_heap(&name, idle, bound);
 
     drop(calls);
     handle.shutdown().await;

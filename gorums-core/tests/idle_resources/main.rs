@@ -104,9 +104,9 @@ async fn wakeups_in_a_minute() -> u64 {
 
 /// Collects the cases in which the runtime failed to go idle.
 #[derive(Default)]
-struct Faults(Vec<String>);
+struct Violations(Vec<String>);
 
-impl Faults {
+impl Violations {
     /// Runs `work` on one fast and one slow node, then checks the memory and wake-ups that remain afterwards.
     async fn after(&mut self, name: &str, work: impl AsyncFnOnce(&Configuration, &mut Self)) {
         let witness = Arc::new(());
@@ -145,7 +145,7 @@ impl Faults {
 
 /// Once a connection is warm, short calls are encoded without reallocating a buffer, however they are
 /// started.
-async fn short_calls_reuse_their_buffers(nodes: &Configuration, faults: &mut Faults) {
+async fn short_calls_reuse_their_buffers(nodes: &Configuration, violations: &mut Violations) {
     const CALLS: usize = 400;
     let calls: [(_, &dyn Fn() -> _); 3] = [
         ("plain", &|| nodes.read(0)),
@@ -161,34 +161,35 @@ async fn short_calls_reuse_their_buffers(nodes: &Configuration, faults: &mut Fau
         }
 
         let grown = HEAP.stats().reallocations - before;
-        faults
-            .0
-            .extend((grown > CALLS / 10).then(|| format!("{CALLS} calls, {name}: {grown} reallocations")));
+        if grown > CALLS / 10 {
+            violations.0.push(format!("{CALLS} calls, {name}: {grown} reallocations"));
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_runtime_rests_after_every_kind_of_work() {
-    let mut faults = Faults::default();
-    faults
+async fn runtime_goes_idle_after_every_kind_of_work() {
+    let mut violations = Violations::default();
+
+    violations
         .after("large idempotent requests", async |nodes, _| {
             let writes: JoinSet<_> = (0..40).map(|_| nodes.write(zeros(MIB)).all()).collect();
             assert!(writes.join_all().await.iter().all(Result::is_ok));
         })
         .await;
 
-    faults
-        .after("idempotent stragglers", async |nodes, faults| {
+    violations
+        .after("idempotent stragglers", async |nodes, violations| {
             let idle = live_bytes();
             for _ in 0..300 {
                 let ((), stragglers) = nodes.write(zeros(MIB / 4)).first().with_stragglers().await.unwrap();
                 tokio::spawn(stragglers.count());
             }
-            faults.check_heap("while stragglers are read", idle, 40 * MIB);
+            violations.check_heap("while stragglers are read", idle, 40 * MIB);
         })
         .await;
 
-    faults
+    violations
         .after("a burst of calls", async |nodes, _| {
             let calls: Vec<_> = (0..40_000).map(|_| nodes.nodes()[0].read(0).send()).collect();
             for call in calls {
@@ -197,7 +198,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
         })
         .await;
 
-    faults
+    violations
         .after("a burst of messages", async |nodes, _| {
             for _ in 0..70_000 {
                 nodes.note(Bytes::new()).send().unwrap();
@@ -205,7 +206,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
         })
         .await;
 
-    faults
+    violations
         .after("large replies, uploads and streams", async |nodes, _| {
             for _ in 0..3 {
                 nodes.put(stream::repeat(zeros(3 * MIB)).take(3)).all().await.unwrap();
@@ -215,29 +216,30 @@ async fn the_runtime_rests_after_every_kind_of_work() {
         })
         .await;
 
-    faults
-        .after("long frames", async |nodes, faults| {
+    violations
+        .after("long frames", async |nodes, violations| {
             let idle = live_bytes();
             nodes.read(4 * FRAME_BYTES as u64).all().await.unwrap();
             sleep(60 * SECOND).await;
             // The in-memory network's pipes retain about two frames' worth. A buffer retained by a connection
             // would add a third.
-            faults.check_heap("after long frames", idle, 5 * FRAME_BYTES / 2);
+            violations.check_heap("after long frames", idle, 5 * FRAME_BYTES / 2);
         })
         .await;
 
-    faults.after("short calls in a row", short_calls_reuse_their_buffers).await;
-    faults
-        .after("waiting senders", async |nodes, faults| {
+    violations.after("short calls in a row", short_calls_reuse_their_buffers).await;
+
+    violations
+        .after("waiting senders", async |nodes, violations| {
             nodes.stall(100).await.unwrap();
             let senders: JoinSet<_> = (0..40).map(|_| nodes.note(zeros(MIB)).no_timeout().queued()).collect();
-            faults.check_wakeups("while senders wait", KEEPALIVE_WAKEUPS).await;
+            violations.check_wakeups("while senders wait", KEEPALIVE_WAKEUPS).await;
             assert!(senders.join_all().await.iter().all(Result::is_ok));
         })
         .await;
 
-    faults
-        .after("a node that has hung", async |nodes, _| {
+    violations
+        .after("a hung node", async |nodes, _| {
             nodes.only([2]).stall(30).await.unwrap();
             for _ in 0..40 {
                 nodes.write(zeros(MIB)).first().await.unwrap();
@@ -246,8 +248,9 @@ async fn the_runtime_rests_after_every_kind_of_work() {
         })
         .await;
 
-    grpc::stalled_calls(&mut faults).await;
-    peers::come_and_go(&mut faults).await;
-    shutdown::in_every_way(&mut faults).await;
-    assert!(faults.0.is_empty(), "{:#?}", faults.0);
+    grpc::stalled_calls(&mut violations).await;
+    peers::churn(&mut violations).await;
+    shutdown::check_all(&mut violations).await;
+
+    assert!(violations.0.is_empty(), "{:#?}", violations.0);
 }

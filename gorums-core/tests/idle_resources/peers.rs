@@ -13,7 +13,7 @@ use gorums::{
 };
 use tokio::time::sleep;
 
-use crate::{Faults, Replica, SECOND, StoreClient, StoreServer, live_bytes};
+use crate::{Replica, SECOND, StoreClient, StoreServer, Violations, live_bytes};
 
 /// The number of peers that connect and leave.
 const PEERS: u32 = 150;
@@ -24,20 +24,23 @@ const KEPT_BYTES: usize = 32 << 10;
 /// level.
 const IDLE_WAKEUPS: u64 = 6;
 
-pub async fn come_and_go(faults: &mut Faults) {
+pub async fn churn(violations: &mut Violations) {
     let limits = PeerLimits::new().requests_per_second(100).bytes_per_second(1 << 20);
     let limited = Server::builder().peer_limits(limits).max_peer_memory(1 << 30);
 
-    after(faults, "clients", Server::builder(), async |world, ids| world.visit(ids, World::client).await)
+    after(violations, "clients", Server::builder(), async |world, ids| world.visit(ids, World::client).await)
         .await;
-    after(faults, "clients with limits", limited, async |world, ids| world.visit(ids, World::client).await)
-        .await;
-    after(faults, "clients with calls back", Server::builder(), async |world, ids| {
+    after(violations, "clients with limits", limited, async |world, ids| {
+        world.visit(ids, World::client).await
+    })
+    .await;
+
+    after(violations, "clients with callbacks", Server::builder(), async |world, ids| {
         world.visit(ids, |world| world.client().serve_callbacks(replica())).await;
     })
     .await;
 
-    after(faults, "order keys", Server::builder().max_streams(256), async |world, keys| {
+    after(violations, "order keys", Server::builder().max_streams(256), async |world, keys| {
         let nodes = world.client().connect().await.unwrap();
         for key in keys {
             nodes.with_options(CallOptions::new().order_key(key as u8)).read(0).all().await.unwrap();
@@ -45,7 +48,7 @@ pub async fn come_and_go(faults: &mut Faults) {
     })
     .await;
 
-    after(faults, "bans and refusals", Server::builder(), async |world, ids| {
+    after(violations, "bans and rejections", Server::builder(), async |world, ids| {
         let server = world.system.server();
         (0..10 * ids.end).for_each(|number| server.ban(ip(number), 20 * SECOND));
         // A long ban must neither keep the expired bans in memory nor wake the server.
@@ -56,7 +59,7 @@ pub async fn come_and_go(faults: &mut Faults) {
     })
     .await;
 
-    after(faults, "members that left", Server::builder(), async |world, ids| {
+    after(violations, "members that left", Server::builder(), async |world, ids| {
         world.system.set_committee(&committee(ids.chain([1]))).unwrap();
         sleep(SECOND).await;
         world.system.set_committee(&committee([1])).unwrap();
@@ -67,7 +70,7 @@ pub async fn come_and_go(faults: &mut Faults) {
 /// Runs `work` with a few peers to trigger all one-time allocations. Then runs it with many more, and checks
 /// the memory and wake-ups that remain afterwards.
 async fn after(
-    faults: &mut Faults,
+    violations: &mut Violations,
     name: &str,
     server: ServerBuilder,
     work: impl AsyncFn(&mut World, Range<u32>),
@@ -80,8 +83,8 @@ async fn after(
     work(&mut world, 4..4 + PEERS).await;
     sleep(60 * SECOND).await;
 
-    faults.check_heap(name, idle, KEPT_BYTES);
-    faults.check_wakeups(name, IDLE_WAKEUPS).await;
+    violations.check_heap(name, idle, KEPT_BYTES);
+    violations.check_wakeups(name, IDLE_WAKEUPS).await;
     world.system.stop().await.unwrap();
 }
 

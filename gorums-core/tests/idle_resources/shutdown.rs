@@ -18,28 +18,28 @@ use gorums::{
 };
 use tokio::time::sleep;
 
-use crate::{Faults, Replica, SECOND, StoreClient, StoreServer};
+use crate::{Replica, SECOND, StoreClient, StoreServer, Violations};
 
 const ADDRESS: &str = "node1:1";
 
-pub async fn in_every_way(faults: &mut Faults) {
-    servers(faults).await;
-    mounted_servers(faults).await;
-    configurations(faults).await;
-    systems(faults).await;
+pub async fn check_all(violations: &mut Violations) {
+    servers(violations).await;
+    mounted_servers(violations).await;
+    configurations(violations).await;
+    systems(violations).await;
 }
 
-async fn servers(faults: &mut Faults) {
+async fn servers(violations: &mut Violations) {
     for way in ["shutdown", "abort", "dropped future", "never served"] {
-        let mut gifts = Gifts::default();
-        let seeds = gifts.plain_client().connect_lazy().unwrap();
-        let server = gifts.server().health(&Health::new()).add_service(gifts.member(&seeds));
-        let bound = server.with_incoming(gifts.network.listen(ADDRESS));
+        let mut tracker = DropTracker::default();
+        let seeds = tracker.plain_client().connect_lazy().unwrap();
+        let server = tracker.server().health(&Health::new()).add_service(tracker.member(&seeds));
+        let bound = server.with_incoming(tracker.network.listen(ADDRESS));
         let handle = bound.handle();
 
         let serving = (way != "never served").then(|| tokio::spawn(bound.serve()));
         if let Some(serving) = serving {
-            gifts.keep_busy(&seeds).await;
+            tracker.keep_busy(&seeds).await;
             match way {
                 "shutdown" => handle.shutdown().await,
                 "abort" => handle.abort().await,
@@ -47,15 +47,15 @@ async fn servers(faults: &mut Faults) {
             }
         }
 
-        gifts.check(faults, "server", way).await;
+        tracker.check(violations, "server", way).await;
         drop((handle, seeds));
     }
 }
 
-async fn mounted_servers(faults: &mut Faults) {
+async fn mounted_servers(violations: &mut Violations) {
     for way in ["shutdown", "dropped"] {
-        let mut gifts = Gifts::default();
-        let mounted = gifts.server().mount().unwrap();
+        let mut tracker = DropTracker::default();
+        let mounted = tracker.server().mount().unwrap();
         let handle = mounted.handle();
 
         let kept = (way == "shutdown").then_some(mounted);
@@ -63,23 +63,21 @@ async fn mounted_servers(faults: &mut Faults) {
             handle.shutdown().await;
         }
 
-        gifts.check(faults, "mounted server", way).await;
+        tracker.check(violations, "mounted server", way).await;
         drop((handle, kept));
     }
 }
 
-async fn configurations(faults: &mut Faults) {
+async fn configurations(violations: &mut Violations) {
     for way in ["close", "abort", "dropped close", "last handle"] {
-        let mut gifts = Gifts::default();
-        let server = serve(Server::builder().add_service(replica(Arc::default())), &gifts.network);
-        let builder = gifts.client().node(1, ADDRESS).local_node(2, replica(gifts.witness("local service")));
-        let nodes = builder
-            .serve_callbacks(replica(gifts.witness("service for calls back")))
-            .connect()
-            .await
-            .unwrap();
-        gifts.keep_busy(&nodes).await;
-        gifts.keep_busy(&server.clients()).await;
+        let mut tracker = DropTracker::default();
+        let server = serve(Server::builder().add_service(replica(Arc::default())), &tracker.network);
+        let builder =
+            tracker.client().node(1, ADDRESS).local_node(2, replica(tracker.witness("local service")));
+        let nodes =
+            builder.serve_callbacks(replica(tracker.witness("callback service"))).connect().await.unwrap();
+        tracker.keep_busy(&nodes).await;
+        tracker.keep_busy(&server.clients()).await;
 
         match way {
             "close" => nodes.close().await,
@@ -89,25 +87,27 @@ async fn configurations(faults: &mut Faults) {
         }
         let kept = (way != "last handle").then_some(nodes);
 
-        gifts.check(faults, "configuration", way).await;
+        tracker.check(violations, "configuration", way).await;
         drop(kept);
         server.abort().await;
     }
 }
 
-async fn systems(faults: &mut Faults) {
+async fn systems(violations: &mut Violations) {
     for way in ["stop", "dropped", "stop before serving", "dropped before serving"] {
-        let mut gifts = Gifts::default();
-        let (bound, other) = (gifts.system(1), gifts.system(2).serve());
-        let (handle, nodes) = (bound.server().clone(), bound.configuration().clone());
+        let mut tracker = DropTracker::default();
+        let bound = tracker.system(1);
+        let other = tracker.system(2).serve();
+        let handle = bound.server().clone();
+        let nodes = bound.configuration().clone();
 
         match way {
             "stop before serving" => bound.stop().await.unwrap(),
             "dropped before serving" => drop(bound),
             _ => {
                 let system = bound.serve();
-                gifts.keep_busy(&nodes).await;
-                gifts.keep_busy(&system.peers()).await;
+                tracker.keep_busy(&nodes).await;
+                tracker.keep_busy(&system.peers()).await;
                 if way == "stop" {
                     system.stop().await.unwrap();
                 }
@@ -115,33 +115,34 @@ async fn systems(faults: &mut Faults) {
         }
         drop(other);
 
-        gifts.check(faults, "system", way).await;
+        tracker.check(violations, "system", way).await;
         drop((handle, nodes));
     }
 }
 
 /// Creates the values that a user passes to gorums, and tracks whether they are dropped.
 #[derive(Default)]
-struct Gifts {
+struct DropTracker {
     network: Network,
     witnesses: Vec<(&'static str, Weak<()>)>,
 }
 
-impl Gifts {
+impl DropTracker {
     fn witness(&mut self, name: &'static str) -> Arc<()> {
         let witness = Arc::new(());
         self.witnesses.push((name, Arc::downgrade(&witness)));
         witness
     }
 
-    async fn check(&self, faults: &mut Faults, what: &str, way: &str) {
+    async fn check(&self, violations: &mut Violations, what: &str, way: &str) {
         sleep(60 * SECOND).await;
         let kept = self.witnesses.iter().filter(|(_, witness)| witness.strong_count() > 0);
-        faults.0.extend(kept.map(|(name, _)| format!("{what}, {way}: the {name} is kept")));
+        violations.0.extend(kept.map(|(name, _)| format!("{what}, {way}: the {name} is kept")));
     }
 
     fn server(&mut self) -> ServerBuilder {
-        let (interceptor, hook) = (self.witness("interceptor"), self.witness("hook"));
+        let interceptor = self.witness("interceptor");
+        let hook = self.witness("hook");
         Server::builder()
             .add_service(replica(self.witness("service")))
             .interceptor(move |call: ServerCall, next: Next| holding(&interceptor, next.run(call)))
@@ -149,13 +150,15 @@ impl Gifts {
     }
 
     fn member(&mut self, seeds: &Configuration) -> Member {
-        let (transfer, view) = (self.witness("member"), View::first([(1, ADDRESS)]));
+        let transfer = self.witness("member");
+        let view = View::first([(1, ADDRESS)]);
         let member = Member::open(1, Members::new(seeds.clone()), Memory::default(), view).unwrap();
         member.transfer(move |_| holding(&transfer, ready(Ok::<_, Infallible>(()))))
     }
 
     fn client(&mut self) -> ConfigurationBuilder {
-        let (network, connector) = (self.network.clone(), self.witness("connector"));
+        let network = self.network.clone();
+        let connector = self.witness("connector");
         Configuration::builder().connector(move |address| holding(&connector, network.connect(address)))
     }
 

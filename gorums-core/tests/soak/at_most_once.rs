@@ -24,21 +24,21 @@ const CONNECTIONS: u64 = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn increments_under_resets_over_tcp() {
+async fn increments_run_at_most_once_under_resets_over_tcp() {
     let _alone = alone().await;
     increments(Transport::Tcp, length(12, 1_250)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn increments_under_resets_in_memory() {
+async fn increments_run_at_most_once_under_resets_in_memory() {
     let _alone = alone().await;
     increments(Transport::Memory, length(12, 1_250)).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn increments_under_resets_on_one_thread() {
+async fn increments_run_at_most_once_under_resets_on_one_thread() {
     let _alone = alone().await;
     increments(Transport::Tcp, length(12, 1_250)).await;
 }
@@ -56,7 +56,7 @@ struct Outcome {
 /// G1 and G5: an acknowledged increment ran exactly once, a lost one at most once, and an unsent one never.
 /// Idempotent requests always succeed, and all requests run in order.
 async fn increments(transport: Transport, batches: u64) {
-    let soak = Soak::keeping();
+    let soak = Soak::recording_all();
     let service = soak.clone();
     let server = move |_| Server::builder().add_service(service.clone());
     let mut cluster = match transport {
@@ -83,21 +83,22 @@ async fn increments(transport: Transport, batches: u64) {
 
     // Any requests left over from broken streams are handled before this call or concurrently with it.
     node.rpc(&SAFE, item(CALLERS, 1)).wait_for_ready(true).await.unwrap();
-    let handlers = || cluster.server(1).unwrap().stats().streams <= 1;
-    soon("the streams that broke have ended", 5 * SECOND, handlers).await;
+    let old_streams_ended = || cluster.server(1).unwrap().stats().streams <= 1;
+    soon("the broken streams have ended", 5 * SECOND, old_streams_ended).await;
 
     let runs = soak.handled.lock().unwrap().all.take().unwrap();
     let mut ran_lost = 0;
     for (caller, outcome) in (0..CALLERS).zip(&outcomes) {
-        let of_caller: Vec<_> = runs.iter().filter(|run| run.0 == caller).map(|run| run.1).collect();
-        ran_lost += assert_at_most_once(&of_caller, outcome);
-        assert_order(&of_caller);
+        let numbers: Vec<_> = runs.iter().filter(|run| run.0 == caller).map(|run| run.1).collect();
+        ran_lost += assert_at_most_once(&numbers, outcome);
+        assert_order(&numbers);
     }
 
     let count =
         |of: fn(&Outcome) -> &Vec<u64>| outcomes.iter().map(|outcome| of(outcome).len()).sum::<usize>();
-    let (acknowledged, lost, never_sent) =
-        (count(|o| &o.acknowledged), count(|o| &o.lost), count(|o| &o.never_sent));
+    let acknowledged = count(|outcome| &outcome.acknowledged);
+    let lost = count(|outcome| &outcome.lost);
+    let never_sent = count(|outcome| &outcome.never_sent);
     let made: usize = outcomes.iter().map(|outcome| outcome.made).sum();
     let connections = node.stats().connections;
     report(
@@ -112,9 +113,10 @@ async fn increments(transport: Transport, batches: u64) {
     assert_eq!(acknowledged + lost + never_sent, made);
     assert!(made as u64 >= 2 * u64::from(CALLERS) * batches * BATCH, "only {made} calls");
     assert!(
-        connections > CONNECTIONS && lost > 0,
+        connections > CONNECTIONS,
         "{connections} connections, {lost} lost: not enough to prove anything"
     );
+    assert!(lost > 0, "{connections} connections, {lost} lost: not enough to prove anything");
     assert_counters_add_up(&configuration);
     assert_eq!(configuration.pending(), 0);
 
@@ -169,12 +171,12 @@ async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) 
         for (number, call) in calls {
             match within("increment", call).await {
                 Ok(reply) => {
-                    assert_eq!(reply.number, number, "the reply to another call");
+                    assert_eq!(reply.number, number, "the reply belongs to another call");
                     answered.store(true, Relaxed);
                     outcome.acknowledged.push(number);
                 }
                 Err(error) => match error.kind() {
-                    _ if number % 2 == 0 => panic!("a call that may be repeated: {error}"),
+                    _ if number % 2 == 0 => panic!("an idempotent call failed: {error}"),
                     NodeErrorKind::ConnectionLost => outcome.lost.push(number),
                     other => {
                         assert!(!error.is_ambiguous(), "{other}");
@@ -203,7 +205,7 @@ fn assert_at_most_once(runs: &[u64], outcome: &Outcome) -> usize {
         assert!(count(number) <= 1, "lost {number} ran {} times", count(number));
     }
     for number in &outcome.never_sent {
-        assert_eq!(count(number), 0, "{number} ran, and the error says that it was never sent");
+        assert_eq!(count(number), 0, "{number} ran, although its error says that it was never sent");
     }
 
     outcome.lost.iter().filter(|number| count(number) == 1).count()
@@ -211,7 +213,8 @@ fn assert_at_most_once(runs: &[u64], outcome: &Outcome) -> usize {
 
 /// Asserts that a caller's requests, including the lost ones, first ran in the order in which they were made.
 fn assert_order(runs: &[u64]) {
-    let (mut seen, mut last) = (HashSet::new(), 0);
+    let mut seen = HashSet::new();
+    let mut last = 0;
     for &number in runs.iter().filter(|number| seen.insert(**number)) {
         assert!(number > last, "{number} ran after {last}");
         last = number;

@@ -46,9 +46,9 @@ impl Hole {
 /// black hole alternate with calls to the healthy group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_black_hole_disturbs_nobody_else_and_is_noticed() {
+async fn black_hole_is_detected_and_does_not_slow_other_nodes() {
     const FIGURES: &str = "a black hole: ";
-    const TEST: &str = "black_hole::a_black_hole_disturbs_nobody_else_and_is_noticed";
+    const TEST: &str = "black_hole::black_hole_is_detected_and_does_not_slow_other_nodes";
     match namespaces::role() {
         Role::Server => serve().await,
         Role::Client => {
@@ -65,7 +65,7 @@ async fn a_black_hole_disturbs_nobody_else_and_is_noticed() {
                 return tokio::task::spawn_blocking(|| namespaces::run_client(TEST, FIGURES)).await.unwrap();
             };
 
-            report("a black hole", &format!("no namespace of its own, a proxy instead ({why})"));
+            report("a black hole", &format!("using a proxy, because namespaces are unavailable ({why})"));
             let (mut cluster, _) = over_tcp(NODES).await;
             let configuration = cluster.configuration();
             let hole = Hole::Proxy(cluster.faults(BLACK_HOLE).clone());
@@ -86,7 +86,8 @@ async fn serve() {
 }
 
 async fn black_hole(configuration: &Configuration, hole: &Hole, how: &str) {
-    let (holed, healthy) = (configuration.only([1, 2, 3]), configuration.only([4, 5, 6]));
+    let holed = configuration.only([1, 2, 3]);
+    let healthy = configuration.only([4, 5, 6]);
     let node = holed.node(BLACK_HOLE).unwrap().clone();
     configuration.wait_connected().await.unwrap();
     for configuration in [&holed, &healthy] {
@@ -102,18 +103,19 @@ async fn black_hole(configuration: &Configuration, hole: &Hole, how: &str) {
         .map(|caller| tokio::spawn(alternate(holed.clone(), healthy.clone(), caller, done.clone())));
     let callers: Vec<_> = callers.collect();
 
-    all_ends_at_its_deadline(&holed, false).await;
+    assert_call_to_all_times_out(&holed, false).await;
     let closed = closed_after(&node, start).await;
     assert!((10 * SECOND..15 * SECOND).contains(&closed), "closed after {closed:?}");
-    all_ends_at_its_deadline(&holed, true).await;
+    assert_call_to_all_times_out(&holed, true).await;
 
     sleep_until(heals).await;
     done.store(true, Relaxed);
-    let (mut with_hole, mut without) = (Vec::new(), Vec::new());
+    let mut with_hole = Vec::new();
+    let mut without = Vec::new();
     for caller in callers {
-        let (a, b) = caller.await.unwrap();
-        with_hole.extend(a);
-        without.extend(b);
+        let (holed_latencies, healthy_latencies) = caller.await.unwrap();
+        with_hole.extend(holed_latencies);
+        without.extend(healthy_latencies);
     }
     let calls = with_hole.len();
     assert!(!node.is_connected());
@@ -123,16 +125,11 @@ async fn black_hole(configuration: &Configuration, hole: &Hole, how: &str) {
     node.rpc(&CALL, item(9, 1)).wait_for_ready(true).timeout(60 * SECOND).await.unwrap();
     let delivered = healed.elapsed();
 
-    let [ratio, p99, healthy_p99, p50, healthy_p50] = {
-        let (p99, healthy_p99) = (percentile(&mut with_hole, 99), percentile(&mut without, 99));
-        [
-            p99.as_secs_f64() / healthy_p99.as_secs_f64(),
-            us(p99),
-            us(healthy_p99),
-            us(median(&mut with_hole)),
-            us(median(&mut without)),
-        ]
-    };
+    let p99 = micros(percentile(&mut with_hole, 99));
+    let healthy_p99 = micros(percentile(&mut without, 99));
+    let p50 = micros(median(&mut with_hole));
+    let healthy_p50 = micros(median(&mut without));
+    let ratio = p99 / healthy_p99;
     report(
         "a black hole",
         &format!(
@@ -147,13 +144,13 @@ async fn black_hole(configuration: &Configuration, hole: &Hole, how: &str) {
     // On a busy machine, that alone is visible in a short run. A call that waited for the black hole would
     // take hundreds of times longer.
     let bound = length(3.0, 1.2);
-    assert!(ratio <= bound, "p99 with a black hole is {ratio:.3} of that without");
+    assert!(ratio <= bound, "p99 with a black hole is {ratio:.3} times the healthy p99");
     assert!(delivered < 6 * SECOND, "first delivery {delivered:?} after healing");
     assert_eq!(configuration.pending(), 0);
     assert_counters_add_up(configuration);
 }
 
-fn us(duration: Duration) -> f64 {
+fn micros(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e6
 }
 
@@ -165,7 +162,8 @@ async fn alternate(
     caller: u32,
     done: Arc<AtomicBool>,
 ) -> (Vec<Duration>, Vec<Duration>) {
-    let (mut with_hole, mut without) = (Vec::new(), Vec::new());
+    let mut with_hole = Vec::new();
+    let mut without = Vec::new();
     let mut number = 1;
     while !done.load(Relaxed) {
         number += 1;
@@ -186,7 +184,7 @@ async fn alternate(
 
 /// G3: asserts that a call that needs the black hole fails at its deadline and names that node. If the node
 /// is known to be `down`, a call that does not wait for it must fail immediately, and name it too.
-async fn all_ends_at_its_deadline(configuration: &Configuration, down: bool) {
+async fn assert_call_to_all_times_out(configuration: &Configuration, down: bool) {
     let start = Instant::now();
     let call = configuration.quorum_call(&CALL, item(8, 1 + u64::from(down)));
     let error = call.timeout(SECOND).wait_for_ready(true).all().await.unwrap_err();
@@ -195,7 +193,8 @@ async fn all_ends_at_its_deadline(configuration: &Configuration, down: bool) {
     assert!((SECOND..SECOND + 100 * MS).contains(&took), "a call with a deadline of 1 s took {took:?}");
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
     let named: Vec<_> = error.nodes().iter().map(|error| error.node().get()).collect();
-    assert_eq!((error.replies(), named), (2, vec![BLACK_HOLE]), "{error}");
+    assert_eq!(error.replies(), 2, "{error}");
+    assert_eq!(named, [BLACK_HOLE], "{error}");
 
     // The first call may have to wait for the first redial, which also goes unanswered.
     for (number, limit) in [(3, CONNECT_TIMEOUT + 100 * MS), (4, 100 * MS)].into_iter().filter(|_| down) {
@@ -220,7 +219,7 @@ async fn closed_after(node: &Node, start: Instant) -> Duration {
 /// outage lasted.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_black_hole_is_noticed_whenever_it_begins_and_left_when_it_ends() {
+async fn black_hole_is_detected_at_any_ping_phase_and_node_recovers_after_healing() {
     let nodes: Vec<_> = (1..=3).map(|_| Soak::default()).collect();
     let mut cluster = cluster_of(&nodes).await;
     let mut slowest = Duration::ZERO;
@@ -236,7 +235,7 @@ async fn a_black_hole_is_noticed_whenever_it_begins_and_left_when_it_ends() {
         let majorities = join_all((0..100).map(|_| configuration.quorum_call(&SAFE, item(1, 1)).majority()));
         assert!(majorities.await.iter().all(Result::is_ok));
         assert!(start.elapsed() < 10 * MS, "majorities waited for the black hole");
-        all_ends_at_its_deadline(&configuration, false).await;
+        assert_call_to_all_times_out(&configuration, false).await;
 
         let node = configuration.node(BLACK_HOLE).unwrap();
         closed_after(node, start).await;

@@ -45,42 +45,43 @@ async fn alternate(local_node: bool, terminals: [Terminal; 2]) {
     }
 
     assert_eq!(configuration.pending(), 0);
-    assert!(configuration.iter().all(|node| node.pending() == 0 && node.stats().queue.queued == 0));
+    assert!(configuration.iter().all(|node| node.pending() == 0));
+    assert!(configuration.iter().all(|node| node.stats().queue.queued == 0));
     configuration.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn majority_and_all_on_two_threads() {
+async fn alternating_majority_and_all_stay_in_order_on_two_threads() {
     alternate(false, MAJORITY_AND_ALL).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn first_and_all_on_two_threads() {
+async fn alternating_first_and_all_stay_in_order_on_two_threads() {
     alternate(false, FIRST_AND_ALL).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn majority_and_all_on_one_thread() {
+async fn alternating_majority_and_all_stay_in_order_on_one_thread() {
     alternate(false, MAJORITY_AND_ALL).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn first_and_all_on_one_thread() {
+async fn alternating_first_and_all_stay_in_order_on_one_thread() {
     alternate(false, FIRST_AND_ALL).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn with_a_local_node_on_two_threads() {
+async fn local_node_sees_requests_in_order_on_two_threads() {
     alternate(true, MAJORITY_AND_ALL).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn with_a_local_node_on_one_thread() {
+async fn local_node_sees_requests_in_order_on_one_thread() {
     alternate(true, FIRST_AND_ALL).await;
 }

@@ -19,13 +19,14 @@ const PORT: u16 = 7_101;
 /// packets on the host's behalf.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time, and needs root"]
-async fn a_go_node_whose_host_is_gone_is_noticed() {
+async fn dead_host_of_go_node_is_detected() {
     const FIGURES: &str = "a dead host: ";
-    const TEST: &str = "dead_host::a_go_node_whose_host_is_gone_is_noticed";
+    const TEST: &str = "dead_host::dead_host_of_go_node_is_detected";
     match namespaces::role() {
         Role::Server => serve().await,
         Role::Client => {
-            is_noticed(&tokio::task::spawn_blocking(|| Servers::start(TEST)).await.unwrap()).await;
+            let servers = tokio::task::spawn_blocking(|| Servers::start(TEST)).await.unwrap();
+            assert_detected(&servers).await;
         }
         Role::Outside => {
             let _alone = alone().await;
@@ -51,8 +52,9 @@ async fn serve() {
     namespaces::serve_until_parent_ends().await;
 }
 
-async fn is_noticed(servers: &Servers) {
-    let (interval, timeout) = (length(SECOND, 10 * SECOND), 3 * SECOND);
+async fn assert_detected(servers: &Servers) {
+    let interval = length(SECOND, 10 * SECOND);
+    let timeout = 3 * SECOND;
     let configuration = Configuration::builder()
         .nodes([SocketAddr::from((SERVERS, PORT)).to_string()])
         .keepalive(interval, timeout)

@@ -24,25 +24,25 @@ enum Form {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_flood_of_unicasts_on_two_threads() {
+async fn unicast_flood_loses_no_queued_messages_on_two_threads() {
     flood(Form::Unicast, "two threads").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_flood_of_multicasts_on_two_threads() {
+async fn multicast_flood_loses_no_queued_messages_on_two_threads() {
     flood(Form::Multicast, "two threads").await;
 }
 
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_flood_of_unicasts_on_one_thread() {
+async fn unicast_flood_loses_no_queued_messages_on_one_thread() {
     flood(Form::Unicast, "one thread").await;
 }
 
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_flood_of_multicasts_on_one_thread() {
+async fn multicast_flood_loses_no_queued_messages_on_one_thread() {
     flood(Form::Multicast, "one thread").await;
 }
 
@@ -75,15 +75,16 @@ async fn flood(form: Form, threads: &str) {
     }
     let flooded: Vec<_> = configuration.iter().map(|node| node.stats().queue).collect();
 
-    let (end, calls) = (Instant::now(), CALLS);
-    for number in 1..=calls {
+    let end = Instant::now();
+    for number in 1..=CALLS {
         let reply = configuration.quorum_call(&CALL, item(CALLER, number)).all().await.unwrap();
         assert_eq!(reply.number, number);
     }
     let took = end.elapsed();
-    assert!(took < 5 * SECOND, "{calls} calls behind the flood took {took:?}");
+    assert!(took < 5 * SECOND, "{CALLS} calls behind the flood took {took:?}");
 
-    let (mut offered, mut sent) = (0, 0);
+    let mut offered = 0;
+    let mut sent = 0;
     for ((node, soak), flooded) in configuration.iter().zip(&nodes).zip(flooded) {
         let handled = soak.handled.lock().unwrap();
         let counts = node.stats().queue;
@@ -91,24 +92,26 @@ async fn flood(form: Form, threads: &str) {
         assert_eq!(counts.queued, 0, "{counts:?}");
 
         let messages = handled.count - handled.senders[&CALLER].count;
-        assert_eq!(messages, flooded.sent + flooded.queued, "{node} has lost something: {flooded:?}");
-        assert_eq!(handled.disorder, [], "sender, number, number before");
+        assert_eq!(messages, flooded.sent + flooded.queued, "{node} lost messages: {flooded:?}");
+        assert_eq!(handled.disorder, [], "out of order: (sender, number, previous number)");
         assert_eq!(handled.after_first_call, 0, "messages were handled after a call that was behind them");
-        assert!(counts.dropped > 0 && counts.failed > 0, "no flood: {counts:?}");
+        assert!(counts.dropped > 0, "the queue never overflowed: {counts:?}");
+        assert!(counts.failed > 0, "the queue never overflowed: {counts:?}");
 
         if matches!(form, Form::Unicast) && node.id().get() == 1 {
             // These policies reject or drop only new messages, so an accepted message is never evicted.
-            assert_eq!(handled.senders[&1].count, accepted[0], "refused or lost");
-            assert_eq!(handled.senders[&2].count, accepted[1], "a sender that waits has lost something");
+            assert_eq!(handled.senders[&1].count, accepted[0], "a sender with `Fail` lost accepted messages");
+            assert_eq!(handled.senders[&2].count, accepted[1], "a sender with `Wait` lost messages");
         }
 
-        (offered, sent) = (offered + counts.offered, sent + counts.sent);
+        offered += counts.offered;
+        sent += counts.sent;
     }
 
     assert_counters_add_up(&configuration);
     report(
         &format!("a flood, {form:?}, {threads}"),
-        &format!("{offered} messages offered, {sent} sent; {calls} calls at once behind them took {took:?}"),
+        &format!("{offered} messages offered, {sent} sent; the {CALLS} calls behind them took {took:?}"),
     );
 
     drop(configuration);
@@ -123,7 +126,8 @@ async fn send(
     policy: Overflow,
     until: Instant,
 ) -> u64 {
-    let (mut number, mut taken) = (0, 0);
+    let mut number = 0;
+    let mut taken = 0;
     while Instant::now() < until {
         for _ in 0..BURST {
             number += 1;

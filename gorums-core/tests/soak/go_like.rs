@@ -57,12 +57,13 @@ async fn receive(body: &mut RecvStream, messages: &mut Messages) -> Envelope {
 /// order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_peer_that_sends_small_frames_at_a_busy_handler_keeps_its_connection() {
+async fn busy_server_keeps_connection_under_many_small_frames() {
     let _alone = alone().await;
     let busy = length(2 * SECOND, 10 * SECOND);
     let soak = Soak::default();
     let server = Server::builder().add_service(soak.clone()).bind("127.0.0.1:0").await.unwrap();
-    let (address, handle) = (server.local_addr(), server.handle());
+    let address = server.local_addr();
+    let handle = server.handle();
     let serving = tokio::spawn(server.serve());
 
     let io = tokio::net::TcpStream::connect(address).await.unwrap();
@@ -80,7 +81,8 @@ async fn a_peer_that_sends_small_frames_at_a_busy_handler_keeps_its_connection()
     send(&mut sink, framed(1, CALL.name(), &hold)).await;
 
     // Send as much as flow control allows, and some more after the handler has returned.
-    let (mut number, mut before) = (0, 0);
+    let mut number = 0;
+    let mut before = 0;
     while start.elapsed() < busy + SECOND / 2 {
         number += 1;
         within("room", send(&mut sink, framed(number + 1, NOTE.name(), &item(2, number)))).await;
@@ -97,8 +99,8 @@ async fn a_peer_that_sends_small_frames_at_a_busy_handler_keeps_its_connection()
     assert_eq!(within("reply", receive(&mut body, &mut messages)).await.message_seq_no, last);
     {
         let handled = soak.handled.lock().unwrap();
-        assert_eq!(handled.count, number + 2, "lost");
-        assert_eq!(handled.disorder, [], "sender, number, number before");
+        assert_eq!(handled.count, number + 2, "messages were lost");
+        assert_eq!(handled.disorder, [], "out of order: (sender, number, previous number)");
     }
 
     report(
@@ -132,7 +134,8 @@ fn start_server() -> SocketAddr {
             // Drive the connection until the client closes it.
             let driving = tokio::spawn(async move { while let Some(Ok(_)) = connection.accept().await {} });
 
-            let (mut body, mut messages) = (request.into_body(), Messages::new(1 << 20));
+            let mut body = request.into_body();
+            let mut messages = Messages::new(1 << 20);
             let mut response = http::Response::new(());
             response.headers_mut().insert("content-type", "application/grpc".parse().unwrap());
             let call = receive(&mut body, &mut messages).await;
@@ -154,7 +157,7 @@ fn start_server() -> SocketAddr {
 /// G1 and G2 at the client: every reply arrives in order, even though the client's only thread is busy.
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_server_that_sends_small_frames_at_a_busy_client_keeps_its_connection() {
+async fn busy_client_keeps_connection_under_many_small_frames() {
     let _alone = alone().await;
     let busy: Duration = length(SECOND, 10 * SECOND);
     let configuration = Configuration::builder()

@@ -90,7 +90,9 @@ pub(crate) struct Stores {
 
 impl Stores {
     pub(crate) async fn start() -> Self {
-        let (mut nodes, mut servers, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut servers = Vec::new();
+        let mut addresses = Vec::new();
         for _ in 0..3 {
             let store = Store::default();
             let (address, server) = spawn_tcp(Server::builder().add_service(store.clone())).await;
@@ -104,7 +106,7 @@ impl Stores {
     }
 
     /// Waits for every node to handle `count` requests, and asserts that none was missed.
-    async fn all_have(&self, what: &str, count: u64) {
+    async fn assert_all_handled(&self, what: &str, count: u64) {
         for (index, node) in self.nodes.iter().enumerate() {
             let missing = || count - node.written.load(Relaxed).min(count);
             let start = Instant::now();
@@ -155,7 +157,7 @@ pub(crate) async fn callers<F: Future<Output = Result<(), String>> + Send>(
 /// Each of these loads once caused rejected calls or lost requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
+async fn ordinary_load_is_never_rejected_and_reaches_every_node() {
     let _alone = alone().await;
     // The allocator may still hold memory from earlier tests.
     let before = resident_bytes().unwrap_or(0) >> 20;
@@ -173,7 +175,8 @@ async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
     ] {
         let what = format!("{} of {len} B, {count} callers", method.name());
         let stores = Stores::start().await;
-        let (configuration, request) = (stores.configuration.clone(), value(len));
+        let configuration = stores.configuration.clone();
+        let request = value(len);
         let call = move || {
             let call = configuration.quorum_call(method, request.clone()).majority();
             async { call.await.map_err(|error| error.to_string()) }
@@ -183,7 +186,7 @@ async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
         let start = Instant::now();
         let succeeded = callers(&what, count, call).await;
         let rate = succeeded as f64 / start.elapsed().as_secs_f64();
-        stores.all_have(&what, succeeded).await;
+        stores.assert_all_handled(&what, succeeded).await;
 
         let grown = take_peak_mib().map(|peak| peak.saturating_sub(before));
         report(&what, &format!("{succeeded} succeeded, {rate:.0}/s, memory grown by at most {grown:?} MiB"));
@@ -203,7 +206,8 @@ async fn throughput_does_not_collapse_under_many_callers() {
     let _alone = alone().await;
     let stores = Stores::start().await;
     let rate_of = async |count| {
-        let (configuration, request) = (stores.configuration.clone(), value(16));
+        let configuration = stores.configuration.clone();
+        let request = value(16);
         let call = move || {
             let call = configuration.quorum_call(&WRITE, request.clone()).majority();
             async { call.await.map_err(|error| error.to_string()) }
@@ -212,14 +216,16 @@ async fn throughput_does_not_collapse_under_many_callers() {
         callers("many callers", count, call).await as f64 / start.elapsed().as_secs_f64()
     };
 
-    let (mut ratios, mut before) = ([Vec::new(), Vec::new()], rate_of(256).await);
+    let mut ratios = [Vec::new(), Vec::new()];
+    let mut before = rate_of(256).await;
     for _ in 0..length(3, 45) {
         // A machine's speed varies from second to second, so measure the baseline just before and after each
         // load.
         for (ratios, count) in ratios.iter_mut().zip([1_000, 5_000]) {
-            let (rate, after) = (rate_of(count).await, rate_of(256).await);
+            let rate = rate_of(count).await;
+            let after = rate_of(256).await;
             report(
-                &format!("calls a second with 256, {count} and 256 callers"),
+                &format!("calls per second with 256, {count} and 256 callers"),
                 &format!("{:.0?}", [before, rate, after]),
             );
             ratios.push(rate / before.midpoint(after));
@@ -228,7 +234,7 @@ async fn throughput_does_not_collapse_under_many_callers() {
     }
 
     let ratios = ratios.map(|mut ratios| median(&mut ratios));
-    report("of the speed with 256 callers, in the median", &format!("{ratios:.2?}"));
+    report("median throughput relative to 256 callers", &format!("{ratios:.2?}"));
     let least = length(0.4, 0.9);
     assert!(ratios.iter().all(|ratio| *ratio >= least), "{ratios:.2?}");
     stores.stop().await;
@@ -239,14 +245,15 @@ async fn throughput_does_not_collapse_under_many_callers() {
 async fn awaited_multicasts_reach_every_node() {
     let _alone = alone().await;
     let stores = Stores::start().await;
-    let (configuration, request) = (stores.configuration.clone(), value(100 << 10));
+    let configuration = stores.configuration.clone();
+    let request = value(100 << 10);
     let call = move || {
         let call = configuration.multicast(&TELL, request.clone());
         async { call.all().await.map_err(|error| error.to_string()) }
     };
 
     let succeeded = callers("multicasts", 16, call).await;
-    stores.all_have("multicasts", succeeded).await;
+    stores.assert_all_handled("multicasts", succeeded).await;
     report("multicasts of 100 KiB, 16 callers", &format!("{succeeded} succeeded"));
     stores.stop().await;
 }
@@ -271,16 +278,17 @@ async fn clients_share_a_server_fairly() {
     let (heavy, light) =
         tokio::join!(callers("heavy", 1_000, call(&stores.configuration)), callers("light", 1, call(&light)));
 
-    report("one caller beside 1,000 of another client", &format!("{light} and {heavy} calls"));
-    // At least half of what each caller of the other client gets.
-    assert!(light > heavy / 2_000 && light > 5, "{light} and {heavy}");
+    report("one caller competing with another client's 1,000", &format!("{light} and {heavy} calls"));
+    // The single caller gets at least half as many calls as each of the other client's callers.
+    assert!(light > heavy / 2_000, "{light} and {heavy}");
+    assert!(light > 5, "{light} and {heavy}");
     stores.stop().await;
 }
 
 /// The queue limit does not apply to requests whose caller still holds the call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn calls_that_are_sent_ahead_succeed() {
+async fn many_calls_sent_before_awaiting_any_all_succeed() {
     let _alone = alone().await;
     let stores = Stores::start().await;
 
@@ -290,14 +298,14 @@ async fn calls_that_are_sent_ahead_succeed() {
         replies.majority().await.unwrap();
     }
 
-    stores.all_have("sent ahead", 10_000).await;
+    stores.assert_all_handled("sent ahead", 10_000).await;
     stores.stop().await;
 }
 
 /// Members call one another, and their handlers in turn call all members, without deadlocking.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn members_call_one_another() {
+async fn members_call_one_another_without_deadlock() {
     let _alone = alone().await;
     // There are more callers than handler slots, so the members would deadlock if waiting handlers counted
     // towards the limit.
@@ -328,13 +336,9 @@ async fn members_call_one_another() {
         let written = || stores.iter().map(|store| store.written.load(Relaxed)).sum::<u64>();
         eventually(&what, || written() >= expected).await;
         assert!(stores.iter().all(|store| store.written.load(Relaxed) == expected / 3), "{what}");
-        assert!(
-            systems
-                .iter()
-                .flat_map(|system| system.configuration().iter())
-                .all(|node| node.stats().missed == 0),
-            "{what}"
-        );
+        for system in &systems {
+            assert!(system.configuration().iter().all(|node| node.stats().missed == 0), "{what}");
+        }
 
         report(&what, &format!("{succeeded} succeeded"));
         for system in systems {

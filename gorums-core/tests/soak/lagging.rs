@@ -26,23 +26,36 @@ async fn serve(store: Store) -> String {
     spawn_tcp(Server::builder().add_service(store)).await.0.to_string()
 }
 
-async fn write(configuration: &Configuration, needed: usize, len: usize, time: Duration) -> (u64, Duration) {
+#[derive(Default)]
+struct Writes {
+    count: u64,
+    /// The latency of the slowest write.
+    longest: Duration,
+}
+
+/// Runs callers that write one value after another for the given time. Each write waits for `needed` replies.
+async fn write(configuration: &Configuration, needed: usize, len: usize, time: Duration) -> Writes {
     let end = Instant::now() + time;
     let caller = || {
-        let (configuration, value) = (configuration.clone(), value(len));
+        let configuration = configuration.clone();
+        let value = value(len);
         tokio::spawn(async move {
-            let (mut written, mut longest) = (0, Duration::ZERO);
+            let mut writes = Writes::default();
             while Instant::now() < end {
                 let start = Instant::now();
                 configuration.quorum_call(&WRITE, value.clone()).threshold(needed).await.unwrap();
-                (written, longest) = (written + 1, longest.max(start.elapsed()));
+                writes.count += 1;
+                writes.longest = writes.longest.max(start.elapsed());
             }
-            (written, longest)
+            writes
         })
     };
 
     let callers = join_all((0..CALLERS).map(|_| caller())).await.into_iter().map(Result::unwrap);
-    callers.fold((0, Duration::ZERO), |all, one| (all.0 + one.0, all.1.max(one.1)))
+    callers.fold(Writes::default(), |all, one| Writes {
+        count: all.count + one.count,
+        longest: all.longest.max(one.longest),
+    })
 }
 
 /// G2: one of three nodes takes 5 ms per request. Calls are as fast as they are without it. The node is
@@ -50,46 +63,51 @@ async fn write(configuration: &Configuration, needed: usize, len: usize, time: D
 /// treated like the other nodes again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
+async fn permanently_slow_node_barely_reduces_throughput() {
     let _alone = alone().await;
     take_peak_mib();
     let stores: [Store; 3] = [Store::default(), Store::default(), Store::slow(5 * MS)];
     let addresses = join_all(stores.iter().map(|store| serve(store.clone()))).await;
     let all = Configuration::builder().nodes(addresses).connect().await.unwrap();
-    let (others, slow) = (all.only([1, 2]), all.node(3).unwrap().clone());
+    let others = all.only([1, 2]);
+    let slow = all.node(3).unwrap().clone();
 
     // The short version uses larger requests, to fill the queue sooner.
     let (len, runs, blocks) = length((64 << 10, 3, 3), (100, 5, 60));
     let block = 100 * MS;
-    let (mut succeeded, mut ratios, mut rates) = (0, Vec::new(), Vec::new());
+    let mut succeeded = 0;
     within("the state `Lagging`", async {
         while slow.state() != NodeState::Lagging {
-            succeeded += write(&all, 2, len, block).await.0;
+            succeeded += write(&all, 2, len, block).await.count;
         }
     })
     .await;
 
+    let mut ratios = Vec::new();
+    let mut rates = Vec::new();
     for _ in 0..runs {
         // Alternate short blocks, because a machine's speed varies within a second, and sum them so that
         // every pause counts. The slow node is probed again whenever its requests expire, and all of those
         // probes fall in the blocks that include it. These blocks get most of the time, so that a probe
         // weighs only slightly more here than under a steady load.
-        let (mut with_slow, mut without) = (0, 0);
+        let mut with_slow = 0;
+        let mut without = 0;
         for _ in 0..blocks {
-            with_slow += write(&all, 2, len, LONGER * block).await.0;
-            without += write(&others, 2, len, block).await.0;
+            with_slow += write(&all, 2, len, LONGER * block).await.count;
+            without += write(&others, 2, len, block).await.count;
         }
         succeeded += with_slow;
         rates.push(with_slow);
         ratios.push(with_slow as f64 / f64::from(LONGER) / without as f64);
     }
 
-    report("of the calls without the slow node", &format!("{ratios:.3?}"));
+    report("throughput relative to that without the slow node", &format!("{ratios:.3?}"));
     let known = || stores[2].written.load(Relaxed) + slow.stats().missed;
     soon("all is accounted for", 20 * SECOND, || known() >= succeeded).await;
     let caught_up = Instant::now();
-    soon("an ordinary node again", SECOND, || slow.state() == NodeState::Connected).await;
-    let (stats, ratio) = (slow.stats(), median(&mut ratios));
+    soon("the node stops lagging", SECOND, || slow.state() == NodeState::Connected).await;
+    let stats = slow.stats();
+    let ratio = median(&mut ratios);
 
     report(
         "one of three nodes takes 5 ms for each request",
@@ -117,7 +135,7 @@ const NODE: &str = "GORUMS_FROZEN_NODE";
 /// Not a real test. This is the entry point of the child process that `node_process` starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_node_in_a_process_of_its_own() {
+async fn child_process_runs_a_node() {
     if std::env::var_os(NODE).is_some() {
         println!("\nlistens on {}", serve(Store::default()).await);
         std::future::pending::<()>().await;
@@ -126,7 +144,7 @@ async fn a_node_in_a_process_of_its_own() {
 
 /// Starts a node in a child process, and returns the process and the node's address.
 async fn node_process() -> (Child, String) {
-    let test = "lagging::a_node_in_a_process_of_its_own";
+    let test = "lagging::child_process_runs_a_node";
     let mut process = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--include-ignored", "--nocapture"])
         .env(NODE, "1")
@@ -143,7 +161,7 @@ async fn node_process() -> (Child, String) {
             return (process, address);
         }
     }
-    panic!("the node has not started");
+    panic!("the node did not start");
 }
 
 async fn signal(process: &Child, signal: &str) {
@@ -155,7 +173,7 @@ async fn signal(process: &Child, signal: &str) {
 /// reported.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_frozen_process_costs_one_short_pause() {
+async fn frozen_process_causes_one_short_pause() {
     let _alone = alone().await;
     take_peak_mib();
     let (process, frozen) = node_process().await;
@@ -172,22 +190,22 @@ async fn a_frozen_process_costs_one_short_pause() {
         signal(&process, "-CONT").await;
     };
     let (with, ()) = tokio::join!(write(&configuration, 2, len, 4 * SECOND), freezing);
-    soon("an ordinary node again", 10 * SECOND, || node.state() == NodeState::Connected).await;
+    soon("the node stops lagging", 10 * SECOND, || node.state() == NodeState::Connected).await;
 
     let missed = node.stats().missed;
     report(
         "one of three nodes is frozen for 2 s",
         &format!(
             "longest call {:?}, {:?} without that; it missed {missed} of {} requests; at most {:?} MiB",
-            with.1,
-            without.1,
-            with.0,
+            with.longest,
+            without.longest,
+            with.count,
             take_peak_mib()
         ),
     );
 
     assert!(missed > 0);
-    assert!(with.1 < length(500 * MS, 150 * MS) + without.1, "{:?}", with.1);
+    assert!(with.longest < length(500 * MS, 150 * MS) + without.longest, "{:?}", with.longest);
 
     // Freeze the node again, this time reading the stragglers to see which calls it misses.
     let before = node.stats().missed;
@@ -199,12 +217,14 @@ async fn a_frozen_process_costs_one_short_pause() {
         let calls = (0..CALLERS)
             .map(|_| configuration.quorum_call(&WRITE, value(64 << 10)).majority().with_stragglers());
         for call in join_all(calls).await {
-            let (mut replies, named) = (call.unwrap().1, named.clone());
+            let ((), mut replies) = call.unwrap();
+            let named = named.clone();
             stragglers.spawn(async move {
                 while let Some(reply) = replies.next().await {
                     if let Err(error) = reply.result {
                         assert!(matches!(error.kind(), NodeErrorKind::Lagging), "{error}");
-                        assert!(reply.node.get() == 3 && !error.is_ambiguous());
+                        assert_eq!(reply.node.get(), 3);
+                        assert!(!error.is_ambiguous());
                         named.fetch_add(1, Relaxed);
                     }
                 }

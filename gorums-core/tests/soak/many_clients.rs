@@ -65,7 +65,8 @@ impl World {
     async fn over_tcp() -> Self {
         let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
         let proxy = async || Proxy::start(server.local_addr()).await.unwrap();
-        let (links, handle) = (Links::Tcp([proxy().await, proxy().await]), server.handle());
+        let links = Links::Tcp([proxy().await, proxy().await]);
+        let handle = server.handle();
         let serving = tokio::spawn(async { server.serve().await.unwrap() });
         Self { server: handle, serving, links, notes: Arc::default() }
     }
@@ -111,7 +112,10 @@ impl World {
 /// Returns the stats expected of a server with the given numbers of clients and calls in flight.
 fn with_clients(clients: usize, calls: usize) -> ServerStats {
     let mut stats = ServerStats::default();
-    (stats.connections, stats.streams, stats.named_clients, stats.calls) = (clients, clients, clients, calls);
+    stats.connections = clients;
+    stats.streams = clients;
+    stats.named_clients = clients;
+    stats.calls = calls;
     stats
 }
 
@@ -132,7 +136,8 @@ async fn half_vanish(world: World, count: usize) -> Duration {
     // Start one quorum call to all clients and one call to each. None of them is answered.
     let replies = everybody.quorum_call(&crate::common::ECHO, text("hang")).timeout(1_000 * SECOND).send();
     let calls: Vec<_> = everybody.iter().map(call).collect();
-    assert_eq!((server.stats().calls, everybody.pending()), (1 + count, 1 + count));
+    assert_eq!(server.stats().calls, 1 + count);
+    assert_eq!(everybody.pending(), 1 + count);
 
     world.faults().set_both(Traffic::Drop);
     let start = Instant::now();
@@ -147,23 +152,26 @@ async fn half_vanish(world: World, count: usize) -> Duration {
         tokio::time::sleep(10 * MS).await;
     }
     let took = start.elapsed();
-    assert!(took > 3 * SECOND, "vanished ends were told apart after {took:?}, before any ping was due");
-    ends_lost(replies, count / 2).await;
+    assert!(took > 3 * SECOND, "the vanished clients were detected after {took:?}, before any ping was due");
+    assert_lost(replies, count / 2).await;
 
     for call in calls.into_iter().skip(count / 2) {
         let error = within("a call to a client that has vanished", call).await.unwrap().unwrap_err();
         assert!(matches!(error, NodeErrorKind::ConnectionLost), "{error:?}");
     }
-    assert_eq!(server.stats().calls, count - count / 2, "the calls to the others go on");
+    assert_eq!(server.stats().calls, count - count / 2, "the calls to the other clients should continue");
 
     // The remaining clients are unaffected.
     let rest = server.clients();
-    assert!(rest.node_ids().eq(everybody.node_ids().take(count - count / 2)), "others than the first half");
+    assert!(
+        rest.node_ids().eq(everybody.node_ids().take(count - count / 2)),
+        "only the first half should remain"
+    );
     rest.multicast(&NOTE, text("to the rest")).all().await.unwrap();
     let all = (count + count - count / 2) as u64;
     crate::common::soon("the second multicast", 10 * SECOND, || notes.load(Relaxed) == all).await;
     for client in &clients {
-        assert_eq!(client.nodes()[0].stats().connections, 1, "connected again");
+        assert_eq!(client.nodes()[0].stats().connections, 1, "a remaining client had to reconnect");
     }
 
     for client in clients {
@@ -185,7 +193,7 @@ fn call(client: &gorums_core::Node) -> Call {
 }
 
 /// Asserts that the quorum call reports exactly `lost` lost connections.
-async fn ends_lost(mut replies: Replies<crate::common::Text>, lost: usize) {
+async fn assert_lost(mut replies: Replies<crate::common::Text>, lost: usize) {
     for _ in 0..lost {
         let reply = within("a reply", replies.next()).await.unwrap();
         let error = reply.result.unwrap_err();
@@ -196,14 +204,14 @@ async fn ends_lost(mut replies: Replies<crate::common::Text>, lost: usize) {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
-async fn half_of_a_thousand_clients_vanish_in_memory() {
+async fn server_releases_vanished_half_of_a_thousand_clients_in_memory() {
     half_vanish(World::in_memory(), 1_000).await;
 }
 
 /// Uses the real clock, so it has to wait out the keepalive time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn half_of_a_thousand_clients_vanish_over_tcp() {
+async fn server_releases_vanished_half_of_a_thousand_clients_over_tcp() {
     let took = half_vanish(World::over_tcp().await, 1_000).await;
     report("1,000 clients over TCP, of which 500 vanish", &format!("gone from all tables after {took:.1?}"));
 }
@@ -219,20 +227,20 @@ enum Leave {
 
 /// Clients repeatedly connect, receive calls and disconnect. Asserts that the server retains nothing for
 /// them.
-async fn come_and_go(world: World, rounds: usize, at_once: usize) {
+async fn churn(world: World, rounds: usize, per_round: usize) {
     let _alone = alone().await;
     let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let server = world.server.clone();
     let mut resident = Vec::new();
     for round in 0..rounds {
         let leave = [Leave::Close, Leave::Abort, Leave::Drop, Leave::Reset][round % 4];
-        let clients: Vec<_> = (0..at_once).map(|_| world.client(1)).collect();
+        let clients: Vec<_> = (0..per_round).map(|_| world.client(1)).collect();
         for client in &clients {
             let node = &client.nodes()[0];
             within("a call", node.rpc(&SAFE, text("x"))).await.unwrap_or_else(|e| panic!("{leave:?}: {e}"));
         }
 
-        let known = within("known", server.wait_for_clients(|known| known.len() == at_once)).await.unwrap();
+        let known = within("known", server.wait_for_clients(|known| known.len() == per_round)).await.unwrap();
         known.multicast(&NOTE, text("x")).all().await.unwrap();
         let unanswered = known.quorum_call(&crate::common::ECHO, text("hang")).send();
 
@@ -261,7 +269,7 @@ async fn come_and_go(world: World, rounds: usize, at_once: usize) {
     if let [half, full] = resident[..] {
         let grown = full.saturating_sub(half);
         let figures =
-            format!("{} clients: grown by {} KiB in the second half", rounds * at_once, grown >> 10);
+            format!("{} clients: grown by {} KiB in the second half", rounds * per_round, grown >> 10);
         report("clients that come and go", &figures);
         // Leaking 1 KiB for each of 5,000 clients would add up to 5 MiB.
         assert!(grown < 4 << 20, "{figures}");
@@ -271,12 +279,12 @@ async fn come_and_go(world: World, rounds: usize, at_once: usize) {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
-async fn clients_come_and_go_in_memory() {
-    come_and_go(World::in_memory(), length(30, 400), 25).await;
+async fn client_churn_leaks_nothing_in_memory() {
+    churn(World::in_memory(), length(30, 400), 25).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn clients_come_and_go_over_tcp() {
-    come_and_go(World::over_tcp().await, length(8, 400), 25).await;
+async fn client_churn_leaks_nothing_over_tcp() {
+    churn(World::over_tcp().await, length(8, 400), 25).await;
 }

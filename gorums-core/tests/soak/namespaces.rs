@@ -60,12 +60,13 @@ pub(crate) fn missing() -> Option<String> {
 /// `figures` prefix.
 pub(crate) fn run_client(test: &str, figures: &str) {
     let output = this_test(test, "client").stderr(Stdio::inherit()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    // The harness begins the line with the name of the test.
-    let figures = said.lines().filter_map(|line| line.find(figures).map(|start| &line[start..]));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+
+    // The test harness starts the line with the test's name, so strip everything before the prefix.
+    let figures = stdout.lines().filter_map(|line| line.find(figures).map(|start| &line[start..]));
     figures.for_each(|line| println!("{line}"));
 
-    assert!(output.status.success(), "failed in its namespace:\n{said}");
+    assert!(output.status.success(), "failed in its namespace:\n{stdout}");
 }
 
 /// The process that runs the servers, in a namespace that is linked to the current one.
@@ -78,10 +79,10 @@ impl Servers {
     pub(crate) fn start(test: &str) -> Self {
         let mut command = this_test(test, "server");
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let said = BufReader::new(process.stdout.take().unwrap());
+        let stdout = BufReader::new(process.stdout.take().unwrap());
         let servers = Self { process };
-        let ready = said.lines().map_while(Result::ok).any(|line| line.ends_with(READY));
-        assert!(ready, "the process with the servers has ended");
+        let ready = stdout.lines().map_while(Result::ok).any(|line| line.ends_with(READY));
+        assert!(ready, "the server process exited early");
 
         // Link the two namespaces with a veth pair.
         let pid = servers.pid();
@@ -106,7 +107,8 @@ impl Servers {
 
     /// Starts or stops silently dropping all packets to and from `port`.
     pub(crate) fn drop_packets(&self, port: u16, drop: bool) {
-        let (change, port) = (if drop { "-I" } else { "-D" }, port.to_string());
+        let change = if drop { "-I" } else { "-D" };
+        let port = port.to_string();
         self.inside(&["iptables", change, "INPUT", "-p", "tcp", "--dport", &port, "-j", "DROP"]);
         self.inside(&["iptables", change, "OUTPUT", "-p", "tcp", "--sport", &port, "-j", "DROP"]);
     }

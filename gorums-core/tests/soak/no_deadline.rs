@@ -19,14 +19,14 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// G3 and G4, on a paused clock. The handlers hold the turn, so requests pile up behind the first one.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
-async fn calls_without_a_deadline_end_behind_a_handler_that_hangs() {
+async fn calls_without_a_deadline_time_out_behind_hung_handler() {
     never_answered(HANG, cluster_in_memory().await, "the first handler hangs, simulated").await;
 }
 
 /// Here the handlers release their turn, so all of them hang concurrently.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
-async fn calls_without_a_deadline_end_whose_handlers_hang() {
+async fn calls_without_a_deadline_time_out_when_all_handlers_hang() {
     never_answered(RELEASE_AND_HANG, cluster_in_memory().await, "all handlers hang, simulated").await;
 }
 
@@ -51,7 +51,9 @@ async fn never_answered(what: u32, mut cluster: Cluster, how: &str) {
     // Do not catch up on missed ticks, so that the rate is an upper bound.
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-    let (mut calls, mut most, mut most_of_node) = (JoinSet::new(), 0, 0);
+    let mut calls = JoinSet::new();
+    let mut max_pending = 0;
+    let mut max_pending_per_node = 0;
     for number in 1..=u64::from(length(7, 30) * RATE) {
         tick.tick().await;
         let call = configuration.quorum_call(&CALL, Item { what, ..item(1, number) }).send();
@@ -67,31 +69,35 @@ async fn never_answered(what: u32, mut cluster: Cluster, how: &str) {
                 NodeErrorKind::Status(status) => status.code() == Code::DeadlineExceeded,
                 _ => false,
             };
-            let late = error.nodes().iter().all(is_late);
-            assert!(late && error.nodes().len() == 3, "{error}");
+            assert!(error.nodes().iter().all(is_late), "{error}");
+            assert_eq!(error.nodes().len(), 3, "{error}");
             start.elapsed()
         });
 
-        most = most.max(configuration.pending());
-        most_of_node = most_of_node.max(configuration.iter().map(gorums_core::Node::pending).max().unwrap());
+        max_pending = max_pending.max(configuration.pending());
+        let busiest_node = configuration.iter().map(gorums_core::Node::pending).max().unwrap();
+        max_pending_per_node = max_pending_per_node.max(busiest_node);
     }
 
     let took: Vec<_> = calls.join_all().await;
-    let (shortest, longest) = (took.iter().min().unwrap(), took.iter().max().unwrap());
+    let shortest = took.iter().min().unwrap();
+    let longest = took.iter().max().unwrap();
     report(
         "no deadline given",
         &format!(
-            "{how}: {} calls ended after {shortest:?} to {longest:?}, at most {most} in flight",
+            "{how}: {} calls ended after {shortest:?} to {longest:?}, at most {max_pending} in flight",
             took.len()
         ),
     );
 
-    assert!(*shortest >= 4_800 * MS && *longest <= 6 * SECOND, "{shortest:?} to {longest:?}");
+    assert!(*shortest >= 4_800 * MS, "{shortest:?} to {longest:?}");
+    assert!(*longest <= 6 * SECOND, "{shortest:?} to {longest:?}");
     let bound = RATE as usize * DEADLINE.as_secs() as usize * 11 / 10;
-    assert!((bound / 2..=bound).contains(&most), "{most} calls in flight");
-    assert!(most_of_node <= bound, "{most_of_node} replies owed by a node");
+    assert!((bound / 2..=bound).contains(&max_pending), "{max_pending} calls in flight");
+    assert!(max_pending_per_node <= bound, "{max_pending_per_node} replies pending from one node");
     assert_eq!(configuration.pending(), 0);
-    assert!(configuration.iter().all(|node| node.pending() == 0 && node.stats().queue.queued == 0));
+    assert!(configuration.iter().all(|node| node.pending() == 0));
+    assert!(configuration.iter().all(|node| node.stats().queue.queued == 0));
     assert_counters_add_up(&configuration);
     assert!(configuration.iter().all(|node| node.stats().connections == 1));
 

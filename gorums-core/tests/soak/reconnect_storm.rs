@@ -27,7 +27,7 @@ struct Starts(Arc<std::sync::Mutex<Vec<Soak>>>);
 
 impl Starts {
     fn next(&self) -> Soak {
-        let soak = Soak::keeping();
+        let soak = Soak::recording_all();
         self.0.lock().unwrap().push(soak.clone());
         soak
     }
@@ -35,14 +35,14 @@ impl Starts {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_node_is_restarted_under_load_over_tcp() {
+async fn client_survives_restarts_under_load_over_tcp() {
     let _alone = alone().await;
     storm(Transport::Tcp, SENDERS, length(20, RESTARTS)).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_node_is_restarted_under_load_over_tcp_on_one_thread() {
+async fn client_survives_restarts_under_load_over_tcp_on_one_thread() {
     let _alone = alone().await;
     storm(Transport::Tcp, SENDERS, length(20, RESTARTS)).await;
 }
@@ -50,14 +50,14 @@ async fn a_node_is_restarted_under_load_over_tcp_on_one_thread() {
 /// Runs in virtual time, so it always performs the full number of restarts.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_node_is_restarted_under_load_in_memory() {
+async fn client_survives_restarts_under_load_in_memory() {
     storm(Transport::Memory, SENDERS, RESTARTS).await;
 }
 
 /// Runs without load, because other traffic would hide a wake-up that was lost during the reconnect.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_node_is_restarted_in_silence() {
+async fn client_survives_restarts_while_idle() {
     storm(Transport::Memory, 0, RESTARTS).await;
 }
 
@@ -66,9 +66,10 @@ async fn a_node_is_restarted_in_silence() {
 /// order. Nothing is left pending at the end.
 async fn storm(transport: Transport, senders: u32, restarts: u32) {
     let starts = Starts::default();
-    let (of_restarted, others) = (starts.clone(), Soak::default());
+    let incarnations = starts.clone();
+    let others = Soak::default();
     let server = move |id: NodeId| {
-        let soak = if id.get() == RESTARTED { of_restarted.next() } else { others.clone() };
+        let soak = if id.get() == RESTARTED { incarnations.next() } else { others.clone() };
         Server::builder().add_service(soak)
     };
     let mut cluster = match transport {
@@ -82,7 +83,8 @@ async fn storm(transport: Transport, senders: u32, restarts: u32) {
     configuration.wait_connected().await.unwrap();
     let node = configuration.node(RESTARTED).unwrap().clone();
 
-    let (stop, failed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let failed = Arc::new(AtomicU32::new(0));
     let load: Vec<_> = (1..=senders)
         .map(|sender| tokio::spawn(load(configuration.clone(), sender, stop.clone(), failed.clone())))
         .collect();
@@ -104,9 +106,10 @@ async fn storm(transport: Transport, senders: u32, restarts: u32) {
     stop.store(true, Relaxed);
     let calls: u64 = join_all(load).await.into_iter().map(Result::unwrap).sum();
 
-    let (connections, failed) = (node.stats().connections, failed.load(Relaxed));
+    let connections = node.stats().connections;
+    let failed = failed.load(Relaxed);
     report(
-        &format!("a node that is restarted, {transport:?}"),
+        &format!("a restarted node, {transport:?}"),
         &format!(
             "{restarts} times under {calls} calls, of which {failed} failed on it; {connections} connections; a call \
              succeeded at most {slowest:?} after each"
@@ -125,7 +128,11 @@ async fn storm(transport: Transport, senders: u32, restarts: u32) {
     assert_eq!(starts.len() as u32, restarts + 1);
     for (start, soak) in starts.iter().enumerate() {
         let handled = soak.handled.lock().unwrap();
-        assert_eq!(handled.disorder, [], "sender, number, number before, in life {start}");
+        assert_eq!(
+            handled.disorder,
+            [],
+            "out of order in incarnation {start}: (sender, number, previous number)"
+        );
     }
     assert_handled_once(&starts);
     assert_counters_add_up(&configuration);
@@ -167,7 +174,7 @@ async fn load(
             failed.fetch_add(1, Relaxed);
         }
         for call in [first, second] {
-            within("a call that may be repeated", call).await.unwrap();
+            within("an idempotent call", call).await.unwrap();
         }
         sleep(MS).await;
     }

@@ -42,7 +42,7 @@ const ALLOCATOR: u64 = 32 << 20;
 /// Both ends use a very long keepalive, so the connection stays open and the queue stays full throughout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
+async fn peer_that_stops_reading_uses_bounded_memory_and_does_not_slow_others() {
     let _alone = alone().await;
     // The short version runs unoptimized, where the caller's own cost per call weighs more. Its ratio varies
     // between 0.87 and 0.96 from machine to machine.
@@ -50,7 +50,8 @@ async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
     let never = 3_600 * SECOND;
     let (mut cluster, _) = over_tcp_with(5, move || Server::builder().keepalive(never, never)).await;
     let all = cluster.configure(|builder| builder.keepalive(never, never)).unwrap();
-    let (with_stopped, healthy) = (all.only([1, 2, 3]), all.only([4, 5]));
+    let with_stopped = all.only([1, 2, 3]);
+    let healthy = all.only([4, 5]);
     push(&healthy, 4 * block).await;
     let all_read = push(&with_stopped, 4 * block).await / 4;
     let memory = Peak::start();
@@ -58,7 +59,10 @@ async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
     cluster.faults(3).set(Direction::ToServer, Traffic::StopReading);
     push(&with_stopped, block).await;
 
-    let (mut ratios, mut throughputs, mut lateness, mut queued) = (vec![], vec![], vec![], 0);
+    let mut ratios = vec![];
+    let mut throughputs = vec![];
+    let mut lateness = vec![];
+    let mut queued = 0;
     for round in 0..at_most {
         if round >= blocks && median(&mut ratios.clone()) >= least {
             break;
@@ -81,7 +85,8 @@ async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
     }
 
     let stats = with_stopped.nodes()[2].stats();
-    let (growth, ratio) = (memory.end().await, median(&mut ratios));
+    let growth = memory.end().await;
+    let ratio = median(&mut ratios);
     let latest = *lateness.iter().max().unwrap();
     report(
         "a peer that stops reading",
@@ -100,11 +105,11 @@ async fn a_peer_that_stops_reading_costs_a_bounded_queue_and_nobody_else() {
     );
 
     assert!(ratio >= least, "throughput fell to {ratio:.3}");
-    assert!(latest < 100 * MS, "a parked sender ended {latest:?} after it had been given up");
+    assert!(latest < 100 * MS, "a parked sender ended {latest:?} after it gave up");
     assert!(queued > 512 << 10, "the queue never filled: {stats:?}");
     assert!(queued <= LIMIT + HELD, "{stats:?}");
     assert!(growth <= PER_NODE + ALLOCATOR, "memory grew by {growth} bytes");
-    assert_eq!(stats.connections, 1, "the node was given up: {stats:?}");
+    assert_eq!(stats.connections, 1, "the connection to the node was closed: {stats:?}");
     assert_counters_add_up(&all);
     assert_eq!(all.pending(), 0);
 
@@ -117,7 +122,8 @@ async fn push(configuration: &Configuration, time: Duration) -> u32 {
     let until = Instant::now() + time;
     let padding = Bytes::from(vec![b'x'; LARGEST]);
     let callers = (0..CALLERS).map(|caller| {
-        let (configuration, padding) = (configuration.clone(), padding.clone());
+        let configuration = configuration.clone();
+        let padding = padding.clone();
         tokio::spawn(async move {
             let mut calls = 0;
             while Instant::now() < until {
@@ -171,9 +177,9 @@ async fn give_up_parked_senders(configuration: &Configuration) -> Vec<Duration> 
 
     // The queue has room for requests that their senders still hold, even when it rejects fire-and-forget
     // messages.
-    let refused = std::iter::repeat_with(|| node.unicast(&NOTE, request(PARKED)).send().err());
-    let refused = refused.flatten().next().unwrap();
-    assert!(matches!(refused.kind(), NodeErrorKind::QueueFull), "{refused}");
+    let errors = std::iter::repeat_with(|| node.unicast(&NOTE, request(PARKED)).send().err());
+    let rejection = errors.flatten().next().unwrap();
+    assert!(matches!(rejection.kind(), NodeErrorKind::QueueFull), "{rejection}");
 
     tokio::time::sleep_until(give_up).await;
     let mut lateness = Vec::new();
@@ -201,9 +207,11 @@ struct Peak {
 impl Peak {
     fn start() -> Self {
         let before = resident_bytes().unwrap_or_default();
-        let (highest, stop) = (Arc::new(AtomicU64::new(before)), Arc::new(AtomicBool::new(false)));
+        let highest = Arc::new(AtomicU64::new(before));
+        let stop = Arc::new(AtomicBool::new(false));
         let watching = tokio::spawn({
-            let (highest, stop) = (highest.clone(), stop.clone());
+            let highest = highest.clone();
+            let stop = stop.clone();
             async move {
                 while !stop.load(Relaxed) {
                     highest.fetch_max(resident_bytes().unwrap_or_default(), Relaxed);

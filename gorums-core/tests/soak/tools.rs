@@ -48,7 +48,7 @@ pub const NOTE: Method<Item, ()> = Method::prost("soak.Soak.Note", CallType::Mul
 pub struct Handled {
     /// The total number of messages.
     pub count: u64,
-    pub senders: HashMap<u32, OfSender>,
+    pub senders: HashMap<u32, SenderStats>,
     /// Messages that arrived out of order or twice, as `(sender, number, previous number)`.
     pub disorder: Vec<(u32, u64, u64)>,
     /// The number of messages from other senders that arrived after sender 0's first message.
@@ -58,7 +58,7 @@ pub struct Handled {
 }
 
 impl Handled {
-    fn take(&mut self, item: &Item) {
+    fn record(&mut self, item: &Item) {
         self.count += 1;
         self.after_first_call += u64::from(item.sender != 0 && self.senders.contains_key(&0));
 
@@ -76,7 +76,7 @@ impl Handled {
 }
 
 #[derive(Default)]
-pub struct OfSender {
+pub struct SenderStats {
     pub count: u64,
     pub last: u64,
 }
@@ -89,20 +89,20 @@ pub struct Soak {
 
 impl Soak {
     /// Creates a service that records every message in [`Handled::all`].
-    pub fn keeping() -> Self {
+    pub fn recording_all() -> Self {
         let handled = Handled { all: Some(Vec::new()), ..Handled::default() };
         Self { handled: Arc::new(Mutex::new(handled)) }
     }
 
     async fn handle(&self, ctx: ServerContext, item: Item) -> Result<Item, Status> {
-        self.handled.lock().unwrap().take(&item);
+        self.handled.lock().unwrap().record(&item);
 
         match item.what {
             BUSY => tokio::time::sleep(Duration::from_millis(item.number)).await,
-            HANG => gone(&ctx).await,
+            HANG => caller_gone(&ctx).await,
             RELEASE_AND_HANG => {
                 ctx.release();
-                gone(&ctx).await;
+                caller_gone(&ctx).await;
             }
             _ => {}
         }
@@ -127,7 +127,7 @@ impl Service for Soak {
 
 /// Waits until the caller has definitely given up. The handler may notice the deadline before the caller
 /// does.
-async fn gone(ctx: &ServerContext) {
+async fn caller_gone(ctx: &ServerContext) {
     ctx.cancelled().await;
     tokio::time::sleep(SECOND).await;
 }

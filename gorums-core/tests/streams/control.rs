@@ -76,7 +76,8 @@ fn store() -> ServiceFn {
         });
 
         methods.upload(&RESTORE, &lock, async |lock, _context, mut parts| {
-            let (_locked, mut count) = (lock.lock().await, 0);
+            let _locked = lock.lock().await;
+            let mut count = 0;
             while let Ok(Some(_)) = parts.message().await {
                 count += 1;
             }
@@ -91,14 +92,15 @@ async fn start(way: Way) -> World {
 
 /// Runs `work` while three windows' worth of writes are queued behind it. The writes have no deadline, and
 /// all of them must succeed.
-async fn beside_writes<T>(world: &World, len: usize, work: impl Future<Output = T>) -> T {
+async fn with_queued_writes<T>(world: &World, len: usize, work: impl Future<Output = T>) -> T {
     let write = |_| NodeTarget::rpc(&world.node, &WRITE, part(0, len)).no_timeout().into_future();
     let writes = async {
         sleep(SECOND / 2).await;
         join_all((0..12 * MIB / len).map(write)).await
     };
 
-    let (output, writes) = timeout(60 * SECOND, async { tokio::join!(work, writes) }).await.expect("stuck");
+    let both = timeout(60 * SECOND, async { tokio::join!(work, writes) }).await;
+    let (output, writes) = both.expect("the calls are stuck");
     assert!(writes.iter().all(Result::is_ok));
     output
 }
@@ -113,36 +115,36 @@ async fn restore(world: &World) -> Result<u64, NodeError> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn chunks_pass_requests_that_wait_for_their_upload() {
+async fn chunks_overtake_requests_blocked_by_their_upload() {
     for &way in WAYS {
         let world = start(way).await;
         for len in [16 << 10, 4 * MIB - 1000] {
-            assert_eq!(beside_writes(&world, len, restore(&world)).await.unwrap(), 5);
+            assert_eq!(with_queued_writes(&world, len, restore(&world)).await.unwrap(), 5);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn chunks_pass_requests_that_wait_at_the_limit_of_handlers() {
+async fn chunks_overtake_requests_waiting_at_handler_limit() {
     for &way in WAYS {
         let world = start(way).await;
         let watch = |_| QuorumTarget::streaming_call(&world.nodes, &WATCH, ()).no_timeout().send();
         let _watches: Vec<_> = (1..HANDLERS).map(watch).collect();
-        assert_eq!(beside_writes(&world, MIB, restore(&world)).await.unwrap(), 5);
+        assert_eq!(with_queued_writes(&world, MIB, restore(&world)).await.unwrap(), 5);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cancellation_passes_the_requests_behind_its_handler() {
+async fn cancellation_overtakes_requests_queued_behind_its_handler() {
     for &way in WAYS {
         let world = start(way).await;
         let hold = NodeTarget::rpc(&world.node, &HOLD, ()).no_timeout();
-        beside_writes(&world, MIB, timeout(5 * SECOND, hold)).await.unwrap_err();
+        with_queued_writes(&world, MIB, timeout(5 * SECOND, hold)).await.unwrap_err();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_whose_mailbox_overran_withdraws_its_unsent_requests() {
+async fn call_withdraws_unsent_requests_after_mailbox_overrun() {
     let (cluster, nodes, blobs) = crate::world::cluster::<2>().await;
     cluster.faults(2).set_both(Traffic::Hold);
     let fill = |_| crate::world::get(&nodes, 0, 3 * MIB).send();
@@ -158,7 +160,7 @@ async fn a_call_whose_mailbox_overran_withdraws_its_unsent_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn credit_passes_requests_that_wait_for_its_stream() {
+async fn credit_overtakes_requests_blocked_by_its_streaming_call() {
     for &way in WAYS {
         let world = start(way).await;
         let replies = QuorumTarget::streaming_call(&world.nodes, &DUMP, 10).no_timeout().send();
@@ -166,21 +168,21 @@ async fn credit_passes_requests_that_wait_for_its_stream() {
             sleep(5 * SECOND).await;
             replies.successes().count().await
         };
-        assert_eq!(beside_writes(&world, MIB, read_later).await, 10);
+        assert_eq!(with_queued_writes(&world, MIB, read_later).await, 10);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_reply_to_a_call_back_passes_the_requests_behind_its_handler() {
+async fn callback_reply_overtakes_requests_queued_behind_its_handler() {
     for &way in REMOTE {
         let world = start(way).await;
         let ask = NodeTarget::rpc(&world.node, &ASK, ());
-        beside_writes(&world, 3 * MIB, ask.into_future()).await.unwrap();
+        with_queued_writes(&world, 3 * MIB, ask.into_future()).await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_waits_at_the_limit_of_handlers_names_it() {
+async fn timeout_at_handler_limit_names_the_limit() {
     for &way in WAYS {
         let world = start(way).await;
         let node = &world.node;
@@ -204,7 +206,7 @@ fn is_late(error: &NodeError) -> bool {
 
 /// The caller polls only after the node has replied, and a reply takes precedence over the deadline (I6).
 #[tokio::test(start_paused = true)]
-async fn an_ok_after_the_deadline_is_no_regular_end() {
+async fn ok_after_deadline_is_reported_as_deadline_exceeded() {
     for &way in WAYS {
         let world = start(way).await;
         let mut watch = QuorumTarget::streaming_call(&world.nodes, &WATCH, ()).timeout(SECOND).send();
@@ -215,7 +217,8 @@ async fn an_ok_after_the_deadline_is_no_regular_end() {
         timeout(SECOND / 2, &mut upload).await.unwrap_err();
         sleep(2 * SECOND).await;
 
-        assert!(is_late(&watch.next().await.expect("a regular end").result.unwrap_err()));
+        let reply = watch.next().await.expect("the call should not end normally");
+        assert!(is_late(&reply.result.unwrap_err()));
         assert!(is_late(&upload.await.unwrap_err()));
     }
 }
@@ -223,7 +226,7 @@ async fn an_ok_after_the_deadline_is_no_regular_end() {
 /// The stream for a new order key carries requests before the node has announced that it supports
 /// cancellation.
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_dropped_before_the_headers_of_its_stream_arrive_is_cancelled() {
+async fn call_dropped_before_stream_headers_arrive_is_cancelled() {
     let mut cluster = cluster_of(&[store()]).await;
     let nodes = connect(&mut cluster).await;
     let node = nodes.nodes()[0].with_order_key(1);
@@ -238,7 +241,7 @@ async fn a_call_that_is_dropped_before_the_headers_of_its_stream_arrive_is_cance
 
 /// All attempts of a call share one id, so a delayed cancellation could hit the wrong attempt.
 #[tokio::test(start_paused = true)]
-async fn a_cancellation_that_waits_for_headers_spares_the_next_attempt() {
+async fn cancellation_waiting_for_headers_does_not_cancel_next_attempt() {
     let mut cluster = cluster_of(&[store()]).await;
     let nodes = connect(&mut cluster).await;
     let node = nodes.nodes()[0].with_order_key(1);

@@ -108,7 +108,7 @@ async fn put(nodes: &Configuration, file: BoxStream<'static, Bytes>, timeout: Du
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_pauses_has_every_file() {
+async fn briefly_pausing_replica_receives_every_file() {
     for (blocks, pause, gap) in [(&[0][..], 1_900, 60), (&[16], 1_000, 0), (&[5, 45], 1_500, 1)] {
         let (_cluster, nodes, disk) = replicas(|builder| builder).await;
         disk.pause_at(blocks, pause * MS);
@@ -127,7 +127,7 @@ async fn a_replica_that_pauses_has_every_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_with_half_the_speed_has_every_write() {
+async fn half_speed_replica_receives_every_write() {
     for is_each in [false, true] {
         let (_cluster, nodes, disk) = replicas(|builder| builder).await;
         disk.set_speed(|_| 2 * HEALTHY);
@@ -146,7 +146,7 @@ async fn a_replica_with_half_the_speed_has_every_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_wait_a_tenth_of_a_second_at_a_full_queue() {
+async fn calls_wait_about_100_ms_for_full_queue() {
     let (_cluster, nodes, disk) = replicas(|builder| builder).await;
     disk.set_speed(|_| HANGS);
 
@@ -161,7 +161,7 @@ async fn calls_wait_a_tenth_of_a_second_at_a_full_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_stays_slow_or_hung_costs_the_wait_once_and_earns_it_back_by_keeping_up() {
+async fn slow_or_hung_replica_delays_callers_once_and_regains_budget_by_keeping_up() {
     for (from, time) in [(0, HANGS), (30, HANGS), (0, 20 * HEALTHY)] {
         let (_cluster, nodes, disk) = replicas(|builder| builder).await;
         disk.set_speed(move |block| if block < from { HEALTHY } else { time });
@@ -184,7 +184,7 @@ async fn a_replica_that_stays_slow_or_hung_costs_the_wait_once_and_earns_it_back
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_upload_fails_for_having_waited() {
+async fn waiting_for_slow_replica_never_makes_upload_time_out() {
     for time in [HANGS, 4 * HEALTHY, 11 * MS] {
         // The majority needs 900 ms.
         for (file, timeout) in [(file(150), 1_000 * MS), (file_of_unknown_length(150), 1_400 * MS)] {
@@ -196,7 +196,7 @@ async fn no_upload_fails_for_having_waited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_waits_for_a_replica_still_replies_in_time() {
+async fn handler_waiting_for_replica_still_replies_in_time() {
     for is_each in [false, true] {
         let (_cluster, nodes, disk) = replicas(|builder| builder.queue_limit(MIB)).await;
         disk.set_speed(|_| HANGS);
@@ -225,7 +225,7 @@ async fn a_handler_that_waits_for_a_replica_still_replies_in_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_pauses_leave_a_replica_behind_sooner() {
+async fn short_pauses_leave_slow_replica_behind_sooner() {
     let (_cluster, nodes, disk) = replicas(|builder| builder.short_pauses(true)).await;
     disk.pause_at(&[16], SECOND);
     let took = put(&nodes, file(64), 5 * SECOND).await;

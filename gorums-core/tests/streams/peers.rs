@@ -21,7 +21,8 @@ struct Peer {
 }
 
 fn serve(server: ServerBuilder) -> (Network, Blobs) {
-    let (network, blobs) = (Network::new(), Blobs::default());
+    let network = Network::new();
+    let blobs = Blobs::default();
     tokio::spawn(server.add_service(blobs.clone()).serve_with_incoming(network.listen("node:1")));
     (network, blobs)
 }
@@ -68,9 +69,8 @@ impl Peer {
         };
         let message = message.encode_to_vec();
 
-        self.output
-            .send_data([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into(), false)
-            .unwrap();
+        let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+        self.output.send_data(frame.into(), false).unwrap();
     }
 
     /// Receives messages until none arrives for a second, and returns all of them except probes.
@@ -94,7 +94,7 @@ impl Peer {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_without_credit_gets_all_replies_and_no_signal() {
+async fn caller_without_credit_support_gets_all_replies_and_no_signals() {
     let (mut peer, _) = Peer::client("").await;
     peer.send(1, GET.name(), part(10, MIB).encode_to_vec());
     assert_eq!(peer.methods().await, [GET.name(); 10]);
@@ -123,7 +123,7 @@ async fn credit_is_counted_in_bytes_and_cannot_overflow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grant_that_allows_no_reply_gets_no_answer() {
+async fn credit_too_small_for_a_reply_gets_no_response() {
     let (mut peer, _) = Peer::client("credit,short").await;
     peer.send(1, GET.name(), part(7, MIB).encode_to_vec());
     assert_eq!(peer.methods().await.last().unwrap(), "gorums.Blocked");
@@ -135,7 +135,7 @@ async fn a_grant_that_allows_no_reply_gets_no_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expired_requests_free_the_window_of_an_older_client() {
+async fn expired_requests_free_window_for_older_client() {
     let mut peer = Peer::at_limit("credit").await;
 
     for id in 2..8 {
@@ -146,15 +146,17 @@ async fn expired_requests_free_the_window_of_an_older_client() {
 
     let answers = peer.receive().await;
     let first = answers[0].status.as_ref().unwrap().to_status();
-    assert_eq!((answers[0].message_seq_no, first.code()), (2, Code::DeadlineExceeded));
+    assert_eq!(answers[0].message_seq_no, 2);
+    assert_eq!(first.code(), Code::DeadlineExceeded);
     assert!(first.message().contains("max_concurrent_requests"), "{first}");
     assert!(answers.iter().any(|answer| answer.message_seq_no == 1 && answer.status.is_none()));
     assert_eq!(answers.len(), 7);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_ignores_its_credit_for_requests_is_stopped_by_the_window() {
-    let (mut peer, len) = (Peer::at_limit("credit,backlog").await, 64 << 10);
+async fn client_ignoring_request_credit_is_stopped_by_window() {
+    let mut peer = Peer::at_limit("credit,backlog").await;
+    let len = 64 << 10;
     let mut sent = 0;
     for id in 2..1000 {
         peer.output.reserve_capacity(len + 100);
@@ -167,12 +169,12 @@ async fn a_client_that_ignores_its_credit_for_requests_is_stopped_by_the_window(
     }
 
     assert!((5 * MIB..9 * MIB).contains(&sent), "{sent}");
-    assert_eq!(peer.methods().await, [wire::LOAD], "no credit");
+    assert_eq!(peer.methods().await, [wire::LOAD], "the server should grant no credit");
 }
 
 /// G1: a proxy may delay a stream until after its successor has already ended.
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_arrives_after_the_end_of_its_successor_is_refused() {
+async fn stream_arriving_after_its_successor_ended_is_refused() {
     let (network, _) = serve(Server::builder());
     drop(Peer::open(&network, wire::CLIENT, "name-2").await.unwrap());
     sleep(500 * SECOND).await;
@@ -186,7 +188,7 @@ async fn a_stream_that_arrives_after_the_end_of_its_successor_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_beyond_its_credit_or_without_an_end_is_broken() {
+async fn upload_fails_if_it_exceeds_credit_or_lacks_end_marker() {
     let (mut peer, blobs) = Peer::client("credit").await;
     blobs.paused.send_replace(true);
 
@@ -209,7 +211,7 @@ async fn an_upload_beyond_its_credit_or_without_an_end_is_broken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_credit_is_bounded_in_bytes_and_fails_alone() {
+async fn node_without_credit_support_overruns_without_affecting_others() {
     let (near, far) = tokio::io::duplex(MIB);
     let near = std::sync::Mutex::new(Some(Box::new(near) as BoxedIo));
     let connector = move |_: std::sync::Arc<str>| {
@@ -232,20 +234,21 @@ async fn a_node_without_credit_is_bounded_in_bytes_and_fails_alone() {
     (0..30).for_each(|number| peer.send(id, GET.name(), part(number, MIB).encode_to_vec()));
     sleep(SECOND).await;
 
-    let (old, own): (Vec<_>, Vec<_>) =
+    let (old, local): (Vec<_>, Vec<_>) =
         replies.by_ref().collect::<Vec<_>>().await.into_iter().partition(|reply| reply.node == 1);
-    assert!(own.len() == 20 && own.iter().all(|reply| reply.result.is_ok()));
+    assert_eq!(local.len(), 20);
+    assert!(local.iter().all(|reply| reply.result.is_ok()));
     assert_eq!(old.len(), 17);
     assert!(matches!(&old[16].result, Err(error) if matches!(error.kind(), NodeErrorKind::Overrun)));
 
-    let mut told = peer.methods().await;
-    told.dedup();
-    assert_eq!(told, [wire::CANCEL]);
+    let mut received = peer.methods().await;
+    received.dedup();
+    assert_eq!(received, [wire::CANCEL]);
 }
 
 /// A Go server drops its replies and cancels its handlers as soon as the client ends its side of the stream.
 #[tokio::test(start_paused = true)]
-async fn closing_waits_for_the_replies_of_a_node_without_features() {
+async fn close_waits_for_replies_from_node_without_features() {
     for is_straggler in [false, true] {
         let (near, far) = tokio::io::duplex(MIB);
         let near = std::sync::Mutex::new(Some(near));
@@ -268,10 +271,12 @@ async fn closing_waits_for_the_replies_of_a_node_without_features() {
 
         let id = peer.receive().await[0].message_seq_no;
         tokio::join!(nodes.close(), async {
-            assert!(peer.receive().await.is_empty() && !peer.input.is_end_stream());
+            assert!(peer.receive().await.is_empty());
+            assert!(!peer.input.is_end_stream());
 
             peer.send(id, PING.name(), "");
-            assert!(peer.receive().await.is_empty() && peer.input.is_end_stream());
+            assert!(peer.receive().await.is_empty());
+            assert!(peer.input.is_end_stream());
         });
 
         call.await.unwrap().unwrap();
@@ -280,7 +285,7 @@ async fn closing_waits_for_the_replies_of_a_node_without_features() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_cannot_cancel_loses_its_oldest_watches_at_the_limit() {
+async fn oldest_streaming_calls_are_evicted_at_limit_if_caller_cannot_cancel() {
     static WATCH: Method<(), ()> = Method::prost("test.Watches.Watch", CallType::StreamingQuorumCall);
 
     let watches = service_fn(|methods| {
@@ -297,7 +302,7 @@ async fn a_caller_that_cannot_cancel_loses_its_oldest_watches_at_the_limit() {
 
         (1..=4).for_each(|id| peer.send(id, WATCH.name(), ""));
         sleep(8 * SECOND).await;
-        assert!(peer.receive().await.is_empty(), "nothing needs their places");
+        assert!(peer.receive().await.is_empty(), "no request needs their slots yet");
 
         peer.send(9, PING.name(), "");
         let ids: Vec<_> = peer.receive().await.iter().map(|answer| answer.message_seq_no).collect();
@@ -308,7 +313,7 @@ async fn a_caller_that_cannot_cancel_loses_its_oldest_watches_at_the_limit() {
 /// The watches ignore their eviction, and later requests reuse their memory. Those requests must still get
 /// their error replies.
 #[tokio::test(start_paused = true)]
-async fn errors_are_answered_after_watches_were_ended_without_noticing() {
+async fn errors_are_still_sent_after_evicted_handlers_ignore_cancellation() {
     static WATCH: Method<(), ()> = Method::prost("test.Deaf.Watch", CallType::StreamingQuorumCall);
     static FAIL: Method<(), ()> = Method::prost("test.Deaf.Fail", CallType::Rpc);
 
@@ -338,7 +343,7 @@ async fn errors_are_answered_after_watches_were_ended_without_noticing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expired_requests_of_a_caller_that_does_not_read_cost_nothing_until_it_does() {
+async fn expired_requests_cause_no_wake_ups_while_caller_is_not_reading() {
     let (mut peer, _) = Peer::client("").await;
     peer.send(1, GET.name(), part(8, MIB).encode_to_vec());
     peer.send_with(2, PING.name(), "", vec![Entry { key: "grpc-timeout".into(), value: "1S".into() }]);

@@ -33,7 +33,7 @@ fn notes() -> ServiceFn {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_messages_are_missed_and_warned_of_at_a_limited_rate() {
+async fn rejected_one_way_messages_count_as_missed_with_rate_limited_warning() {
     for &way in WAYS {
         let World { node, .. } = &World::with_service(way, Some(notes())).await;
         let (log, _guard) = Log::capture(Level::WARN);
@@ -56,7 +56,7 @@ async fn refused_messages_are_missed_and_warned_of_at_a_limited_rate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_an_interceptor_or_a_limit_keeps_from_its_handler_is_missed() {
+async fn message_blocked_by_interceptor_or_size_limit_counts_as_missed() {
     let mut cluster = Cluster::in_memory(1, |_| {
         let interceptor = async |call: ServerCall, next: Next| {
             if call.message::<u64>()? > 0 {
@@ -81,12 +81,12 @@ async fn a_message_that_an_interceptor_or_a_limit_keeps_from_its_handler_is_miss
 /// The handler detects its deadlock and releases its turn while the local node is busy taking another message
 /// from its queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_to_the_own_node_that_is_reported_as_not_run_never_runs() {
+async fn local_request_reported_as_not_run_never_runs() {
     static OUTER: Method<(), bool> = Method::prost("test.Own.Outer", CallType::Rpc);
     static INNER: Method<(), ()> = Method::prost("test.Own.Inner", CallType::Rpc);
 
-    struct Scene {
-        own: OnceLock<Node>,
+    struct State {
+        local: OnceLock<Node>,
         inner_is_sent: Notify,
         step: Barrier,
         has_inner_run: AtomicBool,
@@ -94,47 +94,55 @@ async fn a_request_to_the_own_node_that_is_reported_as_not_run_never_runs() {
 
     /// The local node wakes a sender when it takes that sender's message. This waker blocks the node at that
     /// point until the handler is done.
-    impl Wake for Scene {
+    impl Wake for State {
         fn wake(self: Arc<Self>) {
             self.step.wait();
             self.step.wait();
         }
     }
 
-    fn own_service(scene: Arc<Scene>) -> ServiceFn {
+    fn local_service(state: Arc<State>) -> ServiceFn {
         service_fn(move |methods| {
             notes().register(methods);
-            methods.two_way(&INNER, &scene, async |scene, _, ()| {
-                scene.has_inner_run.store(true, SeqCst);
+            methods.two_way(&INNER, &state, async |state, _, ()| {
+                state.has_inner_run.store(true, SeqCst);
                 Ok(())
             });
-            methods.two_way(&OUTER, &scene, async |scene, context, ()| {
-                let own = scene.own.get().unwrap();
-                let inner = NodeTarget::rpc(own, &INNER, ()).no_timeout().send();
-                NodeTarget::unicast(own, &NOTE, 0).no_timeout().await?;
-                scene.inner_is_sent.notify_one();
-                block_in_place(|| scene.step.wait());
+            methods.two_way(&OUTER, &state, async |state, context, ()| {
+                let local = state.local.get().unwrap();
+                let inner = NodeTarget::rpc(local, &INNER, ()).no_timeout().send();
+                NodeTarget::unicast(local, &NOTE, 0).no_timeout().await?;
+
+                state.inner_is_sent.notify_one();
+                block_in_place(|| state.step.wait());
                 let error = inner.await.unwrap_err();
                 context.release();
-                block_in_place(|| scene.step.wait());
+                block_in_place(|| state.step.wait());
                 Ok(error.is_ambiguous())
             });
         })
     }
 
-    let (own, inner_is_sent, has_inner_run) = Default::default();
-    let scene = Arc::new(Scene { own, inner_is_sent, step: Barrier::new(2), has_inner_run });
-    let nodes = Configuration::builder().local_node(1, own_service(scene.clone())).connect().await.unwrap();
-    let own = scene.own.get_or_init(|| nodes.nodes()[0].clone());
-    let outer = NodeTarget::rpc(own, &OUTER, ()).no_timeout().send();
-    scene.inner_is_sent.notified().await;
-    let waker = Waker::from(scene.clone());
-    let _waiting = std::iter::repeat_with(|| NodeTarget::unicast(own, &NOTE, 0).no_timeout().into_future())
+    let state = Arc::new(State {
+        local: OnceLock::new(),
+        inner_is_sent: Notify::new(),
+        step: Barrier::new(2),
+        has_inner_run: AtomicBool::new(false),
+    });
+    let nodes = Configuration::builder().local_node(1, local_service(state.clone())).connect().await.unwrap();
+    let local = state.local.get_or_init(|| nodes.nodes()[0].clone());
+
+    let outer = NodeTarget::rpc(local, &OUTER, ()).no_timeout().send();
+    state.inner_is_sent.notified().await;
+
+    // Send notes until one has to wait, which registers the blocking waker with the node.
+    let waker = Waker::from(state.clone());
+    let _waiting = std::iter::repeat_with(|| NodeTarget::unicast(local, &NOTE, 0).no_timeout().into_future())
         .find_map(|mut note| {
             note.as_mut().poll(&mut Context::from_waker(&waker)).is_pending().then_some(note)
         });
 
-    assert!(!outer.await.unwrap(), "the error is ambiguous");
+    assert!(!outer.await.unwrap(), "the error should not be ambiguous");
     nodes.close().await;
-    assert!(!scene.has_inner_run.load(SeqCst));
+    assert!(!state.has_inner_run.load(SeqCst));
 }

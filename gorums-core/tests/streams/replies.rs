@@ -40,7 +40,7 @@ async fn many_short_replies_all_arrive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_are_never_far_ahead_of_a_slow_reader() {
+async fn nodes_never_get_far_ahead_of_slow_reader() {
     let (cluster, nodes, blobs) = cluster::<3>().await;
     let mut replies = get(&nodes, 170, MIB).send();
 
@@ -60,18 +60,20 @@ async fn nodes_are_never_far_ahead_of_a_slow_reader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_waits_delays_no_other_call() {
+async fn blocked_handler_does_not_delay_other_calls() {
     for &way in WAYS {
         let world = World::start(way).await;
-        let (first, second) = (blocked(&world).await, blocked(&world).await);
+        let first = blocked(&world).await;
+        let second = blocked(&world).await;
 
         ping(&world.nodes).await;
-        assert_eq!((read(second).await, read(first).await), (10, 10));
+        assert_eq!(read(second).await, 10);
+        assert_eq!(read(first).await, 10);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_waits_ends_with_its_call() {
+async fn blocked_handler_ends_when_its_call_does() {
     for &way in WAYS {
         let world = World::start(way).await;
 
@@ -84,7 +86,7 @@ async fn a_handler_that_waits_ends_with_its_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mailbox_lets_no_node_wait() {
+async fn call_with_mailbox_never_blocks_handler() {
     for &way in WAYS {
         let world = World::start(way).await;
         let newest = get(&world.nodes, 10, MIB).mailbox(1, MailboxOverflow::KeepNewest).send();
@@ -102,14 +104,14 @@ async fn a_mailbox_lets_no_node_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_local_stream_gives_way() {
+async fn local_streaming_handler_yields_to_caller() {
     let world = World::start(Way::Local).await;
     let mut replies = get(&world.nodes, 100_000, 0).mailbox(1, MailboxOverflow::KeepNewest).send();
     assert!(replies.next().await.unwrap().result.unwrap().number < 1000);
 }
 
 #[tokio::test(start_paused = true)]
-async fn credit_reaches_a_retired_stream() {
+async fn credit_reaches_retired_stream() {
     for &way in REMOTE {
         let world = World::start(way).await;
         let replies = blocked(&world).await;
@@ -125,7 +127,7 @@ async fn credit_reaches_a_retired_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_ends_learn_of_a_broken_connection() {
+async fn both_ends_detect_broken_connection() {
     for &way in REMOTE {
         let world = World::start(way).await;
         let replies = blocked(&world).await;
@@ -137,21 +139,28 @@ async fn both_ends_learn_of_a_broken_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_waits_only_for_callers_that_read() {
+async fn shutdown_waits_only_for_callers_that_are_reading() {
     for &way in DIALLED {
         let world = World::start(way).await;
-        let (idle, busy, start) = (blocked(&world).await, blocked(&world).await, Instant::now());
-        assert_eq!(tokio::join!(world.server.shutdown(), read(busy)).1, 10);
+        let idle = blocked(&world).await;
+        let busy = blocked(&world).await;
+
+        let start = Instant::now();
+        let ((), count) = tokio::join!(world.server.shutdown(), read(busy));
+
+        assert_eq!(count, 10);
         assert!(start.elapsed() < 2 * SECOND);
         assert_lost(idle).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_configuration_that_closes_still_grants_credit() {
+async fn closing_configuration_still_grants_credit() {
     for &way in DIALLED {
         let world = World::start(way).await;
-        let (replies, start) = (blocked(&world).await, Instant::now());
+        let replies = blocked(&world).await;
+
+        let start = Instant::now();
         let later = async {
             sleep(SECOND / 10).await;
             read(replies).await
@@ -163,7 +172,7 @@ async fn a_configuration_that_closes_still_grants_credit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_window_grows_on_a_long_link() {
+async fn window_grows_on_high_latency_link() {
     let (cluster, nodes, [blobs]) = cluster().await;
     cluster.faults(1).set_both(Traffic::Delay(SECOND / 10));
 
@@ -174,7 +183,7 @@ async fn the_window_grows_on_a_long_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replies_that_fill_a_link_let_calls_back_through() {
+async fn callbacks_get_through_link_saturated_by_replies() {
     for (streams, round_trip) in [(1, 20), (4, 300)] {
         let (mut cluster, ..) = cluster::<1>().await;
         cluster.faults(1).set_link(round_trip * SECOND / 1_000, 100_000_000);

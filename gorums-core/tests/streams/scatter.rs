@@ -23,7 +23,7 @@ fn received(blobs: &[Blobs]) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn chunks_follow_the_order_of_the_configuration() {
+async fn chunks_are_assigned_in_configuration_order() {
     let (_cluster, nodes, blobs) = cluster::<3>().await;
 
     assert_eq!(put(&nodes, scatter(stripes(1_000, 3, 1))).all().await.unwrap(), 1_000);
@@ -37,7 +37,7 @@ async fn chunks_follow_the_order_of_the_configuration() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_works_on_every_kind_of_link() {
+async fn scatter_works_on_every_kind_of_link() {
     for &way in WAYS {
         let world = World::start(way).await;
         assert_eq!(put(&world.nodes, scatter(stripes(20, 1, SHARD))).all().await.unwrap(), 20);
@@ -46,7 +46,7 @@ async fn it_works_on_every_kind_of_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bad_stripe_breaks_the_upload_on_every_node() {
+async fn invalid_stripe_fails_upload_on_every_node() {
     let (_cluster, nodes, blobs) = cluster::<3>().await;
 
     for (stripe, cause) in [
@@ -55,7 +55,10 @@ async fn a_bad_stripe_breaks_the_upload_on_every_node() {
         (Ok(vec![part(1, 1), part(1, 5 * MIB), part(1, 1)]), "4194304"),
         (Err(io::Error::other("the disk is gone")), "the disk is gone"),
     ] {
-        let late = stream::once(async { (sleep(SECOND).await, stripe).1 });
+        let late = stream::once(async {
+            sleep(SECOND).await;
+            stripe
+        });
         let error = put(&nodes, scatter(stripes(1, 3, 1).map(Ok).chain(late))).first().await.unwrap_err();
 
         assert!(error.to_string().contains(cause), "{error}");
@@ -66,7 +69,7 @@ async fn a_bad_stripe_breaks_the_upload_on_every_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_pauses_of_different_nodes_leave_no_holes() {
+async fn no_node_misses_upload_when_several_pause_briefly() {
     let (cluster, nodes, blobs) = cluster::<6>().await;
     let heal = |id: u32| cluster.faults(id).set_link(SECOND / 500, 1_000_000_000);
     (1..=6).for_each(heal);
@@ -83,16 +86,18 @@ async fn short_pauses_of_different_nodes_leave_no_holes() {
 
     assert_eq!(result.unwrap(), 120);
     for (blobs, node) in blobs.iter().zip(&nodes) {
-        assert_eq!((blobs.ends().await, node.stats().missed), (vec![Code::Ok], 0));
+        assert_eq!(blobs.ends().await, [Code::Ok]);
+        assert_eq!(node.stats().missed, 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hung_node_bounds_the_read_ahead_and_is_then_left_behind() {
+async fn hung_node_limits_read_ahead_until_it_is_left_behind() {
     let (_cluster, nodes, blobs) = cluster::<3>().await;
     blobs[2].paused.send_replace(true);
 
-    let (read, start) = (Arc::new(AtomicU64::new(0)), Instant::now());
+    let read = Arc::new(AtomicU64::new(0));
+    let start = Instant::now();
     let counted = read.clone();
     let source = stripes(100, 3, SHARD).inspect(move |_| _ = counted.fetch_add(1, SeqCst));
     let upload = tokio::spawn(put(&nodes, scatter(source)).majority());

@@ -50,30 +50,30 @@ async fn node(server: fn() -> ServerBuilder) -> (Cluster, Node) {
 }
 
 #[track_caller]
-fn assert_names(error: &NodeError, words: &[&str]) {
+fn assert_mentions(error: &NodeError, words: &[&str]) {
     let text = format!("{error:#}");
     assert!(words.iter().all(|word| text.contains(word)), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timeout_behind_a_turn_names_the_handler_and_the_node_warns_of_it() {
+async fn timeout_behind_turn_names_blocking_handler_and_logs_warning() {
     for &way in WAYS {
         let World { node, .. } = &World::with_service(way, Some(stalls(Arc::default()))).await;
         let (log, _guard) = Log::capture(Level::WARN);
 
-        let own_fault = NodeTarget::rpc(node, &HANG, ()).await.unwrap_err();
-        assert!(!format!("{own_fault:#}").contains("release"));
+        let unblocked_timeout = NodeTarget::rpc(node, &HANG, ()).await.unwrap_err();
+        assert!(!format!("{unblocked_timeout:#}").contains("release"));
 
         for timeout in [SECOND / 10, 20 * SECOND, SECOND] {
             let error = NodeTarget::rpc(node, &PING, ()).timeout(timeout).await.unwrap_err();
-            assert_names(&error, &[HANG.name(), "`concurrent`", "ctx.release()"]);
+            assert_mentions(&error, &[HANG.name(), "`concurrent`", "ctx.release()"]);
         }
         assert_eq!(log.take_lines(HANG.name()).len(), 1);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timeout_behind_a_limit_names_the_limit_and_a_remedy_that_works() {
+async fn timeout_behind_limit_names_limit_and_suggests_working_fix() {
     let (_cluster, node) = node(|| {
         Server::builder()
             .max_concurrent_handlers(NEST.name(), 1)
@@ -83,20 +83,20 @@ async fn a_timeout_behind_a_limit_names_the_limit_and_a_remedy_that_works() {
     let nest = |key| join_all([(); 3].map(|()| NodeTarget::rpc(&node, &NEST, key)));
 
     for result in nest(0).await {
-        assert_names(&result.unwrap_err(), &[NEST.name(), "`max_concurrent_handlers`", "order key"]);
+        assert_mentions(&result.unwrap_err(), &[NEST.name(), "`max_concurrent_handlers`", "order key"]);
     }
 
     assert!(nest(1).await.iter().all(Result::is_ok));
 
-    let own_fault = NodeTarget::rpc(&node, &HANG_BESIDE, ()).await.unwrap_err();
-    assert!(!format!("{own_fault:#}").contains("max_concurrent"));
+    let unblocked_timeout = NodeTarget::rpc(&node, &HANG_BESIDE, ()).await.unwrap_err();
+    assert!(!format!("{unblocked_timeout:#}").contains("max_concurrent"));
 
     let error = NodeTarget::rpc(&node, &HANG_BESIDE, ()).await.unwrap_err();
-    assert_names(&error, &[HANG_BESIDE.name(), "`max_concurrent_handlers`"]);
+    assert_mentions(&error, &[HANG_BESIDE.name(), "`max_concurrent_handlers`"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_that_wait_for_one_limit_do_not_use_up_another() {
+async fn requests_waiting_for_one_limit_do_not_consume_another() {
     let (_cluster, node) =
         node(|| Server::builder().max_concurrent_requests(8).max_concurrent_handlers(NEST_BESIDE.name(), 2))
             .await;
@@ -107,12 +107,14 @@ async fn requests_that_wait_for_one_limit_do_not_use_up_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_have_a_node_dialled_soon_at_a_bounded_rate_unless_a_backoff_is_set() {
+async fn calls_trigger_rate_limited_redials_unless_backoff_is_set() {
     for (backoff, key, expected_dials) in
         [(None, 0, 30..45), (None, 1, 30..45), (Some(Backoff::default()), 0, 8..25)]
     {
-        let (network, dials) = (Network::new(), Arc::new(AtomicUsize::new(0)));
-        let (dialled, counted) = (network.clone(), dials.clone());
+        let network = Network::new();
+        let dials = Arc::new(AtomicUsize::new(0));
+        let dialled = network.clone();
+        let counted = dials.clone();
         let builder = Configuration::builder().nodes(["node:1"]).jitter_seed(1).connector(move |address| {
             counted.fetch_add(1, SeqCst);
             let network = dialled.clone();
@@ -131,7 +133,7 @@ async fn calls_have_a_node_dialled_soon_at_a_bounded_rate_unless_a_backoff_is_se
             ping().await.unwrap_err();
             sleep(SECOND / 20).await;
         }
-        assert_eq!(start.elapsed(), 30 * SECOND, "calls fail at once");
+        assert_eq!(start.elapsed(), 30 * SECOND, "calls should fail immediately");
         assert!(expected_dials.contains(&dials.load(SeqCst)), "{dials:?}");
 
         dials.store(0, SeqCst);
@@ -144,7 +146,7 @@ async fn calls_have_a_node_dialled_soon_at_a_bounded_rate_unless_a_backoff_is_se
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_can_drop_abandoned_handlers() {
+async fn server_can_drop_abandoned_handlers() {
     fn dropping() -> ServerBuilder {
         Server::builder().max_concurrent_requests(1).drop_abandoned_handlers(true)
     }

@@ -38,19 +38,20 @@ async fn resume(world: &World, upload: JoinHandle<Result<u64, QuorumError>>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_of_any_shape_arrive() {
+async fn uploads_of_any_size_are_delivered() {
     for &way in WAYS {
         let world = World::start(way).await;
         for (count, len) in [(0, 0), (1, 0), (10_000, 10), (5, 3 * MIB)] {
             let one = NodeTarget::upload(&world.nodes.nodes()[0], &PUT, parts(count, len)).no_timeout();
             let (one, all) = tokio::join!(one, put(&world.nodes, parts(count, len)).all());
-            assert_eq!((one.unwrap(), all.unwrap()), (count, count));
+            assert_eq!(one.unwrap(), count);
+            assert_eq!(all.unwrap(), count);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_handler_holds_up_only_its_own_upload() {
+async fn slow_handler_delays_only_its_own_upload() {
     for &way in WAYS {
         let world = World::start(way).await;
         let upload = paused(&world).await;
@@ -60,7 +61,7 @@ async fn a_slow_handler_holds_up_only_its_own_upload() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_and_uploads_share_a_full_link() {
+async fn calls_and_uploads_share_saturated_link() {
     let (cluster, nodes, [_]) = cluster().await;
     cluster.faults(1).set(Direction::ToServer, Traffic::Limit(10 << 20));
 
@@ -72,7 +73,7 @@ async fn calls_and_uploads_share_a_full_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_upload_never_looks_complete() {
+async fn interrupted_upload_never_looks_complete_to_handler() {
     for &way in WAYS {
         let World { nodes, blobs, .. } = &World::start(way).await;
         let endless = || parts(3, 10).chain(stream::pending());
@@ -85,17 +86,15 @@ async fn a_broken_upload_never_looks_complete() {
         for (last, text) in [(Err("a bad disk"), "a bad disk"), (Ok(part(3, 65 * MIB)), "max_message_size")] {
             let error =
                 put(nodes, parts(3, MIB).map(Ok).chain(stream::iter([last]))).all().await.unwrap_err();
-            assert!(
-                error.nodes()[0].is_ambiguous() && error.nodes()[0].to_string().contains(text),
-                "{error}"
-            );
+            assert!(error.nodes()[0].is_ambiguous(), "{error}");
+            assert!(error.nodes()[0].to_string().contains(text), "{error}");
             assert_eq!(blobs.ends().await, [Code::Cancelled]);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_the_node_skips_breaks_the_upload() {
+async fn oversized_chunk_fails_upload_with_data_loss() {
     let mut cluster =
         Cluster::in_memory(1, |_| Server::builder().max_message_size(1000).add_service(Blobs::default()))
             .await;
@@ -107,7 +106,7 @@ async fn a_request_that_the_node_skips_breaks_the_upload() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ends_that_disagree_about_a_method_get_errors() {
+async fn mismatched_method_definitions_cause_errors() {
     static SINGLE: Method<Part, u64> = Method::prost(PUT.name(), CallType::Rpc);
     static MANY: UploadMethod<u64, u64> =
         UploadMethod::with_codecs(PING.name(), CallType::Upload, prost(), prost());
@@ -131,7 +130,7 @@ async fn ends_that_disagree_about_a_method_get_errors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_stays_on_its_retired_stream() {
+async fn upload_continues_on_retired_stream() {
     for &way in REMOTE {
         let world = World::start(way).await;
         let upload = paused(&world).await;
@@ -147,16 +146,14 @@ async fn an_upload_stays_on_its_retired_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_is_not_sent_again() {
+async fn upload_is_not_resent_after_connection_loss() {
     for &way in REMOTE {
         let world = World::start(way).await;
         let upload = paused(&world).await;
 
         world.front.cut();
-        assert!(matches!(
-            upload.await.unwrap().unwrap_err().nodes()[0].kind(),
-            NodeErrorKind::ConnectionLost
-        ));
+        let error = upload.await.unwrap().unwrap_err();
+        assert!(matches!(error.nodes()[0].kind(), NodeErrorKind::ConnectionLost));
 
         world.blobs.paused.send_replace(false);
         assert_eq!(world.blobs.ends().await, [Code::Cancelled]);
@@ -164,7 +161,7 @@ async fn an_upload_is_not_sent_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_finishes_while_either_end_drains() {
+async fn upload_finishes_while_either_end_drains() {
     for &way in DIALLED {
         let world = World::start(way).await;
         let upload = paused(&world).await;
@@ -177,7 +174,7 @@ async fn an_upload_finishes_while_either_end_drains() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_far_node_gets_the_rest_after_the_quorum() {
+async fn distant_node_receives_rest_of_upload_after_quorum() {
     for count in [1, 30] {
         let (mut cluster, _, blobs) = cluster::<3>().await;
         cluster.faults(3).set_both(Traffic::Delay(SECOND / 10));
@@ -192,7 +189,7 @@ async fn a_far_node_gets_the_rest_after_the_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_that_has_left_a_node_behind_and_then_breaks_is_not_late() {
+async fn source_error_after_leaving_node_behind_is_not_a_timeout() {
     let (cluster, nodes, blobs) = cluster::<3>().await;
     blobs[2].paused.send_replace(true);
 
@@ -205,13 +202,14 @@ async fn an_upload_that_has_left_a_node_behind_and_then_breaks_is_not_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stalled_node_is_dropped_only_if_a_quorum_is_left() {
+async fn stalled_node_is_dropped_only_if_quorum_remains() {
     let (mut cluster, nodes, blobs) = cluster::<3>().await;
     blobs[2].paused.send_replace(true);
 
     let start = Instant::now();
     assert_eq!(put(&nodes, parts(20, MIB)).majority().await.unwrap(), 20);
-    assert_eq!((start.elapsed().as_secs(), nodes.nodes()[2].stats().missed), (2, 1));
+    assert_eq!(start.elapsed().as_secs(), 2);
+    assert_eq!(nodes.nodes()[2].stats().missed, 1);
 
     let replies = put(&nodes, parts(20, MIB)).patience(SECOND).replies().into_map().await;
     assert_eq!(replies.values().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false]);
@@ -227,7 +225,7 @@ async fn a_stalled_node_is_dropped_only_if_a_quorum_is_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_uploads_leave_a_bounded_rest_for_a_hung_node() {
+async fn hung_node_backlog_is_bounded_for_short_uploads() {
     let (cluster, nodes, blobs) = cluster::<3>().await;
     cluster.faults(3).set_both(Traffic::Hold);
 
@@ -235,16 +233,21 @@ async fn short_uploads_leave_a_bounded_rest_for_a_hung_node() {
     for _ in 0..40 {
         put(&nodes, parts(1, MIB)).majority().await.unwrap();
     }
-    assert!(start.elapsed() < SECOND / 4, "they wait for the node once: {:?}", start.elapsed());
+    assert!(
+        start.elapsed() < SECOND / 4,
+        "uploads should wait for the node only once: {:?}",
+        start.elapsed()
+    );
 
     cluster.faults(3).set_both(Traffic::Forward);
-    let whole = blobs[2].ends().await.into_iter().filter(|end| *end == Code::Ok).count();
-    assert_eq!((whole, nodes.nodes()[2].stats().missed), (15, 25));
+    let completed = blobs[2].ends().await.into_iter().filter(|end| *end == Code::Ok).count();
+    assert_eq!(completed, 15);
+    assert_eq!(nodes.nodes()[2].stats().missed, 25);
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_that_a_node_does_not_finish_after_the_quorum_is_missed_once() {
+async fn upload_unfinished_after_quorum_counts_as_one_miss() {
     for cause in ["deadline", "broken stream", "shutdown", "nothing"] {
         // The node receives all of the short upload, but only part of the long one.
         for (count, len) in [(2, 10), (6, MIB)] {
@@ -271,11 +274,11 @@ async fn an_upload_that_a_node_does_not_finish_after_the_quorum_is_missed_once()
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_error_is_ambiguous_once_the_node_has_got_a_chunk() {
+async fn any_error_is_ambiguous_once_handler_has_read_a_chunk() {
     for read in [0, 2] {
         // The handler reads `read` parts, then fails with a status that normally means that the call had no
         // effect.
-        let refuses = service_fn(move |methods| {
+        let service = service_fn(move |methods| {
             methods.upload(&PUT, &Arc::new(read), async |count, _context, mut parts| {
                 for _ in 0..*count {
                     parts.message().await?;
@@ -284,18 +287,16 @@ async fn any_error_is_ambiguous_once_the_node_has_got_a_chunk() {
             });
         });
 
-        let mut cluster = cluster_of(&[refuses]).await;
+        let mut cluster = cluster_of(&[service]).await;
         let error = put(&cluster.configuration(), parts(5, 10)).all().await.unwrap_err();
 
-        assert_eq!(
-            (error.is_ambiguous(), error.nodes()[0].status().unwrap().code()),
-            (read > 0, Code::OutOfRange)
-        );
+        assert_eq!(error.is_ambiguous(), read > 0);
+        assert_eq!(error.nodes()[0].status().unwrap().code(), Code::OutOfRange);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kept_handle_past_its_deadline_does_not_keep_a_retired_stream() {
+async fn expired_call_handle_does_not_keep_retired_stream_open() {
     for &way in DIALLED {
         let world = World::start(way).await;
         world.blobs.paused.send_replace(true);
@@ -315,7 +316,7 @@ async fn a_kept_handle_past_its_deadline_does_not_keep_a_retired_stream() {
 
 /// G2: these uploads fill the backlog by their number rather than by their size.
 #[tokio::test(start_paused = true)]
-async fn tiny_uploads_leave_a_hung_node_behind() {
+async fn tiny_uploads_leave_hung_node_behind() {
     let (mut cluster, _, _) = cluster::<3>().await;
     let nodes = cluster.configure(|builder| builder.queue_limit(MIB)).unwrap();
     ping(&nodes).await;
@@ -325,12 +326,15 @@ async fn tiny_uploads_leave_a_hung_node_behind() {
     }
 
     for _ in 0..400 {
-        timeout(2 * SECOND, put(&nodes, parts(1, 1)).majority()).await.expect("held up").unwrap();
+        timeout(2 * SECOND, put(&nodes, parts(1, 1)).majority())
+            .await
+            .expect("the upload was delayed")
+            .unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_whose_opening_was_lost_keep_no_room_in_the_backlog() {
+async fn upload_with_lost_opening_request_frees_its_backlog_space() {
     let (mut cluster, _, blobs) = cluster::<3>().await;
     let nodes = cluster.configure(|builder| builder.queue_limit(2_000).jitter_seed(1)).unwrap();
     ping(&nodes).await;
@@ -347,12 +351,13 @@ async fn uploads_whose_opening_was_lost_keep_no_room_in_the_backlog() {
     blocked.unwrap();
 
     sleep(10 * SECOND).await;
-    timeout(SECOND / 10, upload()).await.expect("no room").unwrap();
-    assert_eq!((blobs[2].ends().await, nodes.nodes()[2].stats().missed), (vec![Code::Ok], 2));
+    timeout(SECOND / 10, upload()).await.expect("the backlog should have room").unwrap();
+    assert_eq!(blobs[2].ends().await, [Code::Ok]);
+    assert_eq!(nodes.nodes()[2].stats().missed, 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_may_reply_early() {
+async fn node_can_reply_before_upload_ends() {
     let (cluster, nodes, blobs) = cluster::<2>().await;
     blobs[0].enough.store(2, SeqCst);
 
@@ -366,14 +371,16 @@ async fn a_node_may_reply_early() {
 
 /// A lost wake-up between threads would make a call run into its deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-async fn many_streams_at_once_on_threads() {
+async fn concurrent_streams_complete_on_multi_threaded_runtime() {
     let (_cluster, nodes, _) = cluster::<3>().await;
     let tasks = [500, 5000, 50_000, MIB].map(|len| {
-        let (nodes, count) = (nodes.clone(), 8 * MIB / len);
+        let nodes = nodes.clone();
+        let count = 8 * MIB / len;
         tokio::spawn(async move {
             let replies = crate::world::get(&nodes, count as u64, len).send().successes().count();
             let (replies, stored) = tokio::join!(replies, put(&nodes, parts(count as u64, len)).all());
-            assert_eq!((replies, stored.unwrap()), (3 * count, count as u64));
+            assert_eq!(replies, 3 * count);
+            assert_eq!(stored.unwrap(), count as u64);
         })
     });
     futures_util::future::try_join_all(tasks).await.unwrap();

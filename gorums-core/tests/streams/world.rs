@@ -161,7 +161,8 @@ impl World {
     /// Starts the node. If `service` is given, both ends serve it in addition to the blob service.
     pub async fn with_service(way: Way, service: Option<ServiceFn>) -> Self {
         eprintln!("{way:?}");
-        let (network, blobs) = (Network::new(), Blobs::default());
+        let network = Network::new();
+        let blobs = Blobs::default();
         let methods = || service.iter().cloned().fold(Methods::from(blobs.clone()), Methods::add_service);
 
         let mut server = Server::builder().add_service(blobs.clone());
