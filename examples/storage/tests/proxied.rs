@@ -1,4 +1,5 @@
-//! Each node behind its own real proxy, which is reloaded under load: no call fails, and all are linearizable.
+//! Runs each node behind its own real proxy, and reloads the proxies under load. No call may fail, and the
+//! history must be linearizable.
 #![cfg(target_os = "linux")]
 #![allow(unreachable_pub, clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -35,6 +36,7 @@ async fn no_call_fails_while_the_proxies_are_reloaded() {
 async fn behind(kind: Kind) {
     let mut proxies = join_all([kind; 3].map(Proxy::start)).await;
     let addresses: Vec<_> = proxies.iter().map(|proxy| proxy.front.address()).collect();
+
     let start = |(id, proxy): (u32, &Proxy)| {
         Server::start(&[
             "--id",
@@ -46,6 +48,7 @@ async fn behind(kind: Kind) {
         ])
     };
     let mut servers: Vec<_> = (1..).zip(&proxies).map(start).collect();
+
     for server in &mut servers {
         server.process.wait_for_log("3 of 3 nodes are connected");
     }
@@ -53,7 +56,7 @@ async fn behind(kind: Kind) {
 
     let (history, is_done) = (History::new(), Cell::new(false));
     let client = async |client: u64| {
-        // With the default options: retries would hide failures.
+        // Use the default options, because retries would hide failures.
         let store =
             Store::new(Members::new(Configuration::builder().nodes(&addresses).connect().await.unwrap()));
         for step in (client * 1_000_001..).take_while(|_| !is_done.get()) {
@@ -65,10 +68,12 @@ async fn behind(kind: Kind) {
             sleep(Duration::from_millis(30)).await;
         }
     };
+
     tokio::join!(join_all((0..CLIENTS).map(client)), async {
         keep_reloading(&mut proxies).await;
         is_done.set(true);
     });
+
     history.check().unwrap_or_else(|error| panic!("{kind:?}: {error}"));
     assert!(history.len() as u64 > 100 * KEYS, "{kind:?}: {history:?}");
     report(&format!("{kind:?}"), &format!("{} operations, none failed, all linearizable", history.len()));

@@ -1,4 +1,4 @@
-//! Runs the program.
+//! Helpers that run the `storage` program.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 use std::fs;
@@ -13,6 +13,7 @@ use gorums::{CallOptions, Configuration, Retry};
 use storage::Store;
 use test_support::Process;
 
+/// Returns a command for the program that inherits no `STORAGE_*` variables.
 pub fn program() -> Command {
     let mut program = without_environment(Command::new(env!("CARGO_BIN_EXE_storage")), "STORAGE_");
     program.env_remove("NO_COLOR").stdin(Stdio::null());
@@ -27,6 +28,7 @@ pub struct Run {
     pub err: String,
 }
 
+/// Checks that the run exited with code 1 and printed `reason` to stderr.
 #[track_caller]
 pub fn refused(run: &Run, reason: &str) {
     assert!(run.code == Some(1) && run.err.contains(reason), "{run:?}");
@@ -43,20 +45,21 @@ pub fn run(arguments: &[&str]) -> Run {
     program().args(arguments).output().unwrap().into()
 }
 
-/// Runs commands on these servers.
+/// Runs `commands` against the given servers.
 pub fn on(servers: &[&str], commands: &str) -> Run {
     run(&["--connect", &servers.join(","), "-e", commands])
 }
 
-/// Runs commands from stdin on four servers in the process.
+/// Runs a script from stdin against four in-process servers.
 pub fn script(script: &[u8]) -> Run {
     piped(&[], script).into()
 }
 
-/// Runs the program with these bytes on its stdin.
+/// Runs the program with `input` on its stdin.
 pub fn piped(arguments: &[&str], input: &[u8]) -> Output {
     let mut program = program();
     program.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+
     let mut child = program.spawn().unwrap();
     child.stdin.take().unwrap().write_all(input).unwrap();
     child.wait_with_output().unwrap()
@@ -74,18 +77,19 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server with these options of `serve`.
+    /// Starts a server, passing `options` to the `serve` command.
     pub fn start(options: &[&str]) -> Self {
         Self::listening(spawn_program(&[&["serve"], options].concat()))
     }
 
-    /// Starts a server in a shell that first sets limits.
+    /// Starts a server from a shell that first runs `setup`, for example to set limits or variables.
     pub fn limited(options: &[&str], limits: &str) -> Self {
         let mut program = program();
         program.arg("serve").args(options);
         Self::listening(Process::spawn_piped(&mut limited(&program, limits)))
     }
 
+    /// Waits until the process prints the address that it listens on.
     fn listening(mut process: Process) -> Self {
         let line = process.line();
         let address = line.strip_prefix("listening on ").unwrap_or_else(|| panic!("{line:?}")).to_owned();
@@ -97,11 +101,12 @@ impl Server {
         Self::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--quiet"])
     }
 
-    /// Starts servers that are connected to each other.
+    /// Starts `size` servers and waits until they are connected to each other.
     pub fn cluster(size: usize) -> Vec<Self> {
         let addresses = free_addresses(size);
         let start = |id: usize| Self::start(&["--id", &id.to_string(), "--nodes", &addresses.join(",")]);
         let mut servers: Vec<_> = (1..=size).map(start).collect();
+
         for server in &mut servers {
             server.process.wait_for_log(&format!("{size} of {size} nodes are connected"));
         }
@@ -109,19 +114,19 @@ impl Server {
     }
 }
 
-/// Free addresses, for servers that must know each other's address before they start.
+/// Returns unused addresses, for servers that must know each other's address before they start.
 pub fn free_addresses(count: usize) -> Vec<String> {
     ::common::processes::free_addresses(count).unwrap()
 }
 
-/// Creates a client that waits for nodes that have just started.
+/// Creates a client that retries until the deadline, so that it waits for nodes that are still starting.
 pub fn store(addresses: &[String]) -> Store {
     let options = CallOptions::new().timeout(Duration::from_secs(20)).retry(Retry::until_deadline());
     let all = Configuration::builder().nodes(addresses).call_options(options).connect_lazy().unwrap();
     Store::new(Members::new(all))
 }
 
-/// The addresses and the data of three nodes.
+/// The addresses and data directories of a cluster, which initially has three nodes.
 pub struct Cluster {
     pub data: PathBuf,
     pub addresses: Vec<String>,
@@ -134,19 +139,19 @@ impl Cluster {
         Self { data, addresses: free_addresses(3) }
     }
 
-    /// Runs the program with these nodes.
+    /// Runs the program with the cluster's addresses in `--nodes`.
     pub fn run(&self, arguments: &[&str]) -> Run {
         run(&[&["--nodes", &self.addresses.join(","), "--timeout", "20s"], arguments].concat())
     }
 
-    /// Returns the output of a run that has to succeed.
+    /// Runs the program, checks that it succeeds, and returns its stdout.
     pub fn ok(&self, arguments: &[&str]) -> String {
         let run = self.run(arguments);
         assert_eq!(run.code, Some(0), "{arguments:?}: {run:?}");
         run.out
     }
 
-    /// Starts a node in a shell that first sets limits.
+    /// Starts node `id` on its data directory.
     pub fn start(&self, id: usize, limits: &str) -> Server {
         let (data, id) = (self.data.join(id.to_string()), id.to_string());
         let options =

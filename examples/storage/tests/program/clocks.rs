@@ -1,4 +1,4 @@
-//! Values from the future: the errors for a writer with a slow clock.
+//! Tests the errors that a writer gets when the stored value has a timestamp in the future.
 
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 mod proto {
@@ -15,15 +15,18 @@ async fn a_write_with_an_old_time_is_refused_by_name() {
     let servers = Server::cluster(3);
     let addresses: Vec<_> = servers.iter().map(|server| server.address.as_str()).collect();
     let configuration = Configuration::builder().nodes(addresses.clone()).connect_lazy().unwrap();
+
     let far_future = Some(Timestamp { seconds: 253_402_300_799, nanos: 0 });
     for node in &configuration.nodes()[1..] {
         let request = WriteRequest { key: "k".into(), value: "later".into(), time: far_future };
         assert!(node.write_rpc(request).await.unwrap().new);
     }
+
     let run = on(
         &addresses,
         "rpc 1 write k now; rpc 2 write k now; qc write k now; qc read k; cfg 1,2 write other v",
     );
+
     assert_eq!((run.out.as_str(), run.code), ("Write OK\nk = later\nWrite OK\n", Some(1)));
     assert_eq!(
         run.err,

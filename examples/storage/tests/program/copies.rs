@@ -1,4 +1,5 @@
-//! Directories at other addresses: copies never reach their original, and nodes that only restart or move stay members.
+//! Tests for data directories that are started at new addresses. A copy must never contact the original
+//! store, while a node that only restarts or moves must remain a member.
 
 use std::fs;
 use std::io::read_to_string;
@@ -11,7 +12,8 @@ use crate::common::{Cluster, Server, free_addresses, spawn_program};
 
 const RELOCATE: &str = "export STORAGE_RELOCATE=true";
 
-/// Starts a node on its directory, with no other options than these. Returns the error if it refuses to start.
+/// Starts a node on its data directory, without the cluster's default `--nodes`. Returns its stderr if it
+/// fails to start.
 fn serve(cluster: &Cluster, id: usize, options: &[&str]) -> Result<Process, String> {
     let (data, id) = (cluster.data.join(id.to_string()), id.to_string());
     let own = ["serve", "-q", "--id", &id, "--data", data.to_str().unwrap()];
@@ -19,17 +21,19 @@ fn serve(cluster: &Cluster, id: usize, options: &[&str]) -> Result<Process, Stri
     if node.line().starts_with("listening on ") {
         return Ok(node);
     }
+
     assert_eq!(node.wait().code(), Some(1));
     Err(read_to_string(node.child.stderr.take().unwrap()).unwrap())
 }
 
+/// Checks that the node fails to start, with an error that contains `advice`.
 #[track_caller]
 fn refuses(cluster: &Cluster, id: usize, options: &[&str], advice: &str) {
     let error = serve(cluster, id, options).err().unwrap_or_else(|| "it has started".to_owned());
     assert!(error.contains(advice), "{options:?}: {error}");
 }
 
-/// Starts three nodes, with one key.
+/// Starts three nodes and writes one key to all of them.
 fn found(name: &str) -> (Cluster, [Server; 3]) {
     let cluster = Cluster::new(name);
     let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
@@ -37,13 +41,13 @@ fn found(name: &str) -> (Cluster, [Server; 3]) {
     (cluster, servers)
 }
 
-/// Starts a node as the README starts node 4. Returns it with its address.
+/// Starts a node that is not yet a member, in the way that the README starts node 4. Returns the process and its address.
 fn newcomer(cluster: &Cluster, id: usize) -> (Process, String) {
     let address = free_addresses(1).remove(0);
     (serve(cluster, id, &["--listen", &address, "--nodes", &cluster.addresses.join(",")]).unwrap(), address)
 }
 
-/// Copies the directories of stopped nodes, and gives them other addresses.
+/// Copies the directories of stopped nodes, and assigns new addresses to the copies.
 fn copy(original: &Cluster, size: usize) -> Cluster {
     let data = original.data.join("copy");
     for id in (1..=size).map(|id| id.to_string()) {
@@ -55,12 +59,13 @@ fn copy(original: &Cluster, size: usize) -> Cluster {
     Cluster { data, addresses: other_addresses(original, size) }
 }
 
+/// Returns `count` free addresses that the cluster does not use.
 fn other_addresses(cluster: &Cluster, count: usize) -> Vec<String> {
     let free = free_addresses(count + cluster.addresses.len());
     free.into_iter().filter(|address| !cluster.addresses.contains(address)).take(count).collect()
 }
 
-/// Relocates all nodes of a copy, and writes to it.
+/// Starts all nodes of a copy with `--relocate`, checks the copied value, and overwrites it.
 fn drill(copy: &Cluster) {
     let _copies: Vec<_> = (1..=copy.addresses.len()).map(|id| copy.start(id, RELOCATE)).collect();
     assert_eq!(copy.ok(&["--write-quorum", "all", "-e", "get k; put k drill"]), "real\nOK\n");
@@ -71,9 +76,10 @@ fn a_store_that_is_restored_from_one_of_three_rolling_copies_keeps_its_new_write
     let (cluster, servers) = found("rolling");
     let (copies, mut running) = (cluster.data.join("copies"), Vec::new());
     for (id, server) in (1..).zip(servers) {
-        // Each copy has a newer version than the one before, by more than one write.
+        // Each copy is more than one write ahead of the previous one.
         let puts = format!("put k older; put k copy-{id}; put only-{id} v");
         cluster.ok(&["--write-quorum", "all", "-e", &puts]);
+
         drop(server);
         let file = format!("{id}/storage.redb");
         fs::create_dir_all(copies.join(id.to_string())).unwrap();
@@ -87,8 +93,10 @@ fn a_store_that_is_restored_from_one_of_three_rolling_copies_keeps_its_new_write
     let new = Cluster { data: cluster.data.join("new"), addresses: cluster.addresses.clone() };
     let [_first, _second, third] = [1, 2, 3].map(|id| new.start(id, "true"));
     new.ok(&["--write-quorum", "all", "restore", &backup]);
+
     drop(third);
     assert_eq!(new.ok(&["-e", "get k; put k new; delete only-3"]), "copy-3\nOK\nOK\n");
+
     let _third = new.start(3, "true");
     assert_eq!(new.ok(&["--read-quorum", "all", "scan"]), "k = new\nonly-1 = v\nonly-2 = v\n");
 }
@@ -101,9 +109,11 @@ fn a_copy_that_is_not_in_its_own_list_is_refused() {
     original.ok(&["--read-quorum", "all", "-e", &format!("join 4={address}; scan")]);
     original.addresses.push(address.clone());
     drop((servers, fourth));
+
     let copy = copy(&original, 4);
     let _servers = [1, 2, 3].map(|id| original.start(id, "true"));
-    // A node that has joined needs no list at its own address.
+
+    // A node that has joined can restart at its own address without `--nodes`.
     drop(serve(&original, 4, &["--listen", &address]).unwrap());
     drop(serve(&original, 4, &["--listen", &address.replace("127.0.0.1", "0.0.0.0")]).unwrap());
     let _fourth = serve(&original, 4, &["--listen", &address, "--nodes", &founders]).unwrap();
@@ -119,6 +129,7 @@ fn a_copy_that_is_not_in_its_own_list_is_refused() {
             "new addresses of all members in --nodes",
         );
     }
+
     drill(&copy);
     assert_eq!(original.ok(&["--read-quorum", "all", "get", "k"]), "real\n");
 }
@@ -151,6 +162,7 @@ fn relocate_fails_where_it_cannot_make_a_separate_store() {
     let (before, new) = (cluster.addresses.join(","), other_addresses(&cluster, 1).remove(0));
     refuses(&cluster, 3, &["--relocate", "--nodes", &before, "--listen", &new], "list only new addresses");
     refuses(&cluster, 4, &["--relocate", "--nodes", &format!("4={new}")], "check --data");
+
     cluster.addresses[2].clone_from(&new);
     refuses(
         &cluster,
@@ -158,6 +170,7 @@ fn relocate_fails_where_it_cannot_make_a_separate_store() {
         &["--relocate", "--nodes", &cluster.addresses.join(",")],
         "start without --relocate",
     );
+
     let _third = cluster.start(3, "true");
     cluster.ok(&["--read-quorum", "all", "-e", &format!("join 3={new}; get k")]);
 }
@@ -167,15 +180,18 @@ fn a_wrong_list_in_a_relocation_does_not_stick() {
     let (original, servers) = found("mistyped");
     drop(servers);
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    // With two of them, the wrong list starts a store.
+
+    // If two nodes are given the wrong list, they form a majority and start a store with it.
     for mistaken in [1, 2] {
         let copy = copy(&original, 3);
         let mut wrong = Cluster { data: copy.data.clone(), addresses: copy.addresses.clone() };
         wrong.addresses[2] = silent.local_addr().unwrap().to_string();
+
         let servers = [1, 2, 3].map(|id| if id <= mistaken { &wrong } else { &copy }.start(id, RELOCATE));
         let member = Cluster { data: copy.data.clone(), addresses: vec![copy.addresses[1].clone()] };
         assert_eq!(member.ok(&["get", "k"]), "real\n");
         drop(servers);
+
         if mistaken == 1 {
             refuses(
                 &copy,
@@ -195,12 +211,14 @@ fn a_node_that_has_missed_a_join_is_replaced_after_a_relocation() {
     let (fourth, address) = newcomer(&original, 4);
     original.ok(&["--read-quorum", "3", "-e", &format!("join 4={address}; scan")]);
     drop((first, second, fourth));
+
     let copy = copy(&original, 4);
     let (three, all) = (copy.addresses[..3].join(","), copy.addresses.join(","));
     refuses(&copy, 1, &["--relocate", "--nodes", &three], "[1, 2, 3, 4] of epoch 3, not [1, 2, 3]");
     for advice in ["[1, 2, 3] of epoch 1", "highest epoch", "leave it stopped", "storage replace"] {
         refuses(&copy, 3, &["--relocate", "--nodes", &all], advice);
     }
+
     let _copies = [1, 2, 4].map(|id| copy.start(id, RELOCATE));
     let (_fifth, address) = newcomer(&copy, 5);
     copy.ok(&["replace", "3", &format!("5={address}")]);

@@ -1,10 +1,10 @@
-//! Nodes fail and recover at the prompt.
+//! Tests the prompt commands that stop, pause and restart nodes.
 
 use std::io::{pipe, read_to_string};
 
 use crate::common::{program, refused, run};
 
-/// Leaves out what differs from run to run: times, ports, and the system's words for an error.
+/// Removes the parts of a line that vary between runs: times, ports and OS error messages.
 fn stable(line: &str) -> String {
     let line = line.split(": no connection").next().unwrap().split(" after ").next().unwrap();
     line.split(['(', ')']).step_by(2).collect()
@@ -29,7 +29,8 @@ fn the_run_in_the_readme_is_real() {
         .unwrap();
     let output = read_to_string(output).unwrap();
     child.wait().unwrap();
-    // Unlike the prompt, a script repeats the command that has failed.
+
+    // Unlike the prompt, a script prefixes each error with the command that failed.
     let output =
         commands.iter().fold(output, |output, command| output.replace(&format!("`{command}`: "), ""));
     assert_eq!(
@@ -41,6 +42,8 @@ fn the_run_in_the_readme_is_real() {
 #[test]
 fn healthy_nodes_show_no_error() {
     let run = run(&["--timeout=20s", "-e", "put k v; nodes; join 5; nodes"]);
+
+    // The first table has four nodes, and the second has five.
     assert_eq!(
         run.out.lines().filter(|row| row.contains("\tconnected\t") && row.ends_with("\t-")).count(),
         4 + 5,
@@ -58,6 +61,7 @@ fn nodes_go_from_each_state_to_each_other_and_keep_their_data() {
         "-e",
         &format!("put k v; {faults}; stop 1; start 1; start 2; start 3; get k"),
     ]);
+
     let states: Vec<_> = run.out.lines().filter_map(|row| row.split('\t').nth(2)).collect();
     assert_eq!(states, ["connected", "stopped", "stopped", "paused"], "{run:?}");
     assert!(run.code == Some(0) && run.out.ends_with("node 3 is running\nv\n"), "{run:?}");

@@ -1,4 +1,4 @@
-//! Disks that are full or hang.
+//! Tests for full and hung disks.
 
 use std::process::Command;
 
@@ -15,21 +15,26 @@ use crate::world::World;
 async fn full_disks_refuse_puts_and_go_on_with_gets_and_deletes() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
-    // Node 3 misses these, so a later read has to write them back.
+
+    // Node 3 misses these writes, so a later read has to write them back.
     world.link(1, 3).set_both(Traffic::Drop);
     for key in ["a", "b"] {
         store.put(key, "old").await.unwrap();
     }
+
     let set_free =
         |world: &World, free| [2, 3].map(|id| world.node(id).monitor().pretend(Usage { size: 0, free }));
     set_free(&world, RESERVE - 1);
     world.kill(1).await;
+
     let store = world.client(2);
     let error = store.put("c", "new").await.unwrap_err();
     assert!(format!("{:#}", error.cause()).contains("the disk is full"), "{error}");
+
     assert_eq!(store.get("a").await.unwrap().unwrap(), "old");
     store.delete("b").await.unwrap();
     assert_eq!(store.scan("", "").await.unwrap().entries, [("a".into(), "old".into())]);
+
     set_free(&world, 2 * RESERVE);
     store.put("c", "new").await.unwrap();
 }
@@ -39,17 +44,19 @@ async fn a_value_that_cannot_be_written_back_can_be_deleted() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     store.put("k", "old").await.unwrap();
+
     for id in [2, 3] {
         world.node(id).monitor().pretend(Usage { size: 0, free: RESERVE / 2 });
     }
     assert!(store.put("k", "only on node 1").await.unwrap_err().is_ambiguous());
+
     world.kill(3).await;
     store.get("k").await.unwrap_err();
     store.delete("k").await.unwrap();
     assert_eq!(store.get("k").await.unwrap(), None);
 }
 
-/// On a file system of its own.
+/// Runs the node on its own small tmpfs.
 #[test]
 #[ignore = "needs root, to mount a file system"]
 fn deleting_and_restarting_makes_room_on_a_real_disk() {
@@ -64,11 +71,13 @@ fn deleting_and_restarting_makes_room_on_a_real_disk() {
         for key in 0 1 2 3 4 5 6 7 8; do "$0" delete $key || exit 3; done
         kill $!; wait; serve "$1"; until_up
         put again && put and-again && [ "$("$0" get 9 | wc -c)" = 1000001 ]"#;
+
     let (directory, mut shell) = (tempfile::tempdir().unwrap(), Command::new("unshare"));
     shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_storage")]).arg(directory.path());
     shell.env("STORAGE_NODES", &free_addresses(1)[0]).env("STORAGE_TIMEOUT", "20s");
     let mut shell = Process::spawn_piped(&mut shell);
-    // The node runs until this is closed.
+
+    // Keep stdin open, because the node exits when it closes.
     let _stdin = shell.child.stdin.take();
     assert_eq!(shell.wait().code(), Some(0));
 }
@@ -83,12 +92,14 @@ fn metrics_have_the_disk_and_the_calls_and_health_needs_a_majority() {
     cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
     refused(&cluster.run(&["put", &"k".repeat(2_000), "v"]), "");
     cluster.ok(&["health"]);
+
     let metrics = http(&pages, "/metrics").unwrap().1;
     for name in
         ["disk_size_bytes ", "disk_free_bytes ", "disk_hung 0", "call_seconds_count{method=\"Write\"}"]
     {
         assert!(metrics.contains(&format!("\nstorage_{name}")), "{name} in {metrics}");
     }
+
     drop(others);
     refused(&run(&["--nodes", &nodes, "health"]), "no quorum");
 }
@@ -104,6 +115,8 @@ mod sustained {
         let mut hung = Server::start(&["--id", "1", "--nodes", &nodes, "--data", &data, "--http", &pages]);
         let _others = [2, 3].map(|id| cluster.start(id, "true"));
         cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
+
+        // Simulate a hung disk by delaying every `fdatasync` call.
         let mut strace = Command::new("strace");
         strace.args([
             "-f",
@@ -118,10 +131,12 @@ mod sustained {
         strace.arg(hung.process.child.id().to_string());
         let mut strace = Process::spawn_piped(&mut strace);
         strace.wait_for_log("attached");
+
         cluster.ok(&["put", "k", "w"]);
         hung.process.wait_for_log("the disk hangs");
         let (code, page) = http(&pages, "/health").unwrap();
         assert!(code == 503 && page.contains("the disk hangs"), "{page}");
+
         let new = Server::start(&["-q", "--id", "4", "--nodes", &nodes, "--listen", "127.0.0.1:0"]);
         cluster.ok(&["replace", "1", &format!("4={}", new.address)]);
         assert_eq!(cluster.ok(&["--read-quorum", "all", "get", "k"]), "w\n");
@@ -139,6 +154,7 @@ fn a_node_starts_after_a_crash_during_its_first_start() {
         power.lose_power();
         open(&power).unwrap();
 
+        // In contrast, a complete database without its magic number is reported as damaged.
         let mut bytes = power.bytes();
         bytes[..9].fill(0);
         let error = open(&Power::with_bytes(bytes)).unwrap_err();

@@ -1,6 +1,7 @@
-//! The code for the proto files is checked in, which shortens the first build by a fifth.
+//! The code generated from the proto files is checked in, which shortens the first build by a fifth.
 //!
-//! `BLESS=1 cargo test -p storage generated` writes it anew. The same call of `gorums_gen` works in a `build.rs`.
+//! Run `BLESS=1 cargo test -p storage generated` to regenerate it. The same `gorums_gen` call works in a
+//! `build.rs`.
 
 use std::fs;
 use std::path::Path;
@@ -9,17 +10,19 @@ use std::path::Path;
 fn the_generated_code_is_up_to_date() {
     let (kept, fresh) = (Path::new("proto/generated"), tempfile::tempdir().unwrap());
     let out = if std::env::var_os("BLESS").is_some() { kept } else { fresh.path() };
+
     gorums_gen::configure()
         .out_dir(out)
         // Use `Bytes` for keys and values, so that they are shared instead of copied.
         .bytes(".storage")
-        // The greatest version is the newest.
+        // Make versions comparable: a greater version is newer.
         .type_attribute(".storage.Version", "#[derive(PartialOrd, Ord)]")
-        // An ordinary gRPC service, for clients in other languages.
+        // Generate a plain gRPC service for clients in other languages.
         .grpc_service("storage.KeyValue")
         .grpc_generator(tonic_prost_build::configure().build_client(false).service_generator())
         .compile_protos(&["proto/storage.proto", "proto/registers.proto", "proto/kv.proto"], &["proto"])
         .unwrap();
+
     for name in ["proto.rs", "storage.rs"] {
         let [kept, new] = [kept, out].map(|at| fs::read_to_string(at.join(name)).unwrap().replace('\r', ""));
         assert!(kept == new, "{name} is out of date: run `BLESS=1 cargo test -p storage generated`");

@@ -1,6 +1,6 @@
-//! Other clients use the store over gRPC.
+//! Tests for clients that use the store over plain gRPC.
 //!
-//! `PYTHON` is the interpreter for the test with Python.
+//! Set `PYTHON` to choose the interpreter for the Python test.
 
 use std::env;
 use std::process::Command;
@@ -24,13 +24,15 @@ fn a_python_client_reads_and_writes() {
     };
     let found = python().args(["-c", "import grpc, grpc_tools"]).output();
     assert!(found.is_ok_and(|found| found.status.success()), "run `pip install grpcio grpcio-tools`");
+
     let servers = Server::cluster(3);
     let run = Run::from(python().args(["client.py", &servers[1].address]).output().unwrap());
+
     assert_eq!((run.out.as_str(), run.code), ("blue\ncolor = blue\nFalse\n", Some(0)), "{run:?}");
     assert_eq!(on(&[&servers[0].address, &servers[2].address], "get color").code, Some(4));
 }
 
-/// Clients usually repeat calls that fail with UNAVAILABLE.
+/// The code must not be `UNAVAILABLE`, because clients usually retry those calls.
 #[tokio::test(start_paused = true)]
 async fn a_key_or_value_that_is_too_long_is_not_worth_another_attempt() {
     let mut world = World::start(3, Options::default()).await;
@@ -38,6 +40,7 @@ async fn a_key_or_value_that_is_too_long_is_not_worth_another_attempt() {
         let put = PutRequest { key: vec![b'k'; key].into(), value: vec![b'v'; value].into() };
         let status = KeyValue::put(&world.client(1), Request::new(put.clone())).await.unwrap_err();
         assert_eq!(status.code(), Code::OutOfRange, "{status:?}");
+
         world.kill(3).await;
         let status = KeyValue::put(&world.client(1), Request::new(put)).await.unwrap_err();
         assert_eq!(status.code(), Code::OutOfRange, "{status:?}");
@@ -52,6 +55,7 @@ async fn only_a_put_that_changed_nothing_says_so() {
         world.kill(node).await;
         let store = world.client(node).write_quorum(gorums::Quorum::All);
         let status = KeyValue::put(&store, Request::new(PutRequest::default())).await.unwrap_err();
+
         assert_eq!((status.code(), status.metadata().contains_key("storage-unchanged")), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! Interceptors of the servers, chosen on the command line.
+//! Tests for the server interceptors that `--interceptors` selects.
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +12,13 @@ fn requests_for_foo_are_refused() {
         "-e",
         "qc write bar x; qc read bar; qc write foo x; rpc 2 read foo",
     ]);
+
     assert_eq!((run.out.as_str(), run.code), ("Write OK\nbar = x\n", Some(1)));
     assert!(run.err.contains("no foo here: the server runs with the interceptor `nofoo`"), "{run:?}");
 }
 
-/// The first interceptor is the outermost: it sees the changes of inner ones only in the reply.
+/// The first interceptor is the outermost, so it does not see the metadata that inner interceptors add to a
+/// request.
 #[test]
 fn requests_are_logged_with_the_metadata_that_was_added() {
     for (interceptors, logged) in [
@@ -34,6 +36,7 @@ fn requests_are_logged_with_the_metadata_that_was_added() {
 fn delayed_requests_take_their_time() {
     let started = Instant::now();
     let run = run(&["--interceptors", "delayed", "-e", "qc write k v; qc read k"]);
+
     assert_eq!((run.out.as_str(), run.code), ("Write OK\nk = v\n", Some(0)));
     assert!(started.elapsed() >= Duration::from_millis(200), "{:?}", started.elapsed());
 }
@@ -43,11 +46,13 @@ fn mistakes_on_the_command_line_are_told() {
     let unknown = run(&["--interceptors", "nobar", "-e", "nodes"]);
     assert_eq!(unknown.code, Some(2));
     assert!(unknown.err.contains("[possible values: logging, nofoo, metadata, delayed]"), "{unknown:?}");
+
     let elsewhere = run(&["--nodes", "127.0.0.1:1", "--interceptors", "nofoo"]);
     assert_eq!(elsewhere.code, Some(2));
     let half = run(&["serve", "--id", "1", "--nodes", "127.0.0.1:0", "--tls-ca", "ca.pem"]);
     assert!(half.err.contains("needs --tls-cert and --tls-key too"), "{half:?}");
     assert_eq!(half.code, Some(2));
+
     let local = run(&["--tls-ca", "ca.pem", "-e", "nodes"]);
     assert!(local.err.contains("servers in this process need no TLS"), "{local:?}");
 }

@@ -1,4 +1,5 @@
-//! Restores and changes of the members that stop halfway: what the program says, and how they go on.
+//! Tests how the program reports restores and membership changes that stall halfway, and how it recovers from
+//! them.
 
 use std::fs;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use tokio::sync::Notify;
 use crate::backups::all;
 use crate::common::{Cluster, Server, spawn_program, store};
 
-/// A node in this process, which refuses a method after some calls.
+/// An in-process node that rejects calls to one method after a set number of them.
 struct Gated {
     system: System,
     node: Node,
@@ -23,7 +24,7 @@ struct Gated {
 }
 
 impl Gated {
-    /// Starts the node with the last of the addresses.
+    /// Starts the node at the last address in `addresses`. It accepts `calls` calls to `method`.
     async fn start(addresses: &[String], founders: &View, method: &'static str, calls: usize) -> Self {
         let (calls_left, refused) = (Arc::new(AtomicUsize::new(calls)), Arc::new(Notify::new()));
         let (left, signal) = (calls_left.clone(), refused.clone());
@@ -35,11 +36,13 @@ impl Gated {
             }
             async move { if passes { next.run(call).await } else { Err(Status::unavailable("not now")) } }
         };
+
         let listener = tokio::net::TcpListener::bind(addresses.last().unwrap()).await.unwrap();
         let system =
             System::builder().own(addresses.len() as u32).node_map((1_u32..).zip(addresses.to_vec()));
         let bound =
             system.server(gorums::Server::builder().interceptor(gate)).with_listener(listener).unwrap();
+
         let (disk, nodes) = (Disk::in_memory(bound.id()).unwrap(), bound.configuration().clone());
         let (node, services) = Node::start(bound.id(), disk, nodes, founders, Options::default()).unwrap();
         Self { system: bound.add_service(services).serve(), node, calls_left, refused }
@@ -51,10 +54,13 @@ async fn a_restore_that_stalls_says_why_and_can_be_killed_and_run_again() {
     let (old, directory) = (Cluster::new("destroyed"), tempfile::tempdir().unwrap());
     let file = directory.path().join("backup").display().to_string();
     let (servers, client) = ([1, 2, 3].map(|id| old.start(id, "true")), store(&old.addresses));
+
     let expected: Vec<_> = (0..600).map(|key| (format!("k{key:03}"), key.to_string())).collect();
     for some in expected.chunks(50) {
         try_join_all(some.iter().cloned().map(|(key, value)| client.put(key, value))).await.unwrap();
     }
+
+    // Take the backup while a benchmark is writing to the store.
     let load = spawn_program(&[
         "--nodes",
         &old.addresses.join(","),
@@ -66,12 +72,13 @@ async fn a_restore_that_stalls_says_why_and_can_be_killed_and_run_again() {
     ]);
     while client.scan("bench/", "").await.unwrap().entries.is_empty() {}
     old.ok(&["backup", &file]);
+
     let mut new = Cluster::new("restored");
     new.addresses.pop();
     drop((load, servers));
     fs::remove_dir_all(old.data).unwrap();
 
-    // The second page reaches only node 1.
+    // Node 2 accepts only one write, so the second page reaches only node 1.
     let founders = View::first((1_u32..).zip(&new.addresses));
     let second = Gated::start(&new.addresses, &founders, "storage.Registers.Write", 1).await;
     let _first = new.start(1, "true");
@@ -79,16 +86,20 @@ async fn a_restore_that_stalls_says_why_and_can_be_killed_and_run_again() {
     restore.wait_for_log("waiting: no answer from nodes [2]");
     restore.kill();
     assert!((1..600).contains(&second.node.reporter()().unwrap().keys));
+
     second.calls_left.store(usize::MAX, SeqCst);
     new.ok(&["restore", &file]);
+
     let found = all(&store(&new.addresses)).await.into_iter().filter(|(key, _)| key.starts_with(b"k"));
     assert!(found.eq(expected.into_iter().map(|(key, value)| (key.into(), value.into()))));
 }
 
-/// Three members, and the command that adds node 4, which has died before it could copy.
+/// Starts three members and a `join` command for node 4, then stops node 4 before it can copy the data.
+/// Returns the members and the stalled command.
 async fn stalled_join(cluster: &Cluster) -> ([Server; 3], Process) {
     let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
     cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
+
     let addresses = [cluster.addresses.clone(), crate::common::free_addresses(1)].concat();
     let new = Gated::start(&addresses, &View::default(), "storage.Registers.CatchUp", 0).await;
     let join = spawn_program(&[
@@ -99,6 +110,7 @@ async fn stalled_join(cluster: &Cluster) -> ([Server; 3], Process) {
         "join",
         &format!("4={}", addresses[3]),
     ]);
+
     new.refused.notified().await;
     new.node.stop().await;
     new.system.stop().await.unwrap();
@@ -110,6 +122,7 @@ async fn an_error_during_a_change_names_both_quorums_and_the_change_can_be_undon
     let cluster = Cluster::new("joint");
     let ([_first, _second, third], join) = stalled_join(&cluster).await;
     drop((join, third));
+
     let file = cluster.data.join("backup").display().to_string();
     let both = "no quorum: the members are changing, so a quorum of nodes [1, 2, 3] and one of nodes [1, 2, 3, 4] are needed";
     let earlier = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/backup-1");
@@ -117,6 +130,7 @@ async fn an_error_during_a_change_names_both_quorums_and_the_change_can_be_undon
         let run = cluster.run(&command);
         assert!(run.code == Some(1) && run.err.contains(both) && run.err.contains("\n  node 4 ("), "{run:?}");
     }
+
     let _third = cluster.start(3, "true");
     cluster.ok(&["leave", "4"]);
     assert_eq!(cluster.ok(&["--read-quorum", "all", "get", "k"]), "v\n");

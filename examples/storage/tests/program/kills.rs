@@ -1,4 +1,5 @@
-//! No acknowledged write is lost when all processes are killed at once under load, on real disks.
+//! Tests on real disks that no acknowledged write is lost when all processes are killed simultaneously under
+//! load.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -22,9 +23,12 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
     let cluster = Cluster::new("kills");
     let acknowledged: Vec<Arc<AtomicU64>> = (0..WRITERS).map(|_| Arc::default()).collect();
     let rounds = length(3, 100);
+
     for round in 1..=rounds {
         let mut servers: Vec<_> = (1..=3).map(|id| cluster.start(id, "true")).collect();
         let store = store(&cluster.addresses);
+
+        // Check that the writes from the previous round survived.
         for (key, acknowledged) in acknowledged.iter().enumerate() {
             let found = store.get(format!("k{key}")).await.unwrap();
             let found = found.map_or(0, |value| std::str::from_utf8(&value).unwrap().parse::<u64>().unwrap());
@@ -34,6 +38,7 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
                 "round {round}: {acknowledged} was acknowledged, and {found} is there"
             );
         }
+
         let first = round * 1_000_000;
         let (mut writers, failed) = (JoinSet::new(), Arc::<AtomicU64>::default());
         for (key, acknowledged) in acknowledged.iter().cloned().enumerate() {
@@ -47,16 +52,19 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
                 }
             }));
         }
+
         let written =
             || acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum::<u64>();
         while written() <= WRITERS {
             assert_eq!(failed.load(Relaxed), 0, "{} writes in round {round}", written());
             sleep(Duration::from_millis(10)).await;
         }
+
         sleep(Duration::from_millis(300 + 37 * (round % 10))).await;
         servers[round as usize % 3].process.kill();
         sleep(Duration::from_millis(100)).await;
         assert_eq!(failed.load(Relaxed), 0, "nobody notices that one node has died");
+
         for server in &mut servers {
             server.process.kill();
         }
@@ -65,7 +73,7 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
     }
 }
 
-/// Files of 20 MiB at most, in units of 512 bytes.
+/// Simulates a full disk with a 20 MiB file size limit, which `ulimit -f` takes in 512-byte blocks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_ends_its_node_and_no_other() {
     let cluster = Cluster::new("full");
@@ -75,11 +83,13 @@ async fn a_full_disk_ends_its_node_and_no_other() {
     for key in 0..24 {
         store.put(format!("k{key:02}"), value.clone()).await.unwrap();
     }
+
     assert_eq!(full.process.wait().code(), Some(1));
     let mut log = String::new();
     full.process.child.stderr.take().unwrap().read_to_string(&mut log).unwrap();
     assert!(log.contains("error: the node has stopped: ") && log.contains("File too large"), "{log}");
 
+    // Once restarted without the limit, the node catches up.
     let _back = cluster.start(3, "true");
     let nodes = Configuration::builder().nodes(&cluster.addresses).connect_lazy().unwrap();
     while nodes.node(3).unwrap().report(()).await.map_or(0, |status| status.keys) < 24 {

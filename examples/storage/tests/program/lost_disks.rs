@@ -1,4 +1,5 @@
-//! A member that starts on an empty disk is told so, even if its node list differs from the initial one.
+//! Tests that a member that starts on an empty disk detects the loss, even if its node list differs from the
+//! initial one.
 
 use test_support::blocking::eventually;
 

@@ -1,4 +1,4 @@
-//! The program as its users run it.
+//! Tests for the `storage` program and its library.
 #![cfg(unix)]
 #![allow(unreachable_pub, clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Mistakes of operators do no harm, and the advice in their errors works.
+//! Tests that operator mistakes do no harm, and that the advice in the error messages works.
 
 use std::fs;
 
@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::common::{Cluster, Run, Server, free_addresses, program, refused, run, script, store};
 use crate::world::{SECOND, World, address};
 
+/// Starts three nodes and waits until all of them are ready.
 fn start(cluster: &Cluster) -> [Server; 3] {
     let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
     cluster.ok(&["--read-quorum", "all", "scan"]);
@@ -22,24 +23,29 @@ fn a_node_of_another_store_at_a_members_address_counts_for_nothing() {
     let ours = Cluster::new("ours");
     let [first, second, third] = start(&ours);
     ours.ok(&["put", "owner", "we"]);
+
     let mut theirs = Cluster::new("theirs");
     drop(third);
     theirs.addresses[2].clone_from(&ours.addresses[2]);
     let _theirs = start(&theirs);
-    // Their versions and their epoch are higher.
+
+    // Give the other store higher versions and a higher epoch.
     theirs.ok(&["-e", "put owner they; put owner they; leave 1"]);
+
     for command in [&["get", "owner"][..], &["put", "a", "b"], &["leave", "2"], &["status"]] {
         refused(&run(&[&["--nodes", &ours.addresses[1..].join(",")], command].concat()), "mixes clusters");
     }
+
     drop(first);
     let on_ours = |command| run(&["--nodes", &second.address, "-t", "20s", "-e", command]);
-    // A new store agrees on its id in the background, and its nodes learn it one after the other.
+    // A new store agrees on its id in the background, so its nodes learn the id at different times.
     eventually("the error names the id of their store", || {
         let status: serde_json::Value = serde_json::from_str(&theirs.ok(&["status", "--json"])).unwrap();
         let run = on_ours("get owner");
         refused(&run, "node 3 of ");
         status["cluster"].as_str().is_some_and(|id| run.err.contains(id))
     });
+
     let _first = ours.start(1, "true");
     assert_eq!(on_ours("put secret ours; scan").out, "OK\nowner = we\nsecret = ours\n");
     assert_eq!(theirs.ok(&["--read-quorum", "all", "scan"]), "owner = they\n");
@@ -50,6 +56,7 @@ fn copies_at_other_addresses_become_a_separate_store() {
     let original = Cluster::new("original");
     let servers = start(&original);
     original.ok(&["put", "k", "real"]);
+
     let copy = Cluster::new("copy");
     drop(servers);
     for id in ["1", "2", "3"] {
@@ -58,11 +65,13 @@ fn copies_at_other_addresses_become_a_separate_store() {
             fs::write(copy.data.join(id).join(file.file_name().unwrap()), bytes).unwrap();
         }
     }
+
     let _servers = start(&original);
     refused(
         &copy.run(&["serve", "--id", "1", "--data", copy.data.join("1").to_str().unwrap()]),
         "--relocate",
     );
+
     for before in ["real", "drill"] {
         let _copies = [1, 2, 3].map(|id| copy.start(id, "export STORAGE_RELOCATE=true"));
         assert_eq!(copy.ok(&["-e", "get k; put k drill"]), format!("{before}\nOK\n"));
@@ -74,6 +83,7 @@ fn copies_at_other_addresses_become_a_separate_store() {
 fn one_node_moves_with_its_directory() {
     let mut cluster = Cluster::new("moves");
     let [_first, _second, third] = start(&cluster);
+
     cluster.addresses[2] = free_addresses(1).remove(0);
     drop(third);
     let third = cluster.start(3, "true");
@@ -88,14 +98,19 @@ async fn an_old_copy_of_a_directory_brings_no_deleted_key_back() {
     store.put("gone", "x").await.unwrap();
     sleep(SECOND).await;
     let old = world.copy_disk(3);
+
     store.delete("gone").await.unwrap();
     sleep(100 * SECOND).await;
-    // The others forget the checkpoints of node 3, so only the generation shows its age.
+
+    // Restarting all nodes makes the others forget node 3's checkpoints, so only its generation reveals that
+    // the copy is old.
     world.kill_all().await;
     world.set_disk(3, old);
     (1..=3).for_each(|node| world.start_node(node));
+
     let reason = timeout(9 * SECOND, world.node(3).failed()).await.unwrap();
     assert!(reason.contains("old copy, which would bring") && reason.contains("storage replace"), "{reason}");
+
     world.kill(3).await;
     world.start_node(4);
     store.members().change(Change::replace(3, 4, address(4)), 60 * SECOND).await.unwrap();
@@ -107,11 +122,13 @@ fn a_member_cannot_leave_before_the_dead_one_is_replaced_at_its_address() {
     let cluster = Cluster::new("needed");
     let [_first, _second, third] = start(&cluster);
     drop(third);
+
     let leave = cluster.run(&["leave", "2"]);
     refused(&leave, &format!("replace those that are down; node 3 ({}): ", cluster.addresses[2]));
     assert!(!leave.err.contains("succeeded") && !leave.err.contains("not asked"), "{leave:?}");
     refused(&cluster.run(&["--read-quorum", "all", "scan"]), "too few for --read-quorum");
     cluster.ok(&["put", "k", "v"]);
+
     let new = Server::start(&[
         "--id",
         "4",
@@ -131,6 +148,7 @@ fn a_member_is_not_moved_to_an_address_where_it_does_not_answer() {
     let cluster = Cluster::new("misplaced");
     let [_first, second, _third] = start(&cluster);
     drop(second);
+
     let stranger = Server::start(&["--id", "3", "--nodes", "3=127.0.0.1:0", "-q"]);
     let newcomer = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "-q"]);
     for wrong in [&free_addresses(1)[0], &stranger.address, &newcomer.address] {
@@ -144,6 +162,7 @@ fn a_change_without_a_majority_blames_only_the_nodes_that_are_down() {
     let cluster = Cluster::new("minority");
     let [_first, second, third] = start(&cluster);
     drop((second, third));
+
     let leave = cluster.run(&["leave", "2"]);
     refused(
         &leave,
@@ -156,6 +175,7 @@ fn a_change_without_a_majority_blames_only_the_nodes_that_are_down() {
 fn a_wrong_first_list_does_not_stick() {
     let cluster = Cluster::new("typo");
     let [second, _third] = [2, 3].map(|id| cluster.start(id, "true"));
+
     let mut wrong = Cluster { data: cluster.data.clone(), addresses: cluster.addresses.clone() };
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     wrong.addresses[2] = silent.local_addr().unwrap().to_string();
@@ -163,13 +183,14 @@ fn a_wrong_first_list_does_not_stick() {
     let first = cluster.start(1, "true");
     cluster.ok(&["--read-quorum", "all", "scan"]);
 
-    // A new node that takes itself for a founder.
+    // Start a new node that lists only itself, as if it were an initial member.
     let (address, data) = (free_addresses(1).remove(0), cluster.data.join("4"));
     let options = ["--id", "4", "--listen", &address, "--data", data.to_str().unwrap(), "-q"];
     refused(
         &cluster.run(&[&["--nodes", &address, "serve"], &options[..]].concat()),
         "without itself in --nodes",
     );
+
     let _fourth = Server::start(&[&options[..], &["--nodes", &cluster.addresses.join(",")]].concat());
     cluster.ok(&["join", &format!("4={address}")]);
     drop(second);
@@ -198,13 +219,16 @@ fn lists_and_paths_work_as_people_type_them() {
     let (home, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
     let (file, list) = (home.path().join("options"), format!(" 1 = {}\n 2={}, ", addresses[0], addresses[1]));
     fs::write(&file, format!("\u{feff}nodes = {list:?}\n[serve]\ndata = '~/data'")).unwrap();
+
     let _first = Server::limited(
         &["--id", "1", "--config", file.to_str().unwrap()],
         &format!("export HOME='{}'", home.path().display()),
     );
     assert!(home.path().join("data/storage.redb").exists());
+
     let _second = Server::start(&["--id", "2", "--nodes", &list]);
     assert_eq!(run(&[&format!("--connect={list}"), "-t", "20s", "put", "--", "--nodes", "a b"]).out, "OK\n");
+
     let scan = program().env("STORAGE_NODES", addresses.join(" ")).args(["scan", "-t", "20s"]).output();
     assert_eq!(Run::from(scan.unwrap()).out, "--nodes = a b\n");
 }
@@ -215,8 +239,10 @@ async fn json_keeps_any_bytes() {
     let store = store(std::slice::from_ref(&server.address));
     store.put("a\"\n", "é").await.unwrap();
     store.put("b", &b"\xff"[..]).await.unwrap();
+
     let out = run(&["--nodes", &server.address, "--json", "-e", "scan; get b; status"]).out;
     let lines: Vec<_> = out.lines().collect();
+
     let binary = r#"{"key":"b","value_base64":"/w=="}"#;
     assert_eq!(lines[..3], [r#"{"key":"a\"\n","value":"é"}"#, binary, binary]);
     assert_eq!(serde_json::from_str::<serde_json::Value>(lines[3]).unwrap()["nodes"][0]["keys"], 2);
@@ -226,14 +252,17 @@ async fn json_keeps_any_bytes() {
 fn a_join_that_came_too_early_succeeds_as_soon_as_the_node_listens() {
     let cluster = Cluster::new("rejoined");
     let [_first, _second, third] = start(&cluster);
-    // The others still have node 3 in --nodes, and go on dialling it.
+
+    // The other nodes still have node 3 in `--nodes`, and keep dialling it.
     cluster.ok(&["leave", "3"]);
     drop(third);
+
     let (members, address) = (cluster.addresses[..2].join(","), &cluster.addresses[2]);
     let join = || run(&["--nodes", &members, "-t", "20s", "join", &format!("3={address}")]);
     for _ in 0..3 {
         refused(&join(), "Connection refused");
     }
+
     let _third = Server::start(&["--id", "3", "--listen", address, "--nodes", &members, "-q"]);
     let joined = join();
     assert!(joined.code == Some(0) && joined.out.contains(address), "{joined:?}");

@@ -1,4 +1,4 @@
-//! An operation of a client, recorded in a history.
+//! Client operations that record themselves in a history.
 
 use ::common::testing::model::{Answer, History, Op, text};
 use storage::{Error, Store};
@@ -16,13 +16,14 @@ pub async fn get(history: &History, store: &Store, key: u64) -> Result<(), Error
     Ok(())
 }
 
-/// Writes a key, or deletes it.
+/// Writes a key, or deletes it if `value` is `None`.
 pub async fn set(history: &History, store: &Store, key: u64, value: Option<u64>) -> Result<(), Error> {
     let (invoked, key) = (history.invoke((key, Op::Set(value))), key.to_string());
     let written = match value {
         Some(value) => store.put(key, text(value)).await,
         None => store.delete(key).await,
     };
+
     match &written {
         Ok(()) => invoked.returned(Answer::Done),
         Err(error) if error.is_ambiguous() => invoked.ambiguous(error),

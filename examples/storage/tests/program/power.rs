@@ -1,4 +1,4 @@
-//! No acknowledged write is lost when the power of all nodes fails at once under load, again and again.
+//! Tests that no acknowledged write is lost when all nodes repeatedly lose power simultaneously under load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -13,7 +13,7 @@ use crate::world::{MS, World};
 
 const WRITERS: usize = 16;
 
-/// Writes growing numbers to a key, and remembers the last one that was acknowledged.
+/// Writes increasing numbers to a key, and records the last one that was acknowledged.
 async fn write(store: Store, key: usize, acknowledged: Arc<AtomicU64>, first: u64) {
     for number in first.. {
         match store.put(format!("k{key}"), number.to_string()).await {
@@ -26,22 +26,26 @@ async fn write(store: Store, key: usize, acknowledged: Arc<AtomicU64>, first: u6
 #[tokio::test(start_paused = true)]
 async fn no_acknowledged_write_is_lost_when_the_power_of_all_nodes_fails() {
     let mut world = World::start(3, Options::default()).await;
-    // Only some of the nodes have the last writes.
+    // With random delays, the most recent writes reach only some of the nodes.
     world.delay_requests(Some(7));
     let acknowledged: Vec<Arc<AtomicU64>> = (0..WRITERS).map(|_| Arc::default()).collect();
+
     for round in 1..=length(3, 50) {
         let (store, first) = (world.client(round), u64::from(round) * 1_000_000);
         let mut writers = JoinSet::new();
         for (key, acknowledged) in acknowledged.iter().enumerate() {
             writers.spawn(boxed(write(store.clone(), key, acknowledged.clone(), first)));
         }
+
         sleep(MS * (100 + 13 * (round % 10))).await;
-        // The disks take no virtual time, so also vary the step within a millisecond.
+        // Disk operations take no virtual time, so also vary the point within the millisecond at which the
+        // power fails.
         for _ in 0..7 * round {
             yield_now().await;
         }
         world.kill_all().await;
         writers.shutdown().await;
+
         let last = acknowledged.iter().map(|last| last.load(Relaxed));
         assert!(last.clone().all(|last| last > first), "too few writes in round {round}");
 

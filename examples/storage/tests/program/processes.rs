@@ -1,4 +1,4 @@
-//! Server processes: quorums while some are down, and clean shutdown.
+//! Tests server processes: quorum calls while some servers are down, and clean shutdown.
 
 use std::io::Read;
 use std::net::TcpListener;
@@ -12,6 +12,7 @@ fn a_majority_answers_and_less_does_not() {
     let mut servers = Server::cluster(4);
     let addresses: Vec<_> = servers.iter().map(|server| server.address.clone()).collect();
     let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
+
     let run = on(&addresses, "qc write foo bar");
     assert_eq!((run.out.as_str(), run.code), ("Write OK\n", Some(0)));
 
@@ -42,12 +43,14 @@ fn a_majority_answers_and_less_does_not() {
         }
         assert!(run.err.contains("no connection"), "{run:?}");
     }
+
     let run = on(&addresses, "cfg 3 nread foo");
     let node = format!("node 3 ({}): the node answered Unavailable: its nested call ", addresses[2]);
     assert!(run.err.contains(&node), "{run:?}");
     assert!(run.err.contains(" of 4 nodes\n    127.0.0.1:"), "{run:?}");
+
     let run = on(&addresses, "rpc 3 read foo; rpc 4 read foo; mcast foo z");
-    // The live servers may have stored a write that failed without a majority.
+    // A write that failed for lack of a majority may still be stored on the live servers.
     assert_eq!(run.out, "foo = x\n");
     assert!(
         run.err.contains(&format!("`rpc 4 read foo`: node 4 ({}): no connection", addresses[3])),
@@ -60,19 +63,25 @@ fn a_majority_answers_and_less_does_not() {
 fn a_client_outlives_the_servers() {
     let mut servers = Server::cluster(3);
     let addresses: Vec<_> = servers.iter().map(|server| server.address.clone()).collect();
+
     let mut client = spawn_program(&["--connect", &addresses.join(",")]);
     let mut stdin = client.child.stdin.take().unwrap();
     let mut ask = |command: &str| {
         std::io::Write::write_all(&mut stdin, command.as_bytes()).unwrap();
         client.line()
     };
+
     assert_eq!(ask("qc write k v\n"), "Write OK");
+
     servers[2].process.kill();
     assert_eq!(ask("qc read k\n"), "k = v");
     assert_eq!(ask("qc write k w\n"), "Write OK");
+
     servers[0].process.kill();
     assert_eq!(ask("rpc 2 read k\n"), "k = w");
-    // A new server completes the majority, although it is empty. Node 3 itself has lost its data, and would not start.
+
+    // A new server completes the majority even though it is empty. It needs a new id, because node 3 has lost
+    // its data and would not start.
     let others = addresses[..2].join(",");
     let new = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &others, "--quiet"]);
     let fresh = on(&[&addresses[1], &new.address], "qc read k");
@@ -92,7 +101,9 @@ fn nested_calls_need_peers() {
 fn a_server_that_does_not_answer_costs_no_more_than_the_timeout() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
+
     let run = run(&["--connect", &address, "--timeout", "200ms", "-e", "qc read k; rpc 1 read k"]);
+
     assert_eq!(run.code, Some(1));
     assert!(
         run.err.contains("no quorum in time: 0 of 1 nodes answered, 1 are needed\n  node 1 ("),
@@ -106,6 +117,7 @@ fn signals_end_a_server_with_success() {
     for signal in ["TERM", "INT"] {
         let mut server = Server::alone();
         assert_eq!(on(&[&server.address], "qc write k v").code, Some(0));
+
         server.process.signal(signal);
         assert_eq!(server.process.wait().code(), Some(0), "{signal}");
         assert_eq!(on(&[&server.address], "qc read k").code, Some(1));
@@ -117,9 +129,11 @@ fn a_port_that_is_taken() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let other = free_addresses(1).remove(0);
+
     let alone = run(&["serve", "--id", "1", "--nodes", &address]);
     assert_eq!((alone.code, alone.out.as_str()), (Some(1), ""));
     assert!(alone.err.contains(&format!("error: cannot listen on {address}")), "{alone:?}");
+
     let cluster = run(&["cluster", "--nodes", &format!("{other},{address}")]);
     assert_eq!(cluster.code, Some(1));
     assert!(cluster.err.contains(&format!("error: the node at {address} did not start")), "{cluster:?}");
@@ -131,9 +145,11 @@ fn a_cluster_of_processes() {
     let mut cluster = spawn_program(&["cluster", "--nodes", &addresses.join(",")]);
     assert_eq!(cluster.line(), "4 nodes are up:");
     while cluster.line() != "Ctrl-C stops them." {}
+
     let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
     let run = on(&addresses, "qc nwrite k v; qc nread k");
     assert_eq!((run.out.as_str(), run.code), ("Nested write OK\nk = v\n", Some(0)));
+
     cluster.signal("TERM");
     assert_eq!(cluster.wait().code(), Some(0));
     assert_eq!(on(&addresses, "qc read k").code, Some(1));
@@ -144,7 +160,9 @@ fn no_server_outlives_its_cluster() {
     let addresses = free_addresses(2);
     let mut cluster = spawn_program(&["cluster", "--nodes", &addresses.join(",")]);
     while cluster.line() != "Ctrl-C stops them." {}
+
     cluster.kill();
+
     // The servers share stderr, which closes when the last one exits.
     let mut log = String::new();
     cluster.child.stderr.take().unwrap().read_to_string(&mut log).unwrap();

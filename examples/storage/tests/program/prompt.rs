@@ -1,11 +1,11 @@
-//! The prompt on a terminal.
+//! Tests for the interactive prompt on a terminal.
 
 use ::common::testing::Terminal;
 use tempfile::{TempDir, tempdir};
 
 use crate::common::{on, program};
 
-/// Starts the nodes and their prompt. Returns it with their directory.
+/// Starts the program at its prompt. Returns the terminal and the nodes' data directory.
 fn prompt() -> (Terminal, TempDir) {
     let (mut program, data) = (program(), tempdir().unwrap());
     program.args(["--timeout=20s", "--data"]).arg(data.path());
@@ -21,18 +21,22 @@ fn all_pasted_lines_run() {
 #[test]
 fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
     let (mut terminal, _data) = prompt();
+
     // The read prints its first level, and then waits for the paused nodes.
     let lines = "pause 1; pause 2; qc cread a\nexit\n";
     for is_bracketed in [true, false] {
         if is_bracketed {
             terminal.paste(lines);
         } else {
-            // Lines that come earlier can stay in the terminal's queue, which the real key empties, but a signal does not.
+            // Wait for the prompt first. Lines typed earlier can remain in the terminal's queue, which a real
+            // Ctrl-C flushes but a signal does not.
             terminal.wait_for_prompt();
             terminal.press(lines);
         }
+
         terminal.wait_for("level 1 of");
         terminal.interrupt();
+
         terminal.wait_for_prompt();
         terminal.press("start 1; start 2; put a 'it '\"runs\"; get a\n");
         terminal.wait_for("it runs");
@@ -52,6 +56,7 @@ fn the_log_holds_no_line_back_and_appears_above_the_prompt() {
     terminal.wait_for("with log");
     terminal.wait_for_prompt();
     terminal.wait_for("get half");
+
     let nodes = std::fs::read_to_string(data.path().join("nodes")).unwrap();
     on(&[&nodes], "rpc 1 write outside v");
     terminal.wait_for("outside");

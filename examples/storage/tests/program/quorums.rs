@@ -1,4 +1,4 @@
-//! Clients choose how many members they wait for.
+//! Tests for the read and write quorums that clients can choose.
 
 use gorums::Quorum;
 use gorums::testing::Traffic;
@@ -11,8 +11,10 @@ use crate::world::World;
 async fn one_node_serves_what_all_have_stored() {
     let mut world = World::start(3, Options::default()).await;
     world.client(1).write_quorum(Quorum::All).put("k", "v").await.unwrap();
+
     world.kill(1).await;
     world.kill(2).await;
+
     let store = world.client(2).read_quorum(Quorum::First);
     assert_eq!(store.get("k").await.unwrap().unwrap(), "v");
     assert_eq!(store.scan("", "").await.unwrap().entries, [("k".into(), "v".into())]);
@@ -24,6 +26,7 @@ async fn changes_wait_for_the_write_quorum() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1).write_quorum(Quorum::All);
     store.put("k", "old").await.unwrap();
+
     world.isolate(3, Traffic::Hold);
     assert!(store.put("k", "new").await.unwrap_err().is_ambiguous());
     assert!(store.delete("k").await.unwrap_err().is_ambiguous());

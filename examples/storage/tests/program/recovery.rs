@@ -1,4 +1,5 @@
-//! The README's "Restoring all nodes", step by step. Afterwards, the store loses one more disk, and no acknowledged write.
+//! Follows the README's "Restoring all nodes" section step by step. The restored store must then survive the
+//! loss of another disk without losing an acknowledged write.
 
 use std::fs;
 use std::path::Path;
@@ -8,16 +9,18 @@ use test_support::blocking::eventually;
 
 use crate::common::{Cluster, Server, free_addresses, refused};
 
-/// The writes that the store has acknowledged when the copies are made.
+/// The contents of the store when the copies are taken.
 const COPIED: &str = "changed = copied\ndoomed = copied\nkept = first\n";
-/// The writes that it has acknowledged at the end.
+/// The contents of the store at the end of each test.
 const FINAL: &str = "added = recovered\nchanged = recovered\nkept = first\n";
 
 #[test]
 fn a_new_store_from_the_newest_copy_survives_the_loss_of_a_disk() {
     for has_moved in [false, true] {
         let (old, servers) = found(&format!("recovery-backup-{has_moved}"));
-        // The copies are made one after the other while the store runs, so only the last has all writes.
+
+        // The copies are taken one at a time while the store is running, so only the last one contains all
+        // writes.
         let mut running = Vec::new();
         for (id, server) in (1..).zip(servers) {
             let value = if id == 3 { "copied" } else { "older" };
@@ -31,6 +34,7 @@ fn a_new_store_from_the_newest_copy_survives_the_loss_of_a_disk() {
         let [saved, newest] =
             ["saved", "copy-of-node-3"].map(|name| old.data.join(name).display().to_string());
         old.ok(&["backup", &saved, "--from", &newest]);
+
         let new = successor(&old, has_moved);
         drop(running);
         let servers = [1, 2, 3].map(|id| new.start(id, "true"));
@@ -43,16 +47,19 @@ fn a_new_store_from_the_newest_copy_survives_the_loss_of_a_disk() {
 fn a_store_on_the_copies_of_one_stop_survives_the_loss_of_a_disk() {
     for has_moved in [false, true] {
         let (old, [first, second, third]) = found(&format!("recovery-stop-{has_moved}"));
+
         // Each of these writes is in only two of the copies.
         drop(first);
         old.ok(&["put", "changed", "copied"]);
         let first = old.start(1, "true");
         drop(second);
         old.ok(&["put", "doomed", "copied"]);
+
         drop((first, third));
         for id in ["1", "2", "3"] {
             copy(&old.data.join(id), &old.data.join("copies").join(id));
         }
+
         let running = [1, 2, 3].map(|id| old.start(id, "true"));
         old.ok(&["--write-quorum", "all", "put", "changed", "after the copies"]);
 
@@ -61,12 +68,13 @@ fn a_store_on_the_copies_of_one_stop_survives_the_loss_of_a_disk() {
         for id in ["1", "2", "3"] {
             copy(&old.data.join("copies").join(id), &new.data.join(id));
         }
+
         let environment = if has_moved { "export STORAGE_RELOCATE=true" } else { "true" };
         lose_one_more_disk(&new, [1, 2, 3].map(|id| new.start(id, environment)));
     }
 }
 
-/// Starts three nodes, with a key that stays and one that is deleted.
+/// Starts three nodes, writes two keys, and deletes one of them.
 fn found(name: &str) -> (Cluster, [Server; 3]) {
     let cluster = Cluster::new(name);
     let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
@@ -74,7 +82,8 @@ fn found(name: &str) -> (Cluster, [Server; 3]) {
     (cluster, servers)
 }
 
-/// Empty directories, at the same addresses or at others. Call this while the old nodes run, so that their ports are taken.
+/// Returns a cluster with empty directories, at new addresses if `has_moved` and at the old ones otherwise.
+/// Call this while the old nodes are running, so that their ports are not picked as new ones.
 fn successor(old: &Cluster, has_moved: bool) -> Cluster {
     let addresses = if has_moved { free_addresses(3) } else { old.addresses.clone() };
     Cluster { data: old.data.join("new"), addresses }
@@ -87,27 +96,30 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Writes to nodes 1 and 2 alone, wipes node 1, and replaces it as the README says.
+/// Writes to nodes 1 and 2 only, wipes node 1, and replaces it as described in the README.
 fn lose_one_more_disk(cluster: &Cluster, [first, second, third]: [Server; 3]) {
     assert_eq!(cluster.ok(&["scan"]), COPIED);
-    // A node that has never been ready could not stand in for the lost one.
+
+    // A node that has never been ready cannot take the lost node's place in a quorum.
     eventually("all nodes are ready", || {
         cluster.ok(&["--json", "status"]).matches(r#""state":"ready""#).count() == 3
     });
+
     drop(third);
     cluster.ok(&["-e", "put changed recovered; put added recovered; delete doomed"]);
+
     drop(first);
     let [lost, new] = ["1", "4"].map(|id| cluster.data.join(id).display().to_string());
     fs::remove_dir_all(&lost).unwrap();
     let _third = cluster.start(3, "true");
 
-    // Together with node 3, the empty node would be a majority without those writes.
+    // The wiped node must not start: together with node 3, it would form a majority that lacks those writes.
     refused(&cluster.run(&["serve", "--id", "1", "--data", &lost]), "storage replace");
     let (address, nodes) = (&cluster.addresses[0], cluster.addresses.join(","));
     let _fourth = Server::start(&["--id", "4", "--listen", address, "--nodes", &nodes, "--data", &new, "-q"]);
     cluster.ok(&["replace", "1", &format!("4={address}")]);
 
-    // No read has repaired anything yet, and neither node that has acknowledged the writes is left.
+    // Stop the last node that acknowledged the writes, before any read has had a chance to repair them.
     drop(second);
     assert_eq!(cluster.ok(&["scan"]), FINAL);
 }

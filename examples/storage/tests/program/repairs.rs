@@ -1,4 +1,4 @@
-//! Nodes recover missed writes after an absence, and lost disks are noticed. Deleted keys are forgotten.
+//! Tests that nodes recover missed writes, detect lost disks, and eventually forget deleted keys.
 
 use gorums::CallOptions;
 use gorums::membership::{Change, Members};
@@ -19,58 +19,69 @@ async fn put_many(store: &Store, keys: std::ops::Range<u32>) {
 async fn a_node_that_was_away_gets_what_it_has_missed() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
+
     world.isolate(3, Traffic::Hold);
     put_many(&store, 0..50).await;
-    // By now, the writes to node 3 have failed, and other nodes keep hints.
+
+    // Wait until the writes to node 3 have failed and the other nodes have stored hints.
     sleep(SECOND).await;
     assert_eq!(world.status(3).keys, 0);
     let hints = || (1..=2).flat_map(|node| world.status(node).peers).map(|peer| peer.hints).sum::<u64>();
     assert_eq!(hints(), 50);
+
     world.isolate(3, Traffic::Forward);
     sleep(10 * SECOND).await;
     let status = world.status(3);
     assert_eq!((status.keys, status.copied, hints()), (50, 0, 0), "{status:?}");
 }
 
-/// Writes entries without hints, as if a client died after the first nodes had stored them.
+/// Writes entries to nodes 1 and 2 without leaving hints, as if the client had crashed before it reached the
+/// other nodes.
 async fn write_without_hints(store: &Store, keys: u32) {
     let entry = |key: u32| Entry {
         key: format!("k{key:04}").into(),
         version: Some(Version { generation: 0, number: 1, writer: 7 }),
         value: Some("value".into()),
     };
+
     store.members().refresh().await.unwrap();
     let request = WriteRequest { entries: (0..keys).map(entry).collect(), generation: 0 };
     store.members().configuration().only([1, 2]).write(request).all().await.unwrap();
 }
 
-/// The program does so after each command.
+/// The program closes its client like this after every command.
 #[tokio::test(start_paused = true)]
 async fn a_client_that_closes_right_after_a_write_leaves_a_hint_for_a_hung_node() {
     let world = World::start(3, Options::default()).await;
     let nodes = world.client(1).members().configuration();
     let store = Store::new(Members::new(nodes.with_options(CallOptions::new().timeout(60 * SECOND))));
+
     store.put("k", "old").await.unwrap();
-    // By now, the client is connected to all nodes.
+    // Wait until the client is connected to all nodes.
     sleep(SECOND).await;
+
     world.isolate(3, Traffic::Hold);
     store.put("k", "new").await.unwrap();
     store.close().await;
+
     let peers = (1..=2).flat_map(|node| world.status(node).peers);
     assert_eq!(peers.map(|peer| (peer.node, peer.hints)).max_by_key(|(_, hints)| *hints), Some((3, 1)));
 }
 
-/// Node 3 has missed the write, and the nodes that have it leave.
+/// Node 3 misses a write, and then the two nodes that stored it leave.
 #[tokio::test(start_paused = true)]
 async fn writes_outlive_the_members_that_leave() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
-    // By now, the nodes have compared themselves for the first time.
+
+    // Wait until the nodes have finished their first anti-entropy comparison.
     sleep(SECOND).await;
     write_without_hints(&store, 1).await;
+
     for node in [1, 2] {
         store.members().change(Change::leave(node), 60 * SECOND).await.unwrap();
     }
+
     assert_eq!(store.get("k0000").await.unwrap().as_deref(), Some(&b"value"[..]));
 }
 
@@ -78,10 +89,12 @@ async fn writes_outlive_the_members_that_leave() {
 async fn a_node_that_was_away_for_long_compares_itself() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
+
     world.isolate(3, Traffic::Hold);
     write_without_hints(&store, 3_000).await;
     sleep(90 * SECOND).await;
     assert_eq!(world.status(3).keys, 0);
+
     world.isolate(3, Traffic::Forward);
     sleep(10 * SECOND).await;
     let status = world.status(3);
@@ -99,11 +112,14 @@ async fn comparisons_keep_to_their_rate_and_show_how_far_they_are() {
     world.isolate(3, Traffic::Hold);
     write_without_hints(&store, 10_000).await;
     sleep(90 * SECOND).await;
+
     world.isolate(3, Traffic::Forward);
-    // 10,000 entries, which are neighbours, and count as about 100 bytes each.
+    // The 10,000 adjacent entries count as about 100 bytes each, so the comparison is still running after 6
+    // s.
     sleep(6 * SECOND).await;
     let comparison = world.status(3).comparison.unwrap();
     assert!((1..10_000).contains(&comparison.done) && comparison.total == 10_000, "{comparison:?}");
+
     let copied = async {
         while world.status(3).keys < 10_000 {
             sleep(5 * SECOND).await;
@@ -113,7 +129,7 @@ async fn comparisons_keep_to_their_rate_and_show_how_far_they_are() {
     assert_eq!(world.status(3).keys, 10_000);
 }
 
-/// Otherwise, clients would notice that a node is back.
+/// Without the rate limit, a returning node would slow down clients.
 #[tokio::test(start_paused = true)]
 async fn missed_writes_are_sent_at_the_same_rate() {
     let world = World::start(3, Options { repair_rate: 1 << 18, ..Options::default() }).await;
@@ -121,10 +137,12 @@ async fn missed_writes_are_sent_at_the_same_rate() {
     world.isolate(3, Traffic::Hold);
     put_many(&store, 0..1_000).await;
     sleep(SECOND).await;
+
     world.isolate(3, Traffic::Forward);
     sleep(5 * SECOND).await;
     let keys = world.status(3).keys;
     assert!((1..1_000).contains(&keys), "{keys}");
+
     sleep(60 * SECOND).await;
     let status = world.status(3);
     assert_eq!((status.keys, status.copied), (1_000, 0), "nothing is copied twice");
@@ -135,39 +153,46 @@ async fn readers_repair_nodes_with_old_values() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
     write_without_hints(&store, 1).await;
+
     assert_eq!(store.get("k0000").await.unwrap().as_deref(), Some(&b"value"[..]));
     sleep(SECOND).await;
     assert_eq!(world.status(3).keys, 1);
 }
 
-/// Otherwise, nodes 1 and 3 would be a majority without the writes that nodes 1 and 2 have acknowledged.
+/// If node 1 could rejoin with an empty disk, it would form a majority with node 3 that lacks the writes
+/// acknowledged by nodes 1 and 2.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_lost_its_disk_is_replaced() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     write_without_hints(&store, 3_000).await;
+
     world.kill(1).await;
     world.lose_disk(1);
     world.start_node(1);
     let reason = world.node(1).failed().await;
     assert!(reason.contains("node 1 has lost its disk") && reason.contains("storage replace"), "{reason}");
+
     world.kill(2).await;
     store.get("k0000").await.unwrap_err();
+
     world.start_node(2);
     world.start_node(4);
-    // The others connect to node 2 again.
+    // Wait for the other nodes to reconnect to node 2.
     sleep(SECOND).await;
     let replace = Change::replace(1, 4, address(4));
     let view = store.members().change(replace, 60 * SECOND).await.unwrap();
     assert_eq!(view.members().map(|(id, _)| id.get()).collect::<Vec<_>>(), [2, 3, 4]);
+
     let status = world.status(4);
     assert_eq!((status.keys, status.ready), (3_000, true), "a new member has everything");
+
     world.kill(2).await;
     assert_eq!(store.get("k0000").await.unwrap().as_deref(), Some(&b"value"[..]));
 }
 
-/// A write counts once nodes 1 and 3 have it. Node 1 gets it late, and does not hear of the change. So a copy from nodes 1 and 2
-/// would miss it.
+/// The write reaches a quorum of the old view once nodes 1 and 3 have it. Node 1 receives it late, without
+/// knowing about the change, so copying from nodes 1 and 2 would miss it.
 #[tokio::test(start_paused = true)]
 async fn a_new_member_has_what_counts_in_the_view_before() {
     let mut world = World::start(3, Options::default()).await;
@@ -179,26 +204,32 @@ async fn a_new_member_has_what_counts_in_the_view_before() {
         let entry = Entry { key: "k".into(), version, value: Some("value".into()) };
         members.only([node]).write(WriteRequest { entries: vec![entry], generation: 0 }).all().await
     };
+
     write(3).await.unwrap();
     for other in [2, 3] {
         world.between(1, other, Traffic::Hold);
     }
+
     world.start_node(4);
     store.members().change(Change::replace(3, 4, address(4)), 60 * SECOND).await.unwrap();
     write(1).await.unwrap();
+
     world.kill(1).await;
     assert_eq!(store.get("k").await.unwrap().as_deref(), Some(&b"value"[..]));
 }
 
-/// The first members find this out when they start the store. This node has no part in that.
+/// Initial members detect a lost disk while they start the store, but a node that joins later skips that
+/// step.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_joined_later_notices_that_it_has_lost_its_disk() {
     let mut world = World::start(3, Options::default()).await;
     world.start_node(4);
     let store = world.client(1);
     store.members().change(Change::join(4, address(4)), 60 * SECOND).await.unwrap();
+
     world.restart(4).await;
     timeout(60 * SECOND, world.node(4).failed()).await.expect_err("it still has its disk");
+
     world.kill(4).await;
     world.lose_disk(4);
     world.start_node(4);
@@ -206,7 +237,7 @@ async fn a_node_that_joined_later_notices_that_it_has_lost_its_disk() {
     assert!(reason.contains("node 4 has lost its disk") && reason.contains("storage replace"), "{reason}");
 }
 
-/// The others do not know its first disk, and it does not know the others.
+/// The other nodes have no record of this node's original disk, and after the loss it has no record of them.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_began_alone_notices_that_it_has_lost_its_disk() {
     let mut world = World::start(1, Options::default()).await;
@@ -216,55 +247,65 @@ async fn a_node_that_began_alone_notices_that_it_has_lost_its_disk() {
         world.start_node(node);
         store.members().change(Change::join(node, address(node)), 60 * SECOND).await.unwrap();
     }
+
     world.restart(1).await;
     timeout(60 * SECOND, world.node(1).failed()).await.expect_err("it still has its disk");
-    // With all members in `--nodes`, it looks like a founder of a new store.
+
+    // With all members in `--nodes`, node 1 looks like an initial member of a new store.
     for founders in [3, 1] {
         world.kill(1).await;
         world.lose_disk(1);
         world.founders = founders;
         world.start_node(1);
-        // The others call it as soon as it is back.
+
+        // The other nodes call node 1 as soon as it restarts.
         let reason = timeout(3 * SECOND, world.node(1).failed()).await.unwrap();
         assert!(
             reason.contains("node 1 has lost its disk") && reason.contains("storage replace"),
             "{reason}"
         );
     }
+
     world.kill(1).await;
-    // Otherwise, it could start a change before the others reach it, and forget the loss.
+    // The failure must survive a restart, or the node could start a membership change before the others reach
+    // it, and forget about the loss.
     let reason = world.start_error(1);
     assert!(reason.contains("node 1 has lost its disk"), "{reason}");
 }
 
-/// Older versions do not know the mark of a node that began alone, and leave it when the members change.
+/// Older versions do not know about the `alone` flag, so they leave it set when the members change.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_began_alone_may_have_run_an_older_version() {
     let mut world = World::start(1, Options::default()).await;
     let store = world.client(1);
     world.start_node(2);
     store.members().change(Change::join(2, address(2)), 60 * SECOND).await.unwrap();
+
     world.kill(1).await;
     world.set_number(1, "alone", 1);
     world.start_node(1);
     world.start_node(3);
-    // The others connect to node 1 again.
+
+    // Wait for the other nodes to reconnect to node 1.
     sleep(SECOND).await;
     store.members().change(Change::join(3, address(3)), 60 * SECOND).await.unwrap();
+
     timeout(60 * SECOND, world.node(1).failed()).await.expect_err("it still has its disk");
 }
 
-/// Otherwise, the node would have to finish its old copy first, which takes 24 s.
+/// The second join must not wait for the first join's copy to finish, which would take 24 s.
 #[tokio::test(start_paused = true)]
 async fn a_node_can_join_again_right_after_its_change_was_undone() {
     let mut world = World::start(3, Options { repair_rate: 13_250, ..Options::default() }).await;
     let store = world.client(1);
     write_without_hints(&store, 3_000).await;
     world.start_node(4);
+
     let join = || Change::join(4, address(4));
     store.members().change(join(), SECOND).await.unwrap_err();
     store.members().change(Change::leave(4), SECOND).await.unwrap();
     store.members().change(join(), 60 * SECOND).await.unwrap();
+
     assert_eq!(world.status(4).keys, 3_000);
 }
 
@@ -275,11 +316,13 @@ async fn hints_for_a_node_that_has_left_are_deleted() {
     world.isolate(5, Traffic::Hold);
     put_many(&store, 0..50).await;
     sleep(SECOND).await;
+
     let has_hints = |node: &u32| world.status(*node).peers.iter().any(|peer| peer.hints > 0);
     let keeper = (1..=4).find(has_hints).unwrap();
     world.kill(keeper).await;
     let list = "missed by 5".to_owned();
     assert!(world.tables(keeper).contains(&list));
+
     store.members().change(Change::leave(5), 60 * SECOND).await.unwrap();
     world.start_node(keeper);
     sleep(20 * SECOND).await;
@@ -287,19 +330,22 @@ async fn hints_for_a_node_that_has_left_are_deleted() {
     assert!(!world.tables(keeper).contains(&list));
 }
 
-/// Otherwise, it would bring back keys that the others have deleted and forgotten.
+/// A node that kept its old data would resurrect keys that the others have since deleted and forgotten.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_comes_back_has_nothing_from_before() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     put_many(&store, 0..20).await;
+
     store.members().change(Change::leave(3), SECOND).await.unwrap();
     store.delete("k0007").await.unwrap();
     sleep(200 * SECOND).await;
     assert_eq!(world.status(1).keys, 19);
+
     world.restart(3).await;
     store.members().change(Change::join(3, address(3)), 60 * SECOND).await.unwrap();
     assert_eq!(world.status(3).keys, 19);
+
     world.kill(1).await;
     assert_eq!(store.get("k0007").await.unwrap(), None);
 }
@@ -309,19 +355,22 @@ async fn deleted_keys_are_forgotten_when_every_node_has_deleted_them() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     put_many(&store, 0..20).await;
+
     world.kill(3).await;
     for key in 0..20 {
         store.delete(format!("k{key:04}")).await.unwrap();
     }
     store.delete("never there").await.unwrap();
+
     sleep(600 * SECOND).await;
     let deleted = |world: &World, node| (world.status(node).keys, world.status(node).deleted);
     assert_eq!(deleted(&world, 1), (20, 20), "node 3 would bring them back");
+
     world.restart(3).await;
     sleep(200 * SECOND).await;
     assert_eq!([1, 2, 3].map(|node| deleted(&world, node)), [(0, 0); 3]);
 
-    // A write of an old value that was in flight for all that time.
+    // Simulate a write of an old value that was in flight the whole time.
     let old = Entry {
         key: "k0000".into(),
         version: Some(Version { generation: 0, number: 1, writer: 7 }),
@@ -330,6 +379,7 @@ async fn deleted_keys_are_forgotten_when_every_node_has_deleted_them() {
     let request = WriteRequest { entries: vec![old], generation: 0 };
     let error = store.members().configuration().write(request).first().await.unwrap_err();
     assert!(error.to_string().contains("too long ago"), "{error}");
+
     assert_eq!(store.get("k0000").await.unwrap(), None);
     store.put("k0000", "new").await.unwrap();
     assert_eq!(store.get("k0000").await.unwrap().as_deref(), Some(&b"new"[..]));
@@ -340,17 +390,19 @@ async fn many_deleted_keys_are_forgotten_in_one_round() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
     store.members().refresh().await.unwrap();
+
     let version = Some(Version { generation: 0, number: 1, writer: 7 });
     let deleted = |key: u32| Entry { key: format!("k{key:04}").into(), version, value: None };
     let request = WriteRequest { entries: (0..3_000).map(deleted).collect(), generation: 0 };
     store.members().configuration().write(request).all().await.unwrap();
+
     let deleted = || [1, 2, 3].map(|node| world.status(node).deleted);
     assert_eq!(deleted(), [3_000; 3]);
     sleep(65 * SECOND).await;
     assert_eq!(deleted(), [0; 3]);
 }
 
-/// A late write of the old value reaches the new node before it has copied the deletion.
+/// A delayed write of the old value reaches the new node before that node has copied the deletion.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_joins_meanwhile_does_not_bring_a_deleted_key_back() {
     // The copy pauses for 32 s after the first 256 keys.
@@ -362,6 +414,7 @@ async fn a_node_that_joins_meanwhile_does_not_bring_a_deleted_key_back() {
     while world.status(1).generation == 0 {
         sleep(SECOND).await;
     }
+
     world.start_node(4);
     let members = store.members().clone();
     let join = async move { members.change(Change::join(4, address(4)), 600 * SECOND).await };
@@ -369,11 +422,13 @@ async fn a_node_that_joins_meanwhile_does_not_bring_a_deleted_key_back() {
     while world.status(4).keys == 0 {
         sleep(SECOND).await;
     }
+
     store.members().refresh().await.unwrap();
     let version = Some(Version { generation: 0, number: 1, writer: 7 });
     let old = Entry { key: "z".into(), version, value: Some("old".into()) };
     let late = WriteRequest { entries: vec![old], generation: 0 };
     store.members().configuration().only([4]).write(late).all().await.unwrap();
+
     joined.await.unwrap().unwrap();
     sleep(200 * SECOND).await;
     let keys = |node| (world.status(node).keys, world.status(node).deleted);
@@ -388,12 +443,14 @@ async fn a_scan_has_all_pages_in_order() {
     world.kill(1).await;
     store.delete("k0007").await.unwrap();
     store.put("l", "another prefix").await.unwrap();
+
     let (mut found, mut start) = (Vec::new(), Some(bytes::Bytes::default()));
     while let Some(from) = start {
         let page = store.scan("k", from).await.unwrap();
         found.extend(page.entries.into_iter().map(|(key, _)| key));
         start = page.next;
     }
+
     let expected: Vec<_> = (0..2_500).filter(|key| *key != 7).map(|key| format!("k{key:04}")).collect();
     assert_eq!(found, expected);
 }

@@ -1,4 +1,5 @@
-//! A node on an old copy of its directory counts in no quorum once a peer can tell.
+//! Tests that a node started from an old copy of its directory is excluded from quorums as soon as a peer can
+//! detect the rollback.
 
 use gorums::Quorum;
 use gorums::membership::Change;
@@ -13,13 +14,16 @@ async fn put(world: &World, value: &'static str) {
     sleep(SECOND).await;
 }
 
-/// Nodes 1 and 2 have acknowledged a write while node 3 was down. Then node 2 is down, and has lost it.
+/// Returns a world in which nodes 1 and 2 acknowledged a write while node 3 was down, and node 2 was then
+/// stopped and rolled back to before that write.
 async fn rolled_back() -> World {
     let mut world = World::start(3, Options::default()).await;
     put(&world, "old").await;
     let copy = world.copy_disk(2);
+
     world.kill(3).await;
     put(&world, "acknowledged").await;
+
     world.kill(2).await;
     world.set_disk(2, copy);
     world
@@ -33,11 +37,13 @@ async fn assert_found_out(world: &World) {
 #[tokio::test(start_paused = true)]
 async fn an_old_copy_makes_no_majority_with_a_node_that_has_missed_the_write() {
     let mut world = rolled_back().await;
-    // The client does not reach node 1, and asks node 2 before that has heard from node 1.
+
+    // The client cannot reach node 1, and its read arrives at node 2 before node 2 has heard from node 1.
     world.link(1, 1).set_both(Traffic::Hold);
     world.between(1, 2, Traffic::Hold);
     world.start_node(2);
     world.start_node(3);
+
     let store = world.client(1);
     let (read, ()) = tokio::join!(store.get("k"), async {
         sleep(50 * MS).await;
@@ -48,6 +54,7 @@ async fn an_old_copy_makes_no_majority_with_a_node_that_has_missed_the_write() {
 
     world.kill(2).await;
     assert!(world.start_error(2).contains("gone back in time"), "a restart does not hide it");
+
     world.start_node(4);
     let store = world.client(2);
     store.members().change(Change::replace(2, 4, address(4)), 60 * SECOND).await.unwrap();
@@ -61,25 +68,30 @@ async fn a_copy_that_started_out_of_reach_is_found_out_after_a_rolling_restart()
         world.restart(node).await;
         sleep(SECOND).await;
     }
+
     let set_links = |world: &World, traffic| [1, 3].map(|other| world.between(2, other, traffic));
     set_links(&world, Traffic::Hold);
     world.start_node(2);
-    // Meanwhile, it gets further than it had been.
+
+    // While it is partitioned from its peers, node 2 advances past its previous checkpoint.
     for _ in 0..10 {
         put(&world, "later").await;
     }
+
     set_links(&world, Traffic::Forward);
     assert_found_out(&world).await;
 }
 
-/// Runs node 3 on a copy of its disk during `trial`, and then on the original again.
+/// Runs node 3 on a copy of its disk during `trial`, and then restarts it on the original disk.
 async fn try_a_copy(world: &mut World, trial: impl AsyncFnOnce(&mut World)) {
     world.kill(3).await;
     let original = world.copy_disk(3);
+
     world.start_node(3);
     sleep(SECOND).await;
     trial(world).await;
     sleep(SECOND).await;
+
     world.kill(3).await;
     world.set_disk(3, original);
     world.start_node(3);
@@ -89,10 +101,12 @@ async fn try_a_copy(world: &mut World, trial: impl AsyncFnOnce(&mut World)) {
 async fn the_original_starts_after_a_trial_of_its_copy_without_writes() {
     let mut world = World::start(3, Options::default()).await;
     put(&world, "first").await;
-    // The node stops before it has told its peers of these writes.
+
+    // Node 3 is stopped before it reports these writes to its peers.
     for value in ["second", "last"] {
         world.client(1).write_quorum(Quorum::All).put("k", value).await.unwrap();
     }
+
     let read = async |world: &World| world.client(2).read_quorum(Quorum::All).get("k").await.unwrap();
     try_a_copy(&mut world, async |world| {
         world.restart(3).await;
@@ -100,6 +114,7 @@ async fn the_original_starts_after_a_trial_of_its_copy_without_writes() {
         read(world).await;
     })
     .await;
+
     timeout(10 * SECOND, world.node(3).failed()).await.expect_err("it lacks no write");
     assert_eq!(read(&world).await.unwrap(), "last");
 }
@@ -113,6 +128,7 @@ async fn the_original_is_refused_after_its_copy_has_stored_anything() {
             world.kill(3).await;
             put(&world, "missed").await;
         }
+
         try_a_copy(&mut world, async |world| match stored {
             "put" => put(world, "second").await,
             "delete" => world.client(1).delete("k").await.unwrap(),
@@ -120,6 +136,7 @@ async fn the_original_is_refused_after_its_copy_has_stored_anything() {
             _ => sleep(10 * SECOND).await,
         })
         .await;
+
         let reason = timeout(10 * SECOND, world.node(3).failed()).await.expect(stored);
         assert!(reason.contains("gone back in time"), "{stored}: {reason}");
     }
@@ -129,23 +146,28 @@ async fn the_original_is_refused_after_its_copy_has_stored_anything() {
 async fn a_whole_store_is_put_back_on_the_copies_of_one_stop() {
     let mut world = World::start(3, Options::default()).await;
     put(&world, "first").await;
-    // The copies differ, because this node misses writes.
+
+    // Node 1 misses these writes, so the copies differ.
     world.kill(1).await;
     for value in ["second", "third", "copied"] {
         put(&world, value).await;
     }
     world.kill_all().await;
     let copies = [1, 2, 3].map(|node| (node, world.copy_disk(node)));
+
     (1..=3).for_each(|node| world.start_node(node));
     put(&world, "later").await;
     world.kill_all().await;
+
     for (node, copy) in copies {
         world.set_disk(node, copy);
     }
+
     (1..=2).for_each(|node| world.start_node(node));
     put(&world, "after the restore").await;
     world.start_node(3);
     sleep(10 * SECOND).await;
+
     let store = world.client(1).read_quorum(Quorum::All);
     assert_eq!(store.get("k").await.unwrap().unwrap(), "after the restore");
 }

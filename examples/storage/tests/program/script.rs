@@ -1,4 +1,4 @@
-//! Commands on four servers in the process: from `-e` and from stdin.
+//! Tests for scripts, given with `-e` or on stdin, that run against four in-process servers.
 
 use std::fs;
 use std::io::Read;
@@ -18,6 +18,7 @@ fn every_call_type() {
         "-e",
         r#"qc nwrite a "b \"c\""; qc read a; cfg 1,4 read c"#,
     ]);
+
     let expected = "Write OK\nfoo = bar baz\nfoo = bar baz (level 1 of 3)\nfoo = bar baz (level 2 of 3)\n\
                     foo = bar baz (level 3 of 3)\nfoo = bar baz\nnothing was not found\n\
                     Write OK\nr = s\nUnicast OK: sent to node 2\nu = v\nMulticast OK: sent to 4 nodes\nm = n\n\
@@ -36,6 +37,7 @@ fn what_one_node_has_is_not_what_a_majority_has() {
 fn nodes_are_listed_in_columns_for_programs() {
     let run = run(&["-e", "nodes"]);
     let rows: Vec<Vec<_>> = run.out.lines().map(|line| line.split('\t').collect()).collect();
+
     assert_eq!(rows.len(), 4, "{run:?}");
     for (row, id) in rows.iter().zip(["1", "2", "3", "4"]) {
         assert_eq!([row[0], row[2], row[4], row[5]], [id, "connected", "0", "-"]);
@@ -46,6 +48,7 @@ fn nodes_are_listed_in_columns_for_programs() {
 #[test]
 fn a_mistake_is_told_and_does_not_stop_the_rest() {
     let run = run(&["-e", "qc raed k; frobnicate; rpc 7 read k; qc write k; qc write k v"]);
+
     assert_eq!((run.out.as_str(), run.code), ("Write OK\n", Some(1)));
     for expected in [
         "error: `qc raed k`: there is no operation `raed`; did you mean `read`?\nusage: qc <operation>\n",
@@ -70,8 +73,10 @@ fn lines_of_stdin() {
     ] {
         assert!(run.err.contains(expected), "{}", run.err);
     }
+
     let run = script(b"qc write k v\nquit\nbad");
     assert_eq!((run.out.as_str(), run.err.as_str(), run.code), ("Write OK\n", "", Some(0)));
+
     assert_eq!(script(b"").code, Some(0));
 }
 
@@ -87,11 +92,13 @@ fn scripts_may_have_the_prompts_of_the_readme() {
 fn an_answer_comes_before_the_next_line() {
     let mut process = spawn_program(&[]);
     let mut stdin = process.child.stdin.take().unwrap();
+
     for line in ["Write OK", "k = v"] {
         let command: &[u8] = if line == "Write OK" { b"qc write k v\n" } else { b"qc read k\n" };
         std::io::Write::write_all(&mut stdin, command).unwrap();
         assert_eq!(process.line(), line);
     }
+
     drop(stdin);
     assert!(process.wait().success());
 }
@@ -109,6 +116,7 @@ fn nobody_reads_the_results() {
     let mut child =
         program().args(["-e", "nodes; nodes"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
+
     let mut errors = String::new();
     child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
     assert_eq!((child.wait().unwrap().code(), errors.as_str()), (Some(1), ""));
@@ -123,6 +131,7 @@ fn a_full_disk_fails_reads_and_not_the_changes() {
         program.args(["--nodes", &server.address]).args(arguments);
         program
     };
+
     for (arguments, code) in [
         (&["put", "a", "b"][..], 0),
         (&["-e", "put c d"], 0),
@@ -132,10 +141,12 @@ fn a_full_disk_fails_reads_and_not_the_changes() {
     ] {
         let full = fs::File::options().write(true).open("/dev/full").unwrap();
         let run = Run::from(on(arguments).stdout(full).output().unwrap());
+
         let reason = "error: cannot write to stdout: No space left on device (os error 28)\n";
         assert_eq!((run.code, run.err.as_str()), (Some(code), reason), "{arguments:?}");
     }
     assert_eq!(Run::from(on(&["scan"]).output().unwrap()).out, "a = b\nc = d\n");
+
     let full = fs::File::options().write(true).open("/dev/full").unwrap();
     let bench = Run::from(on(&["bench", "--duration", "10ms"]).stdout(full).output().unwrap());
     assert!(bench.code == Some(1) && bench.err.contains("cannot write the results"), "{bench:?}");
@@ -147,14 +158,17 @@ fn every_command_takes_bad_arguments_without_a_panic() {
     let commands = help.lines().take_while(|line| !line.starts_with("Operations"));
     let mut names: Vec<_> = commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
     assert!(names.contains(&"rpc") && names.contains(&"exit"), "{help}");
-    // These come last, so that the others find an empty store and no node 9.
+
+    // Run these commands last, so that the others see an empty store without a node 9.
     names.sort_by_key(|name| ["put", "join", "exit"].iter().position(|last| last == name));
+
     let arguments = ["", "9", "1 read", "1:9 write k", "x y z w v", "'' '' ''"];
     let lines: Vec<_> =
         names.iter().flat_map(|name| arguments.map(|arguments| format!("{name} {arguments}"))).collect();
     let options: Vec<&str> = lines.iter().flat_map(|line| ["-e", line.as_str()]).collect();
     let run = run(&options);
-    // The exit code is that of the worst failure.
+
+    // The exit code reflects the most severe failure.
     assert!(matches!(run.code, Some(0 | 1 | 4 | 5)) && !run.err.contains("panicked"), "{run:?}");
     assert!(run.err.contains("`join x y z w v`"), "it has ended early: {run:?}");
 }
@@ -181,6 +195,7 @@ fn a_wrong_command_line_is_a_usage_error() {
         assert_eq!((run.code, run.out.as_str()), (Some(2), ""), "{arguments:?}: {run:?}");
         assert!(run.err.starts_with("error: "), "{run:?}");
     }
+
     let help = run(&["--help"]);
     assert_eq!(help.code, Some(0));
     assert!(help.out.contains("Examples:"));
@@ -189,6 +204,7 @@ fn a_wrong_command_line_is_a_usage_error() {
 #[test]
 fn members_change_at_the_prompt() {
     let run = run(&["-e", "put k v; replace 1 5; get k; join 6; leave 2; get k; rpc 6 read k; replace 1 7"]);
+
     let said: Vec<_> = run.out.lines().map(|line| line.split("=127").next().unwrap()).collect();
     assert_eq!(said[..3], ["OK", "the members are 2", "v"], "{run:?}");
     assert!(run.out.contains("the members are 3=") && run.out.ends_with("k was not found\n"), "{run:?}");
@@ -203,11 +219,13 @@ fn data_that_is_kept_is_there_the_next_time() {
     let addresses = |run: &Run| -> Vec<_> {
         run.out.lines().filter_map(|line| line.split('\t').nth(1).map(str::to_owned)).collect()
     };
+
     let first = keep("put k v; replace 1 5; nodes");
     assert!(first.code == Some(0) && addresses(&first).len() == 5, "{first:?}");
     let second = keep("get k; put k w; replace 2 6; get k; nodes");
     assert!(second.code == Some(0) && second.out.starts_with("v\nOK\n"), "{second:?}");
     assert_eq!(addresses(&second)[..5], addresses(&first));
+
     let _taken = TcpListener::bind(&addresses(&second)[5]).unwrap();
     let third = keep("get k");
     let reason = format!("error: cannot listen on {}", addresses(&second)[5]);
@@ -216,15 +234,19 @@ fn data_that_is_kept_is_there_the_next_time() {
 
 #[test]
 fn a_backslash_that_escapes_nothing_special_is_dropped_with_a_warning() {
+    // Each case lists the input, the stored value, and whether a warning is expected.
     let cases = [
         (r"'C:\new'", "C:new", true),
         (r#"'\"x\"'"#, "\"x\"", true),
         (r"'C:\\new'", r"C:\new", false),
         (r#"a\ b\;\'"\"""#, "a b;'\"", false),
     ];
+
     let run = script(cases.map(|(word, ..)| format!("qc write k {word}\nqc read k\n")).concat().as_bytes());
+
     let expected = cases.map(|(_, stored, _)| format!("Write OK\nk = {stored}\n")).concat();
     assert_eq!((run.out, run.code), (expected, Some(0)));
+
     for (number, (word, _, warns)) in (1..).step_by(2).zip(cases) {
         let start = format!("line {number}: the backslash");
         let is_warning = |line: &str| line.contains(&start) && line.contains(r"write \\ to");

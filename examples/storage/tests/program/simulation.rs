@@ -1,7 +1,8 @@
-//! Each key is linearizable despite failures of nodes, disks and links, and while members join and leave.
+//! Simulations that check that each key is linearizable despite node, disk and link failures, and during
+//! membership changes.
 //!
-//! `GORUMS_SEEDS=2000` runs that many seeds, and `GORUMS_SEED=17` one. A seed repeats only with
-//! `RUSTFLAGS="--cfg tokio_unstable"`, because the nodes wait on `watch` channels.
+//! Set `GORUMS_SEEDS=2000` to run that many seeds, or `GORUMS_SEED=17` to run a single one. A seed is
+//! reproducible only with `RUSTFLAGS="--cfg tokio_unstable"`, because the nodes wait on `watch` channels.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -27,7 +28,7 @@ const FOUNDERS: usize = 3;
 const NODES: u64 = 6;
 const CLIENTS: u64 = 5;
 const KEYS: u64 = 8;
-/// The founders are ready by then.
+/// The time by which the initial members are ready.
 const BEGUN: Duration = Duration::from_millis(300);
 /// The time after which all faults are healed.
 const HEALED: Duration = Duration::from_millis(700);
@@ -38,6 +39,7 @@ fn every_key_is_linearizable() {
         let history = sim.history();
         (1..=NODES).for_each(|id| drop(Machine::start(&sim, id)));
         sleep(BEGUN).await;
+
         sim.client("operator", async |host| change_members(&Members::new(founders(&host)?)).await);
         for number in 1..=CLIENTS {
             let (history, has_scans) = (history.clone(), sim.seed().is_multiple_of(2));
@@ -45,11 +47,14 @@ fn every_key_is_linearizable() {
                 client(&host, number, has_scans, &history).await
             });
         }
+
         let nemesis = Nemesis::during(HEALED.saturating_sub(BEGUN)).longest(80 * MS);
         sim.nemesis(if sim.seed().is_multiple_of(3) { nemesis.mostly_bursts() } else { nemesis }).await;
+
         sim.join_clients().await;
         count("operations", history.returned() as u64);
     });
+
     let seeds = totals.seeds();
     assert!(
         totals.count("operations") > 30 * seeds && totals.count("changes") > seeds,
@@ -62,13 +67,16 @@ fn the_store_tolerates_one_failed_node() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         (1..=3).for_each(|id| drop(Machine::start(&sim, id)));
         sleep(SECOND).await;
+
         let workload = Workload::<Register>::new()
             .read(|_| (random(0..2), Op::Get))
             .write(|number| (random(0..2), Op::Set(Some(number))))
             .write(|_| (random(0..2), Op::Set(None)));
+
         sim.workload(workload.clients(3).nemesis(Nemesis::during(2 * SECOND)).tolerates(1), async |client| {
             let nodes = client.host().configuration().connect_lazy()?;
             let store = Store::numbered(Members::new(nodes), u64::from(client.id()) << 32);
+
             let execute = async |(key, op): (u64, Op)| match op {
                 Op::Get => store.get(key.to_string()).await.map(Answer::found),
                 Op::Set(Some(value)) => store.put(key.to_string(), text(value)).await.map(|()| Answer::Done),
@@ -80,14 +88,15 @@ fn the_store_tolerates_one_failed_node() {
     });
 }
 
-/// One node's disk is wiped, fails, fills up or hangs, or its monotonic clock jumps; the store reads no wall clock. No write is
-/// lost, and no operation fails.
+/// One node's disk is wiped, fails, fills up or hangs, or its monotonic clock jumps (the store never reads
+/// the wall clock). No write may be lost, and no operation may fail.
 #[test]
 fn one_bad_disk_stops_nothing() {
     let totals = Simulation::new().realistic_disks().seeds(5).run(async |sim| {
         let nodes = [1, 2, 3].map(|id| Machine::start(&sim, id));
         let (history, (victim, machine)) = (sim.history(), nodes[random(0..3) as usize].clone());
         sleep(SECOND).await;
+
         sim.client("client", async move |host| {
             let store = Store::numbered(Members::new(founders_within(&host, SECOND)?), 1 << 32);
             for value in (0..).take_while(|_| elapsed() < 5 * SECOND) {
@@ -95,11 +104,13 @@ fn one_bad_disk_stops_nothing() {
                 get(&history, &store, random(0..3)).await?;
                 sleep(40 * MS).await;
             }
+
             for key in 0..3 {
                 get(&history, &store, key).await?;
             }
             Ok(())
         });
+
         let failing = machine.clone();
         let faults = MachineFaults::new(
             Host::lose_disk,
@@ -112,33 +123,39 @@ fn one_bad_disk_stops_nothing() {
     report("bad disks", &totals.to_string());
 }
 
-/// The power fails during one of the first syncs of a new database, and again while the next start repairs that.
+/// The power fails during one of a new database's first syncs, and again while the next start is repairing
+/// the file.
 #[test]
 fn a_loss_of_power_while_a_database_is_created_leaves_a_file_that_opens() {
     Simulation::new().realistic_disks().seeds(30).must_reach(["an unfinished file"]).run(async |_| {
         let (power, id) = (Power::new(), NodeId::new(1).unwrap());
+
         for _ in 0..2 {
             power.fail_after_syncs(random(0..3));
             drop(Disk::on(power.backend(), id));
             power.lose_power();
             count("an unfinished file", (power.bytes().first() == Some(&0)).into());
         }
+
         Disk::on(power.backend(), id).unwrap();
     });
 }
 
-/// With two members, each call during a replacement needs the node that joins.
+/// With only two members, every call during a replacement needs the joining node.
 #[test]
 fn calls_go_on_after_a_change_has_failed_before_its_copy() {
     Simulation::new().realistic_disks().seeds(1).run(async |sim| {
         let [.., (_, joiner)] = [1, 2, 3, 4].map(|id| Machine::start(&sim, id));
         sleep(SECOND).await;
+
         sim.client("client", async move |host| {
             let store = Store::numbered(Members::new(founders(&host)?), 1 << 32);
             store.members().change(Change::leave(3), 5 * SECOND).await?;
+
             joiner.refuses_copies.store(true, Relaxed);
             store.members().change(Change::replace(1, 4, "node4:9000"), 60 * SECOND).await.unwrap_err();
             joiner.refuses_copies.store(false, Relaxed);
+
             sleep(15 * SECOND).await;
             store.put("key", "value").await?;
             assert!(store.members().view().is_changing());
@@ -148,7 +165,7 @@ fn calls_go_on_after_a_change_has_failed_before_its_copy() {
     });
 }
 
-/// What outlives the program of a node.
+/// The state of a node that survives restarts.
 #[derive(Default)]
 struct Machine {
     disk: RefCell<Power>,
@@ -163,16 +180,18 @@ impl Machine {
         (sim.node(id as u32, async move |host| exit_if_disk_failed(&host, own.serve(&host).await)), machine)
     }
 
-    /// Serves until the node fails. If it is not a founder, it waits until it becomes a member.
+    /// Runs the node until it fails. A node that is not an initial member waits to be added to the store.
     async fn serve(&self, host: &Host) -> Result {
         self.disk.replace(Power::of(host, "storage"));
         let id = host.id();
         let disk = Disk::on(self.disk.borrow().backend(), id)?;
+
         let first = View::first(host.nodes().into_iter().take(FOUNDERS));
         let first = if id.get() as usize <= FOUNDERS { first } else { View::default() };
         let options = Options { forget_every: 310 * MS, ..Options::default() };
         let (node, services) = Node::start(id, disk, founders(host)?, &first, options)?;
         self.monitor.replace(Some(node.monitor().clone()));
+
         let refuses_copies = self.refuses_copies.clone();
         let disturb = move |call: ServerCall, next| {
             let is_refused = call.method() == "storage.Registers.CatchUp" && refuses_copies.load(Relaxed);
@@ -180,6 +199,7 @@ impl Machine {
                 if is_refused { Err(gorums::Status::internal("no copy")) } else { delay(call, next).await }
             }
         };
+
         tokio::select! {
             biased;
             reason = node.failed() => {
@@ -193,7 +213,8 @@ impl Machine {
     }
 }
 
-/// Lets many writes reach some nodes long before others, and overtake each other.
+/// Delays requests at random, so that many writes overtake each other and reach some nodes long before
+/// others.
 async fn delay(call: ServerCall, next: Next) -> std::result::Result<gorums::Reply, gorums::Status> {
     let is_slow = call.method() == "storage.Registers.Write" && chance(0.5);
     let ms = if is_slow { random(5..50) } else { random(0..4) };
@@ -213,19 +234,21 @@ fn founders_within(host: &Host, timeout: Duration) -> Result<Configuration> {
     Ok(founders.connect_timeout(100 * MS).keepalive(SECOND, SECOND).timeout(timeout).connect_lazy()?)
 }
 
-/// Runs until all faults are healed. A scan finds a lost write of any key, but it also repairs all keys. So a client without scans
-/// has few keys.
+/// Runs random operations until all faults are healed. A scan detects a lost write on any key, but it also
+/// repairs every key. Without scans, the client uses only two keys, so that it still detects lost writes.
 async fn client(host: &Host, number: u64, has_scans: bool, history: &History) -> Result {
     let mut store = Store::numbered(Members::new(founders(host)?), number << 32);
     for step in (1..).take_while(|_| elapsed() < HEALED) {
         if chance(0.05) {
-            // Another client, which knows the same nodes, but not the epoch.
+            // Switch to a new client that knows the same nodes but not the epoch.
             store = Store::numbered(Members::new(store.members().configuration()), number << 32 | step << 16);
         }
-        // Too small a write quorum must do no harm.
+
+        // A write quorum that is too small must be harmless.
         store = store.write_quorum(if number.is_multiple_of(2) { Quorum::First } else { Quorum::Majority });
+
         let key = random(0..if has_scans { KEYS } else { 2 });
-        // The history has the failures.
+        // Failures are recorded in the history.
         let _ = match random(0..100) {
             ..30 if has_scans => scan(history, &store).await,
             ..65 => get(history, &store, key).await,
@@ -233,7 +256,8 @@ async fn client(host: &Host, number: u64, has_scans: bool, history: &History) ->
         };
         sleep(Duration::from_millis(random(0..3))).await;
     }
-    // The nodes recover some time after the faults.
+
+    // The nodes may need some time to recover after the faults end.
     while let Err(error) = get(history, &store, 0).await {
         assert!(elapsed() < 30 * SECOND, "all is well, and reads fail: {error}");
         sleep(10 * MS).await;
@@ -246,6 +270,7 @@ async fn client(host: &Host, number: u64, has_scans: bool, history: &History) ->
 async fn scan(history: &History, store: &Store) -> std::result::Result<(), storage::Error> {
     let reads: Vec<_> = (0..KEYS).map(|key| (key.to_string(), history.invoke((key, Op::Get)))).collect();
     let page = store.scan("", "").await;
+
     for (key, read) in reads {
         match &page {
             Ok(page) => read.returned(Answer::found(
@@ -257,13 +282,15 @@ async fn scan(history: &History, store: &Store) -> std::result::Result<(), stora
     page.map(drop)
 }
 
-/// Makes nodes join, leave and replace others, one after the other, and takes back some of the changes that take long.
+/// Adds, removes and replaces members, one change at a time, and undoes some of the changes that fail or time
+/// out.
 async fn change_members(members: &Members) -> Result {
     let address = |id| format!("node{id}:9000");
     while elapsed() < HEALED {
         let _ = members.refresh().await;
         let ids: Vec<_> = members.view().members().map(|(id, _)| id.get()).collect();
         let (old, new) = (ids[random(0..ids.len() as u64) as usize], random(1..=NODES) as u32);
+
         let change = match ids.len() {
             4.. => Change::leave(old),
             3 if chance(0.2) => Change::leave(old),
@@ -274,6 +301,7 @@ async fn change_members(members: &Members) -> Result {
             3 if chance(0.8) => Change::replace(old, new, address(new)),
             _ => Change::join(new, address(new)),
         };
+
         if members.change(change, Duration::from_millis(random(50..200))).await.is_ok() {
             reached("changes");
         } else if chance(0.5) {

@@ -1,4 +1,4 @@
-//! Addresses that were spelled differently, or wrongly.
+//! Tests for nodes that spell the same address differently, or that are given a wrong address.
 
 use std::sync::Arc;
 
@@ -20,21 +20,25 @@ fn list(host: &str) -> [(u32, String); 3] {
     [1, 2, 3].map(|id| (id, format!("{host}:{id}")))
 }
 
-/// The nodes as `host`. They are also reached as `alias`.
+/// Returns a configuration that addresses the nodes as `host`. Its connector also resolves `alias` to the
+/// same nodes.
 fn nodes(network: &Network) -> Configuration {
     let network = network.clone();
     let connector = move |to: Arc<str>| network.connect(to.replace("alias", "host").into());
     Configuration::builder().node_map(list("host")).connector(connector).connect_lazy().unwrap()
 }
 
-/// Starts a founder whose saved view is as 0.1.1 left it, or as 0.1.2 has named it.
+/// Starts an initial member from a saved view. The view is as release 0.1.1 saved it or, if `cluster` is set,
+/// has the cluster id that 0.1.2 added.
 fn start(network: &Network, id: u32, host: &str, cluster: Option<ClusterId>, first_disk: u64) -> Node {
     let (power, own) = (Power::new(), NodeId::new(id).unwrap());
     drop(Disk::on(power.backend(), own).unwrap());
+
     let founder = |(id, address)| Founder { id, address, disk: first_disk + u64::from(id) };
     let founders = Founders { nodes: list(host).map(founder).into() };
     let view = cluster.into_iter().fold(View::first(list(host)), View::with_cluster_id);
     let state = [&[0x0a], &view.encode_length_delimited_to_vec()[..], b"\x12\x00\x1a\x02\x0a\x00"].concat();
+
     let database = database::on(power.backend()).unwrap();
     let write = database.begin_write().unwrap();
     for (name, message) in [("founders", founders.encode_to_vec()), ("membership", state.encode_to_vec())] {
@@ -64,8 +68,10 @@ async fn founders_of_523aeab_with_another_spelling_stay_one_store() {
             }
         });
         sleep(5 * SECOND).await;
+
         let ids = started.each_ref().map(|node| node.members().view().cluster_id());
         assert!(ids[0].is_some() && ids == [split.or(ids[0]); 3], "{ids:?}");
+
         let store =
             Store::new(Members::new(nodes(&network))).read_quorum(Quorum::All).write_quorum(Quorum::All);
         store.put("k", "v").await.unwrap();
@@ -78,10 +84,12 @@ async fn a_founder_tells_clients_the_id_as_soon_as_it_has_taken_it() {
     let (network, id) = (Network::new(), Some(ClusterId::random()));
     let odd = start(&network, 3, "alias", None, 10);
     sleep(SECOND).await;
+
     let _others = [1, 2].map(|node| start(&network, node, "host", id, 10));
     while odd.members().view().cluster_id().is_none() {
         sleep(SECOND / 100).await;
     }
+
     let fresh = nodes(&network);
     let odd = fresh.node(3).unwrap();
     odd.founding(()).await.unwrap();
@@ -94,6 +102,7 @@ async fn a_founder_of_another_store_does_not_take_the_id() {
     let ours = [1, 2].map(|id| start(&network, id, "host", None, 10));
     let stranger = start(&network, 3, "alias", None, 20);
     sleep(5 * SECOND).await;
+
     assert!(
         ours[0].members().view().cluster_id().is_some() && stranger.members().view().cluster_id().is_none()
     );
@@ -105,7 +114,9 @@ fn a_wildcard_address_is_warned_of_and_can_be_corrected() {
     let wildcard = format!("0.0.0.0:{}", right.rsplit_once(':').unwrap().1);
     let start =
         |nodes: &str| Server::start(&["--id", "1", "--data", &data, "--nodes", nodes, "--listen", &right]);
+
     start(&wildcard).process.wait_for_log("other machines cannot dial node 1");
+
     let _corrected = start(&right);
     let status = run(&["--nodes", &right, "status"]);
     assert!(status.out.starts_with(&format!("1\t{right}\tready")), "{status:?}");

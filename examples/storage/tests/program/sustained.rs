@@ -1,4 +1,4 @@
-//! Tests that run load for a fixed time: `cargo test -p storage -- --ignored sustained::`.
+//! Tests that apply load for a fixed time. Run them with `cargo test -p storage -- --ignored sustained::`.
 
 mod absence;
 #[cfg(target_os = "linux")]

@@ -1,4 +1,4 @@
-//! New files and directories are synced into their parents.
+//! Tests that a node syncs the parent directory of each file or directory that it creates.
 
 use std::fs;
 use std::process::Command;
@@ -11,12 +11,14 @@ fn a_new_data_directory_is_synced_into_its_parents() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path().canonicalize().unwrap();
     let (trace, data) = (root.join("trace"), root.join("a/b"));
+
     let mut strace = without_environment(Command::new("strace"), "STORAGE_");
     strace.args(["-fy", "-e", "trace=fsync", "-o"]).arg(&trace).arg(env!("CARGO_BIN_EXE_storage"));
-    // Its stdin is closed, so it stops at once.
+    // The node's stdin is closed, so it exits right after starting.
     strace.args(["serve", "--until-stdin-closes", "--id", "1", "--nodes", "127.0.0.1:0", "--data"]);
     let run = strace.arg(&data).output().unwrap();
     assert!(run.status.success(), "{run:?}");
+
     let trace = fs::read_to_string(trace).unwrap();
     for directory in data.ancestors().take(3) {
         assert!(trace.contains(&format!("<{}>", directory.display())), "{directory:?}: {trace}");

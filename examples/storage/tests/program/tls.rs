@@ -1,4 +1,4 @@
-//! Nodes that identify each other by their certificates.
+//! Tests for nodes that authenticate each other with certificates.
 
 use std::path::Path;
 
@@ -30,6 +30,7 @@ fn servers_with_certificates_find_each_other() {
             Server::start(&options)
         })
         .collect();
+
     let client = certificates.options("client", None);
     let run = on(&list, &client, "qc write k v; qc read k; qc nwrite k w; qc nread k; put k x; get k");
     assert_eq!(
@@ -42,8 +43,10 @@ fn servers_with_certificates_find_each_other() {
     let run = on(&list, &stranger, "qc read k");
     assert_eq!(run.code, Some(1));
     assert!(run.err.contains("certificate"), "{run:?}");
+
     let run = on(&list, &[], "qc read k");
     assert_eq!(run.code, Some(1));
     assert!(run.err.contains("TLS"), "{run:?}");
+
     drop(servers);
 }

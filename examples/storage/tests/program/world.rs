@@ -1,4 +1,4 @@
-//! Nodes of a store on a network in memory, and disks that outlive them.
+//! Runs storage nodes on an in-memory network, with disks that survive restarts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,16 +22,17 @@ pub const SECOND: Duration = Duration::from_secs(1);
 
 pub struct World {
     network: Network,
-    /// New nodes up to this number start the store together. All nodes and clients know their addresses.
+    /// The number of initial members. Nodes `1..=founders` start the store together, and all nodes and
+    /// clients know their addresses.
     pub founders: u32,
     nodes: BTreeMap<u32, Host>,
     options: Options,
-    /// Chooses the delays of requests; `None` if there are none.
+    /// The source of random request delays, or `None` if requests are not delayed.
     delays: Arc<Mutex<Option<SmallRng>>>,
 }
 
 struct Host {
-    /// It loses unsynced data when the node is killed.
+    /// The node's disk, which loses unsynced data when the node is killed.
     disk: Power,
     faults: Faults,
     running: Option<(Node, ServerHandle, JoinHandle<()>)>,
@@ -42,7 +43,7 @@ pub fn address(node: u32) -> String {
 }
 
 impl World {
-    /// Starts the founders of the store, and waits until they are ready.
+    /// Starts the initial members and waits until they are ready.
     pub async fn start(founders: u32, options: Options) -> Self {
         let (network, nodes, delays) = Default::default();
         let mut this = Self { network, founders, nodes, options, delays };
@@ -53,7 +54,7 @@ impl World {
         this
     }
 
-    /// The founders, as seen from this address.
+    /// Returns a configuration of the initial members for the caller at `caller_address`.
     fn seen_from(&self, address_of_caller: &str, seed: u32) -> Configuration {
         let builder = Configuration::builder().connector(self.network.from(address_of_caller));
         let builder = builder.jitter_seed(seed.into()).connect_timeout(100 * MS).keepalive(SECOND, SECOND);
@@ -69,12 +70,12 @@ impl World {
         )
     }
 
-    /// The link of a client to a node.
+    /// Returns the fault controls for the link from a client to a node.
     pub fn link(&self, client: u32, node: u32) -> Faults {
         self.network.between(&client_address(client), &address(node))
     }
 
-    /// Applies this to all traffic between two nodes.
+    /// Sets how the network treats all traffic between two nodes.
     pub fn between(&self, one: u32, other: u32, traffic: Traffic) {
         for (from, to) in [(one, other), (other, one)] {
             self.network.between(&address(from), &address(to)).set_both(traffic);
@@ -89,21 +90,22 @@ impl World {
         self.node(node).reporter()().unwrap()
     }
 
-    /// Delays requests at random, until it is called with `None`. Many writes reach some nodes long before others, and overtake
-    /// each other.
+    /// Delays requests at random until it is called again with `None`. As a result, many writes overtake each
+    /// other, and reach some nodes long before others.
     pub fn delay_requests(&self, seed: Option<u64>) {
         *self.delays.lock().unwrap() = seed.map(SmallRng::seed_from_u64);
     }
 
-    /// Applies this to all traffic of a node.
+    /// Sets how the network treats all traffic on the connections to a node.
     pub fn isolate(&self, node: u32, traffic: Traffic) {
         self.nodes[&node].faults.set_both(traffic);
     }
 
-    /// Kills a node, and cuts the power of its disk.
+    /// Kills a node and cuts the power to its disk.
     pub async fn kill(&mut self, node: u32) {
         let Some(host) = self.nodes.get_mut(&node) else { return };
         let Some((running, server, serving)) = host.running.take() else { return };
+
         host.faults.reset();
         host.disk.lose_power();
         server.abort().await;
@@ -111,7 +113,7 @@ impl World {
         running.stop().await;
     }
 
-    /// Kills all nodes, and cuts the power of all disks at the same moment.
+    /// Kills all nodes and cuts the power to all disks simultaneously.
     pub async fn kill_all(&mut self) {
         self.nodes.values().for_each(|host| host.disk.lose_power());
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -125,21 +127,24 @@ impl World {
         self.start_node(node);
     }
 
-    /// Starts a node with the data on its disk, unless it already runs. If it is not a founder, it waits until it becomes a
-    /// member.
+    /// Starts a node from the data on its disk, unless it is already running. A node that is not an initial
+    /// member waits to be added to the store.
     pub fn start_node(&mut self, node: u32) {
         if self.nodes.get(&node).is_some_and(|host| host.running.is_some()) {
             return;
         }
+
         let own = address(node);
         let (id, nodes, listener) =
             (NodeId::new(node).unwrap(), self.seen_from(&own, node), self.network.listen(&own));
         let (faults, disk) =
             (listener.faults(), self.nodes.remove(&node).map(|host| host.disk).unwrap_or_default());
+
         let founders = (1..=self.founders).map(|node| (node, address(node)));
         let founders = if node <= self.founders { View::first(founders) } else { View::default() };
         let opened = Disk::on(disk.backend(), id).unwrap();
         let (running, services) = Node::start(id, opened, nodes, &founders, self.options).unwrap();
+
         let delays = self.delays.clone();
         let delay = move |call: ServerCall, next: Next| {
             let is_write = call.method() == "storage.Registers.Write";
@@ -154,20 +159,21 @@ impl World {
                 next.run(call).await
             }
         };
+
         let server = Server::builder().interceptor(delay).add_service(services).with_incoming(listener);
         let handle = server.handle();
         let serving = tokio::spawn(boxed(async move { server.serve().await.unwrap() }));
         self.nodes.insert(node, Host { disk, faults, running: Some((running, handle, serving)) });
     }
 
-    /// The names of the tables on the disk of a node that is not running.
+    /// Returns the names of the tables on a stopped node's disk.
     pub fn tables(&self, node: u32) -> Vec<String> {
         let disk = database::on(self.nodes[&node].disk.backend()).unwrap();
         let disk = disk.begin_read().unwrap();
         disk.list_tables().unwrap().map(|table| table.name().to_owned()).collect()
     }
 
-    /// Sets a number on the disk of a node that is not running.
+    /// Sets an entry in the `numbers` table on a stopped node's disk.
     pub fn set_number(&self, node: u32, name: &str, number: u64) {
         let disk = database::on(self.nodes[&node].disk.backend()).unwrap();
         let transaction = disk.begin_write().unwrap();
@@ -176,10 +182,11 @@ impl World {
         transaction.commit().unwrap();
     }
 
-    /// Why a node that is not running cannot start with the data on its disk.
+    /// Tries to start a stopped node from the data on its disk, and returns the error message.
     pub fn start_error(&self, node: u32) -> String {
         let (id, nodes) = (NodeId::new(node).unwrap(), self.seen_from(&address(node), node));
         let disk = Disk::on(self.nodes[&node].disk.backend(), id).unwrap();
+
         let started = Node::start(id, disk, nodes, &View::default(), self.options);
         started.err().unwrap().message().to_owned()
     }
@@ -188,12 +195,12 @@ impl World {
         Power::with_bytes(self.nodes[&node].disk.bytes())
     }
 
-    /// Replaces the disk of a node that is not running.
+    /// Replaces a stopped node's disk.
     pub fn set_disk(&mut self, node: u32, disk: Power) {
         self.nodes.get_mut(&node).unwrap().disk = disk;
     }
 
-    /// Erases the disk of a node that is not running.
+    /// Erases a stopped node's disk.
     pub fn lose_disk(&mut self, node: u32) {
         self.nodes.remove(&node);
     }

@@ -1,4 +1,5 @@
-//! A node that has missed many writes gets them soon after its return, and clients do not notice.
+//! Tests that a node that has missed many writes catches up soon after it restarts, without slowing down
+//! clients.
 
 use std::fmt::Write;
 use std::ops::Range;
@@ -18,9 +19,10 @@ use crate::common::{Cluster, store};
 
 const VALUE: [u8; 128] = [b'x'; 128];
 
-/// Clients that alternately put and get a key, with pauses.
+/// Clients that alternate between putting and getting a key, with a pause after each call.
 struct Clients {
     done: Arc<AtomicBool>,
+    /// Each task returns its put latencies and its get latencies.
     running: JoinSet<[Vec<Duration>; 2]>,
 }
 
@@ -36,6 +38,7 @@ impl Clients {
                     store.put(key.clone(), &VALUE[..]).await.unwrap();
                     latencies[0].push(begun.elapsed());
                     sleep(5 * MS).await;
+
                     let begun = Instant::now();
                     store.get(key.clone()).await.unwrap();
                     latencies[1].push(begun.elapsed());
@@ -44,10 +47,11 @@ impl Clients {
                 latencies
             });
         }
+
         Self { done, running }
     }
 
-    /// Stops them. Returns the 99th percentiles of the latencies of puts and gets.
+    /// Stops the clients and returns the 99th percentile latencies of their puts and gets.
     async fn stop(self) -> [Duration; 2] {
         self.done.store(true, Relaxed);
         let all = self.running.join_all().await;
@@ -77,12 +81,13 @@ async fn a_node_that_has_missed_many_writes_catches_up() {
     let _alone = alone().await;
     let (cluster, missed) = (Cluster::new("absence"), length(5_000, 100_000));
     let mut servers: Vec<_> = (1..=3).map(|id| cluster.start(id, "true")).collect();
+
     let store = store(&cluster.addresses);
     let nodes = Configuration::builder().nodes(&cluster.addresses).connect_lazy().unwrap();
     let status = async |node: u32| nodes.node(node).unwrap().report(()).await.unwrap_or_default();
     let hints = |status: &NodeStatus| status.peers.iter().map(|peer| peer.hints).sum::<u64>();
 
-    // The latency depends on the number of keys.
+    // Latency depends on the number of keys, so fill the store before measuring the baseline.
     put_all(&store, 0..missed).await;
     let clients = Clients::start(&store);
     sleep(length(2 * SECOND, 10 * SECOND)).await;
@@ -108,13 +113,16 @@ async fn a_node_that_has_missed_many_writes_catches_up() {
         sleep(200 * MS).await;
     }
     let (repaired, during) = (begun.elapsed(), clients.stop().await);
+
     let mut figures =
         format!("{missed} writes missed in {away:.1?}, all there {repaired:.1?} after the return");
     for (kind, name) in ["puts", "gets"].into_iter().enumerate() {
         write!(figures, "; p99 of {name} {:.1?}, {:.1?} before", during[kind], before[kind]).unwrap();
     }
+
     report("absence", &figures);
-    // A short run has few calls.
+
+    // A short run has few samples, so it gets a looser limit.
     let limit = length(5.0, 1.5);
     for (during, before) in during.into_iter().zip(before) {
         assert!(during < before.mul_f64(limit), "{figures}");

@@ -1,7 +1,7 @@
-//! Five processes in network namespaces, all of which are replaced one after the other, with random partitions in one or both
-//! directions, pauses and kills meanwhile. No call fails, and each key is linearizable.
+//! Runs five processes in network namespaces and replaces them one at a time, while injecting random one-way
+//! and two-way partitions, pauses and kills. No call may fail, and each key must be linearizable.
 //!
-//! `GORUMS_SEED=<seed>` replays the faults of a run. Their times depend on the speed of the machine.
+//! Set `GORUMS_SEED=<seed>` to replay a run's faults. Their timing depends on the speed of the machine.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -23,10 +23,10 @@ use tokio::time::sleep;
 use crate::operation::{get, set};
 
 const CLIENTS: u64 = 16;
-/// The number of keys in use at the same time. Every two seconds, clients go on to other keys, so that the history of each is
-/// short enough to check.
+/// The number of keys in use at a time. Clients switch to new keys every two seconds, so that each key's
+/// history is short enough to check.
 const KEYS: u64 = 24;
-/// Longer than any time without a majority.
+/// The call timeout, which is longer than any period without a majority.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
@@ -44,8 +44,10 @@ async fn storm() {
         let nodes = Configuration::builder().node_map(founders.clone()).call_options(options);
         Store::new(Members::new(nodes.connect_lazy().unwrap()))
     };
+
     let admin = connect();
     admin.put("up", "v").await.unwrap();
+
     let (load, mut clients) = (Load::new(), JoinSet::new());
     for number in 1..=CLIENTS {
         clients.spawn(boxed(client(connect(), number, load.clone())));
@@ -62,6 +64,7 @@ async fn storm() {
         }
         storm.calm()
     });
+
     load.done.store(true, Relaxed);
     clients.join_all().await;
     for key in 0..load.first_key() + KEYS {
@@ -78,7 +81,7 @@ async fn storm() {
     );
 }
 
-/// Changes the members. If the node that makes the change fails, another one continues.
+/// Applies a membership change. If the node that coordinates it fails, the change is retried on another node.
 async fn change(store: &Store, change: &Change) {
     let begun = Instant::now();
     while let Err(error) = store.members().change(change.clone(), PATIENCE / 4).await {
@@ -113,7 +116,7 @@ impl Load {
         }
     }
 
-    /// The first of the keys that are in use now.
+    /// Returns the first key of the range that is currently in use.
     fn first_key(&self) -> u64 {
         self.begun.elapsed().as_secs() / 2 * KEYS
     }
@@ -125,6 +128,7 @@ impl Load {
             Choice::Put(value) => set(&self.history, store, key, Some(value)).await.unwrap(),
             Choice::Delete => set(&self.history, store, key, None).await.unwrap(),
         }
+
         self.served.note();
         let mut longest = self.longest.lock().unwrap();
         *longest = called.elapsed().max(*longest);
@@ -137,12 +141,14 @@ async fn client(store: Store, number: u64, load: Load) {
         if load.done.load(Relaxed) {
             break;
         }
+
         let key = load.first_key() + rng.random_range(0..KEYS);
         let choice = match rng.random_range(0..10) {
             0..5 => Choice::Get,
             5..9 => Choice::Put(number * 1_000_000 + step),
             _ => Choice::Delete,
         };
+
         load.call(&store, key, choice).await;
         sleep(MS * rng.random_range(15..45)).await;
     }
