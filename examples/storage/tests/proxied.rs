@@ -29,11 +29,11 @@ const KEYS: u64 = 3;
 #[ignore = "slow: two minutes for each of nginx, haproxy and Traefik"]
 async fn no_call_fails_while_the_proxies_are_reloaded() {
     for kind in Kind::ALL {
-        behind(kind).await;
+        run_behind_proxies(kind).await;
     }
 }
 
-async fn behind(kind: Kind) {
+async fn run_behind_proxies(kind: Kind) {
     let mut proxies = join_all([kind; 3].map(Proxy::start)).await;
     let addresses: Vec<_> = proxies.iter().map(|proxy| proxy.front.address()).collect();
 
@@ -54,11 +54,12 @@ async fn behind(kind: Kind) {
     }
     store(&addresses).put("up", "v").await.unwrap();
 
-    let (history, is_done) = (History::new(), Cell::new(false));
+    let history = History::new();
+    let is_done = Cell::new(false);
     let client = async |client: u64| {
         // Use the default options, because retries would hide failures.
-        let store =
-            Store::new(Members::new(Configuration::builder().nodes(&addresses).connect().await.unwrap()));
+        let nodes = Configuration::builder().nodes(&addresses).connect().await.unwrap();
+        let store = Store::new(Members::new(nodes));
         for step in (client * 1_000_001..).take_while(|_| !is_done.get()) {
             if step % 2 == 0 {
                 set(&history, &store, step % KEYS, Some(step)).await.unwrap();

@@ -4,6 +4,6 @@ use common::testing::upgrade::Cluster;
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
-fn a_rolling_upgrade_loses_no_write() {
+fn rolling_upgrade_loses_no_writes() {
     Cluster::new(env!("CARGO_BIN_EXE_storage")).upgrade_store();
 }

@@ -30,8 +30,9 @@ pub struct Run {
 
 /// Checks that the run exited with code 1 and printed `reason` to stderr.
 #[track_caller]
-pub fn refused(run: &Run, reason: &str) {
-    assert!(run.code == Some(1) && run.err.contains(reason), "{run:?}");
+pub fn assert_failed(run: &Run, reason: &str) {
+    assert_eq!(run.code, Some(1), "{run:?}");
+    assert!(run.err.contains(reason), "{run:?}");
 }
 
 impl From<Output> for Run {
@@ -46,7 +47,7 @@ pub fn run(arguments: &[&str]) -> Run {
 }
 
 /// Runs `commands` against the given servers.
-pub fn on(servers: &[&str], commands: &str) -> Run {
+pub fn run_on(servers: &[&str], commands: &str) -> Run {
     run(&["--connect", &servers.join(","), "-e", commands])
 }
 
@@ -83,10 +84,10 @@ impl Server {
     }
 
     /// Starts a server from a shell that first runs `setup`, for example to set limits or variables.
-    pub fn limited(options: &[&str], limits: &str) -> Self {
+    pub fn start_with(options: &[&str], setup: &str) -> Self {
         let mut program = program();
         program.arg("serve").args(options);
-        Self::listening(Process::spawn_piped(&mut limited(&program, limits)))
+        Self::listening(Process::spawn_piped(&mut limited(&program, setup)))
     }
 
     /// Waits until the process prints the address that it listens on.
@@ -152,10 +153,17 @@ impl Cluster {
     }
 
     /// Starts node `id` on its data directory.
-    pub fn start(&self, id: usize, limits: &str) -> Server {
-        let (data, id) = (self.data.join(id.to_string()), id.to_string());
-        let options =
-            ["--id", &id, "--nodes", &self.addresses.join(","), "--data", data.to_str().unwrap(), "--quiet"];
-        Server::limited(&options, limits)
+    pub fn start(&self, id: usize) -> Server {
+        self.start_with(id, "true")
+    }
+
+    /// Starts node `id` from a shell that first runs `setup`, for example to set limits or variables.
+    pub fn start_with(&self, id: usize, setup: &str) -> Server {
+        let id = id.to_string();
+        let data = self.data.join(&id);
+        let nodes = self.addresses.join(",");
+
+        let options = ["--id", &id, "--nodes", &nodes, "--data", data.to_str().unwrap(), "--quiet"];
+        Server::start_with(&options, setup)
     }
 }

@@ -5,13 +5,13 @@ mod proto {
     include!("../../proto/generated/proto.rs");
 }
 
-use crate::common::{Server, on};
+use crate::common::{Server, run_on};
 use gorums::Configuration;
 use prost_types::Timestamp;
 use proto::{StorageNodeClient, WriteRequest};
 
 #[tokio::test]
-async fn a_write_with_an_old_time_is_refused_by_name() {
+async fn write_with_older_timestamp_is_rejected_and_error_names_the_nodes() {
     let servers = Server::cluster(3);
     let addresses: Vec<_> = servers.iter().map(|server| server.address.as_str()).collect();
     let configuration = Configuration::builder().nodes(addresses.clone()).connect_lazy().unwrap();
@@ -22,12 +22,13 @@ async fn a_write_with_an_old_time_is_refused_by_name() {
         assert!(node.write_rpc(request).await.unwrap().new);
     }
 
-    let run = on(
+    let run = run_on(
         &addresses,
         "rpc 1 write k now; rpc 2 write k now; qc write k now; qc read k; cfg 1,2 write other v",
     );
 
-    assert_eq!((run.out.as_str(), run.code), ("Write OK\nk = later\nWrite OK\n", Some(1)));
+    assert_eq!(run.out, "Write OK\nk = later\nWrite OK\n");
+    assert_eq!(run.code, Some(1));
     assert_eq!(
         run.err,
         "error: `rpc 2 write k now`: k was not updated: the node has a value with a newer timestamp\n\

@@ -15,9 +15,11 @@ const RELOCATE: &str = "export STORAGE_RELOCATE=true";
 /// Starts a node on its data directory, without the cluster's default `--nodes`. Returns its stderr if it
 /// fails to start.
 fn serve(cluster: &Cluster, id: usize, options: &[&str]) -> Result<Process, String> {
-    let (data, id) = (cluster.data.join(id.to_string()), id.to_string());
-    let own = ["serve", "-q", "--id", &id, "--data", data.to_str().unwrap()];
-    let mut node = spawn_program(&[&own, options].concat());
+    let id = id.to_string();
+    let data = cluster.data.join(&id);
+    let base_options = ["serve", "-q", "--id", &id, "--data", data.to_str().unwrap()];
+
+    let mut node = spawn_program(&[&base_options, options].concat());
     if node.line().starts_with("listening on ") {
         return Ok(node);
     }
@@ -28,23 +30,24 @@ fn serve(cluster: &Cluster, id: usize, options: &[&str]) -> Result<Process, Stri
 
 /// Checks that the node fails to start, with an error that contains `advice`.
 #[track_caller]
-fn refuses(cluster: &Cluster, id: usize, options: &[&str], advice: &str) {
-    let error = serve(cluster, id, options).err().unwrap_or_else(|| "it has started".to_owned());
+fn assert_start_fails(cluster: &Cluster, id: usize, options: &[&str], advice: &str) {
+    let error = serve(cluster, id, options).err().unwrap_or_else(|| "the node started".to_owned());
     assert!(error.contains(advice), "{options:?}: {error}");
 }
 
 /// Starts three nodes and writes one key to all of them.
-fn found(name: &str) -> (Cluster, [Server; 3]) {
+fn start_cluster(name: &str) -> (Cluster, [Server; 3]) {
     let cluster = Cluster::new(name);
-    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    let servers = [1, 2, 3].map(|id| cluster.start(id));
     cluster.ok(&["--write-quorum", "all", "put", "k", "real"]);
     (cluster, servers)
 }
 
 /// Starts a node that is not yet a member, in the way that the README starts node 4. Returns the process and its address.
-fn newcomer(cluster: &Cluster, id: usize) -> (Process, String) {
+fn start_new_node(cluster: &Cluster, id: usize) -> (Process, String) {
     let address = free_addresses(1).remove(0);
-    (serve(cluster, id, &["--listen", &address, "--nodes", &cluster.addresses.join(",")]).unwrap(), address)
+    let node = serve(cluster, id, &["--listen", &address, "--nodes", &cluster.addresses.join(",")]).unwrap();
+    (node, address)
 }
 
 /// Copies the directories of stopped nodes, and assigns new addresses to the copies.
@@ -66,15 +69,16 @@ fn other_addresses(cluster: &Cluster, count: usize) -> Vec<String> {
 }
 
 /// Starts all nodes of a copy with `--relocate`, checks the copied value, and overwrites it.
-fn drill(copy: &Cluster) {
-    let _copies: Vec<_> = (1..=copy.addresses.len()).map(|id| copy.start(id, RELOCATE)).collect();
+fn relocate_and_write(copy: &Cluster) {
+    let _copies: Vec<_> = (1..=copy.addresses.len()).map(|id| copy.start_with(id, RELOCATE)).collect();
     assert_eq!(copy.ok(&["--write-quorum", "all", "-e", "get k; put k drill"]), "real\nOK\n");
 }
 
 #[test]
-fn a_store_that_is_restored_from_one_of_three_rolling_copies_keeps_its_new_writes() {
-    let (cluster, servers) = found("rolling");
-    let (copies, mut running) = (cluster.data.join("copies"), Vec::new());
+fn store_restored_from_newest_rolling_copy_keeps_new_writes() {
+    let (cluster, servers) = start_cluster("rolling");
+    let copies = cluster.data.join("copies");
+    let mut running = Vec::new();
     for (id, server) in (1..).zip(servers) {
         // Each copy is more than one write ahead of the previous one.
         let puts = format!("put k older; put k copy-{id}; put only-{id} v");
@@ -84,34 +88,34 @@ fn a_store_that_is_restored_from_one_of_three_rolling_copies_keeps_its_new_write
         let file = format!("{id}/storage.redb");
         fs::create_dir_all(copies.join(id.to_string())).unwrap();
         fs::copy(cluster.data.join(&file), copies.join(&file)).unwrap();
-        running.push(cluster.start(id, "true"));
+        running.push(cluster.start(id));
     }
     drop(running);
 
     let [backup, newest] = ["backup", "3"].map(|name| copies.join(name).display().to_string());
     cluster.ok(&["backup", &backup, "--from", &newest]);
     let new = Cluster { data: cluster.data.join("new"), addresses: cluster.addresses.clone() };
-    let [_first, _second, third] = [1, 2, 3].map(|id| new.start(id, "true"));
+    let [_first, _second, third] = [1, 2, 3].map(|id| new.start(id));
     new.ok(&["--write-quorum", "all", "restore", &backup]);
 
     drop(third);
     assert_eq!(new.ok(&["-e", "get k; put k new; delete only-3"]), "copy-3\nOK\nOK\n");
 
-    let _third = new.start(3, "true");
+    let _third = new.start(3);
     assert_eq!(new.ok(&["--read-quorum", "all", "scan"]), "k = new\nonly-1 = v\nonly-2 = v\n");
 }
 
 #[test]
-fn a_copy_that_is_not_in_its_own_list_is_refused() {
-    let (mut original, servers) = found("unlisted");
+fn copy_with_unknown_addresses_requires_relocate() {
+    let (mut original, servers) = start_cluster("unlisted");
     let founders = original.addresses.join(",");
-    let (fourth, address) = newcomer(&original, 4);
+    let (fourth, address) = start_new_node(&original, 4);
     original.ok(&["--read-quorum", "all", "-e", &format!("join 4={address}; scan")]);
     original.addresses.push(address.clone());
     drop((servers, fourth));
 
     let copy = copy(&original, 4);
-    let _servers = [1, 2, 3].map(|id| original.start(id, "true"));
+    let _servers = [1, 2, 3].map(|id| original.start(id));
 
     // A node that has joined can restart at its own address without `--nodes`.
     drop(serve(&original, 4, &["--listen", &address]).unwrap());
@@ -121,8 +125,8 @@ fn a_copy_that_is_not_in_its_own_list_is_refused() {
     let others = copy.addresses[..3].join(",");
     for (id, list) in [(4, &["--nodes", &others][..]), (4, &[]), (1, &[])] {
         let options = [&["--listen", &copy.addresses[id - 1]], list].concat();
-        refuses(&copy, id, &options, "with --relocate and all new addresses in --nodes");
-        refuses(
+        assert_start_fails(&copy, id, &options, "with --relocate and all new addresses in --nodes");
+        assert_start_fails(
             &copy,
             id,
             &[&options[..], &["--relocate"]].concat(),
@@ -130,97 +134,118 @@ fn a_copy_that_is_not_in_its_own_list_is_refused() {
         );
     }
 
-    drill(&copy);
+    relocate_and_write(&copy);
     assert_eq!(original.ok(&["--read-quorum", "all", "get", "k"]), "real\n");
 }
 
 #[test]
-fn a_copy_at_the_addresses_that_its_store_has_left_is_refused() {
-    let (mut original, servers) = found("moved");
-    let (first, last) = (original.addresses.clone(), other_addresses(&original, 3));
-    let (stale, mut moved) = (first.join(","), Vec::new());
+fn copy_at_former_addresses_of_its_store_requires_relocate() {
+    let (mut original, servers) = start_cluster("moved");
+    let old_addresses = original.addresses.clone();
+    let new_addresses = other_addresses(&original, 3);
+    let stale = old_addresses.join(",");
+
+    let mut moved = Vec::new();
     for (id, server) in (1..).zip(servers) {
         drop(server);
-        original.addresses[id - 1].clone_from(&last[id - 1]);
-        moved.push(original.start(id, "true"));
-        original.ok(&["--read-quorum", "all", "-e", &format!("join {id}={}; scan", last[id - 1])]);
+        original.addresses[id - 1].clone_from(&new_addresses[id - 1]);
+        moved.push(original.start(id));
+        original.ok(&["--read-quorum", "all", "-e", &format!("join {id}={}; scan", new_addresses[id - 1])]);
     }
     drop(moved);
-    let copy = Cluster { addresses: first, ..copy(&original, 3) };
-    // The founders may keep their first list.
-    let _servers =
-        [1, 2, 3].map(|id| serve(&original, id, &["--nodes", &stale, "--listen", &last[id - 1]]).unwrap());
-    refuses(&copy, 1, &["--nodes", &stale], "with --relocate");
-    drill(&copy);
+    let copy = Cluster { addresses: old_addresses, ..copy(&original, 3) };
+
+    // The initial members may keep their original node list.
+    let _servers = [1, 2, 3]
+        .map(|id| serve(&original, id, &["--nodes", &stale, "--listen", &new_addresses[id - 1]]).unwrap());
+
+    assert_start_fails(&copy, 1, &["--nodes", &stale], "with --relocate");
+    relocate_and_write(&copy);
     assert_eq!(original.ok(&["--read-quorum", "all", "get", "k"]), "real\n");
 }
 
 #[test]
-fn relocate_fails_where_it_cannot_make_a_separate_store() {
-    let (mut cluster, [_first, _second, third]) = found("inseparable");
+fn relocate_fails_if_it_cannot_create_a_separate_store() {
+    let (mut cluster, [_first, _second, third]) = start_cluster("inseparable");
     drop(third);
-    let (before, new) = (cluster.addresses.join(","), other_addresses(&cluster, 1).remove(0));
-    refuses(&cluster, 3, &["--relocate", "--nodes", &before, "--listen", &new], "list only new addresses");
-    refuses(&cluster, 4, &["--relocate", "--nodes", &format!("4={new}")], "check --data");
+    let before = cluster.addresses.join(",");
+    let new = other_addresses(&cluster, 1).remove(0);
+
+    assert_start_fails(
+        &cluster,
+        3,
+        &["--relocate", "--nodes", &before, "--listen", &new],
+        "list only new addresses",
+    );
+    assert_start_fails(&cluster, 4, &["--relocate", "--nodes", &format!("4={new}")], "check --data");
 
     cluster.addresses[2].clone_from(&new);
-    refuses(
+    assert_start_fails(
         &cluster,
         3,
         &["--relocate", "--nodes", &cluster.addresses.join(",")],
         "start without --relocate",
     );
 
-    let _third = cluster.start(3, "true");
+    let _third = cluster.start(3);
     cluster.ok(&["--read-quorum", "all", "-e", &format!("join 3={new}; get k")]);
 }
 
 #[test]
-fn a_wrong_list_in_a_relocation_does_not_stick() {
-    let (original, servers) = found("mistyped");
+fn relocation_with_wrong_node_list_can_be_corrected() {
+    let (original, servers) = start_cluster("mistyped");
     drop(servers);
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
 
     // If two nodes are given the wrong list, they form a majority and start a store with it.
-    for mistaken in [1, 2] {
+    for wrong_count in [1, 2] {
         let copy = copy(&original, 3);
         let mut wrong = Cluster { data: copy.data.clone(), addresses: copy.addresses.clone() };
         wrong.addresses[2] = silent.local_addr().unwrap().to_string();
 
-        let servers = [1, 2, 3].map(|id| if id <= mistaken { &wrong } else { &copy }.start(id, RELOCATE));
+        let servers = [1, 2, 3].map(|id| {
+            let cluster = if id <= wrong_count { &wrong } else { &copy };
+            cluster.start_with(id, RELOCATE)
+        });
         let member = Cluster { data: copy.data.clone(), addresses: vec![copy.addresses[1].clone()] };
         assert_eq!(member.ok(&["get", "k"]), "real\n");
         drop(servers);
 
-        if mistaken == 1 {
-            refuses(
+        if wrong_count == 1 {
+            assert_start_fails(
                 &copy,
                 1,
                 &["--nodes", &copy.addresses.join(",")],
                 "with --relocate and the same --nodes",
             );
         }
-        drill(&copy);
+        relocate_and_write(&copy);
     }
 }
 
 #[test]
-fn a_node_that_has_missed_a_join_is_replaced_after_a_relocation() {
-    let (original, [first, second, third]) = found("behind");
+fn node_that_missed_a_join_is_replaced_after_relocation() {
+    let (original, [first, second, third]) = start_cluster("behind");
     drop(third);
-    let (fourth, address) = newcomer(&original, 4);
+    let (fourth, address) = start_new_node(&original, 4);
     original.ok(&["--read-quorum", "3", "-e", &format!("join 4={address}; scan")]);
     drop((first, second, fourth));
 
     let copy = copy(&original, 4);
-    let (three, all) = (copy.addresses[..3].join(","), copy.addresses.join(","));
-    refuses(&copy, 1, &["--relocate", "--nodes", &three], "[1, 2, 3, 4] of epoch 3, not [1, 2, 3]");
+    let three = copy.addresses[..3].join(",");
+    let all = copy.addresses.join(",");
+    assert_start_fails(
+        &copy,
+        1,
+        &["--relocate", "--nodes", &three],
+        "[1, 2, 3, 4] of epoch 3, not [1, 2, 3]",
+    );
     for advice in ["[1, 2, 3] of epoch 1", "highest epoch", "leave it stopped", "storage replace"] {
-        refuses(&copy, 3, &["--relocate", "--nodes", &all], advice);
+        assert_start_fails(&copy, 3, &["--relocate", "--nodes", &all], advice);
     }
 
-    let _copies = [1, 2, 4].map(|id| copy.start(id, RELOCATE));
-    let (_fifth, address) = newcomer(&copy, 5);
+    let _copies = [1, 2, 4].map(|id| copy.start_with(id, RELOCATE));
+    let (_fifth, address) = start_new_node(&copy, 5);
     copy.ok(&["replace", "3", &format!("5={address}")]);
     assert_eq!(copy.ok(&["--read-quorum", "all", "get", "k"]), "real\n");
 }

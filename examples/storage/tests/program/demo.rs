@@ -2,24 +2,25 @@
 
 use std::io::{pipe, read_to_string};
 
-use crate::common::{program, refused, run};
+use crate::common::{assert_failed, program, run};
 
 /// Removes the parts of a line that vary between runs: times, ports and OS error messages.
-fn stable(line: &str) -> String {
+fn normalize(line: &str) -> String {
     let line = line.split(": no connection").next().unwrap().split(" after ").next().unwrap();
     line.split(['(', ')']).step_by(2).collect()
 }
 
 #[test]
-fn the_run_in_the_readme_is_real() {
+fn readme_session_matches_actual_output() {
     let readme = include_str!("../../../../README.md");
-    let shown =
+    let session =
         readme.lines().skip_while(|line| !line.starts_with("> stop")).take_while(|line| *line != "```");
-    let (commands, expected): (Vec<_>, Vec<_>) = shown.partition(|line| line.starts_with("> "));
+    let (commands, expected): (Vec<_>, Vec<_>) = session.partition(|line| line.starts_with("> "));
     let commands: Vec<_> = commands.iter().map(|command| &command[2..]).collect();
     assert!(!commands.is_empty());
 
-    let (data, (output, input)) = (tempfile::tempdir().unwrap(), pipe().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let (output, input) = pipe().unwrap();
     let mut child = program()
         .args(["--timeout=4s", "-e", "replies on", "-e", &commands.join(";"), "--data"])
         .arg(data.path())
@@ -34,8 +35,8 @@ fn the_run_in_the_readme_is_real() {
     let output =
         commands.iter().fold(output, |output, command| output.replace(&format!("`{command}`: "), ""));
     assert_eq!(
-        output.lines().map(stable).collect::<Vec<_>>(),
-        expected.into_iter().map(stable).collect::<Vec<_>>()
+        output.lines().map(normalize).collect::<Vec<_>>(),
+        expected.into_iter().map(normalize).collect::<Vec<_>>()
     );
 }
 
@@ -44,15 +45,12 @@ fn healthy_nodes_show_no_error() {
     let run = run(&["--timeout=20s", "-e", "put k v; nodes; join 5; nodes"]);
 
     // The first table has four nodes, and the second has five.
-    assert_eq!(
-        run.out.lines().filter(|row| row.contains("\tconnected\t") && row.ends_with("\t-")).count(),
-        4 + 5,
-        "{run:?}"
-    );
+    let healthy_rows = run.out.lines().filter(|row| row.contains("\tconnected\t") && row.ends_with("\t-"));
+    assert_eq!(healthy_rows.count(), 4 + 5, "{run:?}");
 }
 
 #[test]
-fn nodes_go_from_each_state_to_each_other_and_keep_their_data() {
+fn nodes_keep_their_data_across_all_state_transitions() {
     let faults =
         "pause 1; pause 1; start 1; start 1; pause 2; stop 2; stop 2; pause 2; stop 3; pause 4; nodes";
     let run = run(&[
@@ -64,12 +62,13 @@ fn nodes_go_from_each_state_to_each_other_and_keep_their_data() {
 
     let states: Vec<_> = run.out.lines().filter_map(|row| row.split('\t').nth(2)).collect();
     assert_eq!(states, ["connected", "stopped", "stopped", "paused"], "{run:?}");
-    assert!(run.code == Some(0) && run.out.ends_with("node 3 is running\nv\n"), "{run:?}");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    assert!(run.out.ends_with("node 3 is running\nv\n"), "{run:?}");
     assert_eq!(run.out.matches("is already").count(), 4, "{run:?}");
 }
 
 #[test]
-fn nodes_of_other_processes_cannot_be_stopped() {
+fn nodes_in_other_processes_cannot_be_stopped() {
     let server = crate::common::Server::alone();
-    refused(&run(&["--nodes", &server.address, "-e", "stop 1"]), "only for nodes in this process");
+    assert_failed(&run(&["--nodes", &server.address, "-e", "stop 1"]), "only for nodes in this process");
 }

@@ -8,11 +8,11 @@ use gorums::testing::Traffic;
 use storage::Options;
 use test_support::Process;
 
-use crate::common::{Cluster, Server, free_addresses, refused, run};
+use crate::common::{Cluster, Server, assert_failed, free_addresses, run};
 use crate::world::World;
 
 #[tokio::test(start_paused = true)]
-async fn full_disks_refuse_puts_and_go_on_with_gets_and_deletes() {
+async fn full_disks_reject_puts_but_allow_gets_and_deletes() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
 
@@ -40,7 +40,7 @@ async fn full_disks_refuse_puts_and_go_on_with_gets_and_deletes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_that_cannot_be_written_back_can_be_deleted() {
+async fn value_that_cannot_be_written_back_can_be_deleted() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     store.put("k", "old").await.unwrap();
@@ -59,7 +59,7 @@ async fn a_value_that_cannot_be_written_back_can_be_deleted() {
 /// Runs the node on its own small tmpfs.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn deleting_and_restarting_makes_room_on_a_real_disk() {
+fn deleting_keys_and_restarting_frees_space_on_a_real_disk() {
     let script = r#"mount -t tmpfs -o size=40m none "$1" || exit 1
         exec 3<&0; serve() { "$0" serve -qq --until-stdin-closes --id 1 --data "$1" <&3 >/dev/null & }
         until_up() { until "$0" health 2>/dev/null; do kill -0 $! || exit 1; sleep 0.1; done; }
@@ -72,7 +72,8 @@ fn deleting_and_restarting_makes_room_on_a_real_disk() {
         kill $!; wait; serve "$1"; until_up
         put again && put and-again && [ "$("$0" get 9 | wc -c)" = 1000001 ]"#;
 
-    let (directory, mut shell) = (tempfile::tempdir().unwrap(), Command::new("unshare"));
+    let directory = tempfile::tempdir().unwrap();
+    let mut shell = Command::new("unshare");
     shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_storage")]).arg(directory.path());
     shell.env("STORAGE_NODES", &free_addresses(1)[0]).env("STORAGE_TIMEOUT", "20s");
     let mut shell = Process::spawn_piped(&mut shell);
@@ -83,17 +84,22 @@ fn deleting_and_restarting_makes_room_on_a_real_disk() {
 }
 
 #[test]
-fn metrics_have_the_disk_and_the_calls_and_health_needs_a_majority() {
-    let (cluster, pages) = (Cluster::new("measured"), free_addresses(1).remove(0));
-    let (nodes, data) = (cluster.addresses.join(","), cluster.data.join("1").display().to_string());
-    let _first = Server::start(&["-q", "--id", "1", "--nodes", &nodes, "--data", &data, "--http", &pages]);
-    refused(&cluster.run(&["health"]), "no quorum");
-    let others = [2, 3].map(|id| cluster.start(id, "true"));
+fn metrics_cover_disk_and_calls_and_health_requires_majority() {
+    let cluster = Cluster::new("measured");
+    let http_address = free_addresses(1).remove(0);
+    let nodes = cluster.addresses.join(",");
+    let data = cluster.data.join("1").display().to_string();
+
+    let _first =
+        Server::start(&["-q", "--id", "1", "--nodes", &nodes, "--data", &data, "--http", &http_address]);
+    assert_failed(&cluster.run(&["health"]), "no quorum");
+
+    let others = [2, 3].map(|id| cluster.start(id));
     cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
-    refused(&cluster.run(&["put", &"k".repeat(2_000), "v"]), "");
+    assert_failed(&cluster.run(&["put", &"k".repeat(2_000), "v"]), "");
     cluster.ok(&["health"]);
 
-    let metrics = http(&pages, "/metrics").unwrap().1;
+    let metrics = http(&http_address, "/metrics").unwrap().1;
     for name in
         ["disk_size_bytes ", "disk_free_bytes ", "disk_hung 0", "call_seconds_count{method=\"Write\"}"]
     {
@@ -101,7 +107,7 @@ fn metrics_have_the_disk_and_the_calls_and_health_needs_a_majority() {
     }
 
     drop(others);
-    refused(&run(&["--nodes", &nodes, "health"]), "no quorum");
+    assert_failed(&run(&["--nodes", &nodes, "health"]), "no quorum");
 }
 
 mod sustained {
@@ -109,11 +115,14 @@ mod sustained {
 
     #[test]
     #[ignore = "slow: runs for a fixed time, and needs strace"]
-    fn a_node_whose_disk_hangs_says_so_and_is_replaced() {
-        let (cluster, pages) = (Cluster::new("hung"), free_addresses(1).remove(0));
-        let (nodes, data) = (cluster.addresses.join(","), cluster.data.join("1").display().to_string());
-        let mut hung = Server::start(&["--id", "1", "--nodes", &nodes, "--data", &data, "--http", &pages]);
-        let _others = [2, 3].map(|id| cluster.start(id, "true"));
+    fn node_with_hung_disk_reports_it_and_can_be_replaced() {
+        let cluster = Cluster::new("hung");
+        let http_address = free_addresses(1).remove(0);
+        let nodes = cluster.addresses.join(",");
+        let data = cluster.data.join("1").display().to_string();
+        let mut hung =
+            Server::start(&["--id", "1", "--nodes", &nodes, "--data", &data, "--http", &http_address]);
+        let _others = [2, 3].map(|id| cluster.start(id));
         cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
 
         // Simulate a hung disk by delaying every `fdatasync` call.
@@ -134,8 +143,9 @@ mod sustained {
 
         cluster.ok(&["put", "k", "w"]);
         hung.process.wait_for_log("the disk hangs");
-        let (code, page) = http(&pages, "/health").unwrap();
-        assert!(code == 503 && page.contains("the disk hangs"), "{page}");
+        let (code, page) = http(&http_address, "/health").unwrap();
+        assert_eq!(code, 503, "{page}");
+        assert!(page.contains("the disk hangs"), "{page}");
 
         let new = Server::start(&["-q", "--id", "4", "--nodes", &nodes, "--listen", "127.0.0.1:0"]);
         cluster.ok(&["replace", "1", &format!("4={}", new.address)]);
@@ -144,20 +154,21 @@ mod sustained {
 }
 
 #[test]
-fn a_node_starts_after_a_crash_during_its_first_start() {
-    use ::common::testing::Disk as Power;
-    let open = |power: &Power| storage::Disk::on(power.backend(), gorums::NodeId::new(1).unwrap()).map(drop);
+fn node_starts_after_crash_during_first_start() {
+    use ::common::testing::Disk as TestDisk;
+
+    let open = |disk: &TestDisk| storage::Disk::on(disk.backend(), gorums::NodeId::new(1).unwrap()).map(drop);
     for syncs in 0..8 {
-        let power = Power::new();
-        power.fail_after_syncs(syncs);
-        let _ = open(&power);
-        power.lose_power();
-        open(&power).unwrap();
+        let disk = TestDisk::new();
+        disk.fail_after_syncs(syncs);
+        let _ = open(&disk);
+        disk.lose_power();
+        open(&disk).unwrap();
 
         // In contrast, a complete database without its magic number is reported as damaged.
-        let mut bytes = power.bytes();
+        let mut bytes = disk.bytes();
         bytes[..9].fill(0);
-        let error = open(&Power::with_bytes(bytes)).unwrap_err();
-        assert!(error.to_string().contains("damaged"), "data without its magic number: {error}");
+        let error = open(&TestDisk::with_bytes(bytes)).unwrap_err();
+        assert!(error.to_string().contains("damaged"), "a missing magic number was not detected: {error}");
     }
 }

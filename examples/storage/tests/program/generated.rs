@@ -8,8 +8,9 @@ use std::path::Path;
 
 #[test]
 fn the_generated_code_is_up_to_date() {
-    let (kept, fresh) = (Path::new("proto/generated"), tempfile::tempdir().unwrap());
-    let out = if std::env::var_os("BLESS").is_some() { kept } else { fresh.path() };
+    let checked_in = Path::new("proto/generated");
+    let scratch = tempfile::tempdir().unwrap();
+    let out = if std::env::var_os("BLESS").is_some() { checked_in } else { scratch.path() };
 
     gorums_gen::configure()
         .out_dir(out)
@@ -24,7 +25,10 @@ fn the_generated_code_is_up_to_date() {
         .unwrap();
 
     for name in ["proto.rs", "storage.rs"] {
-        let [kept, new] = [kept, out].map(|at| fs::read_to_string(at.join(name)).unwrap().replace('\r', ""));
-        assert!(kept == new, "{name} is out of date: run `BLESS=1 cargo test -p storage generated`");
+        let read = |directory: &Path| fs::read_to_string(directory.join(name)).unwrap().replace('\r', "");
+        assert!(
+            read(checked_in) == read(out),
+            "{name} is out of date: run `BLESS=1 cargo test -p storage generated`"
+        );
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::common::run;
 
 #[test]
-fn requests_for_foo_are_refused() {
+fn nofoo_interceptor_rejects_requests_for_foo() {
     let run = run(&[
         "--interceptors",
         "nofoo",
@@ -13,14 +13,15 @@ fn requests_for_foo_are_refused() {
         "qc write bar x; qc read bar; qc write foo x; rpc 2 read foo",
     ]);
 
-    assert_eq!((run.out.as_str(), run.code), ("Write OK\nbar = x\n", Some(1)));
+    assert_eq!(run.out, "Write OK\nbar = x\n");
+    assert_eq!(run.code, Some(1));
     assert!(run.err.contains("no foo here: the server runs with the interceptor `nofoo`"), "{run:?}");
 }
 
 /// The first interceptor is the outermost, so it does not see the metadata that inner interceptors add to a
 /// request.
 #[test]
-fn requests_are_logged_with_the_metadata_that_was_added() {
+fn logging_interceptor_sees_metadata_added_by_outer_interceptor() {
     for (interceptors, logged) in [
         ("metadata,logging,nofoo", "proto.Storage.WriteRPC from 127.0.0.1:"),
         ("metadata,logging,nofoo", " [metadata]: PermissionDenied: no foo here"),
@@ -33,25 +34,27 @@ fn requests_are_logged_with_the_metadata_that_was_added() {
 }
 
 #[test]
-fn delayed_requests_take_their_time() {
+fn delayed_interceptor_delays_requests() {
     let started = Instant::now();
     let run = run(&["--interceptors", "delayed", "-e", "qc write k v; qc read k"]);
 
-    assert_eq!((run.out.as_str(), run.code), ("Write OK\nk = v\n", Some(0)));
+    assert_eq!(run.out, "Write OK\nk = v\n");
+    assert_eq!(run.code, Some(0));
     assert!(started.elapsed() >= Duration::from_millis(200), "{:?}", started.elapsed());
 }
 
 #[test]
-fn mistakes_on_the_command_line_are_told() {
+fn invalid_interceptor_and_tls_options_are_reported() {
     let unknown = run(&["--interceptors", "nobar", "-e", "nodes"]);
     assert_eq!(unknown.code, Some(2));
     assert!(unknown.err.contains("[possible values: logging, nofoo, metadata, delayed]"), "{unknown:?}");
 
-    let elsewhere = run(&["--nodes", "127.0.0.1:1", "--interceptors", "nofoo"]);
-    assert_eq!(elsewhere.code, Some(2));
-    let half = run(&["serve", "--id", "1", "--nodes", "127.0.0.1:0", "--tls-ca", "ca.pem"]);
-    assert!(half.err.contains("needs --tls-cert and --tls-key too"), "{half:?}");
-    assert_eq!(half.code, Some(2));
+    let remote = run(&["--nodes", "127.0.0.1:1", "--interceptors", "nofoo"]);
+    assert_eq!(remote.code, Some(2));
+
+    let incomplete = run(&["serve", "--id", "1", "--nodes", "127.0.0.1:0", "--tls-ca", "ca.pem"]);
+    assert!(incomplete.err.contains("needs --tls-cert and --tls-key too"), "{incomplete:?}");
+    assert_eq!(incomplete.code, Some(2));
 
     let local = run(&["--tls-ca", "ca.pem", "-e", "nodes"]);
     assert!(local.err.contains("servers in this process need no TLS"), "{local:?}");

@@ -12,7 +12,7 @@ use storage::{Disk, Node, Options};
 use test_support::Process;
 use tokio::sync::Notify;
 
-use crate::backups::all;
+use crate::backups::scan_all;
 use crate::common::{Cluster, Server, spawn_program, store};
 
 /// An in-process node that rejects calls to one method after a set number of them.
@@ -20,14 +20,17 @@ struct Gated {
     system: System,
     node: Node,
     calls_left: Arc<AtomicUsize>,
-    refused: Arc<Notify>,
+    rejected: Arc<Notify>,
 }
 
 impl Gated {
     /// Starts the node at the last address in `addresses`. It accepts `calls` calls to `method`.
     async fn start(addresses: &[String], founders: &View, method: &'static str, calls: usize) -> Self {
-        let (calls_left, refused) = (Arc::new(AtomicUsize::new(calls)), Arc::new(Notify::new()));
-        let (left, signal) = (calls_left.clone(), refused.clone());
+        let calls_left = Arc::new(AtomicUsize::new(calls));
+        let rejected = Arc::new(Notify::new());
+
+        let left = calls_left.clone();
+        let signal = rejected.clone();
         let gate = move |call: ServerCall, next: Next| {
             let passes = call.method() != method
                 || left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
@@ -43,21 +46,24 @@ impl Gated {
         let bound =
             system.server(gorums::Server::builder().interceptor(gate)).with_listener(listener).unwrap();
 
-        let (disk, nodes) = (Disk::in_memory(bound.id()).unwrap(), bound.configuration().clone());
+        let disk = Disk::in_memory(bound.id()).unwrap();
+        let nodes = bound.configuration().clone();
         let (node, services) = Node::start(bound.id(), disk, nodes, founders, Options::default()).unwrap();
-        Self { system: bound.add_service(services).serve(), node, calls_left, refused }
+        Self { system: bound.add_service(services).serve(), node, calls_left, rejected }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_that_stalls_says_why_and_can_be_killed_and_run_again() {
-    let (old, directory) = (Cluster::new("destroyed"), tempfile::tempdir().unwrap());
+async fn stalled_restore_reports_cause_and_can_be_rerun() {
+    let old = Cluster::new("destroyed");
+    let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup").display().to_string();
-    let (servers, client) = ([1, 2, 3].map(|id| old.start(id, "true")), store(&old.addresses));
+    let servers = [1, 2, 3].map(|id| old.start(id));
+    let client = store(&old.addresses);
 
     let expected: Vec<_> = (0..600).map(|key| (format!("k{key:03}"), key.to_string())).collect();
-    for some in expected.chunks(50) {
-        try_join_all(some.iter().cloned().map(|(key, value)| client.put(key, value))).await.unwrap();
+    for batch in expected.chunks(50) {
+        try_join_all(batch.iter().cloned().map(|(key, value)| client.put(key, value))).await.unwrap();
     }
 
     // Take the backup while a benchmark is writing to the store.
@@ -81,7 +87,7 @@ async fn a_restore_that_stalls_says_why_and_can_be_killed_and_run_again() {
     // Node 2 accepts only one write, so the second page reaches only node 1.
     let founders = View::first((1_u32..).zip(&new.addresses));
     let second = Gated::start(&new.addresses, &founders, "storage.Registers.Write", 1).await;
-    let _first = new.start(1, "true");
+    let _first = new.start(1);
     let mut restore = spawn_program(&["--nodes", &new.addresses.join(","), "-t", "20s", "restore", &file]);
     restore.wait_for_log("waiting: no answer from nodes [2]");
     restore.kill();
@@ -90,14 +96,15 @@ async fn a_restore_that_stalls_says_why_and_can_be_killed_and_run_again() {
     second.calls_left.store(usize::MAX, SeqCst);
     new.ok(&["restore", &file]);
 
-    let found = all(&store(&new.addresses)).await.into_iter().filter(|(key, _)| key.starts_with(b"k"));
+    let entries = scan_all(&store(&new.addresses)).await;
+    let found = entries.into_iter().filter(|(key, _)| key.starts_with(b"k"));
     assert!(found.eq(expected.into_iter().map(|(key, value)| (key.into(), value.into()))));
 }
 
 /// Starts three members and a `join` command for node 4, then stops node 4 before it can copy the data.
 /// Returns the members and the stalled command.
 async fn stalled_join(cluster: &Cluster) -> ([Server; 3], Process) {
-    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    let servers = [1, 2, 3].map(|id| cluster.start(id));
     cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
 
     let addresses = [cluster.addresses.clone(), crate::common::free_addresses(1)].concat();
@@ -111,27 +118,29 @@ async fn stalled_join(cluster: &Cluster) -> ([Server; 3], Process) {
         &format!("4={}", addresses[3]),
     ]);
 
-    new.refused.notified().await;
+    new.rejected.notified().await;
     new.node.stop().await;
     new.system.stop().await.unwrap();
     (servers, join)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_error_during_a_change_names_both_quorums_and_the_change_can_be_undone() {
+async fn error_during_membership_change_names_both_quorums_and_change_can_be_undone() {
     let cluster = Cluster::new("joint");
     let ([_first, _second, third], join) = stalled_join(&cluster).await;
     drop((join, third));
 
     let file = cluster.data.join("backup").display().to_string();
-    let both = "no quorum: the members are changing, so a quorum of nodes [1, 2, 3] and one of nodes [1, 2, 3, 4] are needed";
-    let earlier = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/backup-1");
-    for command in [["get", "k"], ["-e", "put k w"], ["backup", &file], ["restore", earlier]] {
+    let message = "no quorum: the members are changing, so a quorum of nodes [1, 2, 3] and one of nodes [1, 2, 3, 4] are needed";
+    let old_backup = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/backup-1");
+    for command in [["get", "k"], ["-e", "put k w"], ["backup", &file], ["restore", old_backup]] {
         let run = cluster.run(&command);
-        assert!(run.code == Some(1) && run.err.contains(both) && run.err.contains("\n  node 4 ("), "{run:?}");
+        assert_eq!(run.code, Some(1), "{run:?}");
+        assert!(run.err.contains(message), "{run:?}");
+        assert!(run.err.contains("\n  node 4 ("), "{run:?}");
     }
 
-    let _third = cluster.start(3, "true");
+    let _third = cluster.start(3);
     cluster.ok(&["leave", "4"]);
     assert_eq!(cluster.ok(&["--read-quorum", "all", "get", "k"]), "v\n");
 }
@@ -141,7 +150,7 @@ mod sustained {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "slow: runs for a fixed time"]
-    async fn a_join_that_stalls_says_why() {
+    async fn stalled_join_reports_unresponsive_node() {
         let (_servers, mut join) = stalled_join(&Cluster::new("stalled")).await;
         join.wait_for_log("waiting: no answer from nodes [4]");
     }

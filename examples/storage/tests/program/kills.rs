@@ -25,7 +25,7 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
     let rounds = length(3, 100);
 
     for round in 1..=rounds {
-        let mut servers: Vec<_> = (1..=3).map(|id| cluster.start(id, "true")).collect();
+        let mut servers: Vec<_> = (1..=3).map(|id| cluster.start(id)).collect();
         let store = store(&cluster.addresses);
 
         // Check that the writes from the previous round survived.
@@ -35,14 +35,16 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
             let acknowledged = acknowledged.load(Relaxed);
             assert!(
                 found >= acknowledged,
-                "round {round}: {acknowledged} was acknowledged, and {found} is there"
+                "round {round}: {acknowledged} was acknowledged, but the store has {found}"
             );
         }
 
         let first = round * 1_000_000;
-        let (mut writers, failed) = (JoinSet::new(), Arc::<AtomicU64>::default());
+        let mut writers = JoinSet::new();
+        let failed = Arc::<AtomicU64>::default();
         for (key, acknowledged) in acknowledged.iter().cloned().enumerate() {
-            let (store, failed) = (store.clone(), failed.clone());
+            let store = store.clone();
+            let failed = failed.clone();
             writers.spawn(boxed(async move {
                 for number in first.. {
                     match store.put(format!("k{key}"), number.to_string()).await {
@@ -63,7 +65,7 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
         sleep(Duration::from_millis(300 + 37 * (round % 10))).await;
         servers[round as usize % 3].process.kill();
         sleep(Duration::from_millis(100)).await;
-        assert_eq!(failed.load(Relaxed), 0, "nobody notices that one node has died");
+        assert_eq!(failed.load(Relaxed), 0, "losing one node must not fail any write");
 
         for server in &mut servers {
             server.process.kill();
@@ -75,11 +77,13 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
 
 /// Simulates a full disk with a 20 MiB file size limit, which `ulimit -f` takes in 512-byte blocks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_ends_its_node_and_no_other() {
+async fn full_disk_stops_only_its_own_node() {
     let cluster = Cluster::new("full");
-    let _others = [1, 2].map(|id| cluster.start(id, "true"));
-    let mut full = cluster.start(3, "trap '' XFSZ; ulimit -f 40960");
-    let (store, value) = (store(&cluster.addresses), Bytes::from(vec![b'x'; 1 << 20]));
+    let _others = [1, 2].map(|id| cluster.start(id));
+    let mut full = cluster.start_with(3, "trap '' XFSZ; ulimit -f 40960");
+
+    let store = store(&cluster.addresses);
+    let value = Bytes::from(vec![b'x'; 1 << 20]);
     for key in 0..24 {
         store.put(format!("k{key:02}"), value.clone()).await.unwrap();
     }
@@ -87,10 +91,11 @@ async fn a_full_disk_ends_its_node_and_no_other() {
     assert_eq!(full.process.wait().code(), Some(1));
     let mut log = String::new();
     full.process.child.stderr.take().unwrap().read_to_string(&mut log).unwrap();
-    assert!(log.contains("error: the node has stopped: ") && log.contains("File too large"), "{log}");
+    assert!(log.contains("error: the node has stopped: "), "{log}");
+    assert!(log.contains("File too large"), "{log}");
 
     // Once restarted without the limit, the node catches up.
-    let _back = cluster.start(3, "true");
+    let _restarted = cluster.start(3);
     let nodes = Configuration::builder().nodes(&cluster.addresses).connect_lazy().unwrap();
     while nodes.node(3).unwrap().report(()).await.map_or(0, |status| status.keys) < 24 {
         sleep(Duration::from_millis(20)).await;

@@ -17,7 +17,7 @@ fn replacement_node_detects_its_lost_disk() {
     cluster.ok(&["replace", "2", &format!("4={address}")]);
     drop(fourth);
 
-    assert_fails("4", &format!("{survivors},4={address}"), "node 4 has lost its disk");
+    assert_start_fails("4", &format!("{survivors},4={address}"), "node 4 has lost its disk");
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn initial_member_detects_its_lost_disk_under_new_names() {
 
     let renamed = cluster.addresses.join(",").replace("127.0.0.1", "localhost");
 
-    assert_fails("2", &renamed, "node 2 has lost its disk");
+    assert_start_fails("2", &renamed, "node 2 has lost its disk");
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn new_node_that_lists_itself_is_told_to_join_or_replace() {
     let _servers = start(&cluster);
     let nodes = [cluster.addresses.clone(), free_addresses(1)].concat().join(",");
 
-    assert_fails(
+    assert_start_fails(
         "4",
         &nodes,
         "run `storage join`. To take over from a failed node, run `storage replace` instead",
@@ -46,13 +46,13 @@ fn new_node_that_lists_itself_is_told_to_join_or_replace() {
 
 /// Starts three nodes, and waits until all of them are ready.
 fn start(cluster: &Cluster) -> [Server; 3] {
-    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    let servers = [1, 2, 3].map(|id| cluster.start(id));
     cluster.ok(&["--write-quorum", "all", "put", "key", "value"]);
     servers
 }
 
 /// Starts a node without data, and checks that it exits with this message.
-fn assert_fails(id: &str, nodes: &str, message: &str) {
+fn assert_start_fails(id: &str, nodes: &str, message: &str) {
     let mut node = spawn_program(&["serve", "--id", id, "--nodes", nodes, "--quiet"]);
     eventually("the node exits", || node.child.try_wait().unwrap().is_some());
 

@@ -8,18 +8,18 @@ use storage::Options;
 use test_support::blocking::eventually;
 use tokio::time::{sleep, timeout};
 
-use crate::common::{Cluster, Run, Server, free_addresses, program, refused, run, script, store};
+use crate::common::{Cluster, Run, Server, assert_failed, free_addresses, program, run, script, store};
 use crate::world::{SECOND, World, address};
 
 /// Starts three nodes and waits until all of them are ready.
 fn start(cluster: &Cluster) -> [Server; 3] {
-    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    let servers = [1, 2, 3].map(|id| cluster.start(id));
     cluster.ok(&["--read-quorum", "all", "scan"]);
     servers
 }
 
 #[test]
-fn a_node_of_another_store_at_a_members_address_counts_for_nothing() {
+fn node_from_another_store_at_a_member_address_does_not_count_towards_quorum() {
     let ours = Cluster::new("ours");
     let [first, second, third] = start(&ours);
     ours.ok(&["put", "owner", "we"]);
@@ -33,26 +33,29 @@ fn a_node_of_another_store_at_a_members_address_counts_for_nothing() {
     theirs.ok(&["-e", "put owner they; put owner they; leave 1"]);
 
     for command in [&["get", "owner"][..], &["put", "a", "b"], &["leave", "2"], &["status"]] {
-        refused(&run(&[&["--nodes", &ours.addresses[1..].join(",")], command].concat()), "mixes clusters");
+        assert_failed(
+            &run(&[&["--nodes", &ours.addresses[1..].join(",")], command].concat()),
+            "mixes clusters",
+        );
     }
 
     drop(first);
     let on_ours = |command| run(&["--nodes", &second.address, "-t", "20s", "-e", command]);
     // A new store agrees on its id in the background, so its nodes learn the id at different times.
-    eventually("the error names the id of their store", || {
+    eventually("the error contains the other store's id", || {
         let status: serde_json::Value = serde_json::from_str(&theirs.ok(&["status", "--json"])).unwrap();
         let run = on_ours("get owner");
-        refused(&run, "node 3 of ");
+        assert_failed(&run, "node 3 of ");
         status["cluster"].as_str().is_some_and(|id| run.err.contains(id))
     });
 
-    let _first = ours.start(1, "true");
+    let _first = ours.start(1);
     assert_eq!(on_ours("put secret ours; scan").out, "OK\nowner = we\nsecret = ours\n");
     assert_eq!(theirs.ok(&["--read-quorum", "all", "scan"]), "owner = they\n");
 }
 
 #[test]
-fn copies_at_other_addresses_become_a_separate_store() {
+fn copies_at_new_addresses_become_a_separate_store() {
     let original = Cluster::new("original");
     let servers = start(&original);
     original.ok(&["put", "k", "real"]);
@@ -67,32 +70,32 @@ fn copies_at_other_addresses_become_a_separate_store() {
     }
 
     let _servers = start(&original);
-    refused(
+    assert_failed(
         &copy.run(&["serve", "--id", "1", "--data", copy.data.join("1").to_str().unwrap()]),
         "--relocate",
     );
 
     for before in ["real", "drill"] {
-        let _copies = [1, 2, 3].map(|id| copy.start(id, "export STORAGE_RELOCATE=true"));
+        let _copies = [1, 2, 3].map(|id| copy.start_with(id, "export STORAGE_RELOCATE=true"));
         assert_eq!(copy.ok(&["-e", "get k; put k drill"]), format!("{before}\nOK\n"));
     }
     assert_eq!(original.ok(&["get", "k"]), "real\n");
 }
 
 #[test]
-fn one_node_moves_with_its_directory() {
+fn node_can_move_to_new_address_with_its_directory() {
     let mut cluster = Cluster::new("moves");
     let [_first, _second, third] = start(&cluster);
 
     cluster.addresses[2] = free_addresses(1).remove(0);
     drop(third);
-    let third = cluster.start(3, "true");
+    let third = cluster.start(3);
     cluster.ok(&["join", &format!("3={}", third.address)]);
     cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_copy_of_a_directory_brings_no_deleted_key_back() {
+async fn old_directory_copy_does_not_resurrect_deleted_key() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     store.put("gone", "x").await.unwrap();
@@ -109,7 +112,8 @@ async fn an_old_copy_of_a_directory_brings_no_deleted_key_back() {
     (1..=3).for_each(|node| world.start_node(node));
 
     let reason = timeout(9 * SECOND, world.node(3).failed()).await.unwrap();
-    assert!(reason.contains("old copy, which would bring") && reason.contains("storage replace"), "{reason}");
+    assert!(reason.contains("old copy, which would bring"), "{reason}");
+    assert!(reason.contains("storage replace"), "{reason}");
 
     world.kill(3).await;
     world.start_node(4);
@@ -118,15 +122,17 @@ async fn an_old_copy_of_a_directory_brings_no_deleted_key_back() {
 }
 
 #[test]
-fn a_member_cannot_leave_before_the_dead_one_is_replaced_at_its_address() {
+fn member_cannot_leave_until_dead_member_is_replaced() {
     let cluster = Cluster::new("needed");
     let [_first, _second, third] = start(&cluster);
     drop(third);
 
     let leave = cluster.run(&["leave", "2"]);
-    refused(&leave, &format!("replace those that are down; node 3 ({}): ", cluster.addresses[2]));
-    assert!(!leave.err.contains("succeeded") && !leave.err.contains("not asked"), "{leave:?}");
-    refused(&cluster.run(&["--read-quorum", "all", "scan"]), "too few for --read-quorum");
+    assert_failed(&leave, &format!("replace those that are down; node 3 ({}): ", cluster.addresses[2]));
+    assert!(!leave.err.contains("succeeded"), "{leave:?}");
+    assert!(!leave.err.contains("not asked"), "{leave:?}");
+
+    assert_failed(&cluster.run(&["--read-quorum", "all", "scan"]), "too few for --read-quorum");
     cluster.ok(&["put", "k", "v"]);
 
     let new = Server::start(&[
@@ -144,7 +150,7 @@ fn a_member_cannot_leave_before_the_dead_one_is_replaced_at_its_address() {
 }
 
 #[test]
-fn a_member_is_not_moved_to_an_address_where_it_does_not_answer() {
+fn member_cannot_move_to_address_where_it_does_not_answer() {
     let cluster = Cluster::new("misplaced");
     let [_first, second, _third] = start(&cluster);
     drop(second);
@@ -152,41 +158,47 @@ fn a_member_is_not_moved_to_an_address_where_it_does_not_answer() {
     let stranger = Server::start(&["--id", "3", "--nodes", "3=127.0.0.1:0", "-q"]);
     let newcomer = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "-q"]);
     for wrong in [&free_addresses(1)[0], &stranger.address, &newcomer.address] {
-        refused(&cluster.run(&["join", &format!("3={wrong}")]), "node 3 does not answer at its new address");
+        assert_failed(
+            &cluster.run(&["join", &format!("3={wrong}")]),
+            "node 3 does not answer at its new address",
+        );
         cluster.ok(&["put", "k", "v"]);
     }
 }
 
 #[test]
-fn a_change_without_a_majority_blames_only_the_nodes_that_are_down() {
+fn change_without_majority_reports_only_nodes_that_are_down() {
     let cluster = Cluster::new("minority");
     let [_first, second, third] = start(&cluster);
     drop((second, third));
 
     let leave = cluster.run(&["leave", "2"]);
-    refused(
+    assert_failed(
         &leave,
         &format!("a change needs a majority of nodes [1, 2, 3]; node 2 ({}): ", cluster.addresses[1]),
     );
-    assert!(!leave.err.contains("succeeded") && !leave.err.contains("not asked"), "{leave:?}");
+    assert!(!leave.err.contains("succeeded"), "{leave:?}");
+    assert!(!leave.err.contains("not asked"), "{leave:?}");
 }
 
 #[test]
-fn a_wrong_first_list_does_not_stick() {
+fn wrong_initial_node_list_can_be_corrected() {
     let cluster = Cluster::new("typo");
-    let [second, _third] = [2, 3].map(|id| cluster.start(id, "true"));
+    let [second, _third] = [2, 3].map(|id| cluster.start(id));
 
     let mut wrong = Cluster { data: cluster.data.clone(), addresses: cluster.addresses.clone() };
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     wrong.addresses[2] = silent.local_addr().unwrap().to_string();
-    wrong.start(1, "true").process.wait_for_log("restart the one whose --nodes is wrong");
-    let first = cluster.start(1, "true");
+    wrong.start(1).process.wait_for_log("restart the one whose --nodes is wrong");
+
+    let first = cluster.start(1);
     cluster.ok(&["--read-quorum", "all", "scan"]);
 
     // Start a new node that lists only itself, as if it were an initial member.
-    let (address, data) = (free_addresses(1).remove(0), cluster.data.join("4"));
+    let address = free_addresses(1).remove(0);
+    let data = cluster.data.join("4");
     let options = ["--id", "4", "--listen", &address, "--data", data.to_str().unwrap(), "-q"];
-    refused(
+    assert_failed(
         &cluster.run(&[&["--nodes", &address, "serve"], &options[..]].concat()),
         "without itself in --nodes",
     );
@@ -198,7 +210,7 @@ fn a_wrong_first_list_does_not_stick() {
 }
 
 #[test]
-fn the_exit_code_of_a_script_hides_nothing() {
+fn script_exit_code_reflects_failures_and_writes() {
     for (lines, code, has_written) in [
         ("\u{feff}put a 1\n", 0, true),
         ("put a 1\nbogus\n", 5, true),
@@ -206,21 +218,20 @@ fn the_exit_code_of_a_script_hides_nothing() {
         ("put a two words\nget a\n", 1, false),
     ] {
         let run = script(lines.as_bytes());
-        assert_eq!(
-            (run.code, run.err.contains("is temporary")),
-            (Some(code), has_written),
-            "{lines}: {run:?}"
-        );
+        assert_eq!(run.code, Some(code), "{lines}: {run:?}");
+        assert_eq!(run.err.contains("is temporary"), has_written, "{lines}: {run:?}");
     }
 }
 
 #[test]
-fn lists_and_paths_work_as_people_type_them() {
-    let (home, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
-    let (file, list) = (home.path().join("options"), format!(" 1 = {}\n 2={}, ", addresses[0], addresses[1]));
+fn accepts_loosely_formatted_node_lists_and_tilde_paths() {
+    let home = tempfile::tempdir().unwrap();
+    let addresses = free_addresses(2);
+    let file = home.path().join("options");
+    let list = format!(" 1 = {}\n 2={}, ", addresses[0], addresses[1]);
     fs::write(&file, format!("\u{feff}nodes = {list:?}\n[serve]\ndata = '~/data'")).unwrap();
 
-    let _first = Server::limited(
+    let _first = Server::start_with(
         &["--id", "1", "--config", file.to_str().unwrap()],
         &format!("export HOME='{}'", home.path().display()),
     );
@@ -234,7 +245,7 @@ fn lists_and_paths_work_as_people_type_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn json_keeps_any_bytes() {
+async fn json_output_preserves_arbitrary_bytes() {
     let server = Server::alone();
     let store = store(std::slice::from_ref(&server.address));
     store.put("a\"\n", "é").await.unwrap();
@@ -249,7 +260,7 @@ async fn json_keeps_any_bytes() {
 }
 
 #[test]
-fn a_join_that_came_too_early_succeeds_as_soon_as_the_node_listens() {
+fn premature_join_succeeds_once_node_is_listening() {
     let cluster = Cluster::new("rejoined");
     let [_first, _second, third] = start(&cluster);
 
@@ -257,13 +268,15 @@ fn a_join_that_came_too_early_succeeds_as_soon_as_the_node_listens() {
     cluster.ok(&["leave", "3"]);
     drop(third);
 
-    let (members, address) = (cluster.addresses[..2].join(","), &cluster.addresses[2]);
+    let members = cluster.addresses[..2].join(",");
+    let address = &cluster.addresses[2];
     let join = || run(&["--nodes", &members, "-t", "20s", "join", &format!("3={address}")]);
     for _ in 0..3 {
-        refused(&join(), "Connection refused");
+        assert_failed(&join(), "Connection refused");
     }
 
     let _third = Server::start(&["--id", "3", "--listen", address, "--nodes", &members, "-q"]);
     let joined = join();
-    assert!(joined.code == Some(0) && joined.out.contains(address), "{joined:?}");
+    assert_eq!(joined.code, Some(0), "{joined:?}");
+    assert!(joined.out.contains(address), "{joined:?}");
 }

@@ -18,7 +18,8 @@ pub async fn get(history: &History, store: &Store, key: u64) -> Result<(), Error
 
 /// Writes a key, or deletes it if `value` is `None`.
 pub async fn set(history: &History, store: &Store, key: u64, value: Option<u64>) -> Result<(), Error> {
-    let (invoked, key) = (history.invoke((key, Op::Set(value))), key.to_string());
+    let invoked = history.invoke((key, Op::Set(value)));
+    let key = key.to_string();
     let written = match value {
         Some(value) => store.put(key, text(value)).await,
         None => store.delete(key).await,

@@ -24,14 +24,15 @@ async fn write(store: Store, key: usize, acknowledged: Arc<AtomicU64>, first: u6
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_acknowledged_write_is_lost_when_the_power_of_all_nodes_fails() {
+async fn no_acknowledged_write_is_lost_when_all_nodes_lose_power() {
     let mut world = World::start(3, Options::default()).await;
     // With random delays, the most recent writes reach only some of the nodes.
     world.delay_requests(Some(7));
     let acknowledged: Vec<Arc<AtomicU64>> = (0..WRITERS).map(|_| Arc::default()).collect();
 
     for round in 1..=length(3, 50) {
-        let (store, first) = (world.client(round), u64::from(round) * 1_000_000);
+        let store = world.client(round);
+        let first = u64::from(round) * 1_000_000;
         let mut writers = JoinSet::new();
         for (key, acknowledged) in acknowledged.iter().enumerate() {
             writers.spawn(boxed(write(store.clone(), key, acknowledged.clone(), first)));
@@ -53,7 +54,7 @@ async fn no_acknowledged_write_is_lost_when_the_power_of_all_nodes_fails() {
         for (key, last) in last.enumerate() {
             let found = store.get(format!("k{key}")).await.unwrap().unwrap_or_default();
             let found = std::str::from_utf8(&found).unwrap().parse().unwrap_or(0);
-            assert!(found >= last, "round {round}: {last} was acknowledged, and {found} is there");
+            assert!(found >= last, "round {round}: {last} was acknowledged, but the store has {found}");
         }
     }
 }

@@ -5,37 +5,39 @@ use std::net::TcpListener;
 
 use test_support::Process;
 
-use crate::common::{Server, free_addresses, on, run, spawn_program};
+use crate::common::{Server, free_addresses, run, run_on, spawn_program};
 
 #[test]
-fn a_majority_answers_and_less_does_not() {
+fn quorum_calls_succeed_only_while_a_majority_is_up() {
     let mut servers = Server::cluster(4);
     let addresses: Vec<_> = servers.iter().map(|server| server.address.clone()).collect();
     let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
 
-    let run = on(&addresses, "qc write foo bar");
-    assert_eq!((run.out.as_str(), run.code), ("Write OK\n", Some(0)));
+    let run = run_on(&addresses, "qc write foo bar");
+    assert_eq!(run.out, "Write OK\n");
+    assert_eq!(run.code, Some(0));
 
     servers[1].process.kill();
-    let run = on(
+    let run = run_on(
         &addresses,
         "qc read foo; qc write foo baz; qc read foo; qc cread foo; qc nread foo; qc nwrite n m",
     );
     let expected = "foo = bar\nWrite OK\nfoo = baz\nfoo = baz (level 1 of 3)\nfoo = baz (level 2 of 3)\n\
                     foo = baz (level 3 of 3)\nfoo = baz\nNested write OK\n";
-    assert_eq!((run.out.as_str(), run.err.as_str(), run.code), (expected, "", Some(0)));
-    let run = on(&addresses, "nodes");
+    assert_eq!(run.out, expected);
+    assert_eq!(run.err, "");
+    assert_eq!(run.code, Some(0));
+
+    let run = run_on(&addresses, "nodes");
     let states: Vec<_> = run.out.lines().map(|line| line.split('\t').nth(2).unwrap()).collect();
     assert_eq!(states, ["connected", "down", "connected", "connected"]);
 
     servers[0].process.kill();
     servers[3].process.kill();
     for command in ["qc read foo", "qc write foo x", "qc cread foo", "qc nread foo", "qc nwrite foo x"] {
-        let run = on(&addresses, command);
-        assert_eq!(
-            (run.out.lines().filter(|line| !line.contains("(level 1 of 3)")).count(), run.code),
-            (0, Some(1))
-        );
+        let run = run_on(&addresses, command);
+        assert_eq!(run.out.lines().filter(|line| !line.contains("(level 1 of 3)")).count(), 0);
+        assert_eq!(run.code, Some(1));
         assert!(run.err.contains("no quorum: "), "{run:?}");
         assert!(run.err.contains(" of 4 nodes answered, 3 are needed\n"), "{run:?}");
         for dead in [1, 2, 4] {
@@ -44,12 +46,12 @@ fn a_majority_answers_and_less_does_not() {
         assert!(run.err.contains("no connection"), "{run:?}");
     }
 
-    let run = on(&addresses, "cfg 3 nread foo");
+    let run = run_on(&addresses, "cfg 3 nread foo");
     let node = format!("node 3 ({}): the node answered Unavailable: its nested call ", addresses[2]);
     assert!(run.err.contains(&node), "{run:?}");
     assert!(run.err.contains(" of 4 nodes\n    127.0.0.1:"), "{run:?}");
 
-    let run = on(&addresses, "rpc 3 read foo; rpc 4 read foo; mcast foo z");
+    let run = run_on(&addresses, "rpc 3 read foo; rpc 4 read foo; mcast foo z");
     // A write that failed for lack of a majority may still be stored on the live servers.
     assert_eq!(run.out, "foo = x\n");
     assert!(
@@ -60,7 +62,7 @@ fn a_majority_answers_and_less_does_not() {
 }
 
 #[test]
-fn a_client_outlives_the_servers() {
+fn client_keeps_working_when_servers_die() {
     let mut servers = Server::cluster(3);
     let addresses: Vec<_> = servers.iter().map(|server| server.address.clone()).collect();
 
@@ -84,21 +86,24 @@ fn a_client_outlives_the_servers() {
     // its data and would not start.
     let others = addresses[..2].join(",");
     let new = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &others, "--quiet"]);
-    let fresh = on(&[&addresses[1], &new.address], "qc read k");
-    assert_eq!((fresh.out.as_str(), fresh.code), ("k = w\n", Some(0)), "{fresh:?}");
+    let fresh = run_on(&[&addresses[1], &new.address], "qc read k");
+    assert_eq!(fresh.out, "k = w\n", "{fresh:?}");
+    assert_eq!(fresh.code, Some(0), "{fresh:?}");
 }
 
 #[test]
 fn nested_calls_need_peers() {
     let server = Server::alone();
-    let run = on(&[&server.address], "qc write k v; qc nread k; qc nwrite k w; qc read k");
-    assert_eq!((run.out.as_str(), run.code), ("Write OK\nk = v\n", Some(1)));
+    let run = run_on(&[&server.address], "qc write k v; qc nread k; qc nwrite k w; qc read k");
+
+    assert_eq!(run.out, "Write OK\nk = v\n");
+    assert_eq!(run.code, Some(1));
     let reason = "the node answered FailedPrecondition: this server knows no peers";
     assert_eq!(run.err.matches(reason).count(), 2, "{run:?}");
 }
 
 #[test]
-fn a_server_that_does_not_answer_costs_no_more_than_the_timeout() {
+fn calls_to_unresponsive_server_time_out() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
 
@@ -113,25 +118,26 @@ fn a_server_that_does_not_answer_costs_no_more_than_the_timeout() {
 }
 
 #[test]
-fn signals_end_a_server_with_success() {
+fn server_exits_successfully_on_sigterm_and_sigint() {
     for signal in ["TERM", "INT"] {
         let mut server = Server::alone();
-        assert_eq!(on(&[&server.address], "qc write k v").code, Some(0));
+        assert_eq!(run_on(&[&server.address], "qc write k v").code, Some(0));
 
         server.process.signal(signal);
         assert_eq!(server.process.wait().code(), Some(0), "{signal}");
-        assert_eq!(on(&[&server.address], "qc read k").code, Some(1));
+        assert_eq!(run_on(&[&server.address], "qc read k").code, Some(1));
     }
 }
 
 #[test]
-fn a_port_that_is_taken() {
+fn port_in_use_is_reported() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let other = free_addresses(1).remove(0);
 
     let alone = run(&["serve", "--id", "1", "--nodes", &address]);
-    assert_eq!((alone.code, alone.out.as_str()), (Some(1), ""));
+    assert_eq!(alone.code, Some(1));
+    assert_eq!(alone.out, "");
     assert!(alone.err.contains(&format!("error: cannot listen on {address}")), "{alone:?}");
 
     let cluster = run(&["cluster", "--nodes", &format!("{other},{address}")]);
@@ -140,23 +146,24 @@ fn a_port_that_is_taken() {
 }
 
 #[test]
-fn a_cluster_of_processes() {
+fn cluster_command_starts_and_stops_node_processes() {
     let addresses = free_addresses(4);
     let mut cluster = spawn_program(&["cluster", "--nodes", &addresses.join(",")]);
     assert_eq!(cluster.line(), "4 nodes are up:");
     while cluster.line() != "Ctrl-C stops them." {}
 
     let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
-    let run = on(&addresses, "qc nwrite k v; qc nread k");
-    assert_eq!((run.out.as_str(), run.code), ("Nested write OK\nk = v\n", Some(0)));
+    let run = run_on(&addresses, "qc nwrite k v; qc nread k");
+    assert_eq!(run.out, "Nested write OK\nk = v\n");
+    assert_eq!(run.code, Some(0));
 
     cluster.signal("TERM");
     assert_eq!(cluster.wait().code(), Some(0));
-    assert_eq!(on(&addresses, "qc read k").code, Some(1));
+    assert_eq!(run_on(&addresses, "qc read k").code, Some(1));
 }
 
 #[test]
-fn no_server_outlives_its_cluster() {
+fn servers_exit_when_cluster_command_is_killed() {
     let addresses = free_addresses(2);
     let mut cluster = spawn_program(&["cluster", "--nodes", &addresses.join(",")]);
     while cluster.line() != "Ctrl-C stops them." {}

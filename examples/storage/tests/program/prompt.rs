@@ -3,11 +3,12 @@
 use ::common::testing::Terminal;
 use tempfile::{TempDir, tempdir};
 
-use crate::common::{on, program};
+use crate::common::{program, run_on};
 
 /// Starts the program at its prompt. Returns the terminal and the nodes' data directory.
 fn prompt() -> (Terminal, TempDir) {
-    let (mut program, data) = (program(), tempdir().unwrap());
+    let mut program = program();
+    let data = tempdir().unwrap();
     program.args(["--timeout=20s", "--data"]).arg(data.path());
     (Terminal::start(program), data)
 }
@@ -19,7 +20,7 @@ fn all_pasted_lines_run() {
 }
 
 #[test]
-fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
+fn ctrl_c_cancels_command_and_rest_of_paste_but_keeps_nodes_running() {
     let (mut terminal, _data) = prompt();
 
     // The read prints its first level, and then waits for the paused nodes.
@@ -44,13 +45,13 @@ fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
 }
 
 #[test]
-fn ctrl_c_between_two_commands_ends_their_paste() {
+fn ctrl_c_between_commands_discards_rest_of_paste() {
     let (mut terminal, _data) = prompt();
     terminal.check_ctrl_c_between_commands("pause 1; pause 2; qc cread a");
 }
 
 #[test]
-fn the_log_holds_no_line_back_and_appears_above_the_prompt() {
+fn log_appears_above_prompt_and_does_not_block_input() {
     let (mut terminal, data) = prompt();
     terminal.press("log on\nput a 'with '\"log\"\nget a\nget half");
     terminal.wait_for("with log");
@@ -58,7 +59,7 @@ fn the_log_holds_no_line_back_and_appears_above_the_prompt() {
     terminal.wait_for("get half");
 
     let nodes = std::fs::read_to_string(data.path().join("nodes")).unwrap();
-    on(&[&nodes], "rpc 1 write outside v");
+    run_on(&[&nodes], "rpc 1 write outside v");
     terminal.wait_for("outside");
     terminal.wait_for("> get half");
 }

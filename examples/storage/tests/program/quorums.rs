@@ -8,7 +8,7 @@ use crate::common::run;
 use crate::world::World;
 
 #[tokio::test(start_paused = true)]
-async fn one_node_serves_what_all_have_stored() {
+async fn single_node_serves_reads_after_write_to_all() {
     let mut world = World::start(3, Options::default()).await;
     world.client(1).write_quorum(Quorum::All).put("k", "v").await.unwrap();
 
@@ -22,7 +22,7 @@ async fn one_node_serves_what_all_have_stored() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_wait_for_the_write_quorum() {
+async fn puts_and_deletes_wait_for_write_quorum() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1).write_quorum(Quorum::All);
     store.put("k", "old").await.unwrap();
@@ -35,9 +35,11 @@ async fn changes_wait_for_the_write_quorum() {
 }
 
 #[test]
-fn quorums_are_options() {
+fn quorums_can_be_set_on_command_line() {
     let chosen = run(&["--read-quorum", "1", "--write-quorum", "all", "-e", "put k v; get k"]);
-    assert_eq!((chosen.out.as_str(), chosen.code), ("OK\nv\n", Some(0)));
-    assert_eq!(run(&["--read-quorum", "5", "-e", "get k"]).code, Some(1), "there are four nodes");
+    assert_eq!(chosen.out, "OK\nv\n");
+    assert_eq!(chosen.code, Some(0));
+
+    assert_eq!(run(&["--read-quorum", "5", "-e", "get k"]).code, Some(1), "there are only four nodes");
     assert_eq!(run(&["--write-quorum", "0", "-e", "put k v"]).code, Some(2));
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use ::common::testing::fixtures::contents;
 use test_support::blocking::eventually;
 
-use crate::common::{Cluster, Server, free_addresses, refused};
+use crate::common::{Cluster, Server, assert_failed, free_addresses};
 
 /// The contents of the store when the copies are taken.
 const COPIED: &str = "changed = copied\ndoomed = copied\nkept = first\n";
@@ -15,9 +15,9 @@ const COPIED: &str = "changed = copied\ndoomed = copied\nkept = first\n";
 const FINAL: &str = "added = recovered\nchanged = recovered\nkept = first\n";
 
 #[test]
-fn a_new_store_from_the_newest_copy_survives_the_loss_of_a_disk() {
+fn store_restored_from_newest_copy_survives_disk_loss() {
     for has_moved in [false, true] {
-        let (old, servers) = found(&format!("recovery-backup-{has_moved}"));
+        let (old, servers) = start_cluster(&format!("recovery-backup-{has_moved}"));
 
         // The copies are taken one at a time while the store is running, so only the last one contains all
         // writes.
@@ -27,7 +27,7 @@ fn a_new_store_from_the_newest_copy_survives_the_loss_of_a_disk() {
             old.ok(&["--write-quorum", "all", "-e", &format!("put changed {value}; put doomed {value}")]);
             drop(server);
             copy(&old.data.join(id.to_string()), &old.data.join(format!("copy-of-node-{id}")));
-            running.push(old.start(id, "true"));
+            running.push(old.start(id));
         }
         old.ok(&["put", "changed", "after the copies"]);
 
@@ -37,21 +37,21 @@ fn a_new_store_from_the_newest_copy_survives_the_loss_of_a_disk() {
 
         let new = successor(&old, has_moved);
         drop(running);
-        let servers = [1, 2, 3].map(|id| new.start(id, "true"));
+        let servers = [1, 2, 3].map(|id| new.start(id));
         new.ok(&["restore", &saved]);
         lose_one_more_disk(&new, servers);
     }
 }
 
 #[test]
-fn a_store_on_the_copies_of_one_stop_survives_the_loss_of_a_disk() {
+fn store_restored_from_copies_of_one_shutdown_survives_disk_loss() {
     for has_moved in [false, true] {
-        let (old, [first, second, third]) = found(&format!("recovery-stop-{has_moved}"));
+        let (old, [first, second, third]) = start_cluster(&format!("recovery-stop-{has_moved}"));
 
         // Each of these writes is in only two of the copies.
         drop(first);
         old.ok(&["put", "changed", "copied"]);
-        let first = old.start(1, "true");
+        let first = old.start(1);
         drop(second);
         old.ok(&["put", "doomed", "copied"]);
 
@@ -60,7 +60,7 @@ fn a_store_on_the_copies_of_one_stop_survives_the_loss_of_a_disk() {
             copy(&old.data.join(id), &old.data.join("copies").join(id));
         }
 
-        let running = [1, 2, 3].map(|id| old.start(id, "true"));
+        let running = [1, 2, 3].map(|id| old.start(id));
         old.ok(&["--write-quorum", "all", "put", "changed", "after the copies"]);
 
         let new = successor(&old, has_moved);
@@ -70,14 +70,14 @@ fn a_store_on_the_copies_of_one_stop_survives_the_loss_of_a_disk() {
         }
 
         let environment = if has_moved { "export STORAGE_RELOCATE=true" } else { "true" };
-        lose_one_more_disk(&new, [1, 2, 3].map(|id| new.start(id, environment)));
+        lose_one_more_disk(&new, [1, 2, 3].map(|id| new.start_with(id, environment)));
     }
 }
 
 /// Starts three nodes, writes two keys, and deletes one of them.
-fn found(name: &str) -> (Cluster, [Server; 3]) {
+fn start_cluster(name: &str) -> (Cluster, [Server; 3]) {
     let cluster = Cluster::new(name);
-    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    let servers = [1, 2, 3].map(|id| cluster.start(id));
     cluster.ok(&["--write-quorum", "all", "-e", "put kept first; put gone first; delete gone"]);
     (cluster, servers)
 }
@@ -111,11 +111,13 @@ fn lose_one_more_disk(cluster: &Cluster, [first, second, third]: [Server; 3]) {
     drop(first);
     let [lost, new] = ["1", "4"].map(|id| cluster.data.join(id).display().to_string());
     fs::remove_dir_all(&lost).unwrap();
-    let _third = cluster.start(3, "true");
+    let _third = cluster.start(3);
 
     // The wiped node must not start: together with node 3, it would form a majority that lacks those writes.
-    refused(&cluster.run(&["serve", "--id", "1", "--data", &lost]), "storage replace");
-    let (address, nodes) = (&cluster.addresses[0], cluster.addresses.join(","));
+    assert_failed(&cluster.run(&["serve", "--id", "1", "--data", &lost]), "storage replace");
+
+    let address = &cluster.addresses[0];
+    let nodes = cluster.addresses.join(",");
     let _fourth = Server::start(&["--id", "4", "--listen", address, "--nodes", &nodes, "--data", &new, "-q"]);
     cluster.ok(&["replace", "1", &format!("4={address}")]);
 

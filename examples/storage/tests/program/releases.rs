@@ -14,17 +14,17 @@ use storage::{Disk, Node, Options, Store};
 use tempfile::tempdir;
 use tokio::time::{sleep, timeout};
 
-use crate::backups::quiet;
-use crate::common::{free_addresses, on, run, spawn_program};
+use crate::backups::ignore_progress;
+use crate::common::{free_addresses, run, run_on, spawn_program};
 use crate::world::{MS, SECOND, World};
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases");
 const ENTRIES: [(&str, &str); 4] = [("color", "blue"), ("empty", ""), ("grüße", "a b"), ("late", "yes")];
 
 /// Waits up to a minute for `condition` to hold.
-async fn until(holds: impl Fn() -> bool) {
+async fn until(condition: impl Fn() -> bool) {
     let wait = async {
-        while !holds() {
+        while !condition() {
             sleep(10 * MS).await;
         }
     };
@@ -32,9 +32,10 @@ async fn until(holds: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn the_data_of_each_release_opens_whole_and_gets_one_cluster_id() {
+async fn data_from_each_release_opens_intact_and_nodes_agree_on_cluster_id() {
     for fixture in folders(RELEASES).iter().flat_map(folders) {
-        let (data, network) = (tempdir().unwrap(), Network::new());
+        let data = tempdir().unwrap();
+        let network = Network::new();
         let address = |id| format!("127.0.0.1:2470{id}");
         let seeds = || {
             let seeds = Configuration::builder().nodes([1, 2, 3].map(address)).timeout(20 * SECOND);
@@ -42,7 +43,8 @@ async fn the_data_of_each_release_opens_whole_and_gets_one_cluster_id() {
         };
 
         let start = |id: u32| {
-            let (directory, own) = (data.path().join(id.to_string()), NodeId::new(id).unwrap());
+            let directory = data.path().join(id.to_string());
+            let own = NodeId::new(id).unwrap();
             unpack(fixture.join(id.to_string()), &directory);
 
             let disk = Disk::open(directory, own).unwrap();
@@ -56,11 +58,13 @@ async fn the_data_of_each_release_opens_whole_and_gets_one_cluster_id() {
 
         let nodes = [1, 2].map(start);
         let statuses = nodes.each_ref().map(|node| node.reporter()().unwrap());
-        assert!(
-            statuses.iter().all(|status| (status.ready, status.epoch, status.deleted) == (true, 3, 1)),
-            "{statuses:?}"
-        );
-        assert!(statuses.iter().flat_map(|status| &status.peers).map(|peer| peer.hints).sum::<u64>() >= 3);
+        for status in &statuses {
+            assert!(status.ready, "{statuses:?}");
+            assert_eq!(status.epoch, 3, "{statuses:?}");
+            assert_eq!(status.deleted, 1, "{statuses:?}");
+        }
+        let hints: u64 = statuses.iter().flat_map(|status| &status.peers).map(|peer| peer.hints).sum();
+        assert!(hints >= 3);
 
         let id = |node: &Node| node.members().view().cluster_id();
         until(|| id(&nodes[0]).is_some()).await;
@@ -75,25 +79,27 @@ async fn the_data_of_each_release_opens_whole_and_gets_one_cluster_id() {
 }
 
 #[test]
-fn a_backup_reads_the_directory_of_each_release_and_leaves_it_as_it_is() {
+fn backup_reads_directory_from_each_release_without_modifying_it() {
     for fixture in folders(RELEASES).iter().flat_map(folders) {
-        let (data, out) = (tempdir().unwrap(), tempdir().unwrap());
+        let data = tempdir().unwrap();
+        let out = tempdir().unwrap();
         unpack(fixture.join("1"), &data);
         let before = contents(&data);
 
         let saved = storage::backup::save_directory(data.path(), &out.path().join("backup"), |_| {}).unwrap();
 
-        assert!(saved.keys == 4 && contents(&data) == before, "{fixture:?}: {saved:?}");
+        assert_eq!(saved.keys, 4, "{fixture:?}: {saved:?}");
+        assert!(contents(&data) == before, "{fixture:?}: {saved:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_backup_of_each_release_is_restored_whole() {
+async fn backup_from_each_release_is_fully_restored() {
     // Release 523aeab did not support backups.
     for release in folders(RELEASES).iter().filter(|release| !release.ends_with("523aeab")) {
         let world = World::start(1, Options::default()).await;
         let store = world.client(1);
-        storage::backup::restore(&store, &release.join("backup"), quiet).await.unwrap();
+        storage::backup::restore(&store, &release.join("backup"), ignore_progress).await.unwrap();
 
         let expected = ENTRIES.map(|(key, value)| (key.into(), value.into()));
         assert_eq!(store.scan("", "").await.unwrap().entries, expected, "{release:?}");
@@ -101,21 +107,22 @@ async fn the_backup_of_each_release_is_restored_whole() {
 }
 
 #[test]
-fn other_data_is_refused_untouched() {
-    fn mark(disk: &WriteTransaction, name: &str, version: u32) {
+fn incompatible_data_is_rejected_and_left_unmodified() {
+    fn set_format(disk: &WriteTransaction, name: &str, version: u32) {
         disk.open_table(TableDefinition::<&str, u32>::new("format")).unwrap().insert(name, version).unwrap();
     }
 
-    let refused = |directory: &Path, reason: &str| {
+    let assert_rejected = |directory: &Path, reason: &str| {
         let before = contents(directory);
         let error = Disk::open(directory, NodeId::new(1).unwrap()).unwrap_err().to_string();
-        assert!(error.contains(reason) && !error.contains("damaged"), "{error}");
+        assert!(error.contains(reason), "{error}");
+        assert!(!error.contains("damaged"), "{error}");
         assert!(contents(directory) == before, "{reason}");
     };
 
     let changes: [(fn(&WriteTransaction), _); 3] = [
-        (|disk| mark(disk, "storage", 3), "newer"),
-        (|disk| mark(disk, "tso", 1), "another program"),
+        (|disk| set_format(disk, "storage", 3), "newer"),
+        (|disk| set_format(disk, "tso", 1), "another program"),
         (|disk| assert!(disk.delete_table(TableDefinition::<u8, u8>::new("entries")).unwrap()), "is missing"),
     ];
     for (change, reason) in changes {
@@ -128,16 +135,16 @@ fn other_data_is_refused_untouched() {
         transaction.commit().unwrap();
         drop(database);
 
-        refused(data.path(), reason);
+        assert_rejected(data.path(), reason);
     }
 
     let data = tempdir().unwrap();
     fs::write(data.path().join("log.redb"), "").unwrap();
-    refused(data.path(), "another program");
+    assert_rejected(data.path(), "another program");
 }
 
 #[test]
-fn the_servers_of_f4fab93_start_and_may_come_back_empty() {
+fn f4fab93_server_flags_still_work_and_allow_empty_restart() {
     let addresses = free_addresses(2);
     let [one, two] = [addresses[0].as_str(), addresses[1].as_str()];
     let mut first = spawn_program(&["--listen", one, "--peers", two]);
@@ -147,7 +154,7 @@ fn the_servers_of_f4fab93_start_and_may_come_back_empty() {
         let mut second = spawn_program(&["-l", two, "--advertise", two, "-p", one]);
         second.wait_for_log("2 of 2 nodes are connected");
 
-        let run = on(&[two, one], "rpc 1 read k; qc write k v; cfg 1 nread k");
+        let run = run_on(&[two, one], "rpc 1 read k; qc write k v; cfg 1 nread k");
         assert_eq!(run.out, "k was not found\nWrite OK\nk = v\n", "{run:?}");
 
         second.signal("TERM");
@@ -158,7 +165,7 @@ fn the_servers_of_f4fab93_start_and_may_come_back_empty() {
 }
 
 #[test]
-fn the_cluster_of_f4fab93_starts_and_stops() {
+fn f4fab93_cluster_flag_still_works() {
     let addresses = free_addresses(3).join(",");
     let mut cluster = spawn_program(&["--cluster", &addresses]);
 
@@ -166,9 +173,9 @@ fn the_cluster_of_f4fab93_starts_and_stops() {
     assert_eq!([&lines[0], &lines[4]], ["3 servers are up:", "Talk to them with:"]);
     assert!(lines[5].ends_with(&format!("--connect {addresses}")), "{lines:?}");
 
-    assert_eq!(on(&[&addresses], "qc write k v; qc read k").out, "Write OK\nk = v\n");
+    assert_eq!(run_on(&[&addresses], "qc write k v; qc read k").out, "Write OK\nk = v\n");
 
     cluster.signal("TERM");
     assert!(cluster.wait().success());
-    assert_eq!(on(&[&addresses], "qc read k").code, Some(1));
+    assert_eq!(run_on(&[&addresses], "qc read k").code, Some(1));
 }

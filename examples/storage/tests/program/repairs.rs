@@ -16,7 +16,7 @@ async fn put_many(store: &Store, keys: std::ops::Range<u32>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_away_gets_what_it_has_missed() {
+async fn reconnected_node_receives_missed_writes_from_hints() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
 
@@ -32,7 +32,9 @@ async fn a_node_that_was_away_gets_what_it_has_missed() {
     world.isolate(3, Traffic::Forward);
     sleep(10 * SECOND).await;
     let status = world.status(3);
-    assert_eq!((status.keys, status.copied, hints()), (50, 0, 0), "{status:?}");
+    assert_eq!(status.keys, 50, "{status:?}");
+    assert_eq!(status.copied, 0, "{status:?}");
+    assert_eq!(hints(), 0, "{status:?}");
 }
 
 /// Writes entries to nodes 1 and 2 without leaving hints, as if the client had crashed before it reached the
@@ -51,7 +53,7 @@ async fn write_without_hints(store: &Store, keys: u32) {
 
 /// The program closes its client like this after every command.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_closes_right_after_a_write_leaves_a_hint_for_a_hung_node() {
+async fn client_closed_right_after_write_leaves_hint_for_hung_node() {
     let world = World::start(3, Options::default()).await;
     let nodes = world.client(1).members().configuration();
     let store = Store::new(Members::new(nodes.with_options(CallOptions::new().timeout(60 * SECOND))));
@@ -70,7 +72,7 @@ async fn a_client_that_closes_right_after_a_write_leaves_a_hint_for_a_hung_node(
 
 /// Node 3 misses a write, and then the two nodes that stored it leave.
 #[tokio::test(start_paused = true)]
-async fn writes_outlive_the_members_that_leave() {
+async fn writes_survive_when_members_that_stored_them_leave() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
 
@@ -86,7 +88,7 @@ async fn writes_outlive_the_members_that_leave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_away_for_long_compares_itself() {
+async fn node_runs_anti_entropy_after_long_disconnection() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
 
@@ -98,15 +100,13 @@ async fn a_node_that_was_away_for_long_compares_itself() {
     world.isolate(3, Traffic::Forward);
     sleep(10 * SECOND).await;
     let status = world.status(3);
-    assert_eq!(
-        (status.keys, status.copied, status.comparison),
-        (3_000, 3_000, None),
-        "only what was missing"
-    );
+    assert_eq!(status.keys, 3_000);
+    assert_eq!(status.copied, 3_000, "only the missing entries should be copied");
+    assert_eq!(status.comparison, None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn comparisons_keep_to_their_rate_and_show_how_far_they_are() {
+async fn anti_entropy_respects_repair_rate_and_reports_progress() {
     let world = World::start(3, Options { repair_rate: 10_000, ..Options::default() }).await;
     let store = world.client(1);
     world.isolate(3, Traffic::Hold);
@@ -118,7 +118,8 @@ async fn comparisons_keep_to_their_rate_and_show_how_far_they_are() {
     // s.
     sleep(6 * SECOND).await;
     let comparison = world.status(3).comparison.unwrap();
-    assert!((1..10_000).contains(&comparison.done) && comparison.total == 10_000, "{comparison:?}");
+    assert!((1..10_000).contains(&comparison.done), "{comparison:?}");
+    assert_eq!(comparison.total, 10_000, "{comparison:?}");
 
     let copied = async {
         while world.status(3).keys < 10_000 {
@@ -131,7 +132,7 @@ async fn comparisons_keep_to_their_rate_and_show_how_far_they_are() {
 
 /// Without the rate limit, a returning node would slow down clients.
 #[tokio::test(start_paused = true)]
-async fn missed_writes_are_sent_at_the_same_rate() {
+async fn hinted_handoff_respects_repair_rate() {
     let world = World::start(3, Options { repair_rate: 1 << 18, ..Options::default() }).await;
     let store = world.client(1);
     world.isolate(3, Traffic::Hold);
@@ -145,11 +146,12 @@ async fn missed_writes_are_sent_at_the_same_rate() {
 
     sleep(60 * SECOND).await;
     let status = world.status(3);
-    assert_eq!((status.keys, status.copied), (1_000, 0), "nothing is copied twice");
+    assert_eq!(status.keys, 1_000);
+    assert_eq!(status.copied, 0, "nothing should be copied twice");
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_repair_nodes_with_old_values() {
+async fn reads_repair_stale_nodes() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
     write_without_hints(&store, 1).await;
@@ -162,7 +164,7 @@ async fn readers_repair_nodes_with_old_values() {
 /// If node 1 could rejoin with an empty disk, it would form a majority with node 3 that lacks the writes
 /// acknowledged by nodes 1 and 2.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_lost_its_disk_is_replaced() {
+async fn node_with_lost_disk_must_be_replaced() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     write_without_hints(&store, 3_000).await;
@@ -171,7 +173,8 @@ async fn a_node_that_has_lost_its_disk_is_replaced() {
     world.lose_disk(1);
     world.start_node(1);
     let reason = world.node(1).failed().await;
-    assert!(reason.contains("node 1 has lost its disk") && reason.contains("storage replace"), "{reason}");
+    assert!(reason.contains("node 1 has lost its disk"), "{reason}");
+    assert!(reason.contains("storage replace"), "{reason}");
 
     world.kill(2).await;
     store.get("k0000").await.unwrap_err();
@@ -185,7 +188,8 @@ async fn a_node_that_has_lost_its_disk_is_replaced() {
     assert_eq!(view.members().map(|(id, _)| id.get()).collect::<Vec<_>>(), [2, 3, 4]);
 
     let status = world.status(4);
-    assert_eq!((status.keys, status.ready), (3_000, true), "a new member has everything");
+    assert_eq!(status.keys, 3_000, "the new member should have all keys");
+    assert!(status.ready);
 
     world.kill(2).await;
     assert_eq!(store.get("k0000").await.unwrap().as_deref(), Some(&b"value"[..]));
@@ -194,9 +198,10 @@ async fn a_node_that_has_lost_its_disk_is_replaced() {
 /// The write reaches a quorum of the old view once nodes 1 and 3 have it. Node 1 receives it late, without
 /// knowing about the change, so copying from nodes 1 and 2 would miss it.
 #[tokio::test(start_paused = true)]
-async fn a_new_member_has_what_counts_in_the_view_before() {
+async fn new_member_receives_write_that_reaches_quorum_in_previous_view() {
     let mut world = World::start(3, Options::default()).await;
-    let (store, slow) = (world.client(1), world.client(2));
+    let store = world.client(1);
+    let slow = world.client(2);
     slow.members().refresh().await.unwrap();
     let members = slow.members().configuration();
     let write = async |node: u32| {
@@ -221,25 +226,26 @@ async fn a_new_member_has_what_counts_in_the_view_before() {
 /// Initial members detect a lost disk while they start the store, but a node that joins later skips that
 /// step.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_joined_later_notices_that_it_has_lost_its_disk() {
+async fn node_that_joined_later_detects_lost_disk() {
     let mut world = World::start(3, Options::default()).await;
     world.start_node(4);
     let store = world.client(1);
     store.members().change(Change::join(4, address(4)), 60 * SECOND).await.unwrap();
 
     world.restart(4).await;
-    timeout(60 * SECOND, world.node(4).failed()).await.expect_err("it still has its disk");
+    timeout(60 * SECOND, world.node(4).failed()).await.expect_err("the node still has its disk");
 
     world.kill(4).await;
     world.lose_disk(4);
     world.start_node(4);
     let reason = timeout(60 * SECOND, world.node(4).failed()).await.unwrap();
-    assert!(reason.contains("node 4 has lost its disk") && reason.contains("storage replace"), "{reason}");
+    assert!(reason.contains("node 4 has lost its disk"), "{reason}");
+    assert!(reason.contains("storage replace"), "{reason}");
 }
 
 /// The other nodes have no record of this node's original disk, and after the loss it has no record of them.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_began_alone_notices_that_it_has_lost_its_disk() {
+async fn sole_initial_member_detects_lost_disk() {
     let mut world = World::start(1, Options::default()).await;
     let store = world.client(1);
     store.put("k", "value").await.unwrap();
@@ -249,7 +255,7 @@ async fn a_node_that_began_alone_notices_that_it_has_lost_its_disk() {
     }
 
     world.restart(1).await;
-    timeout(60 * SECOND, world.node(1).failed()).await.expect_err("it still has its disk");
+    timeout(60 * SECOND, world.node(1).failed()).await.expect_err("the node still has its disk");
 
     // With all members in `--nodes`, node 1 looks like an initial member of a new store.
     for founders in [3, 1] {
@@ -260,10 +266,8 @@ async fn a_node_that_began_alone_notices_that_it_has_lost_its_disk() {
 
         // The other nodes call node 1 as soon as it restarts.
         let reason = timeout(3 * SECOND, world.node(1).failed()).await.unwrap();
-        assert!(
-            reason.contains("node 1 has lost its disk") && reason.contains("storage replace"),
-            "{reason}"
-        );
+        assert!(reason.contains("node 1 has lost its disk"), "{reason}");
+        assert!(reason.contains("storage replace"), "{reason}");
     }
 
     world.kill(1).await;
@@ -275,7 +279,7 @@ async fn a_node_that_began_alone_notices_that_it_has_lost_its_disk() {
 
 /// Older versions do not know about the `alone` flag, so they leave it set when the members change.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_began_alone_may_have_run_an_older_version() {
+async fn stale_alone_flag_from_older_version_is_not_mistaken_for_lost_disk() {
     let mut world = World::start(1, Options::default()).await;
     let store = world.client(1);
     world.start_node(2);
@@ -290,12 +294,12 @@ async fn a_node_that_began_alone_may_have_run_an_older_version() {
     sleep(SECOND).await;
     store.members().change(Change::join(3, address(3)), 60 * SECOND).await.unwrap();
 
-    timeout(60 * SECOND, world.node(1).failed()).await.expect_err("it still has its disk");
+    timeout(60 * SECOND, world.node(1).failed()).await.expect_err("the node still has its disk");
 }
 
 /// The second join must not wait for the first join's copy to finish, which would take 24 s.
 #[tokio::test(start_paused = true)]
-async fn a_node_can_join_again_right_after_its_change_was_undone() {
+async fn node_can_rejoin_immediately_after_join_is_undone() {
     let mut world = World::start(3, Options { repair_rate: 13_250, ..Options::default() }).await;
     let store = world.client(1);
     write_without_hints(&store, 3_000).await;
@@ -310,7 +314,7 @@ async fn a_node_can_join_again_right_after_its_change_was_undone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hints_for_a_node_that_has_left_are_deleted() {
+async fn hints_for_removed_node_are_deleted() {
     let mut world = World::start(5, Options::default()).await;
     let store = world.client(1);
     world.isolate(5, Traffic::Hold);
@@ -320,19 +324,19 @@ async fn hints_for_a_node_that_has_left_are_deleted() {
     let has_hints = |node: &u32| world.status(*node).peers.iter().any(|peer| peer.hints > 0);
     let keeper = (1..=4).find(has_hints).unwrap();
     world.kill(keeper).await;
-    let list = "missed by 5".to_owned();
-    assert!(world.tables(keeper).contains(&list));
+    let hint_table = "missed by 5".to_owned();
+    assert!(world.tables(keeper).contains(&hint_table));
 
     store.members().change(Change::leave(5), 60 * SECOND).await.unwrap();
     world.start_node(keeper);
     sleep(20 * SECOND).await;
     world.kill(keeper).await;
-    assert!(!world.tables(keeper).contains(&list));
+    assert!(!world.tables(keeper).contains(&hint_table));
 }
 
 /// A node that kept its old data would resurrect keys that the others have since deleted and forgotten.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_comes_back_has_nothing_from_before() {
+async fn rejoining_node_discards_its_old_data() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     put_many(&store, 0..20).await;
@@ -364,7 +368,7 @@ async fn deleted_keys_are_forgotten_when_every_node_has_deleted_them() {
 
     sleep(600 * SECOND).await;
     let deleted = |world: &World, node| (world.status(node).keys, world.status(node).deleted);
-    assert_eq!(deleted(&world, 1), (20, 20), "node 3 would bring them back");
+    assert_eq!(deleted(&world, 1), (20, 20), "tombstones must be kept while node 3 is down");
 
     world.restart(3).await;
     sleep(200 * SECOND).await;
@@ -404,7 +408,7 @@ async fn many_deleted_keys_are_forgotten_in_one_round() {
 
 /// A delayed write of the old value reaches the new node before that node has copied the deletion.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_joins_meanwhile_does_not_bring_a_deleted_key_back() {
+async fn joining_node_does_not_resurrect_deleted_key() {
     // The copy pauses for 32 s after the first 256 keys.
     let mut world = World::start(3, Options { repair_rate: 848, ..Options::default() }).await;
     let store = world.client(1);
@@ -436,7 +440,7 @@ async fn a_node_that_joins_meanwhile_does_not_bring_a_deleted_key_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_scan_has_all_pages_in_order() {
+async fn scan_returns_all_pages_in_order() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     write_without_hints(&store, 2_500).await;
@@ -444,7 +448,8 @@ async fn a_scan_has_all_pages_in_order() {
     store.delete("k0007").await.unwrap();
     store.put("l", "another prefix").await.unwrap();
 
-    let (mut found, mut start) = (Vec::new(), Some(bytes::Bytes::default()));
+    let mut found = Vec::new();
+    let mut start = Some(bytes::Bytes::default());
     while let Some(from) = start {
         let page = store.scan("k", from).await.unwrap();
         found.extend(page.entries.into_iter().map(|(key, _)| key));

@@ -4,7 +4,7 @@ use std::fs;
 
 use redb::TableDefinition;
 
-use crate::common::{Cluster, Run, Server, on, refused, run};
+use crate::common::{Cluster, Run, Server, assert_failed, run, run_on};
 
 /// Backs up the directory `node` to `file`. Both paths are relative to the cluster's data directory.
 fn save(cluster: &Cluster, file: &str, node: &str) -> Run {
@@ -13,9 +13,9 @@ fn save(cluster: &Cluster, file: &str, node: &str) -> Run {
 }
 
 #[test]
-fn a_store_without_a_majority_is_rescued_as_the_errors_advise() {
+fn store_without_majority_can_be_recovered_as_errors_advise() {
     let cluster = Cluster::new("rescued");
-    let [first, second, third] = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    let [first, second, third] = [1, 2, 3].map(|id| cluster.start(id));
     cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
 
     drop((second, third));
@@ -24,7 +24,7 @@ fn a_store_without_a_majority_is_rescued_as_the_errors_advise() {
 
     for id in ["2", "3"] {
         let failed = cluster.run(&["serve", "--id", id, "--data", cluster.data.join(id).to_str().unwrap()]);
-        refused(
+        assert_failed(
             &failed,
             "`storage backup <file> --from <directory>`, and fill a new store with `storage restore",
         );
@@ -35,13 +35,13 @@ fn a_store_without_a_majority_is_rescued_as_the_errors_advise() {
 
     let new = Server::alone();
     run(&["--nodes", &new.address, "-t", "20s", "restore", cluster.data.join("backup").to_str().unwrap()]);
-    assert_eq!(on(&[&new.address], "scan").out, "k = v\n");
+    assert_eq!(run_on(&[&new.address], "scan").out, "k = v\n");
 }
 
 #[test]
-fn only_a_member_with_keys_replaces_a_backup() {
+fn only_member_with_keys_overwrites_backup() {
     let cluster = Cluster::new("rescue-kept");
-    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    let servers = [1, 2, 3].map(|id| cluster.start(id));
     let path = |name: &str| cluster.data.join(name).display().to_string();
 
     cluster.ok(&["--write-quorum", "all", "-e", "put a 1; put b 2"]);
@@ -53,9 +53,9 @@ fn only_a_member_with_keys_replaces_a_backup() {
     drop(Server::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--data", &path("empty")]));
 
     for file in ["backup", "other"] {
-        refused(&save(&cluster, file, "waiting"), "use the directory of a member");
+        assert_failed(&save(&cluster, file, "waiting"), "use the directory of a member");
     }
-    refused(&save(&cluster, "backup", "empty"), "choose another name");
+    assert_failed(&save(&cluster, "backup", "empty"), "choose another name");
     assert_eq!(fs::read(path("backup")).unwrap(), good);
 
     assert_eq!(save(&cluster, "other", "empty").out, "saved 0 keys, 0 bytes\n");
@@ -63,9 +63,9 @@ fn only_a_member_with_keys_replaces_a_backup() {
 }
 
 #[test]
-fn a_node_that_is_no_member_is_saved_only_under_a_new_name() {
+fn removed_node_cannot_overwrite_backup() {
     let cluster = Cluster::new("left");
-    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    let servers = [1, 2, 3].map(|id| cluster.start(id));
     cluster.ok(&["--write-quorum", "all", "put", "a", "1"]);
     drop(servers);
     assert_eq!(save(&cluster, "backup", "1").code, Some(0));
@@ -77,16 +77,17 @@ fn a_node_that_is_no_member_is_saved_only_under_a_new_name() {
     disk.commit().unwrap();
     drop(database);
 
-    refused(&save(&cluster, "backup", "3"), "choose another name");
+    assert_failed(&save(&cluster, "backup", "3"), "choose another name");
 
     let saved = save(&cluster, "other", "3");
-    assert!(saved.out == "saved 1 keys, 2 bytes\n" && saved.err.contains("any number of keys"), "{saved:?}");
+    assert_eq!(saved.out, "saved 1 keys, 2 bytes\n", "{saved:?}");
+    assert!(saved.err.contains("any number of keys"), "{saved:?}");
 }
 
 /// Root can write to any file, so this test checks the mode in which the file is opened.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_directory_is_read_without_write_access() {
+fn backup_opens_directory_read_only() {
     use std::cell::Cell;
     use std::os::unix::fs::PermissionsExt;
 
@@ -96,7 +97,8 @@ fn a_directory_is_read_without_write_access() {
     assert_eq!(run(&["--nodes", &node.address, "-t", "20s", "put", "k", "v"]).code, Some(0));
     drop(node);
 
-    let (file, access) = (data.join("storage.redb"), Cell::new(0));
+    let file = data.join("storage.redb");
+    let access = Cell::new(0);
     fs::set_permissions(&file, fs::Permissions::from_mode(0o444)).unwrap();
 
     let saved = storage::backup::save_directory(&data, &root.path().join("backup"), |_| {
@@ -105,5 +107,6 @@ fn a_directory_is_read_without_write_access() {
         access.set(link.symlink_metadata().unwrap().permissions().mode() & 0o600);
     });
 
-    assert_eq!((saved.unwrap().keys, access.get()), (1, 0o400));
+    assert_eq!(saved.unwrap().keys, 1);
+    assert_eq!(access.get(), 0o400);
 }

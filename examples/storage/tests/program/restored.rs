@@ -29,13 +29,15 @@ async fn rolled_back() -> World {
     world
 }
 
-async fn assert_found_out(world: &World) {
-    let reason = timeout(10 * SECOND, world.node(2).failed()).await.expect("it finds out");
-    assert!(reason.contains("gone back in time") && reason.contains("storage replace"), "{reason}");
+async fn assert_rollback_detected(world: &World) {
+    let reason =
+        timeout(10 * SECOND, world.node(2).failed()).await.expect("node 2 should detect the rollback");
+    assert!(reason.contains("gone back in time"), "{reason}");
+    assert!(reason.contains("storage replace"), "{reason}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_copy_makes_no_majority_with_a_node_that_has_missed_the_write() {
+async fn old_copy_does_not_form_majority_with_node_that_missed_the_write() {
     let mut world = rolled_back().await;
 
     // The client cannot reach node 1, and its read arrives at node 2 before node 2 has heard from node 1.
@@ -50,10 +52,10 @@ async fn an_old_copy_makes_no_majority_with_a_node_that_has_missed_the_write() {
         world.between(1, 2, Traffic::Forward);
     });
     assert!(read.is_err(), "{read:?}");
-    assert_found_out(&world).await;
+    assert_rollback_detected(&world).await;
 
     world.kill(2).await;
-    assert!(world.start_error(2).contains("gone back in time"), "a restart does not hide it");
+    assert!(world.start_error(2).contains("gone back in time"), "the error must survive a restart");
 
     world.start_node(4);
     let store = world.client(2);
@@ -62,7 +64,7 @@ async fn an_old_copy_makes_no_majority_with_a_node_that_has_missed_the_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_started_out_of_reach_is_found_out_after_a_rolling_restart() {
+async fn old_copy_started_while_partitioned_is_detected_after_rolling_restart() {
     let mut world = rolled_back().await;
     for node in [3, 1] {
         world.restart(node).await;
@@ -79,7 +81,7 @@ async fn a_copy_that_started_out_of_reach_is_found_out_after_a_rolling_restart()
     }
 
     set_links(&world, Traffic::Forward);
-    assert_found_out(&world).await;
+    assert_rollback_detected(&world).await;
 }
 
 /// Runs node 3 on a copy of its disk during `trial`, and then restarts it on the original disk.
@@ -98,7 +100,7 @@ async fn try_a_copy(world: &mut World, trial: impl AsyncFnOnce(&mut World)) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_original_starts_after_a_trial_of_its_copy_without_writes() {
+async fn original_disk_is_accepted_if_its_copy_stored_nothing() {
     let mut world = World::start(3, Options::default()).await;
     put(&world, "first").await;
 
@@ -115,12 +117,12 @@ async fn the_original_starts_after_a_trial_of_its_copy_without_writes() {
     })
     .await;
 
-    timeout(10 * SECOND, world.node(3).failed()).await.expect_err("it lacks no write");
+    timeout(10 * SECOND, world.node(3).failed()).await.expect_err("the original disk has all writes");
     assert_eq!(read(&world).await.unwrap(), "last");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_original_is_refused_after_its_copy_has_stored_anything() {
+async fn original_disk_is_rejected_if_its_copy_stored_anything() {
     for stored in ["put", "delete", "repair", "members"] {
         let mut world = World::start(3, Options::default()).await;
         put(&world, "first").await;
@@ -143,7 +145,7 @@ async fn the_original_is_refused_after_its_copy_has_stored_anything() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_whole_store_is_put_back_on_the_copies_of_one_stop() {
+async fn whole_store_can_be_restored_from_copies_of_one_shutdown() {
     let mut world = World::start(3, Options::default()).await;
     put(&world, "first").await;
 

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use crate::common::{Run, program, run, script, spawn_program};
 
 #[test]
-fn every_call_type() {
+fn script_runs_every_call_type() {
     let run = run(&[
         "-e",
         "qc write foo 'bar baz'; qc read foo; qc cread foo; qc nread foo; qc read nothing",
@@ -23,18 +23,20 @@ fn every_call_type() {
                     foo = bar baz (level 3 of 3)\nfoo = bar baz\nnothing was not found\n\
                     Write OK\nr = s\nUnicast OK: sent to node 2\nu = v\nMulticast OK: sent to 4 nodes\nm = n\n\
                     Write OK\nNested write OK\na = b \"c\"\nc = d\n";
-    assert_eq!((run.out.as_str(), run.err.as_str(), run.code), (expected, "", Some(0)));
+    assert_eq!(run.out, expected);
+    assert_eq!(run.err, "");
+    assert_eq!(run.code, Some(0));
 }
 
 #[test]
-fn what_one_node_has_is_not_what_a_majority_has() {
+fn write_to_one_node_is_not_visible_on_the_others() {
     let run = run(&["-e", "rpc 1 write k v; cfg 2: read k; cfg 1 read k; cfg :1 cread k"]);
     assert_eq!(run.out, "Write OK\nk was not found\nk = v\nk = v (level 1 of 1)\n");
     assert_eq!(run.code, Some(0));
 }
 
 #[test]
-fn nodes_are_listed_in_columns_for_programs() {
+fn nodes_command_prints_tab_separated_columns() {
     let run = run(&["-e", "nodes"]);
     let rows: Vec<Vec<_>> = run.out.lines().map(|line| line.split('\t').collect()).collect();
 
@@ -46,10 +48,11 @@ fn nodes_are_listed_in_columns_for_programs() {
 }
 
 #[test]
-fn a_mistake_is_told_and_does_not_stop_the_rest() {
+fn invalid_command_is_reported_and_script_continues() {
     let run = run(&["-e", "qc raed k; frobnicate; rpc 7 read k; qc write k; qc write k v"]);
 
-    assert_eq!((run.out.as_str(), run.code), ("Write OK\n", Some(1)));
+    assert_eq!(run.out, "Write OK\n");
+    assert_eq!(run.code, Some(1));
     for expected in [
         "error: `qc raed k`: there is no operation `raed`; did you mean `read`?\nusage: qc <operation>\n",
         "error: `frobnicate`: there is no command `frobnicate`; `help` lists all commands\n",
@@ -61,11 +64,12 @@ fn a_mistake_is_told_and_does_not_stop_the_rest() {
 }
 
 #[test]
-fn lines_of_stdin() {
+fn stdin_script_reports_errors_by_line_and_stops_at_exit() {
     let run = script(
         b"# a comment; qc bad\n\nqc write k 'a;b'; qc read k\nqc bad\n\"open\nqc read \xff\nexit\nqc read k\n",
     );
-    assert_eq!((run.out.as_str(), run.code), ("Write OK\nk = a;b\n", Some(1)));
+    assert_eq!(run.out, "Write OK\nk = a;b\n");
+    assert_eq!(run.code, Some(1));
     for expected in [
         "error: line 4: `qc bad`: there is no operation `bad`",
         "error: line 5: `\\\"open`: the closing \" is missing\n",
@@ -75,28 +79,30 @@ fn lines_of_stdin() {
     }
 
     let run = script(b"qc write k v\nquit\nbad");
-    assert_eq!((run.out.as_str(), run.err.as_str(), run.code), ("Write OK\n", "", Some(0)));
+    assert_eq!(run.out, "Write OK\n");
+    assert_eq!(run.err, "");
+    assert_eq!(run.code, Some(0));
 
     assert_eq!(script(b"").code, Some(0));
 }
 
 #[test]
-fn scripts_may_have_the_prompts_of_the_readme() {
+fn scripts_may_include_prompt_prefix() {
     let lines = "> put a '> b'\n>\n> # it's a comment\n    > put > c\n> get a; get >\n";
     for run in [script(lines.as_bytes()), run(&["-e", lines])] {
-        assert_eq!((run.out.as_str(), run.code), ("OK\nOK\n> b\nc\n", Some(0)), "{run:?}");
+        assert_eq!(run.out, "OK\nOK\n> b\nc\n", "{run:?}");
+        assert_eq!(run.code, Some(0), "{run:?}");
     }
 }
 
 #[test]
-fn an_answer_comes_before_the_next_line() {
+fn result_is_printed_without_waiting_for_next_line() {
     let mut process = spawn_program(&[]);
     let mut stdin = process.child.stdin.take().unwrap();
 
-    for line in ["Write OK", "k = v"] {
-        let command: &[u8] = if line == "Write OK" { b"qc write k v\n" } else { b"qc read k\n" };
-        std::io::Write::write_all(&mut stdin, command).unwrap();
-        assert_eq!(process.line(), line);
+    for (command, output) in [("qc write k v\n", "Write OK"), ("qc read k\n", "k = v")] {
+        std::io::Write::write_all(&mut stdin, command.as_bytes()).unwrap();
+        assert_eq!(process.line(), output);
     }
 
     drop(stdin);
@@ -104,7 +110,7 @@ fn an_answer_comes_before_the_next_line() {
 }
 
 #[test]
-fn the_log_tells_what_servers_do() {
+fn log_command_toggles_request_logging() {
     let run =
         run(&["-e", "rpc 1 read a; log on; rpc 1 write k 'v\u{1b}'; rpc 1 read k; log off; rpc 2 read k"]);
     assert_eq!(run.err, " INFO node 1: Write 'k' = 'v\\u{1b}'\n INFO node 1: Read 'k'\n");
@@ -112,21 +118,22 @@ fn the_log_tells_what_servers_do() {
 }
 
 #[test]
-fn nobody_reads_the_results() {
+fn exits_quietly_when_stdout_is_closed() {
     let mut child =
         program().args(["-e", "nodes; nodes"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
 
     let mut errors = String::new();
     child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
-    assert_eq!((child.wait().unwrap().code(), errors.as_str()), (Some(1), ""));
+    assert_eq!(child.wait().unwrap().code(), Some(1));
+    assert_eq!(errors, "");
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_full_disk_fails_reads_and_not_the_changes() {
+fn unwritable_stdout_fails_reads_but_not_writes() {
     let server = crate::common::Server::alone();
-    let on = |arguments: &[&str]| {
+    let client = |arguments: &[&str]| {
         let mut program = program();
         program.args(["--nodes", &server.address]).args(arguments);
         program
@@ -140,24 +147,27 @@ fn a_full_disk_fails_reads_and_not_the_changes() {
         (&["-e", "get a; put a later"], 1),
     ] {
         let full = fs::File::options().write(true).open("/dev/full").unwrap();
-        let run = Run::from(on(arguments).stdout(full).output().unwrap());
+        let run = Run::from(client(arguments).stdout(full).output().unwrap());
 
         let reason = "error: cannot write to stdout: No space left on device (os error 28)\n";
-        assert_eq!((run.code, run.err.as_str()), (Some(code), reason), "{arguments:?}");
+        assert_eq!(run.code, Some(code), "{arguments:?}");
+        assert_eq!(run.err, reason, "{arguments:?}");
     }
-    assert_eq!(Run::from(on(&["scan"]).output().unwrap()).out, "a = b\nc = d\n");
+    assert_eq!(Run::from(client(&["scan"]).output().unwrap()).out, "a = b\nc = d\n");
 
     let full = fs::File::options().write(true).open("/dev/full").unwrap();
-    let bench = Run::from(on(&["bench", "--duration", "10ms"]).stdout(full).output().unwrap());
-    assert!(bench.code == Some(1) && bench.err.contains("cannot write the results"), "{bench:?}");
+    let bench = Run::from(client(&["bench", "--duration", "10ms"]).stdout(full).output().unwrap());
+    assert_eq!(bench.code, Some(1), "{bench:?}");
+    assert!(bench.err.contains("cannot write the results"), "{bench:?}");
 }
 
 #[test]
-fn every_command_takes_bad_arguments_without_a_panic() {
+fn no_command_panics_on_bad_arguments() {
     let help = run(&["-e", "help"]).out;
     let commands = help.lines().take_while(|line| !line.starts_with("Operations"));
     let mut names: Vec<_> = commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
-    assert!(names.contains(&"rpc") && names.contains(&"exit"), "{help}");
+    assert!(names.contains(&"rpc"), "{help}");
+    assert!(names.contains(&"exit"), "{help}");
 
     // Run these commands last, so that the others see an empty store without a node 9.
     names.sort_by_key(|name| ["put", "join", "exit"].iter().position(|last| last == name));
@@ -169,12 +179,13 @@ fn every_command_takes_bad_arguments_without_a_panic() {
     let run = run(&options);
 
     // The exit code reflects the most severe failure.
-    assert!(matches!(run.code, Some(0 | 1 | 4 | 5)) && !run.err.contains("panicked"), "{run:?}");
-    assert!(run.err.contains("`join x y z w v`"), "it has ended early: {run:?}");
+    assert!(matches!(run.code, Some(0 | 1 | 4 | 5)), "{run:?}");
+    assert!(!run.err.contains("panicked"), "{run:?}");
+    assert!(run.err.contains("`join x y z w v`"), "the script ended early: {run:?}");
 }
 
 #[test]
-fn a_wrong_command_line_is_a_usage_error() {
+fn invalid_command_line_is_a_usage_error() {
     for arguments in [
         &["serve", "--nodes", "a:1"][..],
         &["cluster", "--data", "a"],
@@ -192,7 +203,8 @@ fn a_wrong_command_line_is_a_usage_error() {
         &["--data", "a", "serve", "--id", "1", "--nodes", "127.0.0.1:0"],
     ] {
         let run = run(arguments);
-        assert_eq!((run.code, run.out.as_str()), (Some(2), ""), "{arguments:?}: {run:?}");
+        assert_eq!(run.code, Some(2), "{arguments:?}: {run:?}");
+        assert_eq!(run.out, "", "{arguments:?}: {run:?}");
         assert!(run.err.starts_with("error: "), "{run:?}");
     }
 
@@ -202,38 +214,44 @@ fn a_wrong_command_line_is_a_usage_error() {
 }
 
 #[test]
-fn members_change_at_the_prompt() {
+fn script_can_change_membership() {
     let run = run(&["-e", "put k v; replace 1 5; get k; join 6; leave 2; get k; rpc 6 read k; replace 1 7"]);
 
-    let said: Vec<_> = run.out.lines().map(|line| line.split("=127").next().unwrap()).collect();
-    assert_eq!(said[..3], ["OK", "the members are 2", "v"], "{run:?}");
-    assert!(run.out.contains("the members are 3=") && run.out.ends_with("k was not found\n"), "{run:?}");
-    assert!(run.code == Some(5) && run.err.contains("node 1 is not a member"), "{run:?}");
+    let lines: Vec<_> = run.out.lines().map(|line| line.split("=127").next().unwrap()).collect();
+    assert_eq!(lines[..3], ["OK", "the members are 2", "v"], "{run:?}");
+    assert!(run.out.contains("the members are 3="), "{run:?}");
+    assert!(run.out.ends_with("k was not found\n"), "{run:?}");
+    assert_eq!(run.code, Some(5), "{run:?}");
+    assert!(run.err.contains("node 1 is not a member"), "{run:?}");
 }
 
 #[test]
-fn data_that_is_kept_is_there_the_next_time() {
+fn data_directory_preserves_keys_and_addresses_across_runs() {
     let data = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kept");
     let _ = fs::remove_dir_all(&data);
-    let keep = |commands| run(&["--data", data.to_str().unwrap(), "-e", commands]);
+    let run_with_data = |commands| run(&["--data", data.to_str().unwrap(), "-e", commands]);
     let addresses = |run: &Run| -> Vec<_> {
         run.out.lines().filter_map(|line| line.split('\t').nth(1).map(str::to_owned)).collect()
     };
 
-    let first = keep("put k v; replace 1 5; nodes");
-    assert!(first.code == Some(0) && addresses(&first).len() == 5, "{first:?}");
-    let second = keep("get k; put k w; replace 2 6; get k; nodes");
-    assert!(second.code == Some(0) && second.out.starts_with("v\nOK\n"), "{second:?}");
+    let first = run_with_data("put k v; replace 1 5; nodes");
+    assert_eq!(first.code, Some(0), "{first:?}");
+    assert_eq!(addresses(&first).len(), 5, "{first:?}");
+
+    let second = run_with_data("get k; put k w; replace 2 6; get k; nodes");
+    assert_eq!(second.code, Some(0), "{second:?}");
+    assert!(second.out.starts_with("v\nOK\n"), "{second:?}");
     assert_eq!(addresses(&second)[..5], addresses(&first));
 
     let _taken = TcpListener::bind(&addresses(&second)[5]).unwrap();
-    let third = keep("get k");
+    let third = run_with_data("get k");
     let reason = format!("error: cannot listen on {}", addresses(&second)[5]);
-    assert!(third.code == Some(1) && third.err.contains(&reason), "{third:?}");
+    assert_eq!(third.code, Some(1), "{third:?}");
+    assert!(third.err.contains(&reason), "{third:?}");
 }
 
 #[test]
-fn a_backslash_that_escapes_nothing_special_is_dropped_with_a_warning() {
+fn backslash_before_ordinary_character_is_dropped_with_warning() {
     // Each case lists the input, the stored value, and whether a warning is expected.
     let cases = [
         (r"'C:\new'", "C:new", true),
@@ -245,7 +263,8 @@ fn a_backslash_that_escapes_nothing_special_is_dropped_with_a_warning() {
     let run = script(cases.map(|(word, ..)| format!("qc write k {word}\nqc read k\n")).concat().as_bytes());
 
     let expected = cases.map(|(_, stored, _)| format!("Write OK\nk = {stored}\n")).concat();
-    assert_eq!((run.out, run.code), (expected, Some(0)));
+    assert_eq!(run.out, expected);
+    assert_eq!(run.code, Some(0));
 
     for (number, (word, _, warns)) in (1..).step_by(2).zip(cases) {
         let start = format!("line {number}: the backslash");
@@ -255,8 +274,9 @@ fn a_backslash_that_escapes_nothing_special_is_dropped_with_a_warning() {
 }
 
 #[test]
-fn lines_that_end_with_cr_are_refused() {
+fn rejects_lines_ending_in_bare_carriage_return() {
     let run = script(b"# a comment\rput a 1\r\nput\rb 2\r\nput c '\r'\r\nscan\r\n");
-    assert_eq!((run.out.as_str(), run.code), ("OK\nc = \r\n", Some(5)));
+    assert_eq!(run.out, "OK\nc = \r\n");
+    assert_eq!(run.code, Some(5));
     assert_eq!(run.err.matches("lines end with CR").count(), 2, "{run:?}");
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ::common::monitor::Monitor;
 use ::common::testing::model::{Answer, History, Op, Register, text};
-use ::common::testing::{Disk as Power, MachineFaults, exit_if_disk_failed, report};
+use ::common::testing::{Disk as TestDisk, MachineFaults, exit_if_disk_failed, report};
 use gorums::membership::{Change, Members, View};
 use gorums::testing::sim::{
     Host, Nemesis, Result, Sim, Simulation, Workload, chance, count, elapsed, random, reached,
@@ -42,7 +42,8 @@ fn every_key_is_linearizable() {
 
         sim.client("operator", async |host| change_members(&Members::new(founders(&host)?)).await);
         for number in 1..=CLIENTS {
-            let (history, has_scans) = (history.clone(), sim.seed().is_multiple_of(2));
+            let history = history.clone();
+            let has_scans = sim.seed().is_multiple_of(2);
             sim.client(format!("client{number}"), async move |host| {
                 client(&host, number, has_scans, &history).await
             });
@@ -56,14 +57,12 @@ fn every_key_is_linearizable() {
     });
 
     let seeds = totals.seeds();
-    assert!(
-        totals.count("operations") > 30 * seeds && totals.count("changes") > seeds,
-        "nothing happens: {totals}"
-    );
+    assert!(totals.count("operations") > 30 * seeds, "too few operations: {totals}");
+    assert!(totals.count("changes") > seeds, "too few membership changes: {totals}");
 }
 
 #[test]
-fn the_store_tolerates_one_failed_node() {
+fn store_tolerates_one_failed_node() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         (1..=3).for_each(|id| drop(Machine::start(&sim, id)));
         sleep(SECOND).await;
@@ -91,14 +90,15 @@ fn the_store_tolerates_one_failed_node() {
 /// One node's disk is wiped, fails, fills up or hangs, or its monotonic clock jumps (the store never reads
 /// the wall clock). No write may be lost, and no operation may fail.
 #[test]
-fn one_bad_disk_stops_nothing() {
+fn one_faulty_disk_does_not_affect_clients() {
     let totals = Simulation::new().realistic_disks().seeds(5).run(async |sim| {
         let nodes = [1, 2, 3].map(|id| Machine::start(&sim, id));
-        let (history, (victim, machine)) = (sim.history(), nodes[random(0..3) as usize].clone());
+        let history = sim.history();
+        let (victim, machine) = nodes[random(0..3) as usize].clone();
         sleep(SECOND).await;
 
         sim.client("client", async move |host| {
-            let store = Store::numbered(Members::new(founders_within(&host, SECOND)?), 1 << 32);
+            let store = Store::numbered(Members::new(founders_with_timeout(&host, SECOND)?), 1 << 32);
             for value in (0..).take_while(|_| elapsed() < 5 * SECOND) {
                 set(&history, &store, random(0..3), chance(0.9).then_some(value)).await?;
                 get(&history, &store, random(0..3)).await?;
@@ -126,24 +126,25 @@ fn one_bad_disk_stops_nothing() {
 /// The power fails during one of a new database's first syncs, and again while the next start is repairing
 /// the file.
 #[test]
-fn a_loss_of_power_while_a_database_is_created_leaves_a_file_that_opens() {
+fn database_opens_after_power_loss_during_creation() {
     Simulation::new().realistic_disks().seeds(30).must_reach(["an unfinished file"]).run(async |_| {
-        let (power, id) = (Power::new(), NodeId::new(1).unwrap());
+        let disk = TestDisk::new();
+        let id = NodeId::new(1).unwrap();
 
         for _ in 0..2 {
-            power.fail_after_syncs(random(0..3));
-            drop(Disk::on(power.backend(), id));
-            power.lose_power();
-            count("an unfinished file", (power.bytes().first() == Some(&0)).into());
+            disk.fail_after_syncs(random(0..3));
+            drop(Disk::on(disk.backend(), id));
+            disk.lose_power();
+            count("an unfinished file", (disk.bytes().first() == Some(&0)).into());
         }
 
-        Disk::on(power.backend(), id).unwrap();
+        Disk::on(disk.backend(), id).unwrap();
     });
 }
 
 /// With only two members, every call during a replacement needs the joining node.
 #[test]
-fn calls_go_on_after_a_change_has_failed_before_its_copy() {
+fn calls_succeed_after_membership_change_fails_before_copying() {
     Simulation::new().realistic_disks().seeds(1).run(async |sim| {
         let [.., (_, joiner)] = [1, 2, 3, 4].map(|id| Machine::start(&sim, id));
         sleep(SECOND).await;
@@ -152,9 +153,9 @@ fn calls_go_on_after_a_change_has_failed_before_its_copy() {
             let store = Store::numbered(Members::new(founders(&host)?), 1 << 32);
             store.members().change(Change::leave(3), 5 * SECOND).await?;
 
-            joiner.refuses_copies.store(true, Relaxed);
+            joiner.rejects_copies.store(true, Relaxed);
             store.members().change(Change::replace(1, 4, "node4:9000"), 60 * SECOND).await.unwrap_err();
-            joiner.refuses_copies.store(false, Relaxed);
+            joiner.rejects_copies.store(false, Relaxed);
 
             sleep(15 * SECOND).await;
             store.put("key", "value").await?;
@@ -168,35 +169,37 @@ fn calls_go_on_after_a_change_has_failed_before_its_copy() {
 /// The state of a node that survives restarts.
 #[derive(Default)]
 struct Machine {
-    disk: RefCell<Power>,
+    disk: RefCell<TestDisk>,
     monitor: RefCell<Option<Monitor>>,
-    refuses_copies: Arc<AtomicBool>,
+    rejects_copies: Arc<AtomicBool>,
 }
 
 impl Machine {
     fn start(sim: &Sim, id: u64) -> (Host, Rc<Self>) {
         let machine = Rc::new(Self::default());
-        let own = machine.clone();
-        (sim.node(id as u32, async move |host| exit_if_disk_failed(&host, own.serve(&host).await)), machine)
+        let shared = machine.clone();
+        let host =
+            sim.node(id as u32, async move |host| exit_if_disk_failed(&host, shared.serve(&host).await));
+        (host, machine)
     }
 
     /// Runs the node until it fails. A node that is not an initial member waits to be added to the store.
     async fn serve(&self, host: &Host) -> Result {
-        self.disk.replace(Power::of(host, "storage"));
+        self.disk.replace(TestDisk::of(host, "storage"));
         let id = host.id();
         let disk = Disk::on(self.disk.borrow().backend(), id)?;
 
-        let first = View::first(host.nodes().into_iter().take(FOUNDERS));
-        let first = if id.get() as usize <= FOUNDERS { first } else { View::default() };
+        let first_view = View::first(host.nodes().into_iter().take(FOUNDERS));
+        let first_view = if id.get() as usize <= FOUNDERS { first_view } else { View::default() };
         let options = Options { forget_every: 310 * MS, ..Options::default() };
-        let (node, services) = Node::start(id, disk, founders(host)?, &first, options)?;
+        let (node, services) = Node::start(id, disk, founders(host)?, &first_view, options)?;
         self.monitor.replace(Some(node.monitor().clone()));
 
-        let refuses_copies = self.refuses_copies.clone();
+        let rejects_copies = self.rejects_copies.clone();
         let disturb = move |call: ServerCall, next| {
-            let is_refused = call.method() == "storage.Registers.CatchUp" && refuses_copies.load(Relaxed);
+            let is_rejected = call.method() == "storage.Registers.CatchUp" && rejects_copies.load(Relaxed);
             async move {
-                if is_refused { Err(gorums::Status::internal("no copy")) } else { delay(call, next).await }
+                if is_rejected { Err(gorums::Status::internal("no copy")) } else { delay(call, next).await }
             }
         };
 
@@ -225,10 +228,10 @@ async fn delay(call: ServerCall, next: Next) -> std::result::Result<gorums::Repl
 }
 
 fn founders(host: &Host) -> Result<Configuration> {
-    founders_within(host, 300 * MS)
+    founders_with_timeout(host, 300 * MS)
 }
 
-fn founders_within(host: &Host, timeout: Duration) -> Result<Configuration> {
+fn founders_with_timeout(host: &Host, timeout: Duration) -> Result<Configuration> {
     let founders =
         Configuration::builder().node_map(host.nodes().into_iter().take(FOUNDERS)).connector(host.clone());
     Ok(founders.connect_timeout(100 * MS).keepalive(SECOND, SECOND).timeout(timeout).connect_lazy()?)
@@ -259,7 +262,7 @@ async fn client(host: &Host, number: u64, has_scans: bool, history: &History) ->
 
     // The nodes may need some time to recover after the faults end.
     while let Err(error) = get(history, &store, 0).await {
-        assert!(elapsed() < 30 * SECOND, "all is well, and reads fail: {error}");
+        assert!(elapsed() < 30 * SECOND, "reads still fail after the faults have ended: {error}");
         sleep(10 * MS).await;
     }
     store.close().await;
@@ -273,9 +276,10 @@ async fn scan(history: &History, store: &Store) -> std::result::Result<(), stora
 
     for (key, read) in reads {
         match &page {
-            Ok(page) => read.returned(Answer::found(
-                page.entries.iter().find(|entry| entry.0 == key).map(|entry| entry.1.clone()),
-            )),
+            Ok(page) => {
+                let entry = page.entries.iter().find(|entry| entry.0 == key);
+                read.returned(Answer::found(entry.map(|(_, value)| value.clone())));
+            }
             Err(error) => read.failed(error),
         }
     }
@@ -289,7 +293,8 @@ async fn change_members(members: &Members) -> Result {
     while elapsed() < HEALED {
         let _ = members.refresh().await;
         let ids: Vec<_> = members.view().members().map(|(id, _)| id.get()).collect();
-        let (old, new) = (ids[random(0..ids.len() as u64) as usize], random(1..=NODES) as u32);
+        let old = ids[random(0..ids.len() as u64) as usize];
+        let new = random(1..=NODES) as u32;
 
         let change = match ids.len() {
             4.. => Change::leave(old),

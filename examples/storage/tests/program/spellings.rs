@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ::common::database;
-use ::common::testing::Disk as Power;
+use ::common::testing::Disk as TestDisk;
 use gorums::membership::{Members, View};
 use gorums::testing::Network;
 use gorums::{ClusterId, Configuration, Connector, NodeId, Quorum};
@@ -31,15 +31,16 @@ fn nodes(network: &Network) -> Configuration {
 /// Starts an initial member from a saved view. The view is as release 0.1.1 saved it or, if `cluster` is set,
 /// has the cluster id that 0.1.2 added.
 fn start(network: &Network, id: u32, host: &str, cluster: Option<ClusterId>, first_disk: u64) -> Node {
-    let (power, own) = (Power::new(), NodeId::new(id).unwrap());
-    drop(Disk::on(power.backend(), own).unwrap());
+    let test_disk = TestDisk::new();
+    let own = NodeId::new(id).unwrap();
+    drop(Disk::on(test_disk.backend(), own).unwrap());
 
     let founder = |(id, address)| Founder { id, address, disk: first_disk + u64::from(id) };
     let founders = Founders { nodes: list(host).map(founder).into() };
     let view = cluster.into_iter().fold(View::first(list(host)), View::with_cluster_id);
     let state = [&[0x0a], &view.encode_length_delimited_to_vec()[..], b"\x12\x00\x1a\x02\x0a\x00"].concat();
 
-    let database = database::on(power.backend()).unwrap();
+    let database = database::on(test_disk.backend()).unwrap();
     let write = database.begin_write().unwrap();
     for (name, message) in [("founders", founders.encode_to_vec()), ("membership", state.encode_to_vec())] {
         let mut messages = write.open_table(TableDefinition::<&[u8], &[u8]>::new("messages")).unwrap();
@@ -49,7 +50,8 @@ fn start(network: &Network, id: u32, host: &str, cluster: Option<ClusterId>, fir
     write.commit().unwrap();
     drop(database);
 
-    let (disk, founders) = (Disk::on(power.backend(), own).unwrap(), View::first(list("host")));
+    let disk = Disk::on(test_disk.backend(), own).unwrap();
+    let founders = View::first(list("host"));
     let (node, services) = Node::start(own, disk, nodes(network), &founders, Options::default()).unwrap();
     let server = gorums::Server::builder().add_service(services);
     tokio::spawn(server.serve_with_incoming(network.listen(format!("host:{id}"))));
@@ -57,20 +59,21 @@ fn start(network: &Network, id: u32, host: &str, cluster: Option<ClusterId>, fir
 }
 
 #[tokio::test(start_paused = true)]
-async fn founders_of_523aeab_with_another_spelling_stay_one_store() {
-    for (odd, split) in [(1, None), (3, None), (3, Some(ClusterId::random()))] {
+async fn initial_members_from_523aeab_with_different_spellings_remain_one_store() {
+    for (aliased, existing_id) in [(1, None), (3, None), (3, Some(ClusterId::random()))] {
         let network = Network::new();
         let started = [1, 2, 3].map(|id| {
-            if id == odd {
+            if id == aliased {
                 start(&network, id, "alias", None, 10)
             } else {
-                start(&network, id, "host", split, 10)
+                start(&network, id, "host", existing_id, 10)
             }
         });
         sleep(5 * SECOND).await;
 
         let ids = started.each_ref().map(|node| node.members().view().cluster_id());
-        assert!(ids[0].is_some() && ids == [split.or(ids[0]); 3], "{ids:?}");
+        assert!(ids[0].is_some(), "{ids:?}");
+        assert_eq!(ids, [existing_id.or(ids[0]); 3]);
 
         let store =
             Store::new(Members::new(nodes(&network))).read_quorum(Quorum::All).write_quorum(Quorum::All);
@@ -80,37 +83,38 @@ async fn founders_of_523aeab_with_another_spelling_stay_one_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_tells_clients_the_id_as_soon_as_it_has_taken_it() {
-    let (network, id) = (Network::new(), Some(ClusterId::random()));
-    let odd = start(&network, 3, "alias", None, 10);
+async fn initial_member_reports_cluster_id_as_soon_as_it_adopts_it() {
+    let network = Network::new();
+    let id = Some(ClusterId::random());
+    let aliased = start(&network, 3, "alias", None, 10);
     sleep(SECOND).await;
 
     let _others = [1, 2].map(|node| start(&network, node, "host", id, 10));
-    while odd.members().view().cluster_id().is_none() {
+    while aliased.members().view().cluster_id().is_none() {
         sleep(SECOND / 100).await;
     }
 
     let fresh = nodes(&network);
-    let odd = fresh.node(3).unwrap();
-    odd.founding(()).await.unwrap();
-    assert_eq!(odd.identity().unwrap().cluster_id(), id);
+    let node = fresh.node(3).unwrap();
+    node.founding(()).await.unwrap();
+    assert_eq!(node.identity().unwrap().cluster_id(), id);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_of_another_store_does_not_take_the_id() {
+async fn initial_member_of_another_store_does_not_adopt_cluster_id() {
     let network = Network::new();
     let ours = [1, 2].map(|id| start(&network, id, "host", None, 10));
     let stranger = start(&network, 3, "alias", None, 20);
     sleep(5 * SECOND).await;
 
-    assert!(
-        ours[0].members().view().cluster_id().is_some() && stranger.members().view().cluster_id().is_none()
-    );
+    assert!(ours[0].members().view().cluster_id().is_some());
+    assert!(stranger.members().view().cluster_id().is_none());
 }
 
 #[test]
-fn a_wildcard_address_is_warned_of_and_can_be_corrected() {
-    let (data, right) = (Cluster::new("wildcard").data.display().to_string(), free_addresses(1).remove(0));
+fn wildcard_address_causes_warning_and_can_be_corrected() {
+    let data = Cluster::new("wildcard").data.display().to_string();
+    let right = free_addresses(1).remove(0);
     let wildcard = format!("0.0.0.0:{}", right.rsplit_once(':').unwrap().1);
     let start =
         |nodes: &str| Server::start(&["--id", "1", "--data", &data, "--nodes", nodes, "--listen", &right]);

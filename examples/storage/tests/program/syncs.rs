@@ -7,10 +7,11 @@ use ::common::testing::without_environment;
 
 #[test]
 #[ignore = "needs strace"]
-fn a_new_data_directory_is_synced_into_its_parents() {
+fn new_data_directory_and_its_parents_are_synced() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path().canonicalize().unwrap();
-    let (trace, data) = (root.join("trace"), root.join("a/b"));
+    let trace = root.join("trace");
+    let data = root.join("a/b");
 
     let mut strace = without_environment(Command::new("strace"), "STORAGE_");
     strace.args(["-fy", "-e", "trace=fsync", "-o"]).arg(&trace).arg(env!("CARGO_BIN_EXE_storage"));

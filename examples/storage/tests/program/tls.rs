@@ -10,14 +10,14 @@ fn issuer(name: &str) -> Certificates {
     Certificates::new(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name))
 }
 
-fn on(addresses: &str, tls: &[String], commands: &str) -> Run {
+fn run_with_tls(addresses: &str, tls: &[String], commands: &str) -> Run {
     let mut arguments = vec!["--connect", addresses, "--timeout", "20s", "-e", commands];
     arguments.extend(tls.iter().map(String::as_str));
     run(&arguments)
 }
 
 #[test]
-fn servers_with_certificates_find_each_other() {
+fn mutual_tls_accepts_only_trusted_peers() {
     let certificates = issuer("mutual");
     let addresses = free_addresses(3);
     let list = addresses.join(",");
@@ -32,19 +32,17 @@ fn servers_with_certificates_find_each_other() {
         .collect();
 
     let client = certificates.options("client", None);
-    let run = on(&list, &client, "qc write k v; qc read k; qc nwrite k w; qc nread k; put k x; get k");
-    assert_eq!(
-        (run.out.as_str(), run.code),
-        ("Write OK\nk = v\nNested write OK\nk = w\nOK\nx\n", Some(0)),
-        "{run:?}"
-    );
+    let run =
+        run_with_tls(&list, &client, "qc write k v; qc read k; qc nwrite k w; qc nread k; put k x; get k");
+    assert_eq!(run.out, "Write OK\nk = v\nNested write OK\nk = w\nOK\nx\n", "{run:?}");
+    assert_eq!(run.code, Some(0), "{run:?}");
 
     let stranger = issuer("stranger").options("client", None);
-    let run = on(&list, &stranger, "qc read k");
+    let run = run_with_tls(&list, &stranger, "qc read k");
     assert_eq!(run.code, Some(1));
     assert!(run.err.contains("certificate"), "{run:?}");
 
-    let run = on(&list, &[], "qc read k");
+    let run = run_with_tls(&list, &[], "qc read k");
     assert_eq!(run.code, Some(1));
     assert!(run.err.contains("TLS"), "{run:?}");
 

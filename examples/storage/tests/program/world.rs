@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ::common::testing::Disk as Power;
+use ::common::testing::Disk as TestDisk;
 use ::common::{boxed, database};
 use gorums::membership::{Members, View};
 use gorums::testing::{Faults, Network, Traffic};
@@ -33,7 +33,7 @@ pub struct World {
 
 struct Host {
     /// The node's disk, which loses unsynced data when the node is killed.
-    disk: Power,
+    disk: TestDisk,
     faults: Faults,
     running: Option<(Node, ServerHandle, JoinHandle<()>)>,
 }
@@ -45,8 +45,13 @@ pub fn address(node: u32) -> String {
 impl World {
     /// Starts the initial members and waits until they are ready.
     pub async fn start(founders: u32, options: Options) -> Self {
-        let (network, nodes, delays) = Default::default();
-        let mut this = Self { network, founders, nodes, options, delays };
+        let mut this = Self {
+            network: Network::default(),
+            founders,
+            nodes: BTreeMap::new(),
+            options,
+            delays: Arc::default(),
+        };
         (1..=founders).for_each(|node| this.start_node(node));
         for node in 1..=founders {
             this.node(node).ready().await;
@@ -55,8 +60,8 @@ impl World {
     }
 
     /// Returns a configuration of the initial members for the caller at `caller_address`.
-    fn seen_from(&self, address_of_caller: &str, seed: u32) -> Configuration {
-        let builder = Configuration::builder().connector(self.network.from(address_of_caller));
+    fn configuration_for(&self, caller_address: &str, seed: u32) -> Configuration {
+        let builder = Configuration::builder().connector(self.network.from(caller_address));
         let builder = builder.jitter_seed(seed.into()).connect_timeout(100 * MS).keepalive(SECOND, SECOND);
         let founders = (1..=self.founders).map(|node| (node, address(node)));
         builder.timeout(300 * MS).node_map(founders).connect_lazy().unwrap()
@@ -64,10 +69,8 @@ impl World {
 
     /// Creates a client of the store.
     pub fn client(&self, client: u32) -> Store {
-        Store::numbered(
-            Members::new(self.seen_from(&client_address(client), client)),
-            u64::from(client) << 32,
-        )
+        let nodes = self.configuration_for(&client_address(client), client);
+        Store::numbered(Members::new(nodes), u64::from(client) << 32)
     }
 
     /// Returns the fault controls for the link from a client to a node.
@@ -134,11 +137,12 @@ impl World {
             return;
         }
 
-        let own = address(node);
-        let (id, nodes, listener) =
-            (NodeId::new(node).unwrap(), self.seen_from(&own, node), self.network.listen(&own));
-        let (faults, disk) =
-            (listener.faults(), self.nodes.remove(&node).map(|host| host.disk).unwrap_or_default());
+        let own_address = address(node);
+        let id = NodeId::new(node).unwrap();
+        let nodes = self.configuration_for(&own_address, node);
+        let listener = self.network.listen(&own_address);
+        let faults = listener.faults();
+        let disk = self.nodes.remove(&node).map(|host| host.disk).unwrap_or_default();
 
         let founders = (1..=self.founders).map(|node| (node, address(node)));
         let founders = if node <= self.founders { View::first(founders) } else { View::default() };
@@ -184,19 +188,20 @@ impl World {
 
     /// Tries to start a stopped node from the data on its disk, and returns the error message.
     pub fn start_error(&self, node: u32) -> String {
-        let (id, nodes) = (NodeId::new(node).unwrap(), self.seen_from(&address(node), node));
+        let id = NodeId::new(node).unwrap();
+        let nodes = self.configuration_for(&address(node), node);
         let disk = Disk::on(self.nodes[&node].disk.backend(), id).unwrap();
 
         let started = Node::start(id, disk, nodes, &View::default(), self.options);
         started.err().unwrap().message().to_owned()
     }
 
-    pub fn copy_disk(&self, node: u32) -> Power {
-        Power::with_bytes(self.nodes[&node].disk.bytes())
+    pub fn copy_disk(&self, node: u32) -> TestDisk {
+        TestDisk::with_bytes(self.nodes[&node].disk.bytes())
     }
 
     /// Replaces a stopped node's disk.
-    pub fn set_disk(&mut self, node: u32, disk: Power) {
+    pub fn set_disk(&mut self, node: u32, disk: TestDisk) {
         self.nodes.get_mut(&node).unwrap().disk = disk;
     }
 

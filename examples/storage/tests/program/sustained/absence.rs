@@ -28,11 +28,14 @@ struct Clients {
 
 impl Clients {
     fn start(store: &Store) -> Self {
-        let (done, mut running) = (Arc::<AtomicBool>::default(), JoinSet::new());
+        let done = Arc::<AtomicBool>::default();
+        let mut running = JoinSet::new();
         for number in 0..16 {
-            let (store, done) = (store.clone(), done.clone());
+            let store = store.clone();
+            let done = done.clone();
             running.spawn(async move {
-                let (key, mut latencies) = (format!("client{number}"), [Vec::new(), Vec::new()]);
+                let key = format!("client{number}");
+                let mut latencies = [Vec::new(), Vec::new()];
                 while !done.load(Relaxed) {
                     let begun = Instant::now();
                     store.put(key.clone(), &VALUE[..]).await.unwrap();
@@ -56,7 +59,7 @@ impl Clients {
         self.done.store(true, Relaxed);
         let all = self.running.join_all().await;
         [0, 1].map(|kind| {
-            let mut latencies: Vec<_> = all.iter().flat_map(|of_client| of_client[kind].clone()).collect();
+            let mut latencies: Vec<_> = all.iter().flat_map(|client| client[kind].clone()).collect();
             percentile(&mut latencies, 99)
         })
     }
@@ -65,7 +68,8 @@ impl Clients {
 async fn put_all(store: &Store, keys: Range<u32>) {
     let mut writers = JoinSet::new();
     for first in 0..64 {
-        let (store, keys) = (store.clone(), keys.clone());
+        let store = store.clone();
+        let keys = keys.clone();
         writers.spawn(boxed(async move {
             for key in keys.skip(first).step_by(64) {
                 store.put(format!("k{key:06}"), &VALUE[..]).await.unwrap();
@@ -77,10 +81,11 @@ async fn put_all(store: &Store, keys: Range<u32>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_node_that_has_missed_many_writes_catches_up() {
+async fn node_that_missed_many_writes_catches_up() {
     let _alone = alone().await;
-    let (cluster, missed) = (Cluster::new("absence"), length(5_000, 100_000));
-    let mut servers: Vec<_> = (1..=3).map(|id| cluster.start(id, "true")).collect();
+    let cluster = Cluster::new("absence");
+    let missed = length(5_000, 100_000);
+    let mut servers: Vec<_> = (1..=3).map(|id| cluster.start(id)).collect();
 
     let store = store(&cluster.addresses);
     let nodes = Configuration::builder().nodes(&cluster.addresses).connect_lazy().unwrap();
@@ -102,7 +107,7 @@ async fn a_node_that_has_missed_many_writes_catches_up() {
     }
 
     let clients = Clients::start(&store);
-    servers[2] = cluster.start(3, "true");
+    servers[2] = cluster.start(3);
     let begun = Instant::now();
     loop {
         let [one, two, three] = [status(1).await, status(2).await, status(3).await];
@@ -112,7 +117,8 @@ async fn a_node_that_has_missed_many_writes_catches_up() {
         assert!(begun.elapsed() < 60 * SECOND, "{three:?}");
         sleep(200 * MS).await;
     }
-    let (repaired, during) = (begun.elapsed(), clients.stop().await);
+    let repaired = begun.elapsed();
+    let during = clients.stop().await;
 
     let mut figures =
         format!("{missed} writes missed in {away:.1?}, all there {repaired:.1?} after the return");

@@ -27,7 +27,7 @@ const CLIENTS: u64 = 16;
 /// history is short enough to check.
 const KEYS: u64 = 24;
 /// The call timeout, which is longer than any period without a majority.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 #[ignore = "slow: runs for a fixed time, and needs root"]
@@ -40,7 +40,7 @@ async fn storm() {
     let mut hosts = Hosts::start(directory, 5, env!("CARGO_BIN_EXE_storage"), &[]);
     let founders = hosts.nodes();
     let connect = || {
-        let options = CallOptions::new().timeout(PATIENCE).retry(Retry::until_deadline());
+        let options = CallOptions::new().timeout(TIMEOUT).retry(Retry::until_deadline());
         let nodes = Configuration::builder().node_map(founders.clone()).call_options(options);
         Store::new(Members::new(nodes.connect_lazy().unwrap()))
     };
@@ -48,12 +48,14 @@ async fn storm() {
     let admin = connect();
     admin.put("up", "v").await.unwrap();
 
-    let (load, mut clients) = (Load::new(), JoinSet::new());
+    let load = Load::new();
+    let mut clients = JoinSet::new();
     for number in 1..=CLIENTS {
         clients.spawn(boxed(client(connect(), number, load.clone())));
     }
 
-    let mut storm = Storm::new(&mut hosts, load.served.clone(), true);
+    let cuts_clients = true;
+    let mut storm = Storm::new(&mut hosts, load.served.clone(), cuts_clients);
     let runtime = Handle::current();
     let figures = block_in_place(|| {
         for old in 1..=length(1, 5) {
@@ -72,7 +74,8 @@ async fn storm() {
     }
 
     load.history.check().unwrap_or_else(|error| panic!("{figures}: {error}"));
-    let (operations, longest) = (load.history.len(), *load.longest.lock().unwrap());
+    let operations = load.history.len();
+    let longest = *load.longest.lock().unwrap();
     report(
         "replaced nodes",
         &format!(
@@ -84,8 +87,8 @@ async fn storm() {
 /// Applies a membership change. If the node that coordinates it fails, the change is retried on another node.
 async fn change(store: &Store, change: &Change) {
     let begun = Instant::now();
-    while let Err(error) = store.members().change(change.clone(), PATIENCE / 4).await {
-        assert!(begun.elapsed() < 2 * PATIENCE, "{change:?}: {error:#}");
+    while let Err(error) = store.members().change(change.clone(), TIMEOUT / 4).await {
+        assert!(begun.elapsed() < 2 * TIMEOUT, "{change:?}: {error:#}");
     }
 }
 
