@@ -1,4 +1,4 @@
-//! Helpers for tests: certificates, disks, processes that end with their test, and partitions between them.
+//! Test helpers: certificates, simulated disks, child processes and network partitions.
 #![allow(clippy::unwrap_used)]
 
 pub mod disaster;
@@ -39,18 +39,18 @@ pub use self::storm::{Figures, Storm};
 #[cfg(unix)]
 pub use self::terminal::Terminal;
 
-/// Prints the figures of a test.
+/// Prints a test's measurements.
 pub fn report(what: &str, figures: &str) {
     crate::output::notice(&format!("{what}: {figures}"));
 }
 
-/// Returns the duration that `part` percent do not exceed.
+/// Sorts the durations, and returns the one at percentile `part`.
 pub fn percentile(durations: &mut [Duration], part: usize) -> Duration {
     durations.sort_unstable();
     durations[(durations.len() - 1) * part / 100]
 }
 
-/// Removes options from the environment, such as `STORAGE_NODES` for the prefix `STORAGE_`.
+/// Removes the environment variables that start with `prefix`, such as `STORAGE_NODES` for `STORAGE_`.
 pub fn without_environment(mut program: Command, prefix: &str) -> Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with(prefix)) {
         program.env_remove(name);
@@ -58,7 +58,7 @@ pub fn without_environment(mut program: Command, prefix: &str) -> Command {
     program
 }
 
-/// The same command, in a shell that first sets limits such as `ulimit -n 64`.
+/// Wraps a command in a shell that first sets limits, such as `ulimit -n 64`.
 pub fn limited(command: &Command, limits: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("{limits}; exec \"$0\" \"$@\"")]).arg(command.get_program());
@@ -66,13 +66,15 @@ pub fn limited(command: &Command, limits: &str) -> Command {
     shell
 }
 
-/// Gets a page over HTTP. Returns its status and text, or `None` without a reply.
+/// Sends an HTTP GET request. Returns the status code and body, or `None` if there is no response.
 pub fn http(address: &str, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;
+
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;
+
     let code = text.split(' ').nth(1)?.parse().ok()?;
     Some((code, text.split_once("\r\n\r\n")?.1.to_owned()))
 }
@@ -104,7 +106,7 @@ impl Certificates {
         self.options_with(name, id, |_| {})
     }
 
-    /// Like [`options`](Self::options), for a certificate that `adjust` has changed.
+    /// Like [`options`](Self::options), but lets `adjust` change the certificate's parameters.
     pub fn options_with(
         &self,
         name: &str,

@@ -1,4 +1,5 @@
-//! Follows the steps of a recovery in the README of `raft` or `tso`, on three machines that are folders and loopback ports.
+//! Follows the disaster recovery steps in the `raft` or `tso` README. Each of the three machines is simulated
+//! by a directory and loopback ports.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,33 +17,36 @@ use crate::processes::free_addresses;
 const POLLING: Polling = Polling { interval: Duration::from_millis(20), limit: Duration::from_secs(60) };
 const SECOND_CLUSTER: &str = "could found a second cluster";
 
-/// A program with its README, and a client of it. The client's methods get a list for `--nodes`.
+/// The program under test, with its README and a client. The client methods take the value for `--nodes`.
 pub trait Subject {
     /// The name of the program.
     const NAME: &str;
     /// The text of its README.
     const README: &str;
 
-    /// The program, without arguments.
+    /// Returns a command that runs the program, without arguments.
     fn program() -> Command;
     /// Runs `raft member` with these arguments.
     fn change_members(nodes: &str, arguments: &[&str]);
-    /// Makes a write that the log has to record, and remembers it.
+    /// Performs a write that must be recorded in the log, and remembers it for verification.
     fn write(&mut self, nodes: &str);
     /// Checks that no write is lost.
     fn verify(&mut self, nodes: &str);
 }
 
-/// Stops a cluster whose node 3 has missed writes, and recovers it at new addresses with the README's commands. Then the
-/// recovered node loses its disk, and is started again with its last command.
+/// Stops a cluster in which node 3 has missed writes, and recovers it at new addresses using the README's
+/// commands. Then deletes the recovered node's data, and checks that the node refuses to restart.
 pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     let mut site = Site::new();
     let old_nodes = format!("--nodes={}", node_list((1..).zip(free_addresses(3).unwrap())));
     let start = |id| format!("{0} serve --id {id} --data /var/lib/{0} {old_nodes}", S::NAME);
     let old_list = &old_nodes["--nodes=".len()..];
+
     (1..=3).for_each(|id| site.run::<S>(id, &start(id)));
     (1..=3).for_each(|id| site.wait_until_ready(id));
     subject.write(old_list);
+
+    // Node 3 misses the remaining writes.
     site.running.remove(&3);
     for _ in 0..3 {
         subject.write(old_list);
@@ -53,20 +57,24 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     site.running.clear();
     let last_entries = [1, 2, 3].map(|id| site.last_entry::<S>(id, &compare));
     assert!(last_entries[2] < last_entries[0].min(last_entries[1]), "{last_entries:?}");
-    // The README recovers node 1. It has all writes, because it was needed for a majority.
+
+    // The README recovers node 1, which has every write because it was needed for a majority.
     for line in &recover {
         site.run::<S>(1, line);
     }
     subject.verify(&site.nodes);
     assert!(!site.log(1).contains(SECOND_CLUSTER));
+
     for id in [2, 3] {
         for line in &add {
             site.run::<S>(id, &line.replace('2', &id.to_string()));
         }
         assert!(site.machine(id).join(format!("{}.old/log.redb", S::NAME)).exists());
     }
+
     subject.write(&site.nodes);
     assert_eq!(site.log(1).matches(SECOND_CLUSTER).count(), 1);
+
     let restart = |site: &mut Site, id: usize| {
         for line in &list {
             site.run::<S>(id, &line.replace("--id 1", &format!("--id {id}")));
@@ -82,6 +90,7 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     site.running.remove(&1);
     fs::remove_dir_all(site.machine(1).join(S::NAME)).unwrap();
     restart(&mut site, 1);
+
     let empty = &mut site.running.get_mut(&1).unwrap().child;
     let status = POLLING.until_blocking("the exit of the empty node", || empty.try_wait().unwrap());
     assert_eq!(status.code(), Some(1));
@@ -89,9 +98,10 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     subject.verify(&site.nodes);
 }
 
-/// The commands of each numbered step, without their comments.
+/// Returns the commands in each numbered recovery step of the README, without their comments.
 fn steps(readme: &str) -> [Vec<&str>; 5] {
     let (_, section) = readme.split_once("# Recovering from a disaster\n").unwrap();
+
     let mut steps = Vec::<Vec<_>>::new();
     for line in section.lines().take_while(|line| !line.starts_with('#')) {
         if line.starts_with(&format!("{}. ", steps.len() + 1)) {
@@ -100,17 +110,18 @@ fn steps(readme: &str) -> [Vec<&str>; 5] {
             steps.last_mut().unwrap().extend(command.split(" #").next().map(str::trim));
         }
     }
+
     steps.try_into().unwrap()
 }
 
-/// The machines 1, 2 and 3.
+/// Three simulated machines, numbered 1 to 3.
 struct Site {
     running: BTreeMap<usize, Process>,
     root: Directory,
-    /// These stand for the README's new addresses.
+    /// The addresses that stand in for the README's new addresses.
     addresses: Vec<String>,
     pages: Vec<String>,
-    /// The exported list of nodes.
+    /// The node list set by the last `export` command.
     nodes: String,
 }
 
@@ -125,7 +136,7 @@ impl Site {
         self.root.path().join(id.to_string())
     }
 
-    /// The log of a node since its last start.
+    /// Returns what a node has logged since it last started.
     fn log(&self, id: usize) -> String {
         fs::read_to_string(self.machine(id).with_extension("log")).unwrap()
     }
@@ -136,7 +147,7 @@ impl Site {
         });
     }
 
-    /// The words of a command, with the addresses and paths of this site.
+    /// Splits a README command into words, and substitutes this site's addresses and paths.
     fn words(&self, id: usize, line: &str) -> Vec<String> {
         let localize = |word: &str| {
             let word = word.replace("/var/lib", self.machine(id).to_str().unwrap());
@@ -147,11 +158,12 @@ impl Site {
         line.split(' ').map(localize).collect()
     }
 
-    /// Runs a command on a machine. `serve` first kills the node that runs there.
+    /// Runs a README command on a machine. A `serve` command first kills any node already running there.
     fn run<S: Subject>(&mut self, id: usize, line: &str) {
         let words = self.words(id, line);
         let words: Vec<_> = words.iter().map(String::as_str).collect();
         let variable = format!("{}_NODES", S::NAME.to_uppercase());
+
         match words[..] {
             ["export", setting] => {
                 setting.strip_prefix(&format!("{variable}=")).unwrap().clone_into(&mut self.nodes);
@@ -165,6 +177,7 @@ impl Site {
             }
             [name, "serve", ..] if name == S::NAME => {
                 self.running.remove(&id);
+
                 let mut serve = S::program();
                 serve.args(&words[1..]).args(["--until-stdin-closes", "--http", &self.pages[id - 1]]);
                 serve.envs((!self.nodes.is_empty()).then_some((variable, &self.nodes)));
@@ -178,18 +191,22 @@ impl Site {
     fn recover<S: Subject>(&self, id: usize, line: &str) -> String {
         let words = self.words(id, line);
         assert_eq!(words[..2], [S::NAME, "recover"]);
+
         let output = S::program().args(&words[1..]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(output.status.success() && text.contains("eep the other directories"), "{line}: {output:?}");
+
         text
     }
 
-    /// The term and the index that a dry run prints. Checks that it changes nothing.
+    /// Returns the term and index that a dry run prints, and checks that the dry run changes nothing.
     fn last_entry<S: Subject>(&self, id: usize, step: &[&str]) -> (u64, u64) {
         let contents = || fixtures::contents(self.machine(id).join(S::NAME));
+
         let before = contents();
         let report = self.recover::<S>(id, step[0]);
         assert!(contents() == before, "the dry run has changed directory {id}");
+
         let entry = report.lines().find_map(|line| line.strip_prefix("last entry: term ")).unwrap();
         let (term, index) = entry.split_once(", index ").unwrap();
         (term.parse().unwrap(), index.parse().unwrap())

@@ -1,4 +1,4 @@
-//! A simulated file as the backend of a database, with syncs that can block or fail.
+//! A database backend on a simulated file, with syncs that can block or fail.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use gorums::testing::sim::{File, Host};
 use redb::StorageBackend;
 
-/// A disk that survives the node that uses it.
+/// A simulated disk that outlives the node that uses it.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     state: Arc<Mutex<State>>,
@@ -19,22 +19,23 @@ struct State {
     syncs: u64,
     /// Whether syncs block.
     held: bool,
-    /// Syncs fail once `syncs` has reached this.
+    /// Syncs fail once `syncs` reaches this number.
     last_sync: Option<u64>,
 }
 
 impl Disk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A disk with this content, all of it synced.
+    /// Creates a disk that contains `data`, fully synced.
     pub fn with_bytes(data: Vec<u8>) -> Self {
         Self::with_file(File::with_bytes(data))
     }
 
-    /// A file of a simulated host, which the crashes of that host hit. Call it again at each start of the host's program.
+    /// Opens a file on a simulated host, so that the host's crashes affect it. Call this again each time the
+    /// host's program starts.
     pub fn of(host: &Host, name: &str) -> Self {
         Self::with_file(host.file(name))
     }
@@ -43,7 +44,7 @@ impl Disk {
         Self { state: Arc::new(Mutex::new(State { file, ..State::default() })), changed: Arc::default() }
     }
 
-    /// The content, synced or not.
+    /// Returns the contents, including unsynced writes.
     pub fn bytes(&self) -> Vec<u8> {
         self.state().file.read().expect("the file is opened again after each power failure")
     }
@@ -54,12 +55,12 @@ impl Disk {
         state.last_sync = Some(state.syncs + count);
     }
 
-    /// A backend for a database. It stops working after a power failure.
+    /// Returns a database backend, which stops working after a power failure.
     pub fn backend(&self) -> DiskBackend {
         DiskBackend { disk: self.clone(), file: self.state().file.clone() }
     }
 
-    /// Discards unsynced data, of which a simulation may keep parts, and makes all current backends fail.
+    /// Discards unsynced data, and makes all existing backends fail. A simulation may keep some of the data.
     pub fn lose_power(&self) {
         let mut state = self.state();
         state.file.crash();
@@ -69,12 +70,13 @@ impl Disk {
         self.changed.notify_all();
     }
 
-    /// Blocks all syncs until the next power failure. They block their thread, so do not sync on a thread of the test.
+    /// Blocks all syncs until the next power failure. A sync blocks its thread, so do not sync on one of the
+    /// test's threads.
     pub fn hold_syncs(&self) {
         self.state().held = true;
     }
 
-    /// The number of syncs.
+    /// Returns the number of successful syncs.
     pub fn syncs(&self) -> u64 {
         self.state().syncs
     }
@@ -84,7 +86,7 @@ impl Disk {
     }
 }
 
-/// A [`Disk`] in use.
+/// An open handle to a [`Disk`].
 #[derive(Debug)]
 pub struct DiskBackend {
     disk: Disk,
@@ -111,6 +113,7 @@ impl StorageBackend for DiskBackend {
         if state.last_sync == Some(state.syncs) {
             return Err(io::Error::other("the power is failing"));
         }
+
         self.file.sync_blocking()?;
         state.syncs += 1;
         Ok(())
@@ -132,11 +135,14 @@ mod tests {
         before.set_len(4).unwrap();
         before.write(0, b"abcd").unwrap();
         before.sync_data().unwrap();
+
         before.set_len(2).unwrap();
         before.write(0, b"x").unwrap();
         before.set_len(6).unwrap();
         before.write(3, b"yz").unwrap();
+
         disk.lose_power();
+
         assert!(before.write(0, b"q").is_err(), "it belongs to the next boot");
         let after = disk.backend();
         let mut data = [0; 4];

@@ -1,4 +1,4 @@
-//! Faults of one machine's disk and clock, for simulations.
+//! Simulated disk and clock faults on a single machine.
 
 use std::fmt;
 use std::pin::Pin;
@@ -11,16 +11,18 @@ use tokio::time::sleep;
 use super::Disk;
 use crate::monitor::{Monitor, RESERVE, Usage};
 
-/// The kinds of faults that hit one machine, each with its name.
+/// A set of named faults that affect a single machine.
 #[must_use = "call `run`"]
 pub struct MachineFaults(Vec<(&'static str, Fault)>);
 
 type Fault = Rc<dyn Fn(Host, Duration) -> Pin<Box<dyn Future<Output = ()>>>>;
 
 impl MachineFaults {
-    /// Disks that hang, fill up, are wiped or fail, and a monotonic clock that jumps. `wipe` gives a crashed node empty disks,
-    /// `disk` returns one that a node syncs, and `monitor` that of a running node. A node that exits is started again, as by a
-    /// supervisor.
+    /// Creates the standard faults: disks that hang, fill up, are wiped or fail, and a monotonic clock that
+    /// jumps. A node that exits is restarted, as a supervisor would do.
+    ///
+    /// `wipe` gives a crashed node empty disks, `disk` returns a disk that the node syncs, and `monitor`
+    /// returns the monitor of a running node.
     pub fn new(
         wipe: impl Fn(&Host) + 'static,
         disk: impl Fn(&Host) -> Disk + 'static,
@@ -30,7 +32,7 @@ impl MachineFaults {
         Self(Vec::new())
             .with("a hung disk", async move |host, lasts| {
                 let Some(files) = hanging(&host).map(|monitor| monitor.files()) else { return };
-                // Drawing twice hits one of two files, or both.
+                // Pick twice, so that either one or both of the two files hang.
                 let [one, other] = [(); 2].map(|()| &files[random(0..files.len() as u64) as usize]);
                 tokio::join!(one.hang(lasts), other.hang(lasts));
             })
@@ -43,6 +45,7 @@ impl MachineFaults {
             .with("a wiped disk", async move |host, lasts| {
                 host.crash();
                 wipe(&host);
+
                 let downtime = lasts * random(0..=10) as u32 / 10;
                 sleep(downtime).await;
                 host.start();
@@ -53,7 +56,8 @@ impl MachineFaults {
                     disk(&host).fail_after_syncs(random(1..4));
                     sleep(lasts).await;
                     host.crash();
-                    // Otherwise, the next start finds the unsynced writes in the page cache.
+                    // Without a power failure, the restarted node finds its unsynced writes in the page
+                    // cache.
                     if chance(0.5) {
                         host.lose_power();
                     }
@@ -67,7 +71,7 @@ impl MachineFaults {
             })
     }
 
-    /// Adds a kind of fault, as [`Nemesis::custom`] does. The report of the simulation counts it under its name.
+    /// Adds a kind of fault, as [`Nemesis::custom`] does. The simulation report counts it under `name`.
     pub fn with(mut self, name: &'static str, fault: impl AsyncFn(Host, Duration) + 'static) -> Self {
         let fault = Rc::new(fault);
         let counted: Fault = Rc::new(move |host, lasts| {
@@ -75,15 +79,18 @@ impl MachineFaults {
             reached(name);
             Box::pin(async move { fault(host, lasts).await })
         });
+
         self.0.push((name, counted));
         self
     }
 
-    /// Causes one fault for the time `lasting`, and then short ones that overlap for the time `mixed`. Consecutive seeds take
-    /// the kinds in turn for the first fault. Let it outlast the timeout of the clients, so that they cannot wait for its end.
+    /// Injects one fault for the duration `lasting`, and then short, overlapping faults for the duration
+    /// `mixed`. Consecutive seeds cycle through the kinds of fault for the first one. Make `lasting` longer
+    /// than the clients' timeout, so that they cannot simply wait it out.
     pub async fn run(self, sim: &Sim, victim: &Host, lasting: Duration, mixed: Duration) {
         let (_, first) = &self.0[(sim.seed() % self.0.len() as u64) as usize];
         first(victim.clone(), lasting).await;
+
         let mut nemesis = Nemesis::during(mixed).only([]).among([victim]);
         for (name, fault) in self.0 {
             nemesis = nemesis.custom(name, async move |host, lasts| fault(host, lasts).await);
@@ -98,7 +105,7 @@ impl fmt::Debug for MachineFaults {
     }
 }
 
-/// Turns the end of a program whose disk failed while it started into a crash. Other errors fail the simulation.
+/// Treats an exit caused by a disk failure during startup as a crash. Other errors fail the simulation.
 pub fn exit_if_disk_failed(host: &Host, ended: Result) -> Result {
     if ended.as_ref().is_err_and(|error| error.to_string().contains("the power is failing")) {
         host.crash();

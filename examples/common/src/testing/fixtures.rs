@@ -1,4 +1,4 @@
-//! Data directories that releases have written, kept with each file compressed by gzip.
+//! Data directories recorded from past releases. Each file is stored gzip-compressed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,7 +11,8 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path())
 }
 
-/// The folders in a directory, in order. Panics if there is none, because a test of each would pass.
+/// Returns the subdirectories of `directory`, sorted. Panics if there are none, because a test that loops
+/// over them would pass trivially.
 pub fn folders(directory: impl AsRef<Path>) -> Vec<PathBuf> {
     folders_in(directory.as_ref())
 }
@@ -23,7 +24,7 @@ fn folders_in(directory: &Path) -> Vec<PathBuf> {
     folders
 }
 
-/// The content of a compressed file.
+/// Returns the decompressed contents of a file.
 pub fn read(file: impl AsRef<Path>) -> Vec<u8> {
     decompress(file.as_ref())
 }
@@ -34,7 +35,7 @@ fn decompress(file: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Writes each `NAME.gz` of a fixture as `NAME` into a directory, which is created.
+/// Decompresses each `NAME.gz` in `from` to `NAME` in `to`, creating that directory if needed.
 pub fn unpack(from: impl AsRef<Path>, to: impl AsRef<Path>) {
     fs::create_dir_all(&to).unwrap();
     for file in entries(from.as_ref()).filter(|path| path.extension().is_some_and(|end| end == "gz")) {
@@ -42,7 +43,7 @@ pub fn unpack(from: impl AsRef<Path>, to: impl AsRef<Path>) {
     }
 }
 
-/// The files in a directory with their bytes, to check that nothing has changed.
+/// Returns the contents of each file in a directory, so that a test can check that nothing changed.
 pub fn contents(directory: impl AsRef<Path>) -> BTreeMap<PathBuf, Vec<u8>> {
     contents_of(directory.as_ref())
 }

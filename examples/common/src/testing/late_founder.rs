@@ -1,4 +1,4 @@
-//! A founder of `raft` or `tso` that first starts when another one is gone for good.
+//! Tests an initial member of `raft` or `tso` that first starts after another one is permanently gone.
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
@@ -9,13 +9,15 @@ use crate::Directory;
 use crate::options::node_list;
 use crate::processes::free_addresses;
 
-/// Runs the first command on nodes 1 and 2 of three, and kills node 2. Starts node 3, restarts it with the flag that its log
-/// names, and runs the second command. Returns the output of both commands, which have to succeed.
+/// Runs the first command against nodes 1 and 2 of a three-node cluster, and kills node 2. Then starts node
+/// 3, restarts it with the flag that its log recommends, and runs the second command. Both commands must
+/// succeed. Returns their output.
 pub fn follow_advice(program: impl Fn() -> Command, commands: [&[&str]; 2]) -> [String; 2] {
     let addresses = free_addresses(3).unwrap();
     let data = Directory::new(None, &format!("late-founder-{}", addresses[0].replace(':', "-")));
     fs::create_dir_all(data.path()).unwrap();
     let nodes = format!("--nodes={}", node_list((1..).zip(&addresses)));
+
     let log = |id: &str| data.path().join(format!("{id}.log"));
     let start = |id: &str, flag: Option<&str>| {
         let mut serve = program();
@@ -32,6 +34,7 @@ pub fn follow_advice(program: impl Fn() -> Command, commands: [&[&str]; 2]) -> [
     let [_first, mut second] = ["1", "2"].map(|id| start(id, None));
     let before = run(commands[0]);
     second.kill();
+
     let (mut late, begun) = (start("3", None), Instant::now());
     let flag = loop {
         let said = fs::read_to_string(log("3")).unwrap();
@@ -43,6 +46,7 @@ pub fn follow_advice(program: impl Fn() -> Command, commands: [&[&str]; 2]) -> [
         assert!(begun.elapsed() < 60 * SECOND, "node 3 names no way out: {said}");
         std::thread::sleep(20 * MS);
     };
+
     late.kill();
     let _late = start("3", Some(&flag));
     [before, run(commands[1])]

@@ -1,4 +1,4 @@
-//! A node whose host name resolves to a loopback address.
+//! Tests a node whose host name resolves to a loopback address.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -11,13 +11,15 @@ use crate::processes::free_addresses;
 /// needs no entry in `/etc/hosts`.
 const HOST_NAME: &str = "127.1";
 
-/// Checks that such a node logs a warning, unless it is started with `--listen`.
+/// Checks that a node whose host name resolves to a loopback address logs a warning, unless it is started
+/// with `--listen`.
 pub fn check_warning(program: impl Fn() -> Command) {
     for has_listen in [false, true] {
         let address = free_addresses(1).unwrap().remove(0);
         let name = address.replace("127.0.0.1", HOST_NAME);
         let directory = Directory::new(None, "loopback");
         let log = directory.path().join("log");
+
         let mut serve = program();
         serve.args([&format!("--nodes=1={name}"), "serve", "--until-stdin-closes", "--id=1"]);
         serve.arg("--data").arg(directory.path().join("data"));

@@ -1,25 +1,25 @@
-//! How a single copy of a key-value store behaves, for checks of linearizability.
+//! A sequential model of a key-value store, for linearizability checks.
 
 use bytes::Bytes;
 use gorums::testing::sim::Model;
 
-/// The operations on all keys, each with its key.
+/// The history of operations on all keys. Each operation is paired with its key.
 pub type History = gorums::testing::sim::History<Register>;
 
-/// What a client asks of a key.
+/// An operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Reads the value.
     Get,
     /// Writes a value, or removes it.
     Set(Option<u64>),
-    /// Removes the value, and tells whether there was one.
+    /// Removes the value, and reports whether there was one.
     Delete,
-    /// Writes a value in place of the expected one.
+    /// Writes the new value if the key has the expected one.
     Swap(Option<u64>, u64),
 }
 
-/// What it is answered.
+/// The result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The key was changed.
@@ -29,18 +29,18 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// The key has this value, which [`text`] has made.
+    /// Returns [`Found`](Self::Found) with a value that was encoded by [`text`].
     pub fn found(value: Option<Bytes>) -> Self {
         Self::Found(value.map(|value| str::from_utf8(&value).unwrap().parse().unwrap()))
     }
 }
 
-/// A number as the value of a key.
+/// Encodes a number as a value for the store.
 pub fn text(value: u64) -> Bytes {
     value.to_string().into()
 }
 
-/// One key.
+/// The state of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Register(Option<u64>);
 
@@ -68,7 +68,8 @@ mod tests {
     use super::Answer::{Done, Found};
     use super::*;
 
-    /// Runs operations on one key one after the other. `Err` says whether the failure is ambiguous.
+    /// Checks a sequential history of operations on one key. `Err(true)` is an ambiguous failure, and
+    /// `Err(false)` a definite one.
     fn is_linearizable(operations: &[(Op, Result<Answer, bool>)]) -> bool {
         let history = History::new();
         for (op, end) in operations {
@@ -79,6 +80,7 @@ mod tests {
                 Err(false) => invoked.failed("refused"),
             }
         }
+
         history.check().is_ok()
     }
 
@@ -86,9 +88,11 @@ mod tests {
     fn what_one_copy_allows() {
         let (put, get) = (|value| (Op::Set(Some(value)), Ok(Done)), |value| (Op::Get, Ok(Found(value))));
         let (lost, refused) = ((Op::Set(Some(2)), Err(true)), (Op::Set(Some(2)), Err(false)));
+
         assert!(!is_linearizable(&[put(1), put(2), get(Some(1))]), "a stale read");
         assert!(!is_linearizable(&[put(1), get(None)]), "a write was missed");
         assert!(!is_linearizable(&[get(Some(1)), put(1)]), "a value from the future");
+
         assert!(is_linearizable(&[put(1), lost, get(Some(1)), get(Some(1))]), "it may never happen");
         assert!(is_linearizable(&[put(1), lost, get(Some(1)), get(Some(2))]), "or late");
         assert!(!is_linearizable(&[put(1), lost, get(Some(3))]), "nobody wrote it");
@@ -97,6 +101,7 @@ mod tests {
             "but only once"
         );
         assert!(!is_linearizable(&[refused, get(Some(2))]));
+
         assert!(is_linearizable(&[
             (Op::Delete, Ok(Found(None))),
             (Op::Swap(None, 1), Ok(Done)),

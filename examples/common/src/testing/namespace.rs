@@ -1,8 +1,9 @@
-//! Nodes as processes in network namespaces, between which the kernel drops packets on demand.
+//! Runs nodes as processes in network namespaces, so that tests can make the kernel drop packets between
+//! them.
 //!
-//! The test runs itself again in a namespace with a bridge. Each node has its own namespace, which is connected to the bridge.
-//! The namespaces have no names, and all processes are in one process namespace, so nothing is left of them when the test ends,
-//! even after a crash.
+//! The test re-executes itself in a namespace that contains a bridge. Each node has its own namespace, which
+//! is connected to the bridge. The namespaces are unnamed, and all processes share one PID namespace, so
+//! nothing is left behind when the test ends, even after a crash.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -16,16 +17,16 @@ use crate::options::node_list;
 
 /// Set in the process that runs in the namespace with the bridge.
 const INSIDE: &str = "GORUMS_NAMESPACE";
-/// Runs a program in its own namespaces.
+/// The command prefix that runs a program in new namespaces.
 const UNSHARE: &str = "unshare --net --pid --fork --kill-child --mount-proc";
-/// The host of the test itself, and of its clients.
+/// The number of the host that runs the test and its clients.
 pub const CLIENTS: u32 = 254;
 
-/// The links whose packets are dropped: from the first host to the second.
+/// The links whose packets are dropped, as `(from, to)` pairs of hosts.
 pub type Cuts = BTreeSet<(u32, u32)>;
 
-/// Runs a test in a namespace; `test` is its full name. This requires root, and the commands `ip`, `iptables`, `unshare` and
-/// `nsenter`. Without them, the test fails.
+/// Runs a test in a namespace; `test` is its full name. The test fails unless it runs as root and the `ip`,
+/// `iptables`, `unshare` and `nsenter` commands are available.
 pub fn run(test: &str, inside: impl Future<Output = ()>) {
     if std::env::var_os(INSIDE).is_some() {
         shell(&format!(
@@ -34,19 +35,23 @@ pub fn run(test: &str, inside: impl Future<Output = ()>) {
             ip(CLIENTS)
         ))
         .unwrap();
+
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         return runtime.block_on(inside);
     }
-    // With a wrong name, no test would run, and that would count as a success.
+
+    // A misspelled name would match no test, and the child process would still report success.
     let mut list = Command::new(std::env::current_exe().unwrap());
     let listed = list.args(["--list", "--exact", test]).output().unwrap().stdout;
     assert!(listed.starts_with(test.as_bytes()), "there is no test {test}");
+
     let probe = format!(
         "nsenter --version && {UNSHARE} sh -c 'ip link add name bridge type bridge && ip link add type veth && \
          echo \"*filter\n-A INPUT -s 10.77.0.1 -j DROP\nCOMMIT\" | iptables-restore'"
     );
     shell(&probe).expect("this test needs network namespaces: run it as root");
+
     let _alone = alone_blocking();
     let mut words = UNSHARE.split(' ');
     let mut command = Command::new(words.next().unwrap());
@@ -55,7 +60,7 @@ pub fn run(test: &str, inside: impl Future<Output = ()>) {
     assert!(command.status().unwrap().success(), "it failed in its namespace");
 }
 
-/// Runs a command. Returns what it printed to stderr if it fails.
+/// Runs a shell command. If it fails, the error contains its stderr output.
 fn shell(command: &str) -> Result<(), String> {
     let output = Command::new("sh").args(["-c", command]).output().map_err(|error| format!("sh: {error}"))?;
     if output.status.success() {
@@ -68,7 +73,7 @@ fn ip(host: u32) -> String {
     format!("10.77.0.{host}")
 }
 
-/// Hosts with a node each, with the ids 1, 2, ..
+/// A set of hosts, each running one node. Node ids start at 1.
 #[derive(Debug)]
 pub struct Hosts {
     program: &'static str,
@@ -81,14 +86,14 @@ pub struct Hosts {
 
 #[derive(Debug)]
 struct Host {
-    /// Has created the namespace, and keeps it until its stdin closes.
+    /// The process that created the namespace, and keeps it alive until its stdin closes.
     keeper: Process,
     node: Option<Process>,
 }
 
 impl Hosts {
-    /// Starts a cluster: this program with `serve` and these options on each host. Data and logs are in `directory`, which is
-    /// emptied first.
+    /// Starts a cluster by running `program serve` with `options` on each host. Data and logs are stored in
+    /// `directory`, which is emptied first.
     pub fn start(
         directory: impl Into<PathBuf>,
         founders: u32,
@@ -96,17 +101,18 @@ impl Hosts {
         options: &[&str],
     ) -> Self {
         let directory = directory.into();
-        // It may not exist yet.
+        // The directory may not exist yet.
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).unwrap();
+
         let options = options.iter().map(|option| (*option).to_owned()).collect();
         let mut this = Self { program, options, directory, founders, all: Vec::new() };
         (1..=founders).for_each(|_| drop(this.add()));
         this
     }
 
-    /// Starts a node on a new host, and returns its id and address. If the cluster is complete, the node has `--listen`, and is
-    /// not in `--nodes`.
+    /// Starts a node on a new host, and returns its id and address. A node that is not an initial member is
+    /// not listed in `--nodes`, and gets `--listen` instead.
     pub fn add(&mut self) -> (u32, String) {
         let id = self.all.len() as u32 + 1;
         self.all.push(Host::new(id));
@@ -114,20 +120,21 @@ impl Hosts {
         (id, address(id))
     }
 
-    /// The ids and addresses of the nodes that the cluster started with.
+    /// Returns the ids and addresses of the initial members.
     pub fn nodes(&self) -> Vec<(u32, String)> {
         (1..=self.founders).map(|id| (id, address(id))).collect()
     }
 
-    /// The same, for `--nodes`.
+    /// Returns the initial members, formatted for `--nodes`.
     pub fn nodes_option(&self) -> String {
         node_list(self.nodes())
     }
 
-    /// Starts a node with the data in its directory, and waits until it listens.
+    /// Starts a node with the data in its directory, and waits until it is listening.
     pub fn spawn(&mut self, id: u32) {
         let log = self.directory.join(format!("{id}.log"));
         let log = OpenOptions::new().create(true).append(true).open(log).unwrap();
+
         let host = &mut self.all[id as usize - 1];
         let mut command = host.command(self.program);
         command.args(["serve", "--until-stdin-closes", "--id", &id.to_string()]);
@@ -137,16 +144,17 @@ impl Hosts {
             command.args(["--listen", &address(id)]);
         }
         command.args(&self.options).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
+
         let node = Process::spawn(&mut command).expect_line(&format!("listening on {}", address(id)));
         host.node = Some(node);
     }
 
-    /// The process of a node, unless it was killed.
+    /// Returns a node's process, or `None` if it was killed.
     pub fn node(&mut self, id: u32) -> &mut Option<Process> {
         &mut self.all[id as usize - 1].node
     }
 
-    /// Drops the packets of these links, and of no others. Neither side gets an error.
+    /// Drops the packets on exactly these links. Neither side gets an error.
     pub fn cut(&self, cuts: &Cuts) {
         for host in (1..=self.all.len() as u32).chain([CLIENTS]) {
             let mut restore = match self.all.get(host as usize - 1) {
@@ -154,17 +162,19 @@ impl Hosts {
                 None => Command::new("iptables-restore"),
             };
             let mut restore = restore.stdin(Stdio::piped()).spawn().unwrap();
+
             let mut rules = "*filter\n".to_owned();
             for (from, _) in cuts.iter().filter(|(_, to)| *to == host) {
                 rules.extend(["-A INPUT -s ", &ip(*from), " -j DROP\n"]);
             }
             rules.push_str("COMMIT\n");
+
             restore.stdin.take().unwrap().write_all(rules.as_bytes()).unwrap();
             assert!(restore.wait().unwrap().success(), "{rules}");
         }
     }
 
-    /// Writes a log next to those of the nodes.
+    /// Writes a log file next to the nodes' logs.
     pub fn write_log(&self, name: &str, text: &str) {
         fs::write(self.directory.join(name), text).unwrap();
     }
@@ -179,16 +189,18 @@ impl Host {
         let mut command = Command::new("unshare");
         command.args(["--net", "sh", "-c", "echo made; exec cat"]);
         let keeper = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).expect_line("made");
+
         let (pid, ip) = (keeper.child.id(), ip(id));
         shell(&format!(
             "ip link add port{id} type veth peer name uplink netns {pid} && ip link set port{id} master bridge up && \
              nsenter -t {pid} -n sh -c 'ip link set lo up && ip addr add {ip}/24 dev uplink && ip link set uplink up'"
         ))
         .unwrap();
+
         Self { keeper, node: None }
     }
 
-    /// A program on this host. Of the environment, it gets only the path.
+    /// Returns a command that runs `program` on this host, with only `PATH` in its environment.
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["-t", &self.keeper.child.id().to_string(), "-n", program]).env_clear();

@@ -1,4 +1,5 @@
-//! Random partitions, pauses and kills of nodes in namespaces, and how long clients get no service meanwhile.
+//! Randomly partitions, pauses and kills nodes in network namespaces, and measures the outages that clients
+//! see.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
@@ -12,10 +13,10 @@ use rand::{RngExt, SeedableRng};
 use super::namespace::{CLIENTS, Cuts, Hosts};
 use super::{MS, Served, report};
 
-/// The longest time without service while a majority works and is connected both ways.
+/// The longest allowed outage while a majority is running and connected in both directions.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// The faults, and their effect.
+/// The number of injected faults, and the outages they caused.
 #[derive(Clone, Debug, Default)]
 pub struct Figures {
     seed: u64,
@@ -23,7 +24,7 @@ pub struct Figures {
     kills: u32,
     pauses: u32,
     replaced: u32,
-    /// The longest time without service after each change, while a majority was connected.
+    /// The longest outage after each change, while a majority was connected.
     gaps: Vec<Duration>,
 }
 
@@ -34,6 +35,7 @@ impl fmt::Display for Figures {
         if *replaced > 0 {
             write!(f, ", {replaced} nodes replaced")?;
         }
+
         let (longest, changes) = (gaps.iter().max().copied().unwrap_or_default(), gaps.len());
         write!(f, "; no service for at most {longest:.1?} after {changes} changes with a connected majority")
     }
@@ -44,7 +46,7 @@ impl fmt::Display for Figures {
 pub struct Storm<'a> {
     hosts: &'a mut Hosts,
     served: Served,
-    /// Whether clients are cut off from nodes as well.
+    /// Whether partitions also cut clients off from nodes.
     cuts_clients: bool,
     members: BTreeSet<u32>,
     paused: BTreeSet<u32>,
@@ -52,16 +54,17 @@ pub struct Storm<'a> {
     rounds: u64,
     figures: Figures,
     begun: Instant,
-    /// A log for people.
+    /// A human-readable log of the faults.
     log: String,
 }
 
 impl<'a> Storm<'a> {
-    /// Uses the seed in `GORUMS_SEED`, or a random one, which it prints.
+    /// Creates a storm with the seed in `GORUMS_SEED`, or with a random one, and prints the seed.
     pub fn new(hosts: &'a mut Hosts, served: Served, cuts_clients: bool) -> Self {
         let seed = std::env::var("GORUMS_SEED").ok();
         let seed = seed.map_or_else(|| rand::random_range(0..1_000_000), |seed| seed.parse().unwrap());
         report("partitions", &format!("GORUMS_SEED={seed} replays this"));
+
         Self {
             members: hosts.nodes().into_iter().map(|(id, _)| id).collect(),
             hosts,
@@ -76,8 +79,9 @@ impl<'a> Storm<'a> {
         }
     }
 
-    /// Injects faults for this long. Each round begins with faults anywhere. Then a majority works and stays connected, and has
-    /// to serve in time, whatever happens to the others and to the links to them.
+    /// Injects faults for the given time. Each round starts with faults that can affect any node. Then a
+    /// majority stays up and connected, and must resume service in time, whatever happens to the other nodes
+    /// and their links.
     pub fn rage(&mut self, time: Duration) {
         let begun = Instant::now();
         while begun.elapsed() < time {
@@ -86,33 +90,39 @@ impl<'a> Storm<'a> {
                 self.harm(&mut rng, &BTreeSet::new());
                 sleep(MS * rng.random_range(200..2_000));
             }
+
             let majority = self.majority(&mut rng, None);
             self.spare(&majority);
             if rng.random_bool(0.5) {
-                // The others, and maybe the leader with them, see only one of the majority.
+                // The other nodes, which may include the leader, can reach only one member of the majority.
                 let seen = *majority.iter().collect::<Vec<_>>().choose(&mut rng).unwrap();
                 self.cut(self.pairs().filter(|(from, to)| from != seen && to != seen).collect(), &majority);
             }
+
             self.watch(&mut rng, &majority);
         }
     }
 
-    /// Starts a node, and replaces the member `old` with it, while a majority of the old and of the new members works and stays
-    /// connected. `change` gets the id and address of the new node, and returns once it is a member.
+    /// Starts a new node to replace the member `old`, while majorities of both the old and the new members
+    /// stay up and connected. `change` receives the new node's id and address, and must return once that node
+    /// is a member.
     pub fn replace(&mut self, old: u32, change: impl FnOnce(u32, String) + Send) {
         let mut rng = self.next_round();
         let (new, address) = self.hosts.add();
         self.note(&format!("{new} replaces {old}"));
+
         let mut majority = self.majority(&mut rng, Some(old));
         majority.insert(new);
         self.members.insert(new);
         self.spare(&majority);
+
         thread::scope(|scope| {
             let changing = scope.spawn(move || change(new, address));
             while !changing.is_finished() {
                 self.watch(&mut rng, &majority);
             }
         });
+
         self.note(&format!("{new} has replaced {old}"));
         self.members.remove(&old);
         self.paused.remove(&old);
@@ -120,20 +130,21 @@ impl<'a> Storm<'a> {
         self.figures.replaced += 1;
     }
 
-    /// Ends all faults. The log is in `storm.log`, beside the logs of the nodes.
+    /// Ends all faults, and writes `storm.log` next to the nodes' logs.
     pub fn calm(mut self) -> Figures {
         self.spare(&self.members.clone());
         self.hosts.write_log("storm.log", &self.log);
         self.figures
     }
 
-    /// Each round has its own numbers, because the length of a round depends on the time until there is service again.
+    /// Starts a round with its own random generator, so that a seed stays reproducible even though the length
+    /// of a round depends on how soon service resumes.
     fn next_round(&mut self) -> SmallRng {
         self.rounds += 1;
         SmallRng::seed_from_u64(self.figures.seed.wrapping_mul(1_000).wrapping_add(self.rounds))
     }
 
-    /// A random majority of the members, without one of them.
+    /// Returns a random majority of the members that does not include `without`.
     fn majority(&self, rng: &mut SmallRng, without: Option<u32>) -> BTreeSet<u32> {
         let mut nodes: Vec<_> = self.members.iter().copied().filter(|id| Some(*id) != without).collect();
         nodes.shuffle(rng);
@@ -141,12 +152,12 @@ impl<'a> Storm<'a> {
         nodes.into_iter().collect()
     }
 
-    /// Harms the others a few times. Each time, the majority has to serve soon, and nothing else changes until it does, because
-    /// it may need another leader after each change.
+    /// Injects a few faults outside the majority, and checks that service resumes soon after each. The next
+    /// fault waits until then, because each one may force an election.
     fn watch(&mut self, rng: &mut SmallRng, majority: &BTreeSet<u32>) {
         for _ in 0..rng.random_range(1..=4) {
             let since = Instant::now();
-            // A leader that is cut off may serve for as long as it was confirmed, which proves nothing.
+            // An isolated leader may keep serving until its lease expires, so early successes prove nothing.
             let next = since + MS * rng.random_range(1_500..4_000);
             while Instant::now() < next || !self.served.lately() {
                 sleep(20 * MS);
@@ -158,6 +169,7 @@ impl<'a> Storm<'a> {
                     self.log
                 );
             }
+
             let gap = self.served.gap(since);
             self.figures.gaps.push(gap);
             self.note(&format!("no service for at most {gap:.1?}"));
@@ -169,7 +181,7 @@ impl<'a> Storm<'a> {
         writeln!(self.log, "{:>6.1} s  {what}", self.begun.elapsed().as_secs_f64()).unwrap();
     }
 
-    /// Lets these nodes run, and heals the links among them and to clients.
+    /// Resumes or restarts these nodes, and restores their links to each other and to the clients.
     fn spare(&mut self, spared: &BTreeSet<u32>) {
         self.note(&format!("{spared:?} are well and connected"));
         for id in spared {
@@ -180,13 +192,15 @@ impl<'a> Storm<'a> {
                 self.hosts.spawn(*id);
             }
         }
+
         self.cut(self.cuts.clone(), spared);
     }
 
-    /// Injects one fault, or ends one, but not among the spared nodes.
+    /// Injects or ends one random fault. The `spared` nodes and the links between them are not affected.
     fn harm(&mut self, rng: &mut SmallRng, spared: &BTreeSet<u32>) {
         let members: Vec<_> = self.members.iter().copied().collect();
         let victim = *members.choose(rng).unwrap();
+
         match rng.random_range(0..10) {
             0..6 => {
                 let cuts = self.draw(rng);
@@ -222,6 +236,7 @@ impl<'a> Storm<'a> {
     fn cut(&mut self, mut cuts: Cuts, spared: &BTreeSet<u32>) {
         let is_spared = |host| host == CLIENTS || spared.contains(&host);
         cuts.retain(|(from, to)| !(is_spared(*from) && is_spared(*to)));
+
         if cuts != self.cuts {
             self.hosts.cut(&cuts);
             let text: Vec<_> = cuts.iter().map(|(from, to)| format!("{from}>{to}")).collect();
@@ -230,7 +245,7 @@ impl<'a> Storm<'a> {
         }
     }
 
-    /// All links that can be cut, in both directions.
+    /// Returns all links that can be cut, in both directions.
     fn pairs(&self) -> impl Iterator<Item = (u32, u32)> + use<> {
         let hosts: Vec<_> =
             self.members.iter().copied().chain(self.cuts_clients.then_some(CLIENTS)).collect();
@@ -239,20 +254,21 @@ impl<'a> Storm<'a> {
         pairs.filter(|(from, to)| from != to)
     }
 
-    /// A partition.
+    /// Returns the links to cut for a random partition.
     fn draw(&self, rng: &mut SmallRng) -> Cuts {
         let pairs = self.pairs();
         let side: Vec<_> = (0..=CLIENTS).map(|_| rng.random_bool(0.4)).collect();
         let between = self.members.iter().copied().collect::<Vec<_>>().choose(rng).copied().unwrap();
         let part = rng.random_range(0.1..0.6);
+
         match rng.random_range(0..4) {
             0 => Cuts::new(),
-            // Two sides that do not reach each other; sometimes with one node that reaches both.
+            // Split the hosts into two sides. In shape 2, one node can still reach both sides.
             shape @ 1..3 => pairs
                 .filter(|(from, to)| side[*from as usize] != side[*to as usize])
                 .filter(|(from, to)| shape == 1 || (*from != between && *to != between))
                 .collect(),
-            // Links that work in one direction only, or not at all.
+            // Cut each direction independently, so that some links work only one way.
             _ => pairs.filter(|_| rng.random_bool(part)).collect(),
         }
     }

@@ -1,4 +1,4 @@
-//! A program on a pseudo-terminal, and what every prompt has to do there.
+//! Runs a program on a pseudo-terminal, and checks the behavior that all example prompts share.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -17,13 +17,13 @@ use super::Process;
 
 /// How long a program may be silent before a test fails.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A prompt prints this to ask the terminal for bracketed paste.
+/// The escape sequence that a prompt prints to enable bracketed paste.
 const ASKS_FOR_BRACKETS: &str = "\x1b[?2004h";
 
-/// A terminal with one program, which is killed when this is dropped.
+/// A terminal running one program, which is killed on drop.
 #[derive(Debug)]
 pub struct Terminal {
-    /// The program. It leads a process group, as a job of a shell does.
+    /// The program, which leads its own process group like a shell job.
     pub process: Process,
     keyboard: File,
     screen: Receiver<Vec<u8>>,
@@ -36,6 +36,7 @@ impl Terminal {
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         fcntl_setfd(&master, FdFlags::CLOEXEC).unwrap();
         grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
+
         let (path, flags) = (ptsname(&master, []).unwrap(), OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC);
         let open = || rustix::fs::open(&path, flags, Mode::empty()).unwrap();
         program.env("TERM", "xterm").stdin(open()).stdout(open()).stderr(open()).process_group(0);
@@ -47,35 +48,36 @@ impl Terminal {
                 && shown.send(bytes[..length].to_vec()).is_ok()
             {}
         });
+
         Self { process, keyboard, screen, unread: String::new() }
     }
 
-    /// Sends these keys at once, with Enter for each newline. A plain paste does the same.
+    /// Sends all the keys in a single write, as an unbracketed paste does. Each newline is sent as Enter.
     pub fn press(&mut self, keys: &str) {
         self.keyboard.write_all(keys.replace('\n', "\r").as_bytes()).unwrap();
     }
 
-    /// Waits for the next prompt, pastes a text between the marks of bracketed paste, and presses Enter.
+    /// Waits for the next prompt, sends `text` as a bracketed paste, and presses Enter.
     pub fn paste(&mut self, text: &str) {
         self.wait_for_prompt();
         self.press(&format!("\x1b[200~{text}\x1b[201~\n"));
     }
 
-    /// Sends SIGINT to the process group of the program, as Ctrl-C does while a command runs.
+    /// Sends SIGINT to the program's process group, as Ctrl-C does while a command is running.
     pub fn interrupt(&self) {
         kill_process_group(Pid::from_child(&self.process.child), Signal::INT).unwrap();
     }
 
-    /// Waits until the program reads the next line.
+    /// Waits until the program prompts for the next line.
     pub fn wait_for_prompt(&mut self) {
         self.wait_for(ASKS_FOR_BRACKETS);
     }
 
-    /// Waits until a text appears. Returns the output between the last such text and this one.
+    /// Waits until `text` appears, and returns the output between the previous match and this one.
     ///
     /// # Panics
     ///
-    /// If the program ends or falls silent first.
+    /// Panics if the program exits or stays silent for too long first.
     #[track_caller]
     pub fn wait_for(&mut self, text: &str) -> String {
         loop {
@@ -84,6 +86,7 @@ impl Terminal {
                 self.unread = after.to_owned();
                 return before;
             }
+
             let Ok(bytes) = self.screen.recv_timeout(PATIENCE) else {
                 panic!("{text:?} did not appear in {:?}", self.unread)
             };
@@ -91,15 +94,16 @@ impl Terminal {
         }
     }
 
-    /// Checks that the prompt of a store runs all lines that arrive together, in order. Call this before the first prompt.
+    /// Checks that a store's prompt runs all pasted lines, in order. Call this before the first prompt
+    /// appears.
     ///
-    /// The commands have quotes within their values, so that their echo differs from the output of `get`.
+    /// The values contain quotes, so that an echoed command differs from the output of `get`.
     pub fn check_pastes(&mut self) {
         // The terminal edits and echoes these lines itself, as it does while a command runs.
         self.press("put a 'typed '\"ahead\"\nget a\n");
         self.wait_for("typed ahead");
 
-        // This is more than the buffers of the terminal and of the line editor hold.
+        // This input overflows the buffers of both the terminal and the line editor.
         let comment = "-".repeat(500);
         let lines = (0..12).map(|number| format!("put b 'plain '{number}.{comment}\nget b\n"));
         self.wait_for_prompt();
@@ -110,22 +114,26 @@ impl Terminal {
         self.wait_for("in brackets");
         assert!(self.wait_for("lines").contains("two"), "a newline within quotes belongs to the value");
 
-        // The READMEs show commands behind the prompt, and indent them.
+        // The READMEs indent commands and prefix them with the prompt, so both must be accepted.
         self.paste("> put e 'from a '\"README\"\n>\n    > put f 'a quote\n> '\"stays\"\n> get e\n> get f\n");
         assert!(!self.wait_for("from a README").contains("error"));
         self.wait_for("> stays");
+
         self.wait_for_prompt();
         self.press("> put g 'without '\"brackets\"\n> get g\n");
         self.wait_for("without brackets");
     }
 
-    /// Checks that a Ctrl-C between two commands of a paste drops the rest of it. `endless` are commands that only Ctrl-C ends.
+    /// Checks that Ctrl-C between two pasted commands discards the rest of the paste. `endless` contains
+    /// commands that run until they are interrupted.
     pub fn check_ctrl_c_between_commands(&mut self, endless: &str) {
-        // No command runs while these are refused. A signal that comes later ends the endless commands, with the same result.
+        // No command is running while the prompt rejects these lines. If the signal arrives later, it
+        // interrupts the endless commands instead, with the same result.
         let mistakes = "no-such-command\n".repeat(1000);
         self.paste(&format!("put a 'before '\"mistakes\"\nget a\n{mistakes}{endless}\nexit\n"));
         self.wait_for("before mistakes");
         self.wait_for("error");
+
         self.interrupt();
         self.wait_for_prompt();
     }

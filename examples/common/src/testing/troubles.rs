@@ -1,4 +1,4 @@
-//! Troubles that every program has to report, tried on a cluster of one node.
+//! Checks, on a single-node cluster, for problems that every example program must report.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use crate::processes::free_addresses;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A node of one of the programs, with a temporary directory.
+/// A single-node cluster of an example program, with a temporary data directory.
 #[derive(Debug)]
 pub struct LoneNode {
     _process: Process,
@@ -25,7 +25,7 @@ pub struct LoneNode {
 }
 
 impl LoneNode {
-    /// Starts the node under a umask that hides nothing, and waits until it is ready.
+    /// Starts the node with a umask of 0, and waits until it is ready.
     pub fn start(program: fn() -> Command, options: &[String]) -> Self {
         let (directory, mut serve) = (TempDir::new().unwrap(), program());
         let [address, pages] = free_addresses(2).unwrap().try_into().unwrap();
@@ -35,33 +35,39 @@ impl LoneNode {
             .arg(&data)
             .args(options);
         let process = Process::spawn(&mut limited(&serve, "umask 0"));
+
         let node = Self { _process: process, program, nodes, pages, data, _directory: directory };
         node.wait_for_page("/ready", 200);
         node
     }
 
-    /// Runs a command of the client.
+    /// Runs a client command.
     pub fn run(&self, arguments: &[&str]) -> Output {
         (self.program)().args([&self.nodes, "--timeout=20s"]).args(arguments).output().unwrap()
     }
 
-    /// Checks that the directory is private. Then deletes it, and checks that the node says so.
+    /// Checks that only the owner can access the data directory. Then deletes it, and checks that the node
+    /// reports the loss.
     pub fn lose_directory(&self) {
         let files = self.data.read_dir().unwrap().map(|file| file.unwrap().path());
         for path in files.chain([self.data.clone()]) {
             assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
         }
+
         fs::remove_dir_all(&self.data).unwrap();
+
         for page in ["/ready", "/health"] {
             assert!(self.wait_for_page(page, 503).contains(".redb was deleted"));
         }
         self.assert_status(&[], ".redb was deleted");
     }
 
-    /// Checks that a store without its directory refuses writes, and that the command `read` still prints the value of key `k`.
+    /// Checks that a store rejects writes after losing its directory, and that the `read` command still
+    /// prints the value of key `k`.
     pub fn lose_stored_data(&self, read: &[&str]) {
         assert!(self.run(&["put", "k", "saved"]).status.success());
         self.lose_directory();
+
         for write in [&["put", "k", "lost"][..], &["delete", "k"]] {
             let refused = self.run(write);
             assert!(
@@ -69,17 +75,21 @@ impl LoneNode {
                 "{refused:?}"
             );
         }
+
         let read = self.run(read);
         assert!(read.status.success() && String::from_utf8_lossy(&read.stdout).contains("saved"), "{read:?}");
     }
 
-    /// Checks that `get-file` returns exactly what `put-file` has stored, and leaves its file alone if there is no value.
+    /// Checks that `get-file` returns exactly what `put-file` stored, and leaves the output file unchanged if
+    /// the key has no value.
     pub fn round_trip_files(&self) {
         let directory = TempDir::new().unwrap();
         let [source, copy] = ["source", "copy"].map(|name| directory.path().join(name).display().to_string());
+
         for value in [(0..=255).collect(), Vec::new(), b"line\r\n".to_vec()] {
             fs::write(&source, &value).unwrap();
             assert!(self.run(&["put-file", "file", &source]).status.success());
+
             assert_eq!(self.run(&["get-file", "file", "-"]).stdout, value);
             assert!(self.run(&["get-file", "file", &copy]).status.success());
             assert!(!self.run(&["get-file", "missing", &copy]).status.success());
@@ -109,7 +119,8 @@ impl LoneNode {
     }
 }
 
-/// Checks what `status` and the metrics with this prefix say about certificates, and that errors of TLS advise flags.
+/// Checks that `status` and the metrics report certificate expiry, and that TLS errors suggest the missing
+/// flags. `prefix` is the program's metric prefix.
 pub fn check_certificates(program: fn() -> Command, prefix: &str) {
     let directory = TempDir::new().unwrap();
     let issuer = Certificates::new(directory.path());
@@ -120,11 +131,13 @@ pub fn check_certificates(program: fn() -> Command, prefix: &str) {
             &issuer.options_with("node", Some(1), |params| params.not_after = end.into()),
         )
     };
+
     start(now - DAY).assert_status(&client, "certificate expired");
 
     let node = start(now + DAY);
     node.assert_status(&client, "the certificate expires at");
     node.assert_status(&[], "give --tls-ca, --tls-cert and --tls-key");
+
     let metrics = node.wait_for_page("/metrics", 200);
     let sample = |name| -> u64 {
         let name = format!("{prefix}_{name} ");

@@ -1,4 +1,5 @@
-//! Clusters whose nodes run the last release or the working tree. `.ci/upgrades` builds the release and runs their tests.
+//! Clusters that mix nodes from the last release and the working tree. `.ci/upgrades` builds the release and
+//! runs the tests that use them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -18,13 +19,13 @@ const OPERATIONS: usize = 20;
 /// A version of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// The release in the directory `GORUMS_RELEASE_BINARIES`.
+    /// The last release, whose binaries are in the directory named by `GORUMS_RELEASE_BINARIES`.
     Old,
     /// The working tree.
     New,
 }
 
-/// Three nodes as processes, with the ids 1 to 3.
+/// A cluster of three node processes, with ids 1 to 3.
 #[derive(Debug)]
 pub struct Cluster {
     programs: [PathBuf; 2],
@@ -34,11 +35,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster of this program of the working tree, and of the release's program with the same name. No node runs yet.
+    /// Creates a cluster that can run `program` from the working tree, or the released binary of the same
+    /// name. No nodes are started yet.
     pub fn new(program: impl AsRef<Path>) -> Self {
         let release = std::env::var_os("GORUMS_RELEASE_BINARIES").expect("run this with .ci/upgrades");
         let new = program.as_ref().to_owned();
         let addresses = free_addresses(3).unwrap();
+
         Self {
             programs: [Path::new(&release).join(new.file_name().unwrap()), new],
             data: Directory::new(None, &format!("upgrade-{}", addresses[0].replace(':', "-"))),
@@ -47,7 +50,7 @@ impl Cluster {
         }
     }
 
-    /// The ids and addresses of the nodes.
+    /// Returns the ids and addresses of the nodes.
     pub fn nodes(&self) -> impl Iterator<Item = (u32, String)> + use<> {
         (1..).zip(self.addresses.clone())
     }
@@ -58,11 +61,12 @@ impl Cluster {
         command
     }
 
-    /// Starts a node on its data, and waits until it listens.
+    /// Starts a node with its existing data, and waits until it is listening.
     pub fn start(&self, id: usize, version: Version) {
         let mut command = self.command(version);
         command.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--data"]);
         command.arg(self.data.path().join(id.to_string())).stdin(Stdio::piped()).stdout(Stdio::piped());
+
         let listening = format!("listening on {}", self.addresses[id - 1]);
         self.running.lock().unwrap()[id - 1] = Some(Process::spawn(&mut command).expect_line(&listening));
     }
@@ -81,7 +85,8 @@ impl Cluster {
         process.kill();
     }
 
-    /// Runs a client, which has to succeed, and returns its output. `line` has its arguments, with spaces between them.
+    /// Runs a client command that must succeed, and returns its output. `line` contains the arguments,
+    /// separated by spaces.
     pub fn run(&self, version: Version, line: &str) -> String {
         let output = self.command(version).args(line.split(' ')).output().unwrap();
         let [out, error] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
@@ -89,23 +94,25 @@ impl Cluster {
         out.into_owned()
     }
 
-    /// Like [`run`](Self::run), for an output that begins with a number.
+    /// Like [`run`](Self::run), but returns the number at the start of the output.
     pub fn number(&self, version: Version, line: &str) -> u64 {
         let output = self.run(version, line);
         let number = output.split_whitespace().next().and_then(|word| word.parse().ok());
         number.unwrap_or_else(|| panic!("{version:?} `{line}`: {output}"))
     }
 
-    /// Starts old nodes, and upgrades one at a time; the second one is killed. Then kills and restarts all at once.
+    /// Starts old nodes, and upgrades them one at a time, killing the second instead of stopping it cleanly.
+    /// Then kills and restarts all nodes together.
     ///
-    /// Meanwhile each version repeats `operation`, and the command `load`, whose connections outlast the steps. A majority is
-    /// always up, so no call may fail.
+    /// Meanwhile, clients of both versions repeatedly run `operation` and the `load` command, whose
+    /// connections stay open across upgrade steps. A majority is always up, so no call may fail.
     pub fn upgrade(&self, load: &str, operation: impl Fn(Version) + Sync) {
         (1..=3).for_each(|id| self.start(id, Version::Old));
         operation(Version::Old);
+
         let (done, operation) = (&[const { AtomicUsize::new(0) }; 2], &operation);
         thread::scope(|scope| {
-            // The clients end when this is dropped, also by a panic.
+            // The clients stop when this guard is dropped, including during a panic.
             let upgrading = Arc::new(());
             let clients = [Version::Old, Version::New].map(|version| {
                 [false, true].map(|is_load| {
@@ -122,9 +129,10 @@ impl Cluster {
                     })
                 })
             });
+
             let serve = || {
                 let goals = done.each_ref().map(|done| done.load(SeqCst) + OPERATIONS);
-                // A client may pause this long before it dials a restarted node again.
+                // A client may back off for this long before it reconnects to a restarted node.
                 let settled = Instant::now() + gorums::Backoff::default().max + SECOND;
                 while Instant::now() < settled
                     || done.iter().zip(goals).any(|(done, goal)| done.load(SeqCst) < goal)
@@ -136,6 +144,7 @@ impl Cluster {
                     thread::sleep(20 * MS);
                 }
             };
+
             serve();
             for id in 1..=3 {
                 if id == 2 {
@@ -148,15 +157,17 @@ impl Cluster {
                 serve();
             }
         });
+
         (1..=3).for_each(|id| self.kill(id));
         (1..=3).for_each(|id| self.start(id, Version::New));
         operation(Version::Old);
         operation(Version::New);
+
         report("operations of the old and the new client", &format!("{done:?}"));
     }
 
-    /// Upgrades a key-value store. Each version counts up a key that the other one reads, and writes keys that are read at
-    /// the end.
+    /// Upgrades a key-value store. Each client version increments a counter that the other version reads, and
+    /// writes keys that are read back at the end.
     pub fn upgrade_store(&self) {
         let acknowledged = [const { AtomicU64::new(0) }; 2];
         self.upgrade("bench --clients 2 --keys 100 --duration 12s", |version| {
@@ -165,6 +176,7 @@ impl Cluster {
             self.run(version, &format!("put key{own}/{next} {next}"));
             self.run(version, &format!("put count{own} {next}"));
             acknowledged[own].store(next, SeqCst);
+
             let least = acknowledged[other].load(SeqCst);
             if least > 0 {
                 let read = self.number(version, &format!("get count{other}"));
@@ -172,6 +184,7 @@ impl Cluster {
                 assert!(possible.contains(&read), "{version:?} has read {read}, and not {possible:?}");
             }
         });
+
         for (writer, reader) in [Version::New, Version::Old].into_iter().enumerate() {
             for number in 1..=acknowledged[writer].load(SeqCst) {
                 assert_eq!(self.number(reader, &format!("get key{writer}/{number}")), number);
