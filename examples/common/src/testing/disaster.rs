@@ -91,8 +91,8 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     fs::remove_dir_all(site.machine(1).join(S::NAME)).unwrap();
     restart(&mut site, 1);
 
-    let empty = &mut site.running.get_mut(&1).unwrap().child;
-    let status = POLLING.until_blocking("the exit of the empty node", || empty.try_wait().unwrap());
+    let wiped = &mut site.running.get_mut(&1).unwrap().child;
+    let status = POLLING.until_blocking("the wiped node exits", || wiped.try_wait().unwrap());
     assert_eq!(status.code(), Some(1));
     assert!(site.log(1).contains("raft member replace"), "{}", site.log(1));
     subject.verify(&site.nodes);
@@ -120,16 +120,17 @@ struct Site {
     root: Directory,
     /// The addresses that stand in for the README's new addresses.
     addresses: Vec<String>,
-    pages: Vec<String>,
+    http_addresses: Vec<String>,
     /// The node list set by the last `export` command.
     nodes: String,
 }
 
 impl Site {
     fn new() -> Self {
-        let [addresses, pages] = [(); 2].map(|()| free_addresses(3).unwrap());
+        let addresses = free_addresses(3).unwrap();
+        let http_addresses = free_addresses(3).unwrap();
         let root = Directory::new(None, "disaster");
-        Self { running: BTreeMap::new(), root, addresses, pages, nodes: String::new() }
+        Self { running: BTreeMap::new(), root, addresses, http_addresses, nodes: String::new() }
     }
 
     fn machine(&self, id: usize) -> PathBuf {
@@ -143,7 +144,7 @@ impl Site {
 
     fn wait_until_ready(&self, id: usize) {
         POLLING.until_blocking("a ready node", || {
-            http(&self.pages[id - 1], "/ready").filter(|(code, _)| *code == 200)
+            http(&self.http_addresses[id - 1], "/ready").filter(|(code, _)| *code == 200)
         });
     }
 
@@ -153,7 +154,7 @@ impl Site {
             let word = word.replace("/var/lib", self.machine(id).to_str().unwrap());
             (1..)
                 .zip(&self.addresses)
-                .fold(word, |word, (n, at)| word.replace(&format!("10.1.0.{n}:7000"), at))
+                .fold(word, |word, (n, address)| word.replace(&format!("10.1.0.{n}:7000"), address))
         };
         line.split(' ').map(localize).collect()
     }
@@ -179,7 +180,11 @@ impl Site {
                 self.running.remove(&id);
 
                 let mut serve = S::program();
-                serve.args(&words[1..]).args(["--until-stdin-closes", "--http", &self.pages[id - 1]]);
+                serve.args(&words[1..]).args([
+                    "--until-stdin-closes",
+                    "--http",
+                    &self.http_addresses[id - 1],
+                ]);
                 serve.envs((!self.nodes.is_empty()).then_some((variable, &self.nodes)));
                 serve.stderr(File::create(self.machine(id).with_extension("log")).unwrap());
                 self.running.insert(id, Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null())));
@@ -194,7 +199,8 @@ impl Site {
 
         let output = S::program().args(&words[1..]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(output.status.success() && text.contains("eep the other directories"), "{line}: {output:?}");
+        assert!(output.status.success(), "{line}: {output:?}");
+        assert!(text.contains("eep the other directories"), "{line}: {output:?}");
 
         text
     }
@@ -205,7 +211,7 @@ impl Site {
 
         let before = contents();
         let report = self.recover::<S>(id, step[0]);
-        assert!(contents() == before, "the dry run has changed directory {id}");
+        assert!(contents() == before, "the dry run changed directory {id}");
 
         let entry = report.lines().find_map(|line| line.strip_prefix("last entry: term ")).unwrap();
         let (term, index) = entry.split_once(", index ").unwrap();

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_synced_is_gone() {
+    fn power_failure_discards_unsynced_writes() {
         let disk = Disk::new();
         let before = disk.backend();
         before.set_len(4).unwrap();
@@ -143,10 +143,11 @@ mod tests {
 
         disk.lose_power();
 
-        assert!(before.write(0, b"q").is_err(), "it belongs to the next boot");
+        assert!(before.write(0, b"q").is_err(), "the old backend must fail after the power failure");
         let after = disk.backend();
         let mut data = [0; 4];
         after.read(0, &mut data).unwrap();
-        assert_eq!((after.len().unwrap(), &data), (4, b"abcd"));
+        assert_eq!(after.len().unwrap(), 4);
+        assert_eq!(&data, b"abcd");
     }
 }

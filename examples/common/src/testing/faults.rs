@@ -28,33 +28,33 @@ impl MachineFaults {
         disk: impl Fn(&Host) -> Disk + 'static,
         monitor: impl Fn(&Host) -> Option<Monitor> + Clone + 'static,
     ) -> Self {
-        let hanging = monitor.clone();
+        let hang_monitor = monitor.clone();
         Self(Vec::new())
-            .with("a hung disk", async move |host, lasts| {
-                let Some(files) = hanging(&host).map(|monitor| monitor.files()) else { return };
+            .with("a hung disk", async move |host, duration| {
+                let Some(files) = hang_monitor(&host).map(|monitor| monitor.files()) else { return };
                 // Pick twice, so that either one or both of the two files hang.
                 let [one, other] = [(); 2].map(|()| &files[random(0..files.len() as u64) as usize]);
-                tokio::join!(one.hang(lasts), other.hang(lasts));
+                tokio::join!(one.hang(duration), other.hang(duration));
             })
-            .with("a full disk", async move |host, lasts| {
+            .with("a full disk", async move |host, duration| {
                 let Some(monitor) = monitor(&host) else { return };
                 monitor.pretend(Usage { size: 0, free: RESERVE - 1 });
-                sleep(lasts).await;
+                sleep(duration).await;
                 monitor.pretend(Usage { size: 0, free: u64::MAX });
             })
-            .with("a wiped disk", async move |host, lasts| {
+            .with("a wiped disk", async move |host, duration| {
                 host.crash();
                 wipe(&host);
 
-                let downtime = lasts * random(0..=10) as u32 / 10;
+                let downtime = duration * random(0..=10) as u32 / 10;
                 sleep(downtime).await;
                 host.start();
-                sleep(lasts.saturating_sub(downtime)).await;
+                sleep(duration.saturating_sub(downtime)).await;
             })
-            .with("a failing disk", async move |host, lasts| {
+            .with("a failing disk", async move |host, duration| {
                 if host.is_up() {
                     disk(&host).fail_after_syncs(random(1..4));
-                    sleep(lasts).await;
+                    sleep(duration).await;
                     host.crash();
                     // Without a power failure, the restarted node finds its unsynced writes in the page
                     // cache.
@@ -64,9 +64,9 @@ impl MachineFaults {
                     host.start();
                 }
             })
-            .with("a pause, after which the clock jumps", async |host, lasts| {
+            .with("a pause, after which the clock jumps", async |host, duration| {
                 host.pause();
-                sleep(lasts).await;
+                sleep(duration).await;
                 host.resume();
             })
     }
@@ -74,10 +74,10 @@ impl MachineFaults {
     /// Adds a kind of fault, as [`Nemesis::custom`] does. The simulation report counts it under `name`.
     pub fn with(mut self, name: &'static str, fault: impl AsyncFn(Host, Duration) + 'static) -> Self {
         let fault = Rc::new(fault);
-        let counted: Fault = Rc::new(move |host, lasts| {
+        let counted: Fault = Rc::new(move |host, duration| {
             let fault = fault.clone();
             reached(name);
-            Box::pin(async move { fault(host, lasts).await })
+            Box::pin(async move { fault(host, duration).await })
         });
 
         self.0.push((name, counted));
@@ -93,7 +93,7 @@ impl MachineFaults {
 
         let mut nemesis = Nemesis::during(mixed).only([]).among([victim]);
         for (name, fault) in self.0 {
-            nemesis = nemesis.custom(name, async move |host, lasts| fault(host, lasts).await);
+            nemesis = nemesis.custom(name, async move |host, duration| fault(host, duration).await);
         }
         sim.nemesis(nemesis).await;
     }

@@ -19,7 +19,7 @@ pub fn folders(directory: impl AsRef<Path>) -> Vec<PathBuf> {
 
 fn folders_in(directory: &Path) -> Vec<PathBuf> {
     let mut folders: Vec<_> = entries(directory).filter(|path| path.is_dir()).collect();
-    assert!(!folders.is_empty(), "{} has no folders", directory.display());
+    assert!(!folders.is_empty(), "{} has no subdirectories", directory.display());
     folders.sort();
     folders
 }

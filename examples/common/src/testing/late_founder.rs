@@ -35,15 +35,15 @@ pub fn follow_advice(program: impl Fn() -> Command, commands: [&[&str]; 2]) -> [
     let before = run(commands[0]);
     second.kill();
 
-    let (mut late, begun) = (start("3", None), Instant::now());
+    let mut late = start("3", None);
+    let started = Instant::now();
     let flag = loop {
-        let said = fs::read_to_string(log("3")).unwrap();
-        if let Some((flag, _)) =
-            said.split_once("start it once with `").and_then(|(_, rest)| rest.split_once('`'))
-        {
+        let output = fs::read_to_string(log("3")).unwrap();
+        let advice = output.split_once("start it once with `");
+        if let Some((flag, _)) = advice.and_then(|(_, rest)| rest.split_once('`')) {
             break flag.to_owned();
         }
-        assert!(begun.elapsed() < 60 * SECOND, "node 3 names no way out: {said}");
+        assert!(started.elapsed() < 60 * SECOND, "node 3 did not recommend a flag: {output}");
         std::thread::sleep(20 * MS);
     };
 

@@ -72,9 +72,9 @@ mod tests {
     /// `Err(false)` a definite one.
     fn is_linearizable(operations: &[(Op, Result<Answer, bool>)]) -> bool {
         let history = History::new();
-        for (op, end) in operations {
+        for (op, outcome) in operations {
             let invoked = history.invoke((7, *op));
-            match end {
+            match outcome {
                 Ok(answer) => invoked.returned(*answer),
                 Err(true) => invoked.ambiguous("lost"),
                 Err(false) => invoked.failed("refused"),
@@ -85,22 +85,30 @@ mod tests {
     }
 
     #[test]
-    fn what_one_copy_allows() {
-        let (put, get) = (|value| (Op::Set(Some(value)), Ok(Done)), |value| (Op::Get, Ok(Found(value))));
-        let (lost, refused) = ((Op::Set(Some(2)), Err(true)), (Op::Set(Some(2)), Err(false)));
+    fn accepts_only_linearizable_histories() {
+        let put = |value| (Op::Set(Some(value)), Ok(Done));
+        let get = |value| (Op::Get, Ok(Found(value)));
+        let lost = (Op::Set(Some(2)), Err(true));
+        let rejected = (Op::Set(Some(2)), Err(false));
 
         assert!(!is_linearizable(&[put(1), put(2), get(Some(1))]), "a stale read");
         assert!(!is_linearizable(&[put(1), get(None)]), "a write was missed");
         assert!(!is_linearizable(&[get(Some(1)), put(1)]), "a value from the future");
 
-        assert!(is_linearizable(&[put(1), lost, get(Some(1)), get(Some(1))]), "it may never happen");
-        assert!(is_linearizable(&[put(1), lost, get(Some(1)), get(Some(2))]), "or late");
-        assert!(!is_linearizable(&[put(1), lost, get(Some(3))]), "nobody wrote it");
+        assert!(
+            is_linearizable(&[put(1), lost, get(Some(1)), get(Some(1))]),
+            "an ambiguous write may never take effect"
+        );
+        assert!(
+            is_linearizable(&[put(1), lost, get(Some(1)), get(Some(2))]),
+            "an ambiguous write may take effect late"
+        );
+        assert!(!is_linearizable(&[put(1), lost, get(Some(3))]), "the value was never written");
         assert!(
             !is_linearizable(&[lost, get(Some(2)), (Op::Delete, Ok(Done)), get(Some(2))]),
-            "but only once"
+            "an ambiguous write takes effect at most once"
         );
-        assert!(!is_linearizable(&[refused, get(Some(2))]));
+        assert!(!is_linearizable(&[rejected, get(Some(2))]));
 
         assert!(is_linearizable(&[
             (Op::Delete, Ok(Found(None))),

@@ -57,7 +57,7 @@ pub fn run(test: &str, inside: impl Future<Output = ()>) {
     let mut command = Command::new(words.next().unwrap());
     command.args(words).arg(std::env::current_exe().unwrap());
     command.args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads=1"]).env(INSIDE, "1");
-    assert!(command.status().unwrap().success(), "it failed in its namespace");
+    assert!(command.status().unwrap().success(), "the test failed in its namespace");
 }
 
 /// Runs a shell command. If it fails, the error contains its stderr output.
@@ -66,7 +66,7 @@ fn shell(command: &str) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
-    Err(format!("{} (of: {command})", String::from_utf8_lossy(&output.stderr).trim()))
+    Err(format!("{} (command: {command})", String::from_utf8_lossy(&output.stderr).trim()))
 }
 
 fn ip(host: u32) -> String {
@@ -190,7 +190,8 @@ impl Host {
         command.args(["--net", "sh", "-c", "echo made; exec cat"]);
         let keeper = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).expect_line("made");
 
-        let (pid, ip) = (keeper.child.id(), ip(id));
+        let pid = keeper.child.id();
+        let ip = ip(id);
         shell(&format!(
             "ip link add port{id} type veth peer name uplink netns {pid} && ip link set port{id} master bridge up && \
              nsenter -t {pid} -n sh -c 'ip link set lo up && ip addr add {ip}/24 dev uplink && ip link set uplink up'"

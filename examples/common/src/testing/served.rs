@@ -25,8 +25,9 @@ impl Served {
         let served = self.0.lock().unwrap();
         let times = served[served.partition_point(|at| *at < since)..].iter().copied();
 
-        let begins = once(since).chain(times.clone());
-        let gaps = begins.zip(times.chain([now])).map(|(from, to)| to.saturating_duration_since(from));
+        let starts = once(since).chain(times.clone());
+        let ends = times.chain([now]);
+        let gaps = starts.zip(ends).map(|(from, to)| to.saturating_duration_since(from));
         gaps.max().unwrap_or_default()
     }
 }

@@ -36,7 +36,8 @@ impl fmt::Display for Figures {
             write!(f, ", {replaced} nodes replaced")?;
         }
 
-        let (longest, changes) = (gaps.iter().max().copied().unwrap_or_default(), gaps.len());
+        let longest = gaps.iter().max().copied().unwrap_or_default();
+        let changes = gaps.len();
         write!(f, "; no service for at most {longest:.1?} after {changes} changes with a connected majority")
     }
 }
@@ -53,7 +54,7 @@ pub struct Storm<'a> {
     cuts: Cuts,
     rounds: u64,
     figures: Figures,
-    begun: Instant,
+    started: Instant,
     /// A human-readable log of the faults.
     log: String,
 }
@@ -74,7 +75,7 @@ impl<'a> Storm<'a> {
             cuts: Cuts::new(),
             rounds: 0,
             figures: Figures { seed, ..Figures::default() },
-            begun: Instant::now(),
+            started: Instant::now(),
             log: String::new(),
         }
     }
@@ -83,8 +84,8 @@ impl<'a> Storm<'a> {
     /// majority stays up and connected, and must resume service in time, whatever happens to the other nodes
     /// and their links.
     pub fn rage(&mut self, time: Duration) {
-        let begun = Instant::now();
-        while begun.elapsed() < time {
+        let started = Instant::now();
+        while started.elapsed() < time {
             let mut rng = self.next_round();
             for _ in 0..rng.random_range(1..=3) {
                 self.harm(&mut rng, &BTreeSet::new());
@@ -95,8 +96,9 @@ impl<'a> Storm<'a> {
             self.spare(&majority);
             if rng.random_bool(0.5) {
                 // The other nodes, which may include the leader, can reach only one member of the majority.
-                let seen = *majority.iter().collect::<Vec<_>>().choose(&mut rng).unwrap();
-                self.cut(self.pairs().filter(|(from, to)| from != seen && to != seen).collect(), &majority);
+                let reachable = *majority.iter().collect::<Vec<_>>().choose(&mut rng).unwrap();
+                let cuts = self.pairs().filter(|(from, to)| from != reachable && to != reachable).collect();
+                self.cut(cuts, &majority);
             }
 
             self.watch(&mut rng, &majority);
@@ -158,8 +160,8 @@ impl<'a> Storm<'a> {
         for _ in 0..rng.random_range(1..=4) {
             let since = Instant::now();
             // An isolated leader may keep serving until its lease expires, so early successes prove nothing.
-            let next = since + MS * rng.random_range(1_500..4_000);
-            while Instant::now() < next || !self.served.lately() {
+            let earliest_end = since + MS * rng.random_range(1_500..4_000);
+            while Instant::now() < earliest_end || !self.served.lately() {
                 sleep(20 * MS);
                 let gap = self.served.gap(since);
                 assert!(
@@ -178,7 +180,7 @@ impl<'a> Storm<'a> {
     }
 
     fn note(&mut self, what: &str) {
-        writeln!(self.log, "{:>6.1} s  {what}", self.begun.elapsed().as_secs_f64()).unwrap();
+        writeln!(self.log, "{:>6.1} s  {what}", self.started.elapsed().as_secs_f64()).unwrap();
     }
 
     /// Resumes or restarts these nodes, and restores their links to each other and to the clients.
@@ -203,7 +205,7 @@ impl<'a> Storm<'a> {
 
         match rng.random_range(0..10) {
             0..6 => {
-                let cuts = self.draw(rng);
+                let cuts = self.random_partition(rng);
                 self.figures.partitions += 1;
                 self.cut(cuts, spared);
             }
@@ -255,21 +257,21 @@ impl<'a> Storm<'a> {
     }
 
     /// Returns the links to cut for a random partition.
-    fn draw(&self, rng: &mut SmallRng) -> Cuts {
+    fn random_partition(&self, rng: &mut SmallRng) -> Cuts {
         let pairs = self.pairs();
         let side: Vec<_> = (0..=CLIENTS).map(|_| rng.random_bool(0.4)).collect();
-        let between = self.members.iter().copied().collect::<Vec<_>>().choose(rng).copied().unwrap();
-        let part = rng.random_range(0.1..0.6);
+        let bridge = self.members.iter().copied().collect::<Vec<_>>().choose(rng).copied().unwrap();
+        let cut_probability = rng.random_range(0.1..0.6);
 
         match rng.random_range(0..4) {
             0 => Cuts::new(),
             // Split the hosts into two sides. In shape 2, one node can still reach both sides.
             shape @ 1..3 => pairs
                 .filter(|(from, to)| side[*from as usize] != side[*to as usize])
-                .filter(|(from, to)| shape == 1 || (*from != between && *to != between))
+                .filter(|(from, to)| shape == 1 || (*from != bridge && *to != bridge))
                 .collect(),
             // Cut each direction independently, so that some links work only one way.
-            _ => pairs.filter(|_| rng.random_bool(part)).collect(),
+            _ => pairs.filter(|_| rng.random_bool(cut_probability)).collect(),
         }
     }
 }

@@ -18,7 +18,7 @@ use super::Process;
 /// How long a program may be silent before a test fails.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The escape sequence that a prompt prints to enable bracketed paste.
-const ASKS_FOR_BRACKETS: &str = "\x1b[?2004h";
+const ENABLE_BRACKETED_PASTE: &str = "\x1b[?2004h";
 
 /// A terminal running one program, which is killed on drop.
 #[derive(Debug)]
@@ -37,15 +37,19 @@ impl Terminal {
         fcntl_setfd(&master, FdFlags::CLOEXEC).unwrap();
         grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
 
-        let (path, flags) = (ptsname(&master, []).unwrap(), OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC);
+        let path = ptsname(&master, []).unwrap();
+        let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
         let open = || rustix::fs::open(&path, flags, Mode::empty()).unwrap();
         program.env("TERM", "xterm").stdin(open()).stdout(open()).stderr(open()).process_group(0);
-        let (process, keyboard) = (Process::spawn(&mut program), File::from(master));
-        let (mut output, (shown, screen)) = (keyboard.try_clone().unwrap(), mpsc::channel());
+        let process = Process::spawn(&mut program);
+
+        let keyboard = File::from(master);
+        let mut output = keyboard.try_clone().unwrap();
+        let (sender, screen) = mpsc::channel();
         thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok(length @ 1..) = output.read(&mut bytes)
-                && shown.send(bytes[..length].to_vec()).is_ok()
+                && sender.send(bytes[..length].to_vec()).is_ok()
             {}
         });
 
@@ -70,7 +74,7 @@ impl Terminal {
 
     /// Waits until the program prompts for the next line.
     pub fn wait_for_prompt(&mut self) {
-        self.wait_for(ASKS_FOR_BRACKETS);
+        self.wait_for(ENABLE_BRACKETED_PASTE);
     }
 
     /// Waits until `text` appears, and returns the output between the previous match and this one.
@@ -104,8 +108,8 @@ impl Terminal {
         self.wait_for("typed ahead");
 
         // This input overflows the buffers of both the terminal and the line editor.
-        let comment = "-".repeat(500);
-        let lines = (0..12).map(|number| format!("put b 'plain '{number}.{comment}\nget b\n"));
+        let padding = "-".repeat(500);
+        let lines = (0..12).map(|number| format!("put b 'plain '{number}.{padding}\nget b\n"));
         self.wait_for_prompt();
         self.press(&lines.collect::<String>());
         (0..12).for_each(|number| drop(self.wait_for(&format!("plain {number}."))));

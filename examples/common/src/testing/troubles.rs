@@ -19,7 +19,7 @@ pub struct LoneNode {
     _process: Process,
     program: fn() -> Command,
     nodes: String,
-    pages: String,
+    http_address: String,
     data: PathBuf,
     _directory: TempDir,
 }
@@ -27,16 +27,19 @@ pub struct LoneNode {
 impl LoneNode {
     /// Starts the node with a umask of 0, and waits until it is ready.
     pub fn start(program: fn() -> Command, options: &[String]) -> Self {
-        let (directory, mut serve) = (TempDir::new().unwrap(), program());
-        let [address, pages] = free_addresses(2).unwrap().try_into().unwrap();
-        let (nodes, data) = (format!("--nodes=1={address}"), directory.path().join("new/data"));
+        let directory = TempDir::new().unwrap();
+        let [address, http_address] = free_addresses(2).unwrap().try_into().unwrap();
+        let nodes = format!("--nodes=1={address}");
+        let data = directory.path().join("new/data");
+
+        let mut serve = program();
         serve
-            .args([&nodes, "serve", "--id=1", "--until-stdin-closes", "--http", &pages, "--data"])
+            .args([&nodes, "serve", "--id=1", "--until-stdin-closes", "--http", &http_address, "--data"])
             .arg(&data)
             .args(options);
         let process = Process::spawn(&mut limited(&serve, "umask 0"));
 
-        let node = Self { _process: process, program, nodes, pages, data, _directory: directory };
+        let node = Self { _process: process, program, nodes, http_address, data, _directory: directory };
         node.wait_for_page("/ready", 200);
         node
     }
@@ -69,15 +72,14 @@ impl LoneNode {
         self.lose_directory();
 
         for write in [&["put", "k", "lost"][..], &["delete", "k"]] {
-            let refused = self.run(write);
-            assert!(
-                !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("was deleted"),
-                "{refused:?}"
-            );
+            let rejected = self.run(write);
+            assert!(!rejected.status.success(), "{rejected:?}");
+            assert!(String::from_utf8_lossy(&rejected.stderr).contains("was deleted"), "{rejected:?}");
         }
 
         let read = self.run(read);
-        assert!(read.status.success() && String::from_utf8_lossy(&read.stdout).contains("saved"), "{read:?}");
+        assert!(read.status.success(), "{read:?}");
+        assert!(String::from_utf8_lossy(&read.stdout).contains("saved"), "{read:?}");
     }
 
     /// Checks that `get-file` returns exactly what `put-file` stored, and leaves the output file unchanged if
@@ -98,11 +100,11 @@ impl LoneNode {
     }
 
     fn wait_for_page(&self, path: &str, expected: u16) -> String {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            match http(&self.pages, path) {
+            match http(&self.http_address, path) {
                 Some((code, text)) if code == expected => return text,
-                other => assert!(begun.elapsed() < 60 * SECOND, "{path}: {other:?}"),
+                other => assert!(started.elapsed() < 60 * SECOND, "{path}: {other:?}"),
             }
             std::thread::sleep(50 * MS);
         }
@@ -110,7 +112,8 @@ impl LoneNode {
 
     #[track_caller]
     fn assert_status(&self, options: &[String], cause: &str) {
-        let output = self.run(&options.iter().map(String::as_str).chain(["status"]).collect::<Vec<_>>());
+        let arguments: Vec<_> = options.iter().map(String::as_str).chain(["status"]).collect();
+        let output = self.run(&arguments);
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(
             text.lines().any(|line| line.starts_with("node 1") && line.contains(cause)),
@@ -124,12 +127,11 @@ impl LoneNode {
 pub fn check_certificates(program: fn() -> Command, prefix: &str) {
     let directory = TempDir::new().unwrap();
     let issuer = Certificates::new(directory.path());
-    let (client, now) = (issuer.options("client", None), SystemTime::now());
-    let start = |end: SystemTime| {
-        LoneNode::start(
-            program,
-            &issuer.options_with("node", Some(1), |params| params.not_after = end.into()),
-        )
+    let client = issuer.options("client", None);
+    let now = SystemTime::now();
+    let start = |expiry: SystemTime| {
+        let options = issuer.options_with("node", Some(1), |params| params.not_after = expiry.into());
+        LoneNode::start(program, &options)
     };
 
     start(now - DAY).assert_status(&client, "certificate expired");
@@ -143,7 +145,7 @@ pub fn check_certificates(program: fn() -> Command, prefix: &str) {
         let name = format!("{prefix}_{name} ");
         metrics.lines().find_map(|line| line.strip_prefix(&name)).expect(&name).parse().unwrap()
     };
-    let end = (now + DAY).duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    assert_eq!(sample("certificate_expiry_timestamp_seconds"), end.as_secs());
+    let expiry = (now + DAY).duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    assert_eq!(sample("certificate_expiry_timestamp_seconds"), expiry.as_secs());
     assert!(sample("disk_sync_seconds_count") > 0);
 }

@@ -75,13 +75,13 @@ impl Cluster {
     pub fn stop(&self, id: usize) {
         let mut process = self.running.lock().unwrap()[id - 1].take().unwrap();
         process.signal("TERM");
-        assert!(process.wait().success(), "node {id} has failed");
+        assert!(process.wait().success(), "node {id} did not exit cleanly");
     }
 
     /// Kills a node with SIGKILL.
     pub fn kill(&self, id: usize) {
         let mut process = self.running.lock().unwrap()[id - 1].take().unwrap();
-        assert_eq!(process.child.try_wait().unwrap(), None, "node {id} has failed");
+        assert_eq!(process.child.try_wait().unwrap(), None, "node {id} had already exited");
         process.kill();
     }
 
@@ -110,7 +110,8 @@ impl Cluster {
         (1..=3).for_each(|id| self.start(id, Version::Old));
         operation(Version::Old);
 
-        let (done, operation) = (&[const { AtomicUsize::new(0) }; 2], &operation);
+        let done = &[const { AtomicUsize::new(0) }; 2];
+        let operation = &operation;
         thread::scope(|scope| {
             // The clients stop when this guard is dropped, including during a panic.
             let upgrading = Arc::new(());
@@ -130,7 +131,7 @@ impl Cluster {
                 })
             });
 
-            let serve = || {
+            let wait_for_progress = || {
                 let goals = done.each_ref().map(|done| done.load(SeqCst) + OPERATIONS);
                 // A client may back off for this long before it reconnects to a restarted node.
                 let settled = Instant::now() + gorums::Backoff::default().max + SECOND;
@@ -145,16 +146,16 @@ impl Cluster {
                 }
             };
 
-            serve();
+            wait_for_progress();
             for id in 1..=3 {
                 if id == 2 {
                     self.kill(id);
                 } else {
                     self.stop(id);
                 }
-                serve();
+                wait_for_progress();
                 self.start(id, Version::New);
-                serve();
+                wait_for_progress();
             }
         });
 
@@ -171,7 +172,8 @@ impl Cluster {
     pub fn upgrade_store(&self) {
         let acknowledged = [const { AtomicU64::new(0) }; 2];
         self.upgrade("bench --clients 2 --keys 100 --duration 12s", |version| {
-            let (own, other) = (version as usize, 1 - version as usize);
+            let own = version as usize;
+            let other = 1 - own;
             let next = acknowledged[own].load(SeqCst) + 1;
             self.run(version, &format!("put key{own}/{next} {next}"));
             self.run(version, &format!("put count{own} {next}"));
@@ -181,7 +183,7 @@ impl Cluster {
             if least > 0 {
                 let read = self.number(version, &format!("get count{other}"));
                 let possible = least..=acknowledged[other].load(SeqCst) + 1;
-                assert!(possible.contains(&read), "{version:?} has read {read}, and not {possible:?}");
+                assert!(possible.contains(&read), "{version:?} read {read}, expected {possible:?}");
             }
         });
 
