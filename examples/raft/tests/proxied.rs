@@ -1,4 +1,5 @@
-//! Each node behind its own real proxy, which is reloaded under load: what clients see is linearizable, and writes go on.
+//! Runs each node behind its own real proxy, and reloads the proxies under load. The clients' history must be
+//! linearizable, and writes must continue.
 #![cfg(target_os = "linux")]
 #![allow(dead_code, unreachable_pub, reason = "other tests share its modules")]
 #![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
@@ -34,6 +35,7 @@ async fn behind(kind: Kind) {
     let list: Vec<_> = nodes.iter().map(|(id, address)| format!("{id}={address}")).collect();
     let data = format!("{}/proxied-{kind:?}", env!("CARGO_TARGET_TMPDIR"));
     let _ = std::fs::remove_dir_all(&data);
+
     let start = |(id, proxy): (u32, &Proxy)| {
         let mut node = without_environment(Command::new(env!("CARGO_BIN_EXE_raft")), "RAFT_");
         node.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--nodes", &list.join(",")]);
@@ -42,6 +44,7 @@ async fn behind(kind: Kind) {
         Process::spawn(&mut node).expect_line(&format!("listening on {}", proxy.back.address()))
     };
     let _running: Vec<_> = (1..).zip(&proxies).map(start).collect();
+
     let client = || Client::builder().nodes(nodes.clone());
     let patient = client().timeout(PATIENCE).build().unwrap();
     patient.put("up", "v").await.unwrap();
@@ -49,8 +52,10 @@ async fn behind(kind: Kind) {
     let load = Load::new(CLIENTS);
     let clients: JoinSet<_> =
         (1..=CLIENTS).map(|number| load::run(client().build().unwrap(), number, load.clone())).collect();
+
     keep_reloading(&mut proxies).await;
     let gap = load.written.gap(load.begun);
+
     load.done.store(true, Relaxed);
     clients.join_all().await;
     load.read_back(&patient).await;

@@ -1,4 +1,4 @@
-//! Clusters with nodes of the last release and of the working tree.
+//! Tests clusters that mix nodes from the last release and the working tree.
 #![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
 
 use common::testing::upgrade::Cluster;
@@ -35,7 +35,7 @@ fn lead(cluster: &Cluster, node: u32) {
     });
 }
 
-/// Checks that all nodes have this id, and give a new key the same revision.
+/// Checks that all nodes have the cluster id `id`, and assign the same revision to a new key.
 fn assert_agreement(cluster: &Cluster, id: ClusterId, key: &'static str) {
     let written = cluster.run(Old, &format!("put {key} v"));
     for node in 1..=3 {
@@ -62,21 +62,26 @@ fn the_cluster_id_stays_while_nodes_are_old_or_down() {
     let cluster = cluster();
     (1..=3).for_each(|id| cluster.start(id, Old));
     cluster.run(New, "put before v");
-    // A founder that has not joined yet would need both others to come back.
+
+    // Wait until all nodes have joined. Otherwise, a late initial member would need both of its peers to be
+    // up.
     let id = cluster_id(&cluster, 1);
     assert_agreement(&cluster, id, "old");
+
     cluster.kill(3);
     cluster.stop(1);
     cluster.start(1, New);
     lead(&cluster, 1);
     assert_eq!(cluster_id(&cluster, 1), id);
-    // The only new node is gone, and an old one passes the id on.
+
+    // With the only new node down, an old node has to pass the id on.
     cluster.kill(1);
     cluster.start(3, New);
     lead(&cluster, 3);
     assert_eq!(cluster_id(&cluster, 3), id);
     cluster.start(1, New);
     assert_agreement(&cluster, id, "mixed");
+
     cluster.kill(2);
     cluster.start(2, New);
     lead(&cluster, 2);
@@ -90,8 +95,10 @@ fn an_old_node_that_comes_late_to_a_new_cluster_has_the_same_state() {
     (1..=2).for_each(|id| cluster.start(id, New));
     let id = cluster_id(&cluster, 1);
     assert_eq!(cluster.run(New, "put first v"), "ok, revision 1\n");
+
     cluster.start(3, Old);
     assert_agreement(&cluster, id, "follows");
+
     lead(&cluster, 3);
     assert_agreement(&cluster, id, "leads");
 }

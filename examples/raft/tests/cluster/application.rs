@@ -1,4 +1,4 @@
-//! A state machine of an application, in the log of the node.
+//! Tests an application state machine that is replicated through the node's log.
 
 use std::io;
 
@@ -9,7 +9,8 @@ use raft::testing::{Cluster, Disk, Links};
 use raft::{Application, ApplicationState, Consistency, Error, Node, Options, Storage};
 use tokio::time::{sleep, timeout};
 
-/// A mark that only grows, and of which each command says from which term it is: a fence.
+/// A high-water mark that only increases. Each command carries its term, so that stale leaders are fenced
+/// off.
 struct Mark;
 
 impl Application for Mark {
@@ -21,6 +22,7 @@ impl Application for Mark {
         if term < known(b"term")? || mark <= known(b"mark")? {
             return Ok("fenced".into());
         }
+
         state.put(b"term", term.to_string().as_bytes())?;
         state.put(b"mark", mark.to_string().as_bytes())?;
         state.put(b"scratch", b"x")?;
@@ -37,10 +39,12 @@ async fn start(links: &Links, disks: &(Disk, Disk), id: u32) -> (Node, tokio::ta
     let mut options = Options::new(id, Links::address(id));
     options.compact_every = 20;
     options.keep_entries = 0;
+
     let from = links.from(id);
     let storage = Storage::on(disks.0.backend(), disks.1.backend()).unwrap();
     let connect = move |builder: gorums::ConfigurationBuilder| builder.connector(from.clone());
     let node = Node::start(options, storage, connect, Mark).await.unwrap();
+
     let server = node.add_services(Server::builder(), false).with_incoming(links.listen(id));
     let serving = spawn(async move { server.serve().await.unwrap() });
     (node, serving)
@@ -54,6 +58,7 @@ async fn its_commands_are_applied_everywhere_and_survive() {
     first.initialize([(1, Links::address(1))].into()).await.unwrap();
     let leading = first.leadership().wait_for(raft::Leadership::is_leading).await.unwrap().clone();
     let term = leading.term();
+
     for mark in 1..=50 {
         let answer = first.propose(format!("{term} {mark}").into(), None).await.unwrap();
         assert_eq!(answer, "raised");
@@ -61,21 +66,23 @@ async fn its_commands_are_applied_everywhere_and_survive() {
     for refused in [format!("{term} 50"), format!("{} 99", term - 1)] {
         assert_eq!(first.propose(refused.into(), None).await.unwrap(), "fenced");
     }
+
     first.linearize(Consistency::Linearizable, None).await.unwrap();
     assert_eq!(number(first.application_value(b"mark").unwrap()), 50);
     assert_eq!(first.application_value(b"scratch").unwrap(), None);
 
-    // A node that joins by snapshot has it too.
+    // A node that joins from a snapshot receives the application's state too.
     let (second, _serving) = start(&links, &disks[1], 2).await;
     timeout(10 * SECOND, first.add_learner(2, Links::address(2))).await.unwrap().unwrap();
     assert!(second.wait_applied(first.status().committed).await);
     assert_eq!(number(second.application_value(b"mark").unwrap()), 50);
+
     let error = second.propose("9 99".into(), None).await.unwrap_err();
     assert_eq!((error.class(), error.leader().map(|leader| leader.node)), (ErrorClass::SteppedDown, Some(1)));
     let error = second.linearize(Consistency::Linearizable, None).await.unwrap_err();
     assert!(matches!(error, Error::NotLeader { leader: Some(_) }), "{error:?}");
 
-    // And it is there when power was lost.
+    // The state survives a power failure.
     serving.abort();
     disks[0].0.lose_power();
     disks[0].1.lose_power();
@@ -94,10 +101,12 @@ async fn whoever_waits_when_the_node_stops_is_told() {
     for other in (1..=3).filter(|other| *other != leader) {
         cluster.links().set_around(other, gorums::testing::Traffic::Drop);
     }
+
     let reader = node.clone();
     let read = spawn(async move { reader.linearize(Consistency::Linearizable, None).await });
     sleep(SECOND / 10).await;
     node.shutdown().await;
+
     let read = timeout(SECOND, read).await.unwrap().unwrap();
     assert!(matches!(read, Err(Error::Stopped(_))), "{read:?}");
 }

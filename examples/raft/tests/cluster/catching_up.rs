@@ -1,16 +1,18 @@
-//! Followers that are behind by much, with the limits that `raft serve` has.
+//! Tests followers that are far behind, using the default limits of `raft serve`.
 
 use crate::common::{MS, SECOND, report};
 use gorums::testing::Traffic;
 use raft::testing::Cluster;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The longest value.
+/// The maximum size of a value.
 const MIB: u32 = 1 << 20;
 
-/// Sends so many of the longest values to a follower that was away, over a link of so many bytes a second. That may take a
-/// second longer than the bytes alone: the engine may have tried in vain just before the follower was connected, and then
-/// pauses for so long.
+/// Checks that a restarted follower catches up on `values` maximum-size values over a link of `rate` bytes
+/// per second.
+///
+/// This may take one second longer than the transfer itself, because openraft backs off for that long if an
+/// attempt fails just before the follower reconnects.
 async fn catch_up(values: u32, rate: u32) {
     let mut cluster = Cluster::builder(3).start().await;
     let client = cluster.client();
@@ -20,8 +22,10 @@ async fn catch_up(values: u32, rate: u32) {
         client.put(format!("k{number}"), vec![b'x'; MIB as usize]).await.unwrap();
     }
     let term = cluster.node(leader).status().term;
+
     cluster.start(away).await;
     cluster.links().link(leader, away).unwrap().set_both(Traffic::Limit(rate));
+
     let is_connected = || {
         let status = cluster.node(leader).status();
         status.peers.iter().any(|peer| peer.node == away && peer.reachable)
@@ -37,6 +41,7 @@ async fn catch_up(values: u32, rate: u32) {
     let took = begun.elapsed();
     assert_eq!(cluster.node(leader).status().term, term, "heartbeats came late");
     cluster.finish().await;
+
     let at_best = SECOND * values * MIB / rate;
     report("catching up", &format!("{values} MiB at {} MiB/s in {took:?}, {at_best:?} at best", rate >> 20));
     assert!(took < at_best * 11 / 10 + SECOND, "{took:?} instead of {at_best:?}");
@@ -48,7 +53,7 @@ async fn large_values_arrive_at_the_speed_of_the_link() {
     catch_up(30, 16 << 20).await;
 }
 
-/// With one of three nodes dead, the one that has just come back is needed for every write.
+/// With one of the three nodes dead, every write needs the follower that has just restarted.
 #[tokio::test(start_paused = true)]
 async fn writes_go_on_with_a_follower_that_was_behind() {
     let mut cluster = Cluster::builder(3).start().await;
@@ -58,8 +63,10 @@ async fn writes_go_on_with_a_follower_that_was_behind() {
     for number in 0..30 {
         client.put(format!("k{number}"), vec![b'x'; MIB as usize]).await.unwrap();
     }
+
     cluster.kill(6 - leader - away).await;
     cluster.start(away).await;
+
     let begun = Instant::now();
     client.put("after", "v").await.unwrap();
     assert!(begun.elapsed() < 3 * SECOND + 100 * MS, "{:?}", begun.elapsed());

@@ -1,4 +1,4 @@
-//! Disks that are full or hang.
+//! Tests nodes whose disks are full or hung.
 
 use ::common::monitor::{RESERVE, Usage};
 use raft::testing::Cluster;
@@ -9,7 +9,8 @@ use crate::common::{MS, SECOND, spawn};
 
 const FULL: Usage = Usage { size: 1 << 30, free: RESERVE - 1 };
 
-/// Waits until each node has the first entry. A founder that has yet to join needs the disks of both others for that.
+/// Waits until every node has applied the first entry. An initial member that has not joined yet needs
+/// working disks on both of its peers to do so.
 pub(crate) async fn wait_for_all_founders(cluster: &Cluster) {
     for node in cluster.nodes() {
         assert!(timeout(60 * SECOND, node.wait_applied(1)).await.unwrap());
@@ -26,8 +27,10 @@ async fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
     }
     sleep(5 * SECOND).await;
     assert_eq!(cluster.leader().await, roomy);
+
     let error = cluster.client().put("k", "v").await.unwrap_err();
     assert!(error.to_string().contains("the disk is full"), "no majority has room: {error}");
+
     cluster.node(also_full).disk().pretend(Usage { free: 1 << 30, ..FULL });
     sleep(SECOND).await;
     cluster.client().put("k", "v").await.unwrap();
@@ -38,10 +41,12 @@ async fn full_disks_keep_the_entries_that_a_member_lacks() {
     let mut cluster = Cluster::builder(3).start().await;
     let absent = cluster.follower().await;
     cluster.nodes().for_each(|node| node.disk().pretend(FULL));
+
     let last = cluster.node(absent).status().last_index;
     cluster.stop(absent).await;
     cluster.client().delete("k").await.unwrap();
     sleep(5 * SECOND).await;
+
     assert!(cluster.nodes().all(|node| node.status().purged <= last), "it would need a snapshot");
 }
 
@@ -53,14 +58,17 @@ async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
         client.put(key, "old").await.unwrap();
     }
     let term = cluster.node(1).status().term;
+
     cluster.nodes().for_each(|node| node.disk().pretend(FULL));
     let swapped = client.compare_and_swap("a", Some("old".into()), Some("new".into())).await;
     for error in [client.put("a", "new").await.unwrap_err(), swapped.unwrap_err()] {
         assert!(error.to_string().contains("the disk is full") && !error.is_ambiguous(), "{error}");
     }
+
     assert_eq!(client.get("a", Consistency::Linearizable).await.unwrap().value.unwrap(), "old");
     assert!(client.delete("a").await.unwrap().done);
     assert!(client.compare_and_swap("b", Some("old".into()), None).await.unwrap().done);
+
     sleep(5 * SECOND).await;
     for node in cluster.nodes() {
         let status = node.status();
@@ -68,7 +76,8 @@ async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
         assert!(node.metrics().unwrap().contains(&format!("raft_disk_free_bytes {}\n", FULL.free)));
         node.disk().pretend(Usage { free: 1 << 30, ..FULL });
     }
-    // The leader learns of the followers' room with its next heartbeat.
+
+    // The leader learns about the followers' free space from its next heartbeat.
     sleep(2 * cluster.node(1).options().heartbeat_interval).await;
     client.put("a", "new").await.unwrap();
 }
@@ -78,8 +87,10 @@ async fn no_write_rests_on_the_deleted_files_of_followers() {
     let cluster = Cluster::builder(3).start().await;
     let (client, leader) = (cluster.client(), cluster.leader().await);
     client.put("k", "v").await.unwrap();
+
     cluster.nodes().filter(|node| node.id() != leader).for_each(|node| node.disk().pretend_deleted());
     sleep(SECOND).await;
+
     for error in [client.delete("k").await.unwrap_err(), client.put("k", "w").await.unwrap_err()] {
         assert!(error.to_string().contains("were deleted") && !error.is_ambiguous(), "{error}");
     }
@@ -92,10 +103,13 @@ async fn a_leader_whose_disk_hangs_says_so_and_is_followed_by_another() {
         options
     };
     let mut cluster = Cluster::builder(3).threads().options(quick).start().await;
+
     cluster.client().put("k", "v").await.unwrap();
     wait_for_all_founders(&cluster).await;
+
     let (client, hung) = (cluster.client(), cluster.leader().await);
     cluster.log_disk(hung).hold_syncs();
+
     let works = async {
         while cluster.node(hung).disk().check().is_ok() {
             let _ = timeout(100 * MS, client.put("k", "v")).await;
@@ -103,6 +117,7 @@ async fn a_leader_whose_disk_hangs_says_so_and_is_followed_by_another() {
         while client.put("k", "v").await.is_err() || cluster.leader().await == hung {}
     };
     timeout(60 * SECOND, works).await.unwrap();
+
     let pages = raft::pages(cluster.node(hung), Extras::default());
     for page in [pages.health, pages.ready] {
         assert!(page().unwrap_err().contains("the disk hangs"));
@@ -118,17 +133,21 @@ async fn a_hung_disk_blocks_no_change_of_the_members() {
         let hung = if was_leader { leader } else { leader % 3 + 1 };
         let client = cluster.client();
         client.put("k", "v").await.unwrap();
+
         for file in cluster.node(hung).disk().files() {
             spawn(async move { file.hang(3_600 * SECOND).await });
         }
-        // From the next election on, the engine of the hung node waits for its vote to be saved.
+
+        // Force an election, after which openraft on the hung node is stuck waiting to save its vote.
         client.transfer((leader + 1) % 3 + 1).await.unwrap();
         cluster.node(hung).disk().hung().await;
+
         let node = cluster.node(hung);
         timeout(MS, node.add_learner(4, "node4:1".into())).await.expect("an answer").unwrap_err();
         timeout(MS, node.remove(hung)).await.expect("an answer").unwrap_err();
         let error = node.promote(4, Some(hung)).await.unwrap_err();
         assert!(matches!(error, raft::Error::NotLeader { .. }), "its members may be out of date: {error}");
+
         client.remove(hung).await.unwrap();
         client.put("k", "w").await.unwrap();
     }
@@ -142,15 +161,19 @@ async fn replayed_entries_are_synced_before_they_leave_the_log() {
         client.put(key, "v").await.unwrap();
         cluster.caught_up(id).await;
     }
+
     let first_put = cluster.node(id).status().applied - 3;
     cluster.kill(id).await;
     let disk = cluster.start(id).await.disk().clone();
-    // The full disk makes the node purge its log, while it cannot sync its state again.
+
+    // A full disk makes the node purge its log, while a hung state file keeps it from syncing its state
+    // again.
     disk.pretend(FULL);
     let state_file = disk.files().remove(1);
     spawn(async move { state_file.hang(10 * SECOND).await });
     sleep(3 * SECOND).await;
     assert!(cluster.node(id).status().purged >= first_put);
+
     cluster.kill(id).await;
     cluster.start(id).await;
     cluster.caught_up(id).await;
@@ -163,11 +186,13 @@ async fn appends_that_wait_share_a_sync_even_with_commits_between_them() {
     let (client, leader) = (cluster.client(), cluster.leader().await);
     client.put("k", "v").await.unwrap();
     sleep(SECOND).await;
+
     let (log, before) = (cluster.node(leader).disk().files().remove(0), cluster.log_disk(leader).syncs());
     let busy = spawn(async move { log.hang(SECOND).await });
     for _ in 0..10 {
         client.put("k", "v").await.unwrap();
     }
+
     busy.await.unwrap();
     sleep(MS).await;
     assert_eq!(cluster.log_disk(leader).syncs() - before, 2, "one for the first entry, and one for the rest");

@@ -1,4 +1,5 @@
-//! All nodes are restored from copies of different ages. A node whose state its leader never had stops, and no other.
+//! Restores all nodes from copies of different ages. Only a node with entries that its leader never had must
+//! stop.
 
 use gorums::{Next, ServerCall, Status};
 use raft::testing::{Cluster, Links};
@@ -19,16 +20,19 @@ async fn has(cluster: &Cluster, id: u32, key: &'static str) -> bool {
     cluster.client_of([id]).get(key, Consistency::Stale).await.unwrap().value.is_some()
 }
 
-/// Copies nodes 1 and 2, and after some elections and writes to `forgotten` node 3. Puts all copies in place, and starts no node.
+/// Restores nodes 1 and 2 from an old copy, and node 3 from a newer one, leaving all nodes stopped. Between
+/// the two copies, the cluster holds `elections` elections and writes the `forgotten` key `writes` times.
 async fn restore_all(cluster: &mut Cluster, elections: u32, writes: u32) {
     put(cluster, "common", 1).await;
     let old = [1, 2].map(|id| cluster.copy_disks(id));
+
     for _ in 0..elections {
         let leader = cluster.leader().await;
         cluster.node(leader).transfer(leader % 3 + 1).await.unwrap();
         sleep(SECOND).await;
     }
     put(cluster, "forgotten", writes).await;
+
     cluster.stop(3).await;
     let new = cluster.copy_disks(3);
     for (id, copy) in (1..).zip(old.into_iter().chain([new])) {
@@ -36,7 +40,7 @@ async fn restore_all(cluster: &mut Cluster, elections: u32, writes: u32) {
     }
 }
 
-/// Starts nodes 1 and 2, and lets them write.
+/// Starts nodes 1 and 2, and writes the `acknowledged` key `writes` times.
 async fn go_on_without_node_3(cluster: &mut Cluster, writes: u32) {
     for id in [1, 2] {
         cluster.start(id).await;
@@ -47,11 +51,13 @@ async fn go_on_without_node_3(cluster: &mut Cluster, writes: u32) {
 async fn assert_only_node_3_stops(cluster: &mut Cluster, case: &str) {
     let reason = timeout(10 * SECOND, cluster.node(3).failed()).await.expect(case);
     assert!(reason.contains("has diverged") && reason.contains("member replace 3"), "{case}: {reason}");
+
     cluster.stop(3).await;
     put(cluster, "later", 1).await;
     for id in [1, 2] {
         assert!(has(cluster, id, "acknowledged").await && has(cluster, id, "later").await, "{case}");
     }
+
     let (log, state) = cluster.copy_disks(3);
     let storage = Storage::on(log.backend(), state.backend()).unwrap();
     let again =
@@ -59,7 +65,8 @@ async fn assert_only_node_3_stops(cluster: &mut Cluster, case: &str) {
     assert!(again.unwrap_err().to_string().contains("has diverged"), "{case}: a restart hides it");
 }
 
-/// The new leader has a later term than node 3, the same one, or an earlier one; and a shorter or a longer log.
+/// Covers a new leader whose term is later than, equal to or earlier than node 3's, and whose log is shorter
+/// or longer.
 #[tokio::test(start_paused = true)]
 async fn the_newest_copy_stops_if_it_starts_last() {
     for case in [(0, 4, 1), (0, 1, 6), (1, 4, 1), (1, 1, 1), (1, 1, 70), (2, 4, 1)] {
@@ -67,6 +74,7 @@ async fn the_newest_copy_stops_if_it_starts_last() {
         let mut cluster = Cluster::builder(3).start().await;
         restore_all(&mut cluster, elections, forgotten).await;
         go_on_without_node_3(&mut cluster, acknowledged).await;
+
         cluster.start(3).await;
         assert_only_node_3_stops(&mut cluster, &format!("{case:?}")).await;
     }
@@ -80,25 +88,29 @@ async fn it_also_stops_under_a_leader_of_an_old_release() {
         }
         next.run(call).await
     };
+
     let mut cluster =
         Cluster::builder(3).server(move |_, server| server.interceptor(old_release)).start().await;
     restore_all(&mut cluster, 0, 4).await;
     go_on_without_node_3(&mut cluster, 1).await;
+
     cluster.start(3).await;
     assert_only_node_3_stops(&mut cluster, "old release").await;
 }
 
-/// By its term, the log of node 3 looks newer than that of node 2.
+/// Node 3's log has a higher term than node 2's, so it looks newer.
 #[tokio::test(start_paused = true)]
 async fn it_is_not_elected_while_the_others_have_no_leader() {
     let mut cluster = Cluster::builder(3).start().await;
     restore_all(&mut cluster, 3, 1).await;
     go_on_without_node_3(&mut cluster, 10).await;
+
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
     cluster.start(3).await;
     sleep(15 * SECOND).await;
     assert!(!cluster.nodes().any(Node::is_confirmed));
+
     cluster.start(leader).await;
     cluster.leader().await;
     assert_only_node_3_stops(&mut cluster, "no leader").await;
@@ -109,11 +121,13 @@ async fn nodes_that_start_together_agree_or_stop() {
     for seed in 1..=2 {
         let mut cluster = Cluster::builder(3).seed(seed).start().await;
         restore_all(&mut cluster, seed as u32 % 2, 3).await;
+
         for id in 1..=3 {
             cluster.start(id).await;
         }
         put(&cluster, "acknowledged", 5).await;
         sleep(5 * SECOND).await;
+
         let is_kept = has(&cluster, cluster.leader().await, "forgotten").await;
         for node in cluster.nodes() {
             let id = node.id();

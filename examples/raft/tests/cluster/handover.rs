@@ -1,4 +1,5 @@
-//! A leader that is about to stop hands over, or gives up soon. A leader that does not vote hands over, too.
+//! A leader that is about to stop transfers leadership, or gives up quickly. A leader that has become a
+//! learner also transfers leadership.
 
 use gorums::testing::Traffic;
 use gorums::{Next, ServerCall, Status};
@@ -21,10 +22,12 @@ async fn the_successor_is_a_voter_that_answers() {
         let mut cluster = Cluster::builder(3).start().await;
         sleep(SECOND).await;
         assert!(time_of_handover(&cluster, 2).await.is_zero(), "a follower has nothing to do");
+
         cluster.links().set_around(silent, Traffic::Hold);
         sleep(MS).await;
         assert!(time_of_handover(&cluster, 1).await < 300 * MS);
         assert_eq!(cluster.leader().await, successor);
+
         cluster.links().set_around(silent, Traffic::Forward);
         cluster.stop(1).await;
         let begun = Instant::now();
@@ -41,6 +44,7 @@ async fn a_leader_without_other_voters_does_not_wait() {
         for id in 2..=size {
             cluster.stop(id).await;
         }
+
         assert!(time_of_handover(&cluster, 1).await < 300 * MS);
     }
 }
@@ -53,8 +57,10 @@ async fn a_leader_gives_up_if_nobody_takes_over() {
         }
         next.run(call).await
     };
+
     let cluster = Cluster::builder(3).server(move |_, server| server.interceptor(refuse)).start().await;
     sleep(SECOND).await;
+
     assert!(time_of_handover(&cluster, 1).await <= 2 * SECOND + MS);
 }
 
@@ -63,39 +69,43 @@ async fn a_leader_that_becomes_a_learner_hands_over() {
     for voters in [vec![2, 3], vec![3]] {
         let cluster = Cluster::builder(3).start().await;
         sleep(SECOND).await;
+
         let client = cluster.client();
         client.set_voters(voters.clone()).await.unwrap();
         sleep(300 * MS).await;
+
         assert_eq!(cluster.node(1).status().role, "learner");
         assert!(voters.contains(&cluster.leader().await));
         client.put("k", "v").await.unwrap();
     }
 }
 
-/// Makes each round trip of node 1 take 40 ms.
+/// Delays node 1's outgoing links, so that each round trip takes 40 ms.
 fn delay_links(cluster: &Cluster) {
     for id in [2, 3] {
         cluster.links().link(1, id).unwrap().set_both(Traffic::Delay(20 * MS));
     }
 }
 
-/// The request ends during the first step of the change, during the second one, and after both.
+/// The request is dropped during the first step of the change, during the second, or after both.
 #[tokio::test(start_paused = true)]
 async fn a_learner_hands_over_although_its_request_was_dropped() {
     for patience in [10 * MS, 50 * MS, 90 * MS] {
         let cluster = Cluster::builder(3).start().await;
         sleep(SECOND).await;
         delay_links(&cluster);
+
         drop(timeout(patience, cluster.node(1).set_voters([2, 3].into())).await);
         sleep(SECOND).await;
         assert_eq!(cluster.node(1).status().role, "learner", "after {patience:?}");
     }
 }
 
-/// A large write follows the change, and no voter gets it before the first attempt has timed out.
+/// A large write follows the voter change, and reaches no voter until the first handover attempt has timed
+/// out.
 #[tokio::test(start_paused = true)]
 async fn a_learner_tries_again_if_no_voter_keeps_up() {
-    // Larger than the entry with the cluster id.
+    // The value must be larger than the entry that holds the cluster id.
     const LARGE: usize = 10_000;
     let delay = |call: ServerCall, next: Next| async move {
         if call.payload().len() > LARGE {
@@ -103,20 +113,24 @@ async fn a_learner_tries_again_if_no_voter_keeps_up() {
         }
         next.run(call).await
     };
+
     let cluster = Cluster::builder(3).server(move |_, server| server.interceptor(delay)).start().await;
     sleep(SECOND).await;
     delay_links(&cluster);
+
     let leader = cluster.node(1);
     let write = async {
-        // The second step has reached the followers, and the leader does not know that yet.
+        // Wait until the second step has reached the followers, but the leader has not seen their replies.
         while cluster.node(2).status().peers[0].voter {
             sleep(MS).await;
         }
         let write = Write::new(Put { key: "k".into(), value: vec![0; LARGE].into() });
         leader.write(write, Some(Instant::now() + 3 * SECOND)).await
     };
+
     let (changed, _) = tokio::join!(timeout(SECOND, leader.set_voters([2, 3].into())), write);
     changed.unwrap().unwrap();
+
     assert!(leader.is_confirmed());
     sleep(2 * SECOND).await;
     assert_eq!(leader.status().role, "learner");
@@ -127,9 +141,11 @@ async fn a_change_during_the_handover_of_a_learner_is_left_to_the_successor() {
     let cluster = Cluster::builder(3).start().await;
     sleep(SECOND).await;
     delay_links(&cluster);
+
     let leader = cluster.node(1);
     leader.set_voters([2, 3].into()).await.unwrap();
     sleep(10 * MS).await;
+
     let refused = leader.set_voters([1, 2, 3].into()).await;
     assert!(matches!(refused, Err(Error::NotLeader { .. })), "{refused:?}");
     cluster.client().set_voters(vec![1, 2, 3]).await.unwrap();
@@ -140,6 +156,7 @@ async fn during_the_handover_of_a_learner() -> Cluster {
     let cluster = Cluster::builder(3).start().await;
     sleep(SECOND).await;
     delay_links(&cluster);
+
     cluster.node(1).set_voters([2, 3].into()).await.unwrap();
     while cluster.node(1).is_confirmed() {
         sleep(MS).await;
@@ -152,6 +169,7 @@ async fn a_transfer_during_the_handover_of_a_learner_takes_effect() {
     for to in [2, 3] {
         let cluster = during_the_handover_of_a_learner().await;
         sleep(10 * MS).await;
+
         cluster.client().transfer(to).await.unwrap();
         sleep(SECOND).await;
         assert!(cluster.node(to).is_confirmed(), "node {to}");

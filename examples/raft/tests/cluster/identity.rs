@@ -1,4 +1,4 @@
-//! Two clusters on one network, whose addresses get mixed up.
+//! Tests two clusters on one network whose addresses get mixed up.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::common::{SECOND, spawn};
 
-/// The hosts of the nodes 1, 2 and 3.
+/// The hosts on which nodes 1, 2 and 3 of a cluster run.
 type Hosts = [u32; 3];
 const A: Hosts = [1, 2, 3];
 const B: Hosts = [4, 5, 6];
@@ -28,7 +28,7 @@ fn list(hosts: &[u32]) -> BTreeMap<u32, String> {
 }
 
 impl World {
-    /// Founds clusters, and writes the number of the first host of each to its key `k`.
+    /// Bootstraps the clusters. In each one, sets key `k` to the number of its first host.
     async fn with(clusters: &[Hosts]) -> Self {
         let mut world = Self { links: Links::new(6), disks: BTreeMap::new(), running: BTreeMap::new() };
         for &cluster in clusters {
@@ -37,6 +37,7 @@ impl World {
             }
             assert_eq!(world.client(&cluster).put("k", cluster[0].to_string()).await.unwrap().revision, 1);
         }
+
         sleep(5 * SECOND).await;
         world
     }
@@ -44,12 +45,14 @@ impl World {
     async fn start(&mut self, cluster: Hosts, id: u32, host: u32) {
         let [log, state] = self.disks.entry((cluster, id)).or_default();
         let storage = Storage::on(log.backend(), state.backend()).unwrap();
+
         let mut options = Options::new(id, Links::address(host));
         options.seed = id.into();
         let from = self.links.from(host);
         let connect = move |builder: ConfigurationBuilder| builder.connector(from.clone()).jitter_seed(1);
         let node = Node::start(options, storage, connect, NoApplication).await.unwrap();
         node.initialize(list(&cluster)).await.unwrap();
+
         let bound = node.add_services(Server::builder(), false).with_incoming(self.links.listen(host));
         self.running.insert(host, (node, spawn(async { bound.serve().await.unwrap() })));
     }
@@ -79,14 +82,14 @@ impl World {
         Client::builder().nodes(list(hosts)).connections(connections).timeout(20 * SECOND).build().unwrap()
     }
 
-    /// Whether the node on a host has a key.
+    /// Returns whether the node on `host` has a value for `key`.
     async fn has(&self, host: u32, key: &'static str) -> bool {
         let request = GetRequest { key: key.into(), consistency: Consistency::Stale.into(), routing: 0 };
         self.node(host).get(request, None).await.unwrap().value.is_some()
     }
 }
 
-/// Stale reads go to each node in turn.
+/// Checks the value of `k` on every node that the client uses, as stale reads rotate through them.
 async fn assert_reads(client: &Client, value: &str) {
     for _ in 0..6 {
         assert_eq!(client.get("k", Consistency::Stale).await.unwrap().value.unwrap(), value);
@@ -100,14 +103,17 @@ async fn a_majority_founds_an_id_that_all_keep() {
     for host in B {
         world.kill(B, host).await;
     }
+
     for id in A {
         world.start(A, id, id).await;
         sleep(10 * SECOND).await;
         assert_eq!(world.node(id).cluster_id().is_some(), id > 1);
     }
+
     let id = world.id(1);
     assert_ne!(id, other, "although both have the same seeds");
     assert_eq!(world.client(&A).put("k", "v").await.unwrap().revision, 1);
+
     for host in A {
         world.kill(A, host).await;
     }
@@ -119,25 +125,28 @@ async fn a_majority_founds_an_id_that_all_keep() {
 
 #[tokio::test(start_paused = true)]
 async fn another_node_at_a_reused_address_handles_nothing_and_counts_for_nothing() {
-    // Node 3 of another cluster, and node 2 of the same one.
+    // The address is reused by node 3 of another cluster, or by node 2 of the same cluster.
     for (cluster, id, host) in [(B, 3, 6), (A, 2, 2)] {
         let mut world = World::with(&[A, B]).await;
         let client = world.client(&A);
         client.transfer(1).await.unwrap();
         sleep(5 * SECOND).await;
         let own = world.id(host);
+
         for (cluster, host) in [(A, 2), (A, 3), (B, 4), (B, 5), (B, 6)] {
             world.kill(cluster, host).await;
         }
         world.start(cluster, id, 3).await;
-        // Node 2 could rightly be elected with the vote of node 1.
+        // Keep node 2 from being legitimately elected with node 1's vote.
         if cluster == A {
             world.links.link(3, 1).unwrap().set_both(Traffic::Hold);
         }
+
         client.put("lost", "v").await.unwrap_err();
         assert!(!world.node(1).is_confirmed() && !world.has(3, "lost").await);
         assert_eq!(world.id(3), own);
         assert_reads(&client, "1").await;
+
         let error = format!("{:#}", client.status(3).await.unwrap_err());
         for name in [own.to_string(), world.id(1).to_string(), format!("node {id}"), "node 3".to_owned()] {
             assert!(error.contains(&name), "{error}");
@@ -148,17 +157,21 @@ async fn another_node_at_a_reused_address_handles_nothing_and_counts_for_nothing
 #[tokio::test(start_paused = true)]
 async fn a_cluster_without_an_id_leaves_the_node_of_another_one_alone() {
     let (mut world, wrong) = (World::with(&[A]).await, [4, 5, 3]);
+
     // Without its leader, node 3 is free to vote.
     world.kill(A, 1).await;
     world.kill(A, 2).await;
     sleep(10 * SECOND).await;
     let before = world.node(3).status();
+
     world.start(wrong, 1, 4).await;
     sleep(10 * SECOND).await;
     assert!(!world.node(4).status().peers.iter().any(|peer| peer.reachable));
+
     world.start(wrong, 2, 5).await;
     world.client(&[4, 5]).put("foreign", "v").await.unwrap();
     sleep(10 * SECOND).await;
+
     let after = world.node(3).status();
     assert_eq!((after.term, after.last_index), (before.term, before.last_index));
     assert_ne!(world.id(4), world.id(3));
@@ -170,9 +183,11 @@ async fn a_founder_at_an_address_of_another_cluster_is_not_taken_over() {
     world.start(A, 1, 1).await;
     world.start(A, 2, 2).await;
     world.client(&A).put("k", "1").await.unwrap();
+
     world.start(other, 3, 3).await;
     sleep(20 * SECOND).await;
     assert_eq!((world.node(3).cluster_id(), world.node(3).status().last_index), (None, 0));
+
     world.start(other, 1, 4).await;
     world.client(&other).put("own", "v").await.unwrap();
     sleep(5 * SECOND).await;
@@ -185,6 +200,7 @@ async fn a_list_that_mixes_clusters_is_an_error() {
     let world = World::with(&[A, B]).await;
     for hosts in [&[1, 2, 6][..], &[4, 2, 3], &[1, 5]] {
         let client = world.client(hosts);
+
         for error in [
             client.put("k", "mixed").await.unwrap_err(),
             client.get("k", Consistency::Stale).await.unwrap_err(),
@@ -197,6 +213,7 @@ async fn a_list_that_mixes_clusters_is_an_error() {
             );
             assert!(!error.is_ambiguous());
         }
+
         for host in [1, 4] {
             let named = world.client_with(hosts, Configuration::builder().cluster_id(world.id(host)));
             assert_reads(&named, &host.to_string()).await;
@@ -209,8 +226,10 @@ async fn the_only_answer_decides_only_if_it_fits_the_list() {
     let mut world = World::with(&[A, B]).await;
     world.kill(A, 1).await;
     world.links.link(0, 2).unwrap().set_both(Traffic::Hold);
+
     let error = world.client(&[1, 2, 6]).put("k", "mixed").await.unwrap_err();
     assert!(error.to_string().contains("may be of different clusters"), "{error}");
+
     assert_eq!(world.client(&A).cluster_id().await.unwrap(), Some(world.id(3)));
     assert_reads(&world.client(&B), "4").await;
 }

@@ -1,4 +1,4 @@
-//! Directories are compared before one of them is recovered.
+//! Tests inspecting data directories, which operators do to choose one for recovery.
 
 use std::path::Path;
 
@@ -18,22 +18,25 @@ fn directory_of(cluster: &Cluster, id: u32) -> Directory {
     directory
 }
 
-/// A leader that is cut off appends entries that nobody acknowledges, while the others elect a new leader.
+/// An isolated leader appends entries that are never acknowledged, while the other nodes elect a new leader.
 #[tokio::test(start_paused = true)]
 async fn the_term_outranks_a_longer_log() {
     let mut cluster = Cluster::builder(3).start().await;
     sleep(SECOND).await;
     let cluster_id = cluster.node(1).cluster_id();
+
     cluster.links().set_around(1, Traffic::Hold);
     for _ in 0..6 {
         let proposal = cluster.node(1).propose("lost".into(), None);
         tokio::time::timeout(10 * MS, proposal).await.unwrap_err();
     }
+
     sleep(10 * SECOND).await;
     cluster.client_of([2, 3]).put("k", "acknowledged").await.unwrap();
     for id in 1..=3 {
         cluster.kill(id).await;
     }
+
     let directories = [1, 2].map(|id| directory_of(&cluster, id));
     let [deposed, newest] =
         directories.each_ref().map(|directory| Storage::inspect(directory.path(), &NoApplication).unwrap());
@@ -52,10 +55,12 @@ fn data_of_each_release_is_inspected_untouched_and_as_it_is_recovered() {
         let directory = Directory::new(None, "raft-inspection");
         fixtures::unpack(&folder, directory.path());
         let before = fixtures::contents(directory.path());
+
         let found = Storage::inspect(directory.path(), &NoApplication).unwrap();
         let last = (found.node, found.last_term, found.last_index);
         drop(found);
         assert!(fixtures::contents(directory.path()) == before, "{} was changed", folder.display());
+
         let storage = Storage::in_existing_directory(directory.path()).unwrap();
         let recovered = storage.recover("node1:1", NoApplication).unwrap();
         assert_eq!((recovered.node, recovered.last_term, recovered.last_index), last, "{}", folder.display());

@@ -1,4 +1,5 @@
-//! Changes of the voters whose request ends between their two steps, and replacements that would only remove.
+//! Tests voter changes that are abandoned between their two steps, and replacements that would only remove a
+//! node.
 
 use gorums::testing::Traffic;
 use raft::Error;
@@ -7,20 +8,23 @@ use tokio::time::sleep;
 
 use crate::common::{MS, SECOND};
 
-/// Node 1 leads, node 2 is dead, and the forced removal of another node has timed out.
+/// Returns a cluster in which node 1 leads, node 2 is dead, and the forced removal of node `id` has timed
+/// out.
 async fn half_removed(id: u32) -> Cluster {
     let mut cluster = Cluster::builder(3).start().await;
     sleep(SECOND).await;
     assert_eq!(cluster.leader().await, 1);
+
     cluster.kill(2).await;
     assert!(cluster.client_of([1]).with_force().remove(id).await.unwrap_err().is_ambiguous());
+
     let change = cluster.client().unfinished_change().await.unwrap();
     assert_eq!(change.from, [1, 2, 3].into());
     assert_eq!(change.to, &change.from - &[id].into());
     cluster
 }
 
-/// The other members that a node knows, and whether they vote.
+/// Returns the other members that a node knows about, and whether each is a voter.
 fn peers(cluster: &Cluster, id: u32) -> Vec<(u32, bool)> {
     cluster.node(id).status().peers.iter().map(|peer| (peer.node, peer.voter)).collect()
 }
@@ -29,12 +33,14 @@ fn peers(cluster: &Cluster, id: u32) -> Vec<(u32, bool)> {
 async fn any_leader_finishes_the_change_and_keeps_the_former_voter_as_a_learner() {
     for (removed, restarts) in [(3, false), (3, true), (1, false), (1, true)] {
         let mut cluster = half_removed(removed).await;
+
         if restarts {
             cluster.kill(1).await;
             cluster.start(1).await;
         }
         cluster.start(2).await;
         sleep(20 * SECOND).await;
+
         assert!(cluster.client().unfinished_change().await.is_none());
         assert_eq!(peers(&cluster, 2), [1, 3].map(|id| (id, id != removed)));
         assert_eq!(cluster.node(removed).status().role, "learner");
@@ -48,7 +54,7 @@ async fn any_leader_finishes_the_change_and_keeps_the_former_voter_as_a_learner(
     }
 }
 
-/// The repeated request arrives before, during and after the leader's own step.
+/// The retry arrives before, during or after the second step, which the leader starts by itself.
 #[tokio::test(start_paused = true)]
 async fn a_repeated_request_is_not_refused_because_of_the_leaders_step() {
     for delay in (0..12).map(|step| step * 10 * MS) {
@@ -56,6 +62,7 @@ async fn a_repeated_request_is_not_refused_because_of_the_leaders_step() {
         sleep(SECOND).await;
         let (leader, link) = (cluster.node(1), cluster.links().link(1, 2).unwrap());
         link.set_both(Traffic::Delay(20 * MS));
+
         tokio::time::timeout(10 * MS, leader.remove(3)).await.unwrap_err();
         // The first step is committed after one round trip.
         sleep(35 * MS + delay).await;
@@ -70,10 +77,11 @@ async fn no_node_replaces_itself() {
     let leader = cluster.node(cluster.leader().await);
     sleep(SECOND).await;
     let before = leader.status().last_index;
+
     for refused in [
         cluster.client().replace(3, 3, Links::address(3)).await,
         cluster.client().replace(4, 4, Links::address(4)).await,
-        // Clients of earlier releases send this.
+        // Clients from earlier releases send this request.
         leader.promote(3, Some(3)).await.map(drop),
     ] {
         assert!(
@@ -81,5 +89,6 @@ async fn no_node_replaces_itself() {
             "{refused:?}"
         );
     }
+
     assert_eq!(leader.status().last_index, before);
 }

@@ -1,4 +1,4 @@
-//! Heartbeats do not wait for snapshots, since they have an order key of their own.
+//! Heartbeats do not wait for snapshots, because they use a separate order key.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,20 +10,20 @@ use raft::proto::{AppendRequest, SnapshotChunk};
 use raft::testing::{Cluster, Links};
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the receiver takes for each chunk of a snapshot.
+/// How long the receiver takes to process each snapshot chunk.
 const CHUNK: Duration = Duration::from_secs(3);
 
-/// A node that joins by a snapshot.
+/// The id of the node that joins from a snapshot.
 const FRESH: u32 = 4;
 
-/// What a node was sent.
+/// The kind of message that a node received.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Sent {
     Heartbeat,
     Chunk,
 }
 
-/// The longest time in which a node hears no heartbeat while it is slow in taking a snapshot.
+/// Returns the longest gap between heartbeats at a node that is slowly receiving a snapshot.
 async fn longest_silence(defect: Option<Defect>) -> Duration {
     let sent = Arc::new(Mutex::new(Vec::new()));
     let log = sent.clone();
@@ -35,6 +35,7 @@ async fn longest_silence(defect: Option<Defect>) -> Duration {
             None => options,
         }
     });
+
     let builder = builder.server(move |id, server| {
         let log = log.clone();
         server.interceptor(move |call: ServerCall, next: Next| {
@@ -43,34 +44,40 @@ async fn longest_silence(defect: Option<Defect>) -> Duration {
                 let is_chunk = call.is::<SnapshotChunk>();
                 if is_chunk {
                     log.lock().unwrap().push((id, Sent::Chunk, Instant::now()));
-                    // In the turn of the call: what comes after it with the same order key waits.
+                    // Sleep while holding the turn, so that later calls with the same order key have to wait.
                     sleep(CHUNK).await;
                 } else if call.is::<AppendRequest>() && call.payload().len() < 100 {
-                    // What has entries is longer.
+                    // Heartbeats are short, because they carry no entries.
                     log.lock().unwrap().push((id, Sent::Heartbeat, Instant::now()));
                 }
                 next.run(call).await
             }
         })
     });
+
     let mut cluster = builder.start().await;
     let client = cluster.client();
     let leader = cluster.node(cluster.leader().await).clone();
+
+    // Purge the log, so that the new node needs a snapshot.
     let cut = async {
         while leader.status().purged < 100 {
             client.put("k", "more").await.unwrap();
         }
     };
     timeout(30 * SECOND, cut).await.expect("the log is cut");
+
     cluster.start(FRESH).await;
     client.add_learner(FRESH, Links::address(FRESH)).await.unwrap();
     cluster.caught_up(FRESH).await;
+
     let now = Instant::now();
     let sent: Vec<_> = sent.lock().unwrap().iter().filter(|sent| sent.0 == FRESH).copied().collect();
     let begun = sent.iter().find(|sent| sent.1 == Sent::Chunk).expect("it was sent a snapshot").2;
     let heartbeats =
         sent.iter().filter(|sent| sent.1 == Sent::Heartbeat && sent.2 > begun).map(|sent| sent.2);
     let times: Vec<_> = std::iter::once(begun).chain(heartbeats).chain([now]).collect();
+
     cluster.finish().await;
     times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
 }
@@ -82,7 +89,7 @@ async fn a_snapshot_that_is_taken_slowly_delays_no_heartbeat() {
     assert!(silence < 500 * MS, "{silence:?}");
 }
 
-/// The red proof: with one order for everything, they wait for each other.
+/// A negative control: if all messages share one order key, heartbeats wait behind snapshot chunks.
 #[tokio::test(start_paused = true)]
 async fn in_one_order_a_snapshot_delays_heartbeats() {
     let silence = longest_silence(Some(Defect::OneOrder)).await;

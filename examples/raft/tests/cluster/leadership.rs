@@ -1,4 +1,4 @@
-//! A leader that is cut off: when it notices, what its routines do, and what its callers see.
+//! Tests an isolated leader: how soon it notices, what happens to its routines, and what its callers see.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn get(key: &'static str) -> GetRequest {
     GetRequest { key: key.into(), consistency: Consistency::Linearizable.into(), ..GetRequest::default() }
 }
 
-/// Tells what becomes of a routine, also when it is dropped.
+/// Sends an `ended` event when a routine is dropped.
 struct Alive(&'static str, mpsc::UnboundedSender<(Instant, &'static str)>);
 
 impl Drop for Alive {
@@ -30,6 +30,7 @@ impl Drop for Alive {
 async fn a_leader_without_followers_says_so_and_ends_its_routines_in_time() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
+
     let (told, mut events) = mpsc::unbounded_channel();
     for node in cluster.nodes() {
         let told = told.clone();
@@ -43,6 +44,7 @@ async fn a_leader_without_followers_says_so_and_ends_its_routines_in_time() {
             }
         });
     }
+
     assert_eq!(events.recv().await.unwrap().1, "begun");
     sleep(5 * SECOND).await;
     assert!(events.is_empty(), "a routine runs while its node leads");
@@ -51,16 +53,20 @@ async fn a_leader_without_followers_says_so_and_ends_its_routines_in_time() {
     for other in (1..=3).filter(|other| *other != leader) {
         cluster.links().set_around(other, Traffic::Drop);
     }
+
     let mut leadership = cluster.node(leader).leadership();
     let lost = timeout(10 * SECOND, leadership.wait_for(|now| !now.is_leading()));
     let now = lost.await.expect("the loss is noticed").unwrap().clone();
     let noticed = cut.elapsed();
     assert!(matches!(now, Leadership::Unconfirmed { .. }), "{now:?}");
-    // The last acknowledgement is up to a heartbeat and the way back old.
+    // At the time of the cut, the last acknowledgement may already be one heartbeat interval plus the reply's
+    // latency old.
     assert!((800 * MS..=2 * SECOND).contains(&noticed), "{noticed:?}");
+
     let (at, what) = timeout(10 * SECOND, events.recv()).await.expect("the routine ends").unwrap();
     assert_eq!(what, "ended");
     assert!((800 * MS..=2 * SECOND).contains(&(at - cut)), "{:?}", at - cut);
+
     assert!(!cluster.node(leader).is_ready());
     let read = cluster.node(leader).linearize(Consistency::Lease, Some(Instant::now() + MS)).await;
     assert!(matches!(read, Err(Error::Unconfirmed)), "its lease is over as well: {read:?}");
@@ -73,17 +79,19 @@ async fn a_leader_without_followers_says_so_and_ends_its_routines_in_time() {
     cluster.finish().await;
 }
 
-/// The leader relies on what the follower has acknowledged before.
+/// The leader's lease may still depend on an acknowledgement that the follower sent before its restart.
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_was_restarted_does_not_vote_while_its_leader_relies_on_it() {
     let mut cluster = Cluster::builder(3).start().await;
     let follower = cluster.follower().await;
     let term = cluster.node(follower).status().term + 1;
+
     cluster.stop(follower).await;
     let stopped = Instant::now();
     cluster.start(follower).await;
     cluster.links().set_around(follower, Traffic::Drop);
     sleep(10 * MS).await;
+
     let nodes = Configuration::builder().connector(cluster.links().from(0)).nodes([Links::address(follower)]);
     let nodes = nodes.connect_lazy().unwrap();
     let request = VoteRequest {
@@ -91,12 +99,14 @@ async fn a_follower_that_was_restarted_does_not_vote_while_its_leader_relies_on_
         last: Some(LogId { term, index: 100 }),
         ..VoteRequest::default()
     };
+
     let reply = nodes.nodes()[0].request_vote(request).await.unwrap();
     assert!(reply.granted && stopped.elapsed() >= SECOND, "after {:?}: {reply:?}", stopped.elapsed());
     cluster.finish().await;
 }
 
-/// Such a follower answers only after an election timeout.
+/// A restarted follower answers only after an election timeout, so vote requests need a deadline of about
+/// that length.
 #[tokio::test(start_paused = true)]
 async fn a_candidate_waits_for_the_vote_of_a_follower_that_was_restarted() {
     let seen: Arc<Mutex<Vec<Duration>>> = Arc::default();
@@ -110,7 +120,9 @@ async fn a_candidate_waits_for_the_vote_of_a_follower_that_was_restarted() {
             next.run(call)
         })
     });
+
     cluster.start().await.finish().await;
+
     let seen = seen.lock().unwrap();
     assert!(!seen.is_empty() && seen.iter().all(|left| *left > 900 * MS), "{seen:?}");
 }
@@ -126,21 +138,24 @@ async fn a_routine_that_panics_is_started_again() {
             panic!("as the test wants it");
         }
     });
+
     let first = events.recv().await.unwrap();
     let pauses = [events.recv().await.unwrap() - first, events.recv().await.unwrap() - first];
     assert!(pauses[0] >= 100 * MS && pauses[1] >= 300 * MS, "{pauses:?}");
     cluster.finish().await;
 }
 
-/// 200 gets a second that have no deadline, while nobody can confirm the leader.
+/// Sends 200 gets per second, without deadlines, to a leader that cannot reach a quorum.
 #[tokio::test(start_paused = true)]
 async fn gets_that_nobody_can_confirm_end_after_five_seconds_and_leave_nothing() {
     const RATE: u32 = 200;
     const LIMIT: Duration = Duration::from_secs(5);
+
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader).clone();
     node.write(Write::new(Put { key: "k".into(), value: "v".into() }), None).await.unwrap();
+
     for other in (1..=3).filter(|other| *other != leader) {
         cluster.links().set_around(other, Traffic::Drop);
     }
@@ -158,11 +173,13 @@ async fn gets_that_nobody_can_confirm_end_after_five_seconds_and_leave_nothing()
         });
         most = most.max(node.waiting());
     }
+
     while let Some(ended) = gets.join_next().await {
         let (result, took) = ended.unwrap();
         assert!(matches!(result, Err(Error::Unconfirmed)), "{result:?}");
         assert!((LIMIT..LIMIT + 200 * MS).contains(&took), "{took:?}");
     }
+
     let bound = RATE as usize * LIMIT.as_secs() as usize * 11 / 10;
     assert!((RATE as usize * 4..=bound).contains(&most), "{most} calls waited at once");
 
@@ -170,6 +187,7 @@ async fn gets_that_nobody_can_confirm_end_after_five_seconds_and_leave_nothing()
         cluster.links().set_around(id, Traffic::Forward);
     }
     sleep(5 * SECOND).await;
+
     assert_eq!(node.waiting(), 0);
     assert_eq!([metric(&node, "raft_waiting_reads"), metric(&node, "raft_queued_writes")], [0, 0]);
     assert!(node.is_ready(), "{:?}", node.status());
@@ -177,14 +195,14 @@ async fn gets_that_nobody_can_confirm_end_after_five_seconds_and_leave_nothing()
     cluster.finish().await;
 }
 
-/// Calls to a follower, which forwards them to a leader that nobody confirms.
+/// Calls a follower, which forwards the calls to a leader that cannot reach a quorum.
 #[tokio::test(start_paused = true)]
 async fn deadlines_hold_behind_a_forward_and_are_seen_there() {
     let seen: Arc<Mutex<Vec<(u32, Duration)>>> = Arc::default();
     let noted = seen.clone();
     let cluster = Cluster::builder(3)
         .options(|mut options| {
-            // Nobody else is elected meanwhile.
+            // Prevent a new election during the test.
             options.election_timeout = 20 * SECOND;
             options
         })
@@ -200,13 +218,15 @@ async fn deadlines_hold_behind_a_forward_and_are_seen_there() {
         })
         .start()
         .await;
+
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     cluster.caught_up(follower).await;
     for other in (1..=3).filter(|other| *other != leader) {
-        // The leader's own calls get no answer; calls to it do.
+        // Drop the leader's outgoing calls, but let calls to the leader through.
         cluster.links().link(leader, other).unwrap().set_both(Traffic::Drop);
     }
+
     let node = cluster.node(follower);
     for deadline in [SECOND, 2 * SECOND] {
         let nearly = deadline.checked_sub(200 * MS).unwrap();
@@ -222,7 +242,8 @@ async fn deadlines_hold_behind_a_forward_and_are_seen_there() {
             "{seen:?}"
         );
     }
-    // Let go, it answers.
+
+    // Once its links are restored, the leader answers again.
     for other in 1..=3 {
         cluster.links().set_around(other, Traffic::Forward);
     }
@@ -230,8 +251,8 @@ async fn deadlines_hold_behind_a_forward_and_are_seen_there() {
     cluster.finish().await;
 }
 
-/// Five voters of which three see one another, and the leader sees only one of those three: that one hears of the leader, and
-/// so would never vote for another. Links are cut both ways, and one way only.
+/// Three of five voters can reach each other, but the leader can reach only one of them. As long as that node
+/// receives heartbeats, it will not vote for anyone else. The test covers both two-way and one-way cuts.
 #[tokio::test(start_paused = true)]
 async fn writes_resume_although_the_old_leader_still_reaches_one_of_the_majority() {
     for (name, to_leader, from_leader) in
@@ -245,6 +266,7 @@ async fn writes_resume_although_the_old_leader_still_reaches_one_of_the_majority
         client.put("k", "before").await.unwrap();
 
         let links = cluster.links();
+
         links.set_around(alone, Traffic::Drop);
         for other in [first, second] {
             if from_leader {
@@ -254,10 +276,12 @@ async fn writes_resume_although_the_old_leader_still_reaches_one_of_the_majority
                 links.set_one_way(other, leader, Traffic::Drop);
             }
         }
+
         let cut = Instant::now();
         while !matches!(timeout(SECOND / 2, client.put("k", "after")).await, Ok(Ok(_))) {
             assert!(cut.elapsed() < 60 * SECOND, "{name}: no write for a minute");
         }
+
         let gap = cut.elapsed();
         report("a leader that sees one of the majority", &format!("links cut {name}: no write for {gap:?}"));
         assert!(gap < 7 * SECOND, "{name}: no write for {gap:?}");
@@ -265,7 +289,7 @@ async fn writes_resume_although_the_old_leader_still_reaches_one_of_the_majority
     }
 }
 
-/// The leader keeps its quorum, but only one node reaches both it and the client.
+/// The leader keeps its quorum, but only one node can reach both the leader and the client.
 #[tokio::test(start_paused = true)]
 async fn a_client_stays_with_the_only_node_that_can_forward_its_calls() {
     let cluster = Cluster::builder(5).start().await;
@@ -274,7 +298,8 @@ async fn a_client_stays_with_the_only_node_that_can_forward_its_calls() {
     let [beside_leader, _bridge, first, second] = others[..] else { unreachable!() };
     let client = cluster.client();
     client.put("k", "before").await.unwrap();
-    // In the links, this id stands for all clients.
+
+    // `Links` uses id 0 for all clients.
     let clients = 0;
     for far in [leader, beside_leader] {
         for near in [clients, first, second] {
@@ -287,6 +312,7 @@ async fn a_client_stays_with_the_only_node_that_can_forward_its_calls() {
     while client.put("k", "found").await.is_err() {
         assert!(cut.elapsed() < 60 * SECOND, "no write for a minute");
     }
+
     let found = Instant::now();
     while found.elapsed() < 20 * SECOND {
         client.put("k", "after").await.unwrap();
@@ -296,30 +322,35 @@ async fn a_client_stays_with_the_only_node_that_can_forward_its_calls() {
     cluster.finish().await;
 }
 
-/// Such a leader still answers its clients, but only that it cannot serve them.
+/// An isolated leader is still reachable by its clients, but can only return errors.
 #[tokio::test(start_paused = true)]
 async fn clients_leave_a_leader_that_is_cut_off_from_the_other_nodes() {
     let cluster = Cluster::builder(3).start().await;
     let old = cluster.leader().await;
     let [reader, writer, operator, admin] = [(); 4].map(|()| cluster.client());
+
     for client in [&reader, &writer, &operator, &admin] {
-        // Each learns who leads.
+        // Make sure that each client knows the leader.
         for _ in 1..=3 {
             client.put("k", "before").await.unwrap();
         }
     }
+
     cluster.links().set_around(old, Traffic::Drop);
-    // Proposals that never end take all its slots, so that later writes wait instead of being refused.
+    // Fill the leader's proposal slots with writes that never commit, so that later writes wait instead of
+    // being rejected.
     for _ in 0..10 {
         let write = Write::new(Put { key: "other".into(), value: "lost".into() });
         cluster.node(old).write(write, Some(Instant::now() + 10 * MS)).await.unwrap_err();
     }
     sleep(10 * SECOND).await;
+
     let read = reader.get("k", Consistency::Linearizable).await.map(|found| found.value.unwrap());
     let written = writer.put("k", "after").await;
     let new = cluster.nodes().find(|node| node.leadership().borrow().is_leading()).unwrap().id();
     let moved = operator.transfer(new).await;
     let changed = admin.set_voters(vec![1, 2, 3]).await;
+
     assert!(
         read.is_ok() && written.is_ok() && moved.is_ok() && changed.is_ok(),
         "{read:?}, {written:?}, {moved:?}, {changed:?}"

@@ -1,4 +1,5 @@
-//! A lease ends before another leader is elected, whatever election timeouts the nodes have, or had before a restart.
+//! A lease must expire before another leader is elected, regardless of the election timeouts that the nodes
+//! use now or used before a restart.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +22,7 @@ struct Mixed {
 }
 
 impl Mixed {
-    /// Starts a node for each timeout. Node 1 leads.
+    /// Starts one node per timeout, with node 1 as the leader.
     async fn start(timeouts: &[Duration]) -> Self {
         let builder = Cluster::builder(timeouts.len() as u32);
         let timeouts = Arc::new(Mutex::new(timeouts.to_vec()));
@@ -30,6 +31,7 @@ impl Mixed {
             options.election_timeout = current.lock().unwrap()[options.id as usize - 1];
             options
         });
+
         let cluster = builder.start().await;
         sleep(SECOND).await;
         assert_eq!(cluster.leader().await, 1);
@@ -42,7 +44,8 @@ impl Mixed {
         self.cluster.start(id).await;
     }
 
-    /// A restart heals the links to the restarted node, so call this again afterwards.
+    /// Cuts node 1 off from its peers. A restart heals the links to the restarted node, so call this again
+    /// afterwards.
     fn isolate_leader(&self) {
         self.cluster.links().set_around(1, Traffic::Drop);
     }
@@ -58,6 +61,7 @@ impl Mixed {
             sleep(5 * MS).await;
         };
         new.write(Write::new(Put { key: "k".into(), value: "new".into() }), None).await.unwrap();
+
         assert!(!old.is_confirmed(), "two nodes are confirmed after {:?}", begun.elapsed());
         assert!(!old.leadership().borrow().is_leading());
         let read = old.linearize(Consistency::Lease, Some(Instant::now() + MS)).await;
@@ -83,18 +87,20 @@ async fn a_minority_with_a_shorter_timeout_does_not_shorten_the_lease() {
     mixed.assert_lease_ends_first().await;
 }
 
-/// The lease rests on node 2 alone. Node 3 would give it a vote, and asks for one.
+/// The lease depends on node 2 alone. Node 3 is ready to vote for node 2, and also campaigns for its vote.
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_restarts_with_a_shorter_timeout_neither_votes_nor_campaigns() {
     for (first_timeout, restarts) in [(LONG, 1), (SHORT, 1), (LONG, 2)] {
         let mut mixed = Mixed::start(&[LONG, first_timeout, SHORT]).await;
         mixed.restart(2, LONG).await;
         sleep(2 * SECOND).await;
+
         for _ in 0..restarts {
             mixed.restart(2, SHORT).await;
             mixed.isolate_leader();
             sleep(2 * SHORT).await;
         }
+
         assert!(mixed.cluster.node(1).is_confirmed());
         mixed.assert_lease_ends_first().await;
     }
@@ -108,6 +114,7 @@ async fn the_old_timeout_delays_elections_only_once() {
         for id in 1..=3 {
             mixed.restart(id, SHORT).await;
         }
+
         mixed.cluster.leader().await;
         assert!(expected.contains(&begun.elapsed()), "{:?} is not in {expected:?}", begun.elapsed());
         sleep(SECOND).await;
@@ -120,6 +127,7 @@ async fn the_old_timeout_delays_neither_a_transfer_nor_a_sole_voter() {
     for id in [2, 3] {
         mixed.restart(id, SHORT).await;
     }
+
     let begun = Instant::now();
     sleep(SECOND).await;
     mixed.cluster.node(1).hand_over().await;
@@ -138,6 +146,7 @@ async fn the_old_timeout_delays_neither_a_transfer_nor_a_sole_voter() {
 async fn a_leader_has_no_lease_once_another_node_is_the_sole_voter() {
     let mixed = Mixed::start(&[LONG; 3]).await;
     mixed.cluster.links().link(1, 2).unwrap().set_both(Traffic::Delay(20 * MS));
+
     let leader = mixed.cluster.node(1).clone();
     spawn(async move { leader.set_voters([2].into()).await });
     let begun = Instant::now();
@@ -145,11 +154,13 @@ async fn a_leader_has_no_lease_once_another_node_is_the_sole_voter() {
         assert!(begun.elapsed() < SECOND, "the voters do not change");
         sleep(MS).await;
     }
+
     mixed.isolate_leader();
     mixed.assert_lease_ends_first().await;
 }
 
-/// A rolling restart lowers the heartbeat interval together with the timeout, and the leader's turn has not come yet.
+/// Simulates a rolling restart that has lowered the timeout and heartbeat interval on the followers, but not
+/// yet on the leader.
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_is_shorter_than_the_heartbeat_interval_is_renewed_in_time() {
     let builder = Cluster::builder(3).options(|mut options| {
@@ -157,11 +168,14 @@ async fn a_lease_that_is_shorter_than_the_heartbeat_interval_is_renewed_in_time(
         options.heartbeat_interval = options.election_timeout / 10;
         options
     });
+
     let cluster = builder.start().await;
     sleep(2 * SECOND).await;
+
     let leadership = cluster.node(1).leadership();
     let before = leadership.borrow().clone();
     sleep(LONG).await;
+
     assert!(before.is_leading() && *leadership.borrow() == before, "{before:?}, then {leadership:?}");
     assert!(cluster.nodes().all(Node::is_ready));
 }

@@ -1,4 +1,4 @@
-//! Nodes of one process: what callers and operators can rely on.
+//! Tests the guarantees for callers and operators, with all nodes in one process.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../common/mod.rs"]

@@ -1,4 +1,4 @@
-//! Nodes that come, go, and come back, while others write.
+//! Tests nodes that join, leave and rejoin while clients are writing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -12,10 +12,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Writes numbers to its own key, one after the other, until it is told to stop.
+/// A task that writes increasing numbers to its own key until it is stopped.
 struct Writer {
     done: Arc<AtomicBool>,
-    /// The last number that was acknowledged, how many were, and what failed.
+    /// Yields the last acknowledged number and the errors from failed writes.
     writing: JoinHandle<(u64, Vec<Error>)>,
     key: &'static str,
 }
@@ -38,13 +38,15 @@ impl Writer {
             }
             (acknowledged, errors)
         });
+
         Self { done, writing, key }
     }
 
-    /// Ends it, and makes sure that its last write is there.
+    /// Stops the writer, and checks that its last acknowledged write was not lost.
     async fn finish(self, client: &Client) -> (u64, Vec<Error>) {
         self.done.store(true, Relaxed);
         let (acknowledged, errors) = self.writing.await.unwrap();
+
         let value = client.get(self.key, Consistency::Linearizable).await.unwrap().value.unwrap();
         let value: u64 = std::str::from_utf8(&value).unwrap().parse().unwrap();
         assert!(value >= acknowledged, "{value} is older than {acknowledged}, which was acknowledged");
@@ -70,6 +72,7 @@ async fn a_fresh_node_joins_by_snapshot_and_replaces_another() {
         })
         .start()
         .await;
+
     let client = cluster.client();
     fill(&client, 300).await;
     let leader = cluster.leader().await;
@@ -86,6 +89,7 @@ async fn a_fresh_node_joins_by_snapshot_and_replaces_another() {
     client.add_learner(4, Links::address(4)).await.unwrap();
     assert!(fresh.status().purged >= 100, "it was not sent the entries: {:?}", fresh.status());
     assert_eq!(fresh.status().role, "learner");
+
     let gone = cluster.follower().await;
     client.replace(gone, 4, Links::address(4)).await.unwrap();
     cluster.caught_up(4).await;
@@ -93,12 +97,14 @@ async fn a_fresh_node_joins_by_snapshot_and_replaces_another() {
     let (written, errors) = writer.finish(&client).await;
     assert!(errors.is_empty() && written > 0, "{errors:?}");
 
-    // It has everything, and votes: two of the three are enough, this one among them.
+    // The new node has all the data.
     let stale = cluster.client_of([4]);
     for key in [0, 150, 299] {
         let found = stale.get(format!("fill/{key}"), Consistency::Stale).await.unwrap();
         assert_eq!(found.value.map(|value| value.len()), Some(1000));
     }
+
+    // The new node votes, so it forms a quorum with one old node.
     let old: Vec<_> = (1..=3).filter(|id| *id != gone).collect();
     cluster.kill(old[0]).await;
     let left = cluster.client_of([old[1], 4]);
@@ -106,7 +112,7 @@ async fn a_fresh_node_joins_by_snapshot_and_replaces_another() {
     cluster.finish().await;
 }
 
-/// The leader writes on, whatever it is asked to depend on.
+/// Rejected membership changes and transfers must not stall the leader's writes.
 #[tokio::test(start_paused = true)]
 async fn only_nodes_that_answer_are_promoted_or_take_over() {
     let mut cluster = Cluster::builder(1).spare(2).start().await;
@@ -128,7 +134,8 @@ async fn only_nodes_that_answer_are_promoted_or_take_over() {
         client.put("k", "v").await.unwrap();
         assert!(begun.elapsed() < 100 * MS, "{what}: {:?}", begun.elapsed());
     }
-    // Nobody has told this client who leads: the first node that it asks does.
+
+    // A new client does not know the leader yet, but the first node it asks happens to be the leader.
     cluster.client_of([1]).promote(2).await.unwrap();
     client.transfer(2).await.unwrap();
     let mut leadership = cluster.node(2).leadership();
@@ -141,15 +148,17 @@ async fn a_node_that_has_missed_a_removal_does_not_judge_the_next_change() {
     let cluster = Cluster::builder(3).start().await;
     let (leader, removed) = (cluster.leader().await, cluster.follower().await);
     cluster.client().put("k", "v").await.unwrap();
+
     cluster.links().set_around(removed, Traffic::Hold);
     cluster.node(leader).remove(removed).await.unwrap();
+
     let error = cluster.node(removed).add_learner(removed, "elsewhere:1".into()).await.unwrap_err();
     assert!(matches!(error, Error::NotLeader { .. }), "{error:?}");
     cluster.links().set_around(removed, Traffic::Forward);
     cluster.finish().await;
 }
 
-/// The leader changes between the two steps of a change: the first one has taken effect.
+/// Leadership moves between the two steps of a voter change, so the first step may have taken effect.
 #[tokio::test(start_paused = true)]
 async fn half_a_change_is_not_reported_as_none() {
     let cluster = Cluster::builder(3).start().await;
@@ -157,8 +166,10 @@ async fn half_a_change_is_not_reported_as_none() {
     let [next, kept]: [_; 2] =
         (1..=3).filter(|other| *other != leader).collect::<Vec<_>>().try_into().unwrap();
     let node = cluster.node(leader).clone();
-    // The first step needs both who stay, and the leader does not reach the other one.
+
+    // The first step needs both remaining voters, so cutting the link between them stalls it.
     cluster.links().link(leader, kept).unwrap().set_both(Traffic::Hold);
+
     let before = node.status().last_index;
     let changing = node.clone();
     let change = tokio::spawn(async move { changing.set_voters([leader, kept].into()).await });
@@ -168,9 +179,11 @@ async fn half_a_change_is_not_reported_as_none() {
         }
     };
     timeout(SECOND, proposed).await.unwrap();
+
     node.transfer(next).await.unwrap();
     let error = timeout(10 * SECOND, change).await.unwrap().unwrap().unwrap_err();
     assert!(error.is_ambiguous(), "{error:?}");
+
     cluster.links().link(leader, kept).unwrap().set_both(Traffic::Forward);
     cluster.client().set_voters(vec![leader, kept]).await.expect("it can be completed");
     cluster.finish().await;
@@ -184,11 +197,13 @@ async fn a_node_that_was_added_and_replaces_nobody_is_reported() {
         }
         next.run(call).await
     };
+
     let mut cluster =
         Cluster::builder(1).spare(1).server(move |_, server| server.interceptor(refuse)).start().await;
     cluster.start(2).await;
     let client = cluster.client();
     client.put("k", "v").await.unwrap();
+
     let error = client.replace(1, 2, Links::address(2)).await.unwrap_err();
     let text = error.to_string();
     assert!(error.is_ambiguous() && text.contains("added") && text.contains("does not answer"), "{error:?}");
@@ -210,6 +225,7 @@ async fn a_replacement_goes_on_if_the_leader_fails_to_list_the_members() {
         Cluster::builder(3).spare(1).server(move |id, server| server.interceptor(refuse(id))).start().await;
     assert_eq!(cluster.leader().await, 1);
     cluster.start(4).await;
+
     let replacement = cluster.client().replace_and_report(3, 4, Links::address(4)).await.unwrap();
     assert_eq!((replacement.former_voters, replacement.voters), ([1, 2, 3].into(), [1, 2, 4].into()));
     cluster.finish().await;
@@ -227,16 +243,18 @@ async fn a_first_leader_holds_a_change_until_its_first_commit_but_not_for_ever()
             next.run(call).await
         }
     };
+
     let mut cluster = Cluster::builder(0)
         .spare(3)
         .options(|mut options| {
-            // Only node 1 stands for election within the test.
+            // Ensure that only node 1 campaigns during the test.
             options.election_timeout = if options.id == 1 { SECOND } else { 60 * SECOND };
             options
         })
         .server(move |_, server| server.interceptor(hold.clone()))
         .start()
         .await;
+
     cluster.start(2).await;
     cluster.start(3).await;
     let leader = cluster.found(1, &[1, 2]).await;
@@ -265,10 +283,12 @@ async fn a_follower_that_was_away_catches_up() {
     let client = cluster.client();
     let away = cluster.follower().await;
     cluster.stop(away).await;
+
     let writer = Writer::start(cluster.client(), "w");
     fill(&client, 100).await;
     cluster.start(away).await;
     cluster.caught_up(away).await;
+
     let (written, errors) = writer.finish(&client).await;
     assert!(errors.is_empty() && written > 0, "{errors:?}");
     let stale = cluster.client_of([away]).get("fill/99", Consistency::Stale).await.unwrap();
@@ -276,13 +296,15 @@ async fn a_follower_that_was_away_catches_up() {
     cluster.finish().await;
 }
 
-/// Node 1 leads, node 2 has just failed, and node 4 is a learner.
+/// Returns a cluster in which node 1 leads, node 4 is a learner, and node 2 has just failed. Node 2's links
+/// are set to `traffic`, or the node is killed if that is `None`.
 async fn with_failed_follower(traffic: Option<Traffic>) -> Cluster {
     let mut cluster = Cluster::builder(3).spare(1).start().await;
     cluster.start(4).await;
     cluster.client().add_learner(4, Links::address(4)).await.unwrap();
     sleep(SECOND).await;
     assert_eq!(cluster.leader().await, 1);
+
     match traffic {
         Some(traffic) => cluster.links().set_around(2, traffic),
         None => cluster.kill(2).await,
@@ -296,6 +318,7 @@ async fn no_change_costs_the_quorum() {
         let cluster = with_failed_follower(traffic).await;
         let client = cluster.client_of([1]);
         sleep(MS).await;
+
         for refused in [
             client.remove(3).await,
             client.remove(1).await,
@@ -309,7 +332,8 @@ async fn no_change_costs_the_quorum() {
                 "{refused:?}"
             );
         }
-        // These leave a majority.
+
+        // These changes keep a running majority, so they are accepted.
         client.replace(3, 4, Links::address(4)).await.unwrap();
         client.remove(2).await.unwrap();
         client.put("k", "v").await.unwrap();
@@ -320,8 +344,10 @@ async fn no_change_costs_the_quorum() {
 async fn a_forced_change_waits_for_its_quorum() {
     let mut cluster = with_failed_follower(None).await;
     let client = cluster.client_of([1]);
+
     assert!(client.with_force().remove(3).await.unwrap_err().is_ambiguous());
     client.put("k", "v").await.unwrap_err();
+
     cluster.start(2).await;
     sleep(20 * SECOND).await;
     client.put("k", "v").await.unwrap();
@@ -330,13 +356,14 @@ async fn a_forced_change_waits_for_its_quorum() {
 mod sustained {
     use super::*;
 
-    /// Each node is restarted, the leader by handing over first. Nothing fails.
+    /// Restarts each node in turn, transferring leadership away from it first. No write may fail.
     #[tokio::test(start_paused = true)]
     #[ignore = "slow: runs for a fixed time"]
     async fn a_rolling_restart_under_load_is_not_noticed() {
         let mut cluster = Cluster::builder(3).start().await;
         let client = cluster.client();
         let writers = ["a", "b", "c", "d"].map(|key| Writer::start(cluster.client(), key));
+
         for id in 1..=3 {
             sleep(SECOND).await;
             if cluster.leader().await == id {
@@ -348,11 +375,13 @@ mod sustained {
                     .unwrap()
                     .unwrap();
             }
+
             cluster.stop(id).await;
             sleep(SECOND).await;
             cluster.start(id).await;
             cluster.caught_up(id).await;
         }
+
         for writer in writers {
             let (written, errors) = writer.finish(&client).await;
             assert!(written > 100 && errors.is_empty(), "{written} writes, and {errors:?}");
@@ -360,13 +389,14 @@ mod sustained {
         cluster.finish().await;
     }
 
-    /// Each node is killed and started again, again and again. Whatever fails says whether it may have happened.
+    /// Repeatedly kills and restarts a node, alternating between the leader and a follower.
     #[tokio::test(start_paused = true)]
     #[ignore = "slow: runs for a fixed time"]
     async fn kills_in_turn_fail_nothing_that_is_not_told() {
         let mut cluster = Cluster::builder(3).start().await;
         let client = cluster.client();
         let writers = ["a", "b", "c", "d"].map(|key| Writer::start(cluster.client(), key));
+
         for round in 0..length(4, 12) {
             sleep(3 * SECOND).await;
             let id = if round % 2 == 0 { cluster.leader().await } else { cluster.follower().await };
@@ -374,6 +404,7 @@ mod sustained {
             sleep(2 * SECOND).await;
             cluster.start(id).await;
         }
+
         let mut failed = 0;
         for writer in writers {
             let (written, errors) = writer.finish(&client).await;
@@ -384,7 +415,8 @@ mod sustained {
                 "{errors:?}"
             );
         }
-        // Each call has 5 s, and a new leader is there sooner.
+
+        // A new leader is elected within each call's 5 s timeout, so no call should fail.
         assert_eq!(failed, 0);
         cluster.finish().await;
     }

@@ -1,4 +1,4 @@
-//! Power that fails on all nodes at once, in the middle of writes.
+//! Tests power failures that hit all nodes at the same time, while writes are in progress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -22,12 +22,12 @@ struct LostWrite {
     found: u64,
 }
 
-/// Writes growing numbers to a key until it is dropped, and notes the last one that was acknowledged.
+/// Writes increasing numbers to a key until cancelled, and records the last acknowledged one.
 async fn write(client: Client, key: usize, acknowledged: Arc<AtomicU64>, from: u64) {
     for number in from.. {
         match client.put(format!("k{key}"), number.to_string()).await {
             Ok(_) => acknowledged.store(number, Relaxed),
-            // It may have been taken: the next one has to be a greater one.
+            // The failed write may have taken effect, so continue with a higher number.
             Err(_) => sleep(10 * MS).await,
         }
     }
@@ -98,7 +98,7 @@ async fn cut_power(mut cluster: Cluster, rounds: u64) -> Result<u64, LostWrite> 
     Ok(total(&acknowledged, rounds - 1))
 }
 
-/// How many writes of a round were acknowledged.
+/// Returns the number of writes that were acknowledged in a round.
 fn total(acknowledged: &[Arc<AtomicU64>], round: u64) -> u64 {
     let first = (round + 1) * 1_000_000;
     acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum()
@@ -114,21 +114,25 @@ async fn unsynced_log_loses_acknowledged_writes() {
     assert_eq!(lost.found, 0, "the key should be gone, although {} was acknowledged", lost.acknowledged);
 }
 
-/// Two followers are a majority: an entry may be committed, and its write acknowledged, before it is on the disk of the leader.
+/// The two followers form a majority, so a write can be committed and acknowledged before it reaches the
+/// leader's disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_only_the_followers_have_on_disk_survives_the_leader() {
     let mut cluster = Cluster::builder(3).threads().start().await;
     let client = cluster.client();
     client.put("k1", "1").await.unwrap();
     wait_for_all_founders(&cluster).await;
+
     cluster.log_disk(cluster.leader().await).hold_syncs();
     client.put("k1", "2").await.unwrap();
+
     for id in 1..=3 {
         cluster.kill(id).await;
     }
     for id in 1..=3 {
         cluster.start(id).await;
     }
+
     assert_eq!(number(&cluster.client(), 1).await.unwrap(), 2);
     cluster.finish().await;
 }

@@ -1,4 +1,5 @@
-//! A node that takes no part is not ready, and ends its watches. After a start, `/ready` also waits until the node has caught up.
+//! A node that is not participating in the cluster is not ready, and ends its watches. After startup,
+//! `/ready` also waits until the node has caught up.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -9,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{MS, SECOND, spawn};
 
-/// Such a link needs several election timeouts for the values of [`write_backlog`].
+/// A link so slow that sending the values from [`write_backlog`] takes several election timeouts.
 const SLOW: Traffic = Traffic::Limit(100_000);
 
 async fn settled(size: u32) -> Cluster {
@@ -28,6 +29,7 @@ async fn a_removed_node_ends_its_watches_and_new_ones_go_elsewhere() {
         let ended = timeout(9 * SECOND, watch.next()).await;
         assert!(matches!(ended, Ok(Err(Error::NotLeader { .. }))), "{ended:?}");
         assert!(!cluster.node(removed).is_ready());
+
         let mut watches = Vec::new();
         for _ in 0..3 {
             watches.push(client.watch("").await.unwrap());
@@ -42,15 +44,18 @@ async fn a_removed_node_ends_its_watches_and_new_ones_go_elsewhere() {
 #[tokio::test(start_paused = true)]
 async fn the_last_node_is_not_ready_until_another_is_back() {
     let mut cluster = settled(3).await;
+
     for id in [1, 2] {
         cluster.kill(id).await;
     }
     sleep(3 * SECOND).await;
     assert!(!cluster.node(3).is_ready());
+
     cluster.stop(3).await;
     cluster.start(3).await;
     sleep(SECOND).await;
     assert!(!cluster.node(3).is_ready(), "it remembers a leader, but hears none");
+
     cluster.start(2).await;
     sleep(10 * SECOND).await;
     assert!(cluster.nodes().all(Node::is_ready));
@@ -63,6 +68,7 @@ async fn a_follower_is_cut_off_together_with_its_leader() {
         cluster.links().set_around(id, Traffic::Hold);
     }
     sleep(4 * SECOND).await;
+
     for _ in 0..15 {
         assert!(!cluster.node(2).is_ready());
         sleep(SECOND).await;
@@ -74,8 +80,10 @@ async fn a_watch_outlasts_an_election() {
     let mut cluster = settled(3).await;
     let client = cluster.client_of([2]);
     let mut watch = client.watch("").await.unwrap();
+
     cluster.kill(1).await;
     sleep(10 * SECOND).await;
+
     client.put("k", "v").await.unwrap();
     assert_eq!(watch.next().await.unwrap().key, "k");
 }
@@ -84,7 +92,8 @@ fn ready_page(node: &Node) -> Result<String, String> {
     (raft::pages(node, Extras::default()).ready)()
 }
 
-/// Waits until `/ready` succeeds. Returns whether it has failed in the meantime although the node was taking part.
+/// Waits until `/ready` succeeds. Returns whether it failed in the meantime only because the node was
+/// catching up.
 async fn wait_for_ready_page(node: &Node) -> bool {
     let (begun, mut has_lagged) = (Instant::now(), false);
     while let Err(reason) = ready_page(node) {
@@ -103,7 +112,7 @@ async fn write_backlog(client: &Client) {
 
 #[tokio::test(start_paused = true)]
 async fn after_a_start_the_ready_page_waits_until_the_node_has_caught_up() {
-    // A new leader that needs node 3 for its majority cannot tell at first what is committed.
+    // A new leader that needs node 3 for its majority does not initially know what is committed.
     for (needs_snapshot, has_new_leader) in [(false, false), (true, false), (false, true)] {
         let builder = Cluster::builder(3).options(|mut options| {
             (options.keep_entries, options.snapshot_chunk) = (0, 20_000);
@@ -111,6 +120,7 @@ async fn after_a_start_the_ready_page_waits_until_the_node_has_caught_up() {
         });
         let mut cluster = builder.start().await;
         sleep(SECOND).await;
+
         cluster.stop(3).await;
         let client = cluster.client();
         write_backlog(&client).await;
@@ -121,22 +131,26 @@ async fn after_a_start_the_ready_page_waits_until_the_node_has_caught_up() {
             sleep(SECOND).await;
             assert!(cluster.node(1).status().purged > 0);
         }
+
         let committed = cluster.node(1).status().committed;
         if has_new_leader {
             cluster.kill(2).await;
             cluster.kill(1).await;
             cluster.start(1).await;
         }
+
         let node = cluster.start(3).await;
         cluster.links().link(1, 3).unwrap().set_both(SLOW);
         let has_lagged = wait_for_ready_page(&node).await;
+
         let applied = node.status().applied;
         assert!(applied >= committed, "{applied} of {committed}; {needs_snapshot}, {has_new_leader}");
         assert!(has_lagged || has_new_leader, "`is_ready` does not wait");
     }
 }
 
-/// The leader sends such an append again on its next connection, with the commit index that it had before the outage.
+/// The leader resends an unanswered append on its next connection, with the stale commit index from before
+/// the outage.
 #[tokio::test(start_paused = true)]
 async fn an_append_from_before_the_restart_does_not_make_a_node_ready() {
     let mut cluster = settled(3).await;
@@ -144,13 +158,16 @@ async fn an_append_from_before_the_restart_does_not_make_a_node_ready() {
     cluster.links().link(1, 2).unwrap().set_both(Traffic::Delay(10 * MS));
     cluster.links().link(1, 3).unwrap().set_both(Traffic::Delay(10 * MS));
     client.put("k", "v").await.unwrap();
+
     cluster.links().link(1, 3).unwrap().set_both(Traffic::Drop);
     write_backlog(&client).await;
     let committed = cluster.node(1).status().committed;
+
     cluster.kill(3).await;
     let node = cluster.start(3).await;
     cluster.links().link(1, 3).unwrap().set_both(SLOW);
     wait_for_ready_page(&node).await;
+
     assert!(node.status().applied >= committed, "{:?} of {committed}", node.status());
 }
 
@@ -164,9 +181,11 @@ async fn a_follower_that_always_trails_a_busy_leader_becomes_ready() {
             sleep(20 * MS).await;
         }
     });
+
     let node = cluster.start(3).await;
     cluster.links().link(1, 3).unwrap().set_both(Traffic::Delay(30 * MS));
     wait_for_ready_page(&node).await;
+
     assert!(node.status().applied < cluster.node(1).status().committed);
 }
 
@@ -175,9 +194,11 @@ async fn a_node_that_has_caught_up_once_stays_ready_while_it_lags() {
     let cluster = settled(3).await;
     cluster.links().link(1, 3).unwrap().set_both(SLOW);
     write_backlog(&cluster.client()).await;
+
     for _ in 0..15 {
         sleep(100 * MS).await;
         cluster.nodes().for_each(|node| drop(ready_page(node).unwrap()));
     }
+
     assert!(cluster.node(3).status().applied < cluster.node(1).status().committed);
 }

@@ -1,4 +1,4 @@
-//! The directory of one node becomes a new cluster.
+//! Tests recovering a new cluster from one node's directory.
 
 use std::io;
 
@@ -17,21 +17,24 @@ async fn it_keeps_the_last_write_and_does_not_mix_with_the_old_cluster() {
     let mut cluster = Cluster::builder(3).spare(1).start().await;
     let old = cluster.client_of([2, 3]);
     sleep(SECOND).await;
+
     cluster.stop(3).await;
     let revision = cluster.client().put("k", "last").await.unwrap().revision;
-    // Node 2 has not saved that this write is committed.
+    // Kill node 2 before it has persisted that this write is committed.
     cluster.kill(2).await;
+
     let (disks, old_id) = (cluster.copy_disks(2), cluster.node(1).cluster_id().unwrap());
     let recovered = recover(&disks, Links::address(2)).unwrap();
     assert!(recovered.node == 2 && recovered.cluster_id != old_id);
     cluster.restore(2, disks).await;
 
-    // The old cluster goes on, and calls node 2 at the same address.
+    // The old cluster keeps running, and still calls node 2 at the same address.
     cluster.start(3).await;
     cluster.found(2, &[1, 2, 3]).await;
     let new = cluster.client_of([2]);
     assert_eq!(new.put("k2", "new").await.unwrap().revision, revision + 1);
     assert_eq!(new.cluster_id().await.unwrap(), Some(recovered.cluster_id));
+
     sleep(5 * SECOND).await;
     cluster.client_of([1, 3]).put("k", "old cluster").await.unwrap();
     assert!(old.put("k", "mixed").await.unwrap_err().to_string().contains("different clusters"));
@@ -43,6 +46,7 @@ async fn it_keeps_the_last_write_and_does_not_mix_with_the_old_cluster() {
     new.promote(4).await.unwrap();
     cluster.kill(2).await;
     cluster.start(2).await;
+
     for (id, value) in [(1, "old cluster"), (2, "last"), (3, "old cluster"), (4, "last")] {
         assert_eq!(timeout(SECOND, cluster.node(id).failed()).await.ok(), None);
         assert_eq!(cluster.client_of([id]).get("k", Consistency::Stale).await.unwrap().value.unwrap(), value);
@@ -57,6 +61,7 @@ async fn a_node_that_was_refused_can_be_recovered() {
     let copy = cluster.copy_disks(3);
     cluster.client().put("k", "lost").await.unwrap();
     sleep(SECOND).await;
+
     cluster.restore(3, copy).await;
     cluster.start(3).await.failed().await;
     cluster.kill(3).await;
@@ -65,6 +70,7 @@ async fn a_node_that_was_refused_can_be_recovered() {
     recover(&disks, Links::address(3)).unwrap();
     cluster.restore(3, disks).await;
     cluster.start(3).await;
+
     assert_eq!(
         cluster.client_of([3]).get("k", Consistency::Linearizable).await.unwrap().value.unwrap(),
         "copied"
@@ -76,6 +82,7 @@ async fn a_directory_without_data_is_refused_untouched() {
     let mut cluster = Cluster::builder(0).spare(3).start().await;
     cluster.found(1, &[1, 2, 3]).await;
     cluster.kill(1).await;
+
     for disks in [cluster.copy_disks(1), Default::default()] {
         let before = (disks.0.bytes(), disks.1.bytes());
         let error = recover(&disks, Links::address(1)).unwrap_err().to_string();

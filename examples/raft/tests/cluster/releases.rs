@@ -1,4 +1,4 @@
-//! The data and the programs of earlier releases. `tests/releases/record` writes the data.
+//! Tests compatibility with data and code from earlier releases. `tests/releases/record` records the data.
 
 use std::path::{Path, PathBuf};
 
@@ -34,10 +34,11 @@ async fn kill(node: Option<Node>, disks: &[Disk; 2]) {
     }
 }
 
-/// Starts a node, and checks that it answers as the release did.
+/// Starts a node, and checks that it returns the same values as the release that wrote the data.
 async fn start_checked(folder: &Path, disks: &[Disk; 2]) -> Node {
     let node = start(disks).await.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     node.leadership().wait_for(Leadership::is_leading).await.unwrap();
+
     let answers = std::fs::read_to_string(folder.join("answers")).unwrap();
     assert!(!answers.is_empty());
     for (key, expected) in answers.lines().map(|line| line.split_once(": ").unwrap()) {
@@ -54,6 +55,7 @@ async fn start_checked(folder: &Path, disks: &[Disk; 2]) -> Node {
 async fn assert_refused(disks: &[Disk; 2], message: &str) {
     let before = disks.each_ref().map(Disk::bytes);
     let error = start(disks).await.unwrap_err().to_string();
+
     assert!(error.contains(message) && !error.contains("damaged"), "not {message:?}: {error}");
     assert!(disks.each_ref().map(Disk::bytes) == before, "{message}: the data was changed");
 }
@@ -77,11 +79,13 @@ async fn data_of_each_release_gives_the_same_answers_and_takes_writes() {
         let mut id = None;
         for restarts in 0..2 {
             let node = start_checked(&folder, &disks).await;
+
             let last = node.get(GetRequest { key: "last".into(), ..GetRequest::default() }, None).await;
             assert_eq!(
                 node.write(put(), None).await.unwrap().revision,
                 last.unwrap().revision + restarts + 1
             );
+
             tokio::time::sleep(crate::common::SECOND).await;
             assert_eq!(*id.get_or_insert(node.cluster_id().unwrap()), node.cluster_id().unwrap());
             kill(Some(node), &disks).await;
@@ -99,6 +103,7 @@ async fn a_migration_survives_a_power_failure_at_each_sync() {
                 disks[file].fail_after_syncs(syncs);
                 let node = start(&disks).await.ok();
                 let is_migrated = node.is_some();
+
                 kill(node, &disks).await;
                 kill(Some(start_checked(&folder, &disks).await), &disks).await;
                 if is_migrated {
@@ -128,11 +133,13 @@ async fn data_of_each_release_can_be_recovered() {
     }
 }
 
-/// After the failure, the node is as before or recovered, or it asks for the recovery to be repeated.
+/// After a power failure, the node is either unchanged or fully recovered, or it asks the operator to repeat
+/// the recovery.
 #[tokio::test(start_paused = true)]
 async fn a_recovery_survives_a_power_failure_at_each_sync() {
     let folder = small().find(|folder| folder.ends_with("0f6c971e/killed")).unwrap();
     let mut refusals = 0;
+
     for file in 0..2 {
         for syncs in 0.. {
             let disks = disks(&folder);
@@ -140,6 +147,7 @@ async fn a_recovery_survives_a_power_failure_at_each_sync() {
             if recover(&disks).is_ok() {
                 break;
             }
+
             disks.iter().for_each(Disk::lose_power);
             let copy = disks.each_ref().map(|disk| Disk::with_bytes(disk.bytes()));
             match start(&copy).await {
@@ -152,10 +160,12 @@ async fn a_recovery_survives_a_power_failure_at_each_sync() {
                     refusals += 1;
                 }
             }
+
             recover(&disks).unwrap();
             kill(Some(start_checked(&folder, &disks).await), &disks).await;
         }
     }
+
     assert!(refusals >= 2, "{refusals}");
 }
 
@@ -171,11 +181,13 @@ async fn a_newer_format_or_a_missing_file_is_refused_untouched() {
     for folder in small() {
         for file in 0..2 {
             let mut disks = disks(&folder);
+
             edit(&disks[file], |write| {
                 let mut mark = write.open_table(TableDefinition::<&str, u32>::new("format")).unwrap();
                 mark.insert("raft", 99).unwrap();
             });
             assert_refused(&disks, "format 99 of raft, which is newer").await;
+
             disks[file] = Disk::new();
             assert_refused(&disks, "is missing or empty").await;
         }
@@ -204,11 +216,13 @@ async fn a_client_that_opens_no_session_writes_once_after_sessions_were_forgotte
     let write = |client, opened| {
         node.write(Write { session: Some(Session { client, sequence: 1, opened }), ..put() }, None)
     };
+
     for round in 0..11 {
         let opened = node.status().applied.max(1);
         let written = join_all((0..1_000).map(|client| write(1_000 * round + client, opened))).await;
         assert!(written.iter().all(Result::is_ok));
     }
+
     for _ in 0..2 {
         assert_eq!(write(99_999, 0).await.unwrap().revision, 11_001);
     }
@@ -234,6 +248,7 @@ async fn a_program_of_the_first_release_still_works() {
     let (storage, connect) = (Storage::in_memory().unwrap(), tls.connector().unwrap());
     let node = Node::start(Options::new(1, "node1:1"), storage, connect, NoApplication).await.unwrap();
     let server = tls.accept(node.add_services(gorums::Server::builder(), true)).unwrap();
+
     let bound = server.bind("127.0.0.1:0").await.unwrap();
     let client = raft::Client::builder().nodes([(1, bound.local_addr().to_string())]);
     let client = client.connections(tls.connect(gorums::Configuration::builder()).unwrap()).build().unwrap();
@@ -244,6 +259,7 @@ async fn a_program_of_the_first_release_still_works() {
     let address = listener.local_addr().unwrap().to_string();
     let extras = http::Extras { metrics: Box::new(|| "own 1\n".to_owned()), ..http::Extras::default() };
     tokio::spawn(http::serve(listener, node, extras));
+
     let page = tokio::task::spawn_blocking(move || ::common::testing::http(&address, "/metrics"));
     assert!(page.await.unwrap().unwrap().1.starts_with("own 1\n"));
 }

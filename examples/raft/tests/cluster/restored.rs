@@ -1,4 +1,5 @@
-//! A node on a copy that lacks writes never takes part once a peer can tell. Other slips with a directory do no harm.
+//! A node restored from a copy that lacks writes stops participating as soon as a peer can detect this. Other
+//! mistakes with data directories are harmless.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -21,11 +22,13 @@ async fn assert_value(cluster: &Cluster, expected: &str) {
     assert_eq!(client.get("k", Consistency::Linearizable).await.unwrap().value.unwrap(), expected);
 }
 
-/// Nodes 1, the leader, and 2 have acknowledged a write while node 3 was down. Then one of them is down, and has lost it.
+/// Returns a cluster in which nodes 1 (the leader) and 2 acknowledged a write while node 3 was down. Node
+/// `id` was then stopped and rolled back to before that write.
 async fn rolled_back(id: u32) -> Cluster {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
     assert_eq!(cluster.leader().await, 1);
+
     let copy = cluster.copy_disks(id);
     cluster.stop(3).await;
     put(&cluster, "acknowledged").await;
@@ -43,10 +46,12 @@ async fn neither_a_follower_nor_the_leader_gets_to_vote() {
     for (restored, witness) in [(2, 1), (1, 2)] {
         let mut cluster = rolled_back(restored).await;
         assert_found_out(&cluster.start(restored).await, 1).await;
+
         cluster.stop(witness).await;
         cluster.start(3).await;
         sleep(10 * SECOND).await;
         assert!(!cluster.nodes().any(Node::is_ready));
+
         cluster.start(witness).await;
         assert_value(&cluster, "acknowledged").await;
 
@@ -69,30 +74,37 @@ async fn a_later_leader_tells_a_node_that_started_out_of_reach() {
         cluster.start(id).await;
         sleep(10 * SECOND).await;
     }
+
     cluster.links().set_around(2, Traffic::Hold);
     let restored = cluster.start(2).await;
     sleep(3 * SECOND).await;
     cluster.links().set_around(2, Traffic::Forward);
+
     assert_found_out(&restored, 10).await;
 }
 
-/// The followers alone can commit an entry. If the leader then loses it, it has broken no promise.
+/// The followers can commit an entry on their own. If the leader then loses that entry, it has lost nothing
+/// that it acknowledged.
 #[tokio::test(start_paused = true)]
 async fn a_leader_may_lose_a_committed_entry_that_it_has_not_synced() {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
+
     let (copy, log) = (cluster.copy_disks(1), cluster.node(1).disk().files().remove(0));
     let committed = cluster.node(2).status().committed;
     spawn(async move { log.hang(4 * SECOND).await });
     put(&cluster, "new").await;
     assert!(cluster.node(2).status().committed > committed);
+
     cluster.restore(1, copy).await;
     cluster.start(1).await;
+
     sleep(10 * SECOND).await;
     assert!(cluster.nodes().all(Node::is_ready));
 }
 
-/// Before the engine installs a snapshot that conflicts with its log, it removes all entries that it does not know to be committed.
+/// Before openraft installs a snapshot that conflicts with its log, it removes every entry that it does not
+/// know to be committed.
 #[tokio::test(start_paused = true)]
 async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
     let holds_entries = Arc::new(AtomicBool::new(false));
@@ -102,6 +114,7 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
         let is_held = holds.load(Relaxed) && call.method().ends_with("Append") && !is_heartbeat;
         async move { if is_held { std::future::pending().await } else { next.run(call).await } }
     };
+
     let keep_nothing = |mut options: Options| {
         options.keep_entries = 0;
         options
@@ -110,7 +123,8 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
     let mut cluster = builder.server(move |_, server| server.interceptor(hold.clone())).start().await;
     put(&cluster, "old").await;
 
-    // The leader appends entries that nobody else gets. The first one is committed only after its last sync.
+    // The leader appends entries that no other node receives. Only the first is replicated, and it is
+    // committed after the leader's last sync.
     for id in [2, 3] {
         let log = cluster.node(id).disk().files().remove(0);
         spawn(async move { log.hang(SECOND / 2).await });
@@ -124,7 +138,7 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
     cluster.kill(1).await;
     holds_entries.store(false, Relaxed);
 
-    // The next leader overwrites them, and purges its log.
+    // The next leader overwrites those entries, and purges its log.
     let leader = cluster.node(cluster.leader().await).clone();
     for _ in 0..256 {
         leader.propose("".into(), None).await.unwrap();
@@ -139,6 +153,7 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
     state.fail_after_syncs(0);
     timeout(10 * SECOND, installing.failed()).await.expect("the snapshot is not saved");
     cluster.kill(1).await;
+
     let restarted = cluster.start(1).await;
     assert!(restarted.status().last_index < before.committed, "it has removed an acknowledged entry");
     assert_eq!(timeout(5 * SECOND, restarted.failed()).await.ok(), None);
@@ -150,19 +165,23 @@ async fn the_id_of_a_removed_node_may_come_back_with_a_new_directory() {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
     let client = cluster.client_of([1]);
+
     client.remove(3).await.unwrap();
     cluster.wipe(3).await;
     sleep(SECOND).await;
+
     cluster.start(3).await;
     client.add_learner(3, Links::address(3)).await.unwrap();
     client.promote(3).await.unwrap();
+
     cluster.kill(3).await;
     cluster.start(3).await;
     sleep(3 * SECOND).await;
     assert!(cluster.nodes().all(Node::is_ready));
 }
 
-/// A copy of the directory runs through an election. Then the node is down, and has its original directory again.
+/// Returns a cluster in which node `id` ran on a copy of its directory through an election, with no writes.
+/// The node is now stopped, and has its original directory back.
 async fn after_idle_trial(id: u32) -> Cluster {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
@@ -170,18 +189,21 @@ async fn after_idle_trial(id: u32) -> Cluster {
     cluster.node(1).transfer(2).await.unwrap();
     sleep(SECOND).await;
     cluster.restore(id, original).await;
+
     cluster
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_that_lacks_no_write_catches_up() {
-    // During the trial, node 1 follows and node 2 leads.
+    // While the copy runs, node 1 is a follower and node 2 is the leader.
     for id in [1, 2] {
         let mut cluster = after_idle_trial(id).await;
+
         sleep(5 * SECOND).await;
         put(&cluster, "while it was down").await;
         let original = cluster.start(id).await;
         assert_eq!(timeout(5 * SECOND, original.failed()).await.ok(), None);
+
         cluster.stop(id % 3 + 1).await;
         sleep(5 * SECOND).await;
         put(&cluster, "new").await;
@@ -189,7 +211,8 @@ async fn a_copy_that_lacks_no_write_catches_up() {
     }
 }
 
-/// Nodes 1 and 2 have committed the first entry of a term. Node 3 never had it, and node 1 has lost it.
+/// Nodes 1 and 2 committed the first entry of a term. Node 3 never received that entry, and node 1 has lost
+/// it.
 #[tokio::test(start_paused = true)]
 async fn until_it_has_caught_up_it_elects_no_leader_that_lacks_its_entries() {
     let is_cut_off = Arc::new(AtomicBool::new(false));
@@ -200,22 +223,26 @@ async fn until_it_has_caught_up_it_elects_no_leader_that_lacks_its_entries() {
     };
     let mut cluster =
         Cluster::builder(3).server(move |_, server| server.interceptor(refuse.clone())).start().await;
+
     put(&cluster, "old").await;
+
     let original = cluster.copy_disks(1);
     cluster.stop(3).await;
     cluster.node(1).transfer(2).await.unwrap();
     sleep(SECOND).await;
     cluster.restore(1, original).await;
 
-    // Node 1 only gets to ask node 2 what it has acknowledged.
+    // Let node 1 learn from node 2 what it has acknowledged, but keep it from catching up.
     is_cut_off.store(true, Relaxed);
     let original = cluster.start(1).await;
     sleep(SECOND / 2).await;
     cluster.stop(2).await;
     is_cut_off.store(false, Relaxed);
+
     cluster.start(3).await;
     assert_eq!(timeout(15 * SECOND, original.failed()).await.ok(), None);
     assert!(!cluster.nodes().any(Node::is_ready));
+
     cluster.start(2).await;
     sleep(10 * SECOND).await;
     assert!(cluster.nodes().all(Node::is_ready));
@@ -228,13 +255,16 @@ async fn a_directory_belongs_to_a_node_only_once_it_has_taken_part() {
         let storage = Storage::on(log.backend(), state.backend()).unwrap();
         Node::start(Options::new(id, Links::address(id)), storage, |builder| builder, NoApplication).await
     };
+
     start(1).await.unwrap().shutdown().await;
     [&log, &state].into_iter().for_each(Disk::lose_power);
+
     let node = start(2).await.unwrap();
     node.initialize([(2, Links::address(2))].into()).await.unwrap();
     node.leadership().wait_for(raft::Leadership::is_leading).await.unwrap();
     node.shutdown().await;
     [&log, &state].into_iter().for_each(Disk::lose_power);
+
     let error = start(1).await.unwrap_err().to_string();
     assert!(error.contains("the data of node 2, not of node 1"), "{error}");
 }

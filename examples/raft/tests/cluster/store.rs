@@ -1,4 +1,4 @@
-//! The store, on a cluster in one process with a paused clock.
+//! Tests the key-value store on an in-process cluster with a paused clock.
 
 use std::time::Duration;
 
@@ -16,14 +16,17 @@ async fn every_operation_by_any_node() {
     for id in 1..=3 {
         let client = cluster.client_of([id]);
         let key = ["", "a", "b", "c"][id as usize];
+
         assert!(client.put(key, "1").await.unwrap().done);
         for consistency in [Consistency::Linearizable, Consistency::Lease] {
             assert_eq!(value(&client, key, consistency).await.as_deref(), Some(&b"1"[..]));
         }
+
         let swapped = client.compare_and_swap(key, Some("1".into()), Some("2".into())).await.unwrap();
         assert!(swapped.done);
         let refused = client.compare_and_swap(key, Some("1".into()), None).await.unwrap();
         assert_eq!((refused.done, refused.found.as_deref()), (false, Some(&b"2"[..])));
+
         assert!(client.delete(key).await.unwrap().done);
         assert!(!client.delete(key).await.unwrap().done);
         assert_eq!(value(&client, key, Consistency::Linearizable).await, None);
@@ -37,10 +40,12 @@ async fn a_watch_sees_every_change_under_its_prefix_once() {
     let client = cluster.client();
     client.put("a/0", "before").await.unwrap();
     let mut watch = client.watch("a/").await.unwrap();
+
     for key in ["a/1", "b/1", "a/2"] {
         client.put(key, "x").await.unwrap();
     }
     client.delete("a/1").await.unwrap();
+
     let mut seen = Vec::new();
     for _ in 0..3 {
         let change = watch.next().await.unwrap();
@@ -54,8 +59,10 @@ async fn a_watch_sees_every_change_under_its_prefix_once() {
 async fn what_makes_no_sense_is_refused_by_name() {
     let cluster = Cluster::builder(1).start().await;
     let client = cluster.client();
+
     let error = client.put(vec![0; 5_000], "v").await.unwrap_err();
     assert!(matches!(error, Error::Invalid(_)), "{error}");
+
     let error = client.put("k", vec![0; (1 << 20) + 1]).await.unwrap_err();
     assert!(matches!(error, Error::Invalid(_)), "{error}");
     cluster.finish().await;
@@ -66,14 +73,17 @@ async fn a_cluster_goes_on_without_a_leader_that_was_killed_and_with_it_when_it_
     let mut cluster = Cluster::builder(3).start().await;
     let client = cluster.client();
     client.put("k", "1").await.unwrap();
+
     let first = cluster.leader().await;
     cluster.kill(first).await;
     client.put("k", "2").await.unwrap();
     assert_ne!(cluster.leader().await, first);
+
     cluster.start(first).await;
     cluster.caught_up(first).await;
     let stale = cluster.client_of([first]);
     assert_eq!(value(&stale, "k", Consistency::Stale).await.as_deref(), Some(&b"2"[..]));
+
     for id in 1..=3 {
         cluster.kill(id).await;
     }

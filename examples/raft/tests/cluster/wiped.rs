@@ -1,4 +1,4 @@
-//! A node that has lost its directory never takes part under its old id.
+//! A node that has lost its directory never participates again under its old id.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::common::{SECOND, spawn};
 
-/// Restarts a node on empty disks: as one of these founders, or without any, to wait for a cluster.
+/// Restarts a node with empty disks, as one of the initial members in `founders`. If that list is empty, the
+/// node waits to be added to a cluster.
 async fn restart_empty(cluster: &mut Cluster, id: u32, founders: &[u32]) -> Node {
     cluster.wipe(id).await;
     if founders.is_empty() { cluster.start(id).await } else { cluster.found(id, founders).await }
@@ -25,7 +26,8 @@ async fn assert_lost(node: &Node) {
     assert_eq!((node.is_ready(), node.status().term, node.status().last_index), (false, 0, 0));
 }
 
-/// All of them have enrolled, as the nodes of the program do.
+/// Bootstraps a cluster with the initial members `founders`, of which only `started` run. Each node enrolls
+/// with its peers, as it does under `raft serve`.
 async fn founded(founders: &[u32], started: &[u32]) -> Cluster {
     let mut cluster = Cluster::builder(0).spare(6).start().await;
     for id in started {
@@ -41,13 +43,16 @@ async fn it_cannot_make_a_quorum_that_lacks_an_acknowledged_write() {
         let mut cluster = founded(&[1, 2, 3], &[1, 2, 3]).await;
         let client = cluster.client_of([1, 2, 3]);
         client.transfer(1).await.unwrap();
+
         cluster.stop(2).await;
         client.put("k", "acknowledged").await.unwrap();
         cluster.stop(1).await;
+
         let wiped = restart_empty(&mut cluster, 3, founders).await;
         cluster.start(2).await;
         sleep(20 * SECOND).await;
         assert!(!cluster.node(2).is_confirmed() && wiped.status().term == 0);
+
         cluster.start(1).await;
         assert_lost(&wiped).await;
         cluster.leader().await;
@@ -58,13 +63,16 @@ async fn it_cannot_make_a_quorum_that_lacks_an_acknowledged_write() {
 #[tokio::test(start_paused = true)]
 async fn a_founder_that_has_never_met_it_does_not_vouch_for_it() {
     let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
-    // Node 3 starts late, and is welcome. Node 2 has only enrolled with node 1.
+
+    // Node 3 starts late and is admitted. Node 2 has enrolled only with node 1.
     cluster.found(3, &[1, 2, 3]).await;
     cluster.caught_up(3).await;
+
     cluster.stop(1).await;
     let wiped = restart_empty(&mut cluster, 2, &[1, 2, 3]).await;
     sleep(20 * SECOND).await;
     assert!(!cluster.node(3).is_confirmed() && wiped.status().term == 0);
+
     cluster.start(1).await;
     assert_lost(&wiped).await;
 }
@@ -81,6 +89,7 @@ async fn a_node_that_joined_later_is_found_out_and_replaced() {
     for founders in [&[1, 2, 3, 4][..], &[]] {
         let mut cluster = founded(&[1, 2, 3], &[1, 2, 3]).await;
         let client = cluster.client_of([1, 2, 3]);
+
         for (id, replaced) in [(4, None), (5, Some(4))] {
             if let Some(lost) = replaced {
                 assert_lost(&restart_empty(&mut cluster, lost, founders).await).await;
@@ -90,6 +99,7 @@ async fn a_node_that_joined_later_is_found_out_and_replaced() {
             leader.add_learner(id, Links::address(id)).await.unwrap();
             leader.promote(id, replaced).await.unwrap();
         }
+
         client.put("k", "new").await.unwrap();
         cluster.caught_up(5).await;
     }
@@ -99,11 +109,13 @@ async fn a_node_that_joined_later_is_found_out_and_replaced() {
 async fn an_empty_founder_that_answers_first_does_not_decide() {
     let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
     cluster.wipe(2).await;
+
     cluster.links().set_around(1, Traffic::Hold);
     cluster.found(3, &[1, 2, 3]).await;
     let wiped = cluster.found(2, &[1, 2, 3]).await;
     sleep(SECOND / 4).await;
     cluster.links().set_around(1, Traffic::Forward);
+
     assert_lost(&wiped).await;
 }
 
@@ -113,12 +125,14 @@ async fn a_waiting_founder_remembers_that_the_cluster_has_begun() {
     cluster.wipe(2).await;
     cluster.found(3, &[1, 2, 3]).await;
     sleep(5 * SECOND).await;
+
     cluster.stop(1).await;
     cluster.kill(3).await;
     cluster.found(3, &[1, 2, 3]).await;
     let wiped = cluster.found(2, &[1, 2, 3]).await;
     sleep(20 * SECOND).await;
     assert!(cluster.nodes().all(|node| node.status().term == 0));
+
     cluster.start(1).await;
     assert_lost(&wiped).await;
 }
@@ -133,12 +147,14 @@ async fn a_node_of_an_old_release_does_not_vouch_for_it() {
             next.run(call).await
         })
     });
+
     let mut cluster = builder.start().await;
     for id in 1..=3 {
         cluster.found(id, &[1, 2, 3]).await;
         sleep(5 * SECOND).await;
     }
     cluster.caught_up(3).await;
+
     cluster.stop(1).await;
     let wiped = restart_empty(&mut cluster, 2, &[1, 2, 3]).await;
     sleep(20 * SECOND).await;
@@ -146,7 +162,8 @@ async fn a_node_of_an_old_release_does_not_vouch_for_it() {
     assert_lost(&wiped).await;
 }
 
-/// Nodes 1 and 2 of three founders, with a key. Nodes that start while the switch is on get `--first-start`.
+/// Starts nodes 1 and 2 of three initial members, and writes a key. Nodes that start while the returned flag
+/// is set get `--first-start`.
 async fn founded_without_node_3() -> (Cluster, Arc<AtomicBool>) {
     let first_start = Arc::new(AtomicBool::new(false));
     let switch = first_start.clone();
@@ -154,6 +171,7 @@ async fn founded_without_node_3() -> (Cluster, Arc<AtomicBool>) {
         options.is_first_start = switch.load(SeqCst);
         options
     });
+
     let mut cluster = builder.start().await;
     for id in [1, 2] {
         cluster.found(id, &[1, 2, 3]).await;
@@ -171,6 +189,7 @@ async fn a_refused_founder_restores_the_quorum_by_following_its_error() {
         cluster.stop(old).await;
         cluster.leader().await;
     }
+
     cluster.kill(5).await;
     let late = cluster.found(3, &[3, 4, 5]).await;
     assert_lost(&late).await;
@@ -181,6 +200,7 @@ async fn a_refused_founder_restores_the_quorum_by_following_its_error() {
     cluster.found(3, &[3, 4, 5]).await;
     cluster.leader().await;
     let client = cluster.client_of([3]);
+
     assert_eq!(client.get("k", Consistency::Linearizable).await.unwrap().value.unwrap(), "old");
     client.put("k", "new").await.unwrap();
 }
@@ -192,7 +212,7 @@ async fn first_start_does_not_overrule_a_peer_that_knows_an_earlier_directory() 
     assert_lost(&restart_empty(&mut cluster, 2, &[1, 2, 3]).await).await;
 }
 
-/// Reaches `node1` under the name `alias1`, and so on.
+/// A connector that treats `aliasN` as another name for `nodeN`.
 #[derive(Clone, Debug)]
 struct Aliases(raft::testing::From);
 
@@ -207,6 +227,7 @@ async fn a_founder_with_other_spellings_is_let_in_unless_it_has_lost_its_data() 
     for started in [&[1, 2][..], &[1, 2, 3]] {
         let mut cluster = founded(&[1, 2, 3], started).await;
         cluster.wipe(3).await;
+
         let aliases = Aliases(cluster.links().from(3));
         let connect = move |builder: ConfigurationBuilder| builder.connector(aliases.clone());
         let (options, storage) = (Options::new(3, "alias3:1"), Storage::in_memory().unwrap());
@@ -214,6 +235,7 @@ async fn a_founder_with_other_spellings_is_let_in_unless_it_has_lost_its_data() 
         node.initialize((1..=3).map(|id| (id, format!("alias{id}:1"))).collect()).await.unwrap();
         let bound = node.add_services(Server::builder(), false).with_incoming(cluster.links().listen(3));
         spawn(async { bound.serve().await.unwrap() });
+
         if started.contains(&3) {
             assert_lost(&node).await;
         } else {

@@ -1,4 +1,4 @@
-//! What clients of real processes do.
+//! The client workload for tests with real processes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,23 +13,23 @@ use tokio::time::sleep;
 
 use crate::operation::record;
 
-/// How long keys are used: then come others, so that the history of each is short enough to be judged.
+/// How long a set of keys is used. Rotating the keys keeps each key's history short enough to check.
 const EPOCH: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// What all clients share.
+/// The state shared by all clients.
 #[derive(Clone)]
 pub struct Load {
     pub history: History,
     pub begun: Instant,
     pub done: Arc<AtomicBool>,
-    /// Keys that are used at the same time.
+    /// The number of keys in use at any one time.
     pub keys: u32,
     pub written: Served,
 }
 
 impl Load {
-    /// For so many clients.
+    /// Creates the shared state for the given number of clients.
     pub fn new(clients: u32) -> Self {
         Self {
             history: History::default(),
@@ -40,12 +40,12 @@ impl Load {
         }
     }
 
-    /// The first of the keys that are used now.
+    /// Returns the first key of the current epoch.
     fn first_key(&self) -> u32 {
         (self.begun.elapsed().as_millis() / EPOCH.as_millis()) as u32 * self.keys
     }
 
-    /// Does an operation and notes it.
+    /// Performs an operation, and records it in the history.
     async fn call(&self, store: &Client, key: u32, op: Op) {
         if record(&self.history, store, key.into(), op, Consistency::Linearizable).await.is_ok()
             && op != Op::Get
@@ -54,7 +54,7 @@ impl Load {
         }
     }
 
-    /// Reads all keys again, when all is well: nothing that was acknowledged may be gone.
+    /// Reads every key after the faults have ended, so that the history reveals any lost write.
     pub async fn read_back(&self, store: &Client) {
         for key in 0..self.first_key() + self.keys {
             self.call(store, key, Op::Get).await;
@@ -62,13 +62,14 @@ impl Load {
     }
 }
 
-/// Puts, gets and so on until it is told to stop.
+/// Performs random operations until `load.done` is set.
 pub async fn run(store: Client, client: u32, load: Load) {
     let mut rng = SmallRng::seed_from_u64(client.into());
     for step in 0_u32.. {
         if load.done.load(Relaxed) {
             return;
         }
+
         let key = load.first_key() + rng.random_range(0..load.keys);
         let value = u64::from(client * 1_000_000 + step);
         let op = match rng.random_range(0..10) {
@@ -77,6 +78,7 @@ pub async fn run(store: Client, client: u32, load: Load) {
             8 => Op::Delete,
             _ => Op::Swap(None, value),
         };
+
         load.call(&store, key, op).await;
         sleep(PAUSE.mul_f64(rng.random_range(0.5..1.5))).await;
     }

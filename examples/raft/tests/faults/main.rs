@@ -1,5 +1,5 @@
-//! Faults of real processes and networks, one after the other: processes that are killed or stopped, packets that vanish,
-//! partitions.
+//! Fault tests with real processes and networks: killed or stopped processes, dropped packets, and
+//! partitions. The tests run one at a time.
 #![cfg(target_os = "linux")]
 #![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Lists of nodes that differ from the members.
+//! Tests node lists that differ from the cluster's membership.
 
 use std::process::Stdio;
 
@@ -13,6 +13,7 @@ fn health_and_status_find_members_that_are_not_listed() {
     let cluster = Processes::start("unlisted", 3, 0, quick);
     let follower = cluster.leader() % 3 + 1;
     let list = format!("--nodes={follower}={}", cluster.addresses[follower - 1]);
+
     eventually("health", || (run([&list, "health"]).code == Some(0)).then_some(()));
     let status = run([&list, "status"]);
     assert!(cluster.addresses.iter().all(|address| status.out.contains(address)), "{status:?}");
@@ -22,10 +23,12 @@ fn health_and_status_find_members_that_are_not_listed() {
 fn a_single_node_takes_a_corrected_address() {
     let mut cluster = Processes::start("corrected", 1, 2, quick);
     cluster.leader();
+
     cluster.stop(1);
     cluster.addresses.swap(0, 2);
     cluster.spawn(1);
     cluster.spawn(2);
+
     let second = format!("2={}", cluster.addresses[1]);
     eventually("a learner", || (cluster.run(&["member", "add", &second]).code == Some(0)).then_some(()));
     let put = run(["--nodes", &second, "put", "k", "v"]);
@@ -43,9 +46,11 @@ fn a_member_with_another_address_says_how_to_move_it() {
         cluster.run(&["transfer", "1"]);
         (cluster.leader() != 3).then_some(())
     });
+
     cluster.stop(3);
     cluster.addresses.swap(2, 3);
     cluster.spawn(3);
+
     let advice = eventually("advice", || {
         let log = std::fs::read_to_string(cluster.directory(3).with_extension("log")).unwrap();
         log.lines().find(|line| line.contains("`raft member remove 3`")).map(str::to_owned)
@@ -53,6 +58,7 @@ fn a_member_with_another_address_says_how_to_move_it() {
     for command in advice.split('`').filter_map(|part| part.strip_prefix("raft ")) {
         cluster.ok(&command.split(' ').chain(["--timeout=30s"]).collect::<Vec<_>>());
     }
+
     cluster.kill(2);
     cluster.ok(&["put", "k", "v", "--timeout=30s"]);
 }
@@ -64,6 +70,7 @@ fn the_operator_is_warned_of_an_address_that_others_cannot_dial() {
     assert!(added.err.contains("cannot dial node 2"), "{added:?}");
 }
 
+/// Waits until a node logs a line that contains all of `words`, and returns that line.
 fn logged(cluster: &Processes, id: usize, words: &[&str]) -> String {
     eventually(&format!("{words:?} in the log of node {id}"), || {
         let log = std::fs::read_to_string(cluster.directory(id).with_extension("log")).unwrap();
@@ -76,6 +83,7 @@ fn a_typo_in_the_first_list_of_a_founder_is_named_and_can_be_corrected() {
     let mut cluster = Processes::start("typo", 0, 4, quick);
     let [one, two, three, typo] = cluster.addresses.clone().try_into().unwrap();
     let list = |third: &str| format!("--nodes=1={one},2={two},3={third}");
+
     let start = |cluster: &mut Processes, id: usize, third: &str| {
         let mut serve = program();
         serve.args([&list(third), "serve", "--until-stdin-closes", "--id", &id.to_string()]).args(quick(id));
@@ -92,6 +100,7 @@ fn a_typo_in_the_first_list_of_a_founder_is_named_and_can_be_corrected() {
             ok("status").filter(|status| status.contains("as node 1, the leader") && is_good(status))
         })
     };
+
     for (id, third) in [(1, &typo), (2, &three), (3, &three)] {
         start(&mut cluster, id, third);
     }
@@ -104,6 +113,7 @@ fn a_typo_in_the_first_list_of_a_founder_is_named_and_can_be_corrected() {
     for command in advice.split('`').filter_map(|part| part.strip_prefix("raft ")) {
         eventually(command, || ok(command));
     }
+
     status_under_node_1(&|status| !status.contains(&typo));
     cluster.kill(2);
     ok("put k v").unwrap();
@@ -114,6 +124,7 @@ fn a_cluster_whose_nodes_have_all_moved_is_recovered_as_its_log_advises() {
     let mut cluster = Processes::start("all-moved", 3, 3, quick);
     let id = cluster.leader();
     cluster.ok(&["put", "k", "kept", "--timeout=30s"]);
+
     let (other, data) = (id % 3 + 1, cluster.directory(id).display().to_string());
     (1..=3).for_each(|id| cluster.kill(id));
     cluster.addresses.rotate_left(3);
@@ -125,16 +136,19 @@ fn a_cluster_whose_nodes_have_all_moved_is_recovered_as_its_log_advises() {
     let running = recover(&data, &address);
     assert!(running.code == Some(1) && running.err.contains("stop it first"), "{running:?}");
     cluster.stop(id);
+
     assert_eq!(recover(&data, "no-port").code, Some(2));
     let missing = cluster.directory(9);
     assert!(recover(missing.to_str().unwrap(), &address).code == Some(1) && !missing.exists());
+
     let recovered = recover(&data, &address);
     assert!(recovered.code == Some(0) && recovered.out.contains("--join"), "{recovered:?}");
 
-    // An old node that comes back finds no cluster, and a new one joins.
+    // An old node that restarts is not part of the recovered cluster, but a new node can join it.
     for id in [id, other, 4] {
         cluster.spawn(id);
     }
+
     let nodes = format!("--nodes={id}={address}");
     let added = format!("member add 4={}", cluster.addresses[3]);
     for (command, said) in

@@ -1,4 +1,4 @@
-//! Nodes as processes, on free ports of the loopback address.
+//! Runs nodes as processes on free loopback ports.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,15 +8,15 @@ use ::common::testing::without_environment;
 pub use ::common::testing::{Process, http};
 pub use test_support::blocking::eventually;
 
-/// How long something may take before a test fails.
+/// How long an operation may take before a test fails.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The program, without the options that the environment of the tests has.
+/// Returns a command for the program that ignores any `RAFT_` variables in the test's environment.
 pub fn program() -> Command {
     without_environment(Command::new(env!("CARGO_BIN_EXE_raft")), "RAFT_")
 }
 
-/// What a run of the program said.
+/// The output and exit code of a finished command.
 #[derive(Debug)]
 pub struct Run {
     pub out: String,
@@ -24,14 +24,14 @@ pub struct Run {
     pub code: Option<i32>,
 }
 
-/// Runs the program to its end.
+/// Runs the program with these arguments, and waits for it to exit.
 pub fn run<S: AsRef<std::ffi::OsStr>>(arguments: impl IntoIterator<Item = S>) -> Run {
     let mut program = program();
     program.args(arguments);
     end_of(&mut program)
 }
 
-/// Runs a command to its end.
+/// Runs a command, and waits for it to exit.
 pub fn end_of(command: &mut Command) -> Run {
     let output = command.stdin(Stdio::null()).output().unwrap();
     Run {
@@ -45,20 +45,20 @@ pub fn free_addresses(count: usize) -> Vec<String> {
     ::common::processes::free_addresses(count).unwrap()
 }
 
-/// Processes that make a cluster, and room for more.
+/// A cluster of node processes, with spare addresses for additional nodes.
 pub struct Processes {
     pub addresses: Vec<String>,
     pub https: Vec<String>,
     /// How many of them are the first cluster.
     first: usize,
     directory: PathBuf,
-    /// More options of each node, by its id.
+    /// Returns extra command-line options for the node with the given id.
     options: Box<dyn Fn(usize) -> Vec<String>>,
     pub running: Vec<Option<Process>>,
 }
 
 impl Processes {
-    /// Starts a cluster of this size, with room for `spare` more.
+    /// Starts a cluster of `size` nodes, and reserves addresses for `spare` more.
     pub fn start(
         name: &str,
         size: usize,
@@ -68,6 +68,7 @@ impl Processes {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("raft-{name}"));
         let _ = std::fs::remove_dir_all(&directory);
         std::fs::create_dir_all(&directory).unwrap();
+
         let mut addresses = free_addresses(2 * (size + spare));
         let https = addresses.split_off(size + spare);
         let running = addresses.iter().map(|_| None).collect();
@@ -75,14 +76,16 @@ impl Processes {
         for id in 1..=size {
             this.spawn(id);
         }
-        // A founder that has not joined yet may need all the others, so no test may stop one before.
+
+        // An initial member that has not joined yet may need all of its peers, so wait for every node before
+        // a test can stop one.
         for address in &this.https[..size] {
             eventually("a ready node", || http(address, "/ready").filter(|(code, _)| *code == 200));
         }
         this
     }
 
-    /// The nodes of the first cluster, for `--nodes`.
+    /// Returns the initial members, formatted for `--nodes`.
     pub fn nodes(&self) -> String {
         let nodes: Vec<_> = (1..=self.first).map(|id| format!("{id}={}", self.addresses[id - 1])).collect();
         nodes.join(",")
@@ -92,7 +95,7 @@ impl Processes {
         self.directory.join(id.to_string())
     }
 
-    /// What starts a node on what its directory holds.
+    /// Returns the command that starts a node with the data in its directory.
     pub fn serve(&self, id: usize) -> Command {
         let mut command = program();
         command.args(["serve", "--until-stdin-closes", "--id", &id.to_string()]);
@@ -106,23 +109,24 @@ impl Processes {
         command
     }
 
-    /// Starts a node and waits until it listens.
+    /// Starts a node, and waits until it is listening.
     pub fn spawn(&mut self, id: usize) {
         self.spawn_with(id, self.serve(id));
     }
 
-    /// The same with a command of one's own.
+    /// Like [`spawn`](Self::spawn), but with a custom command.
     pub fn spawn_with(&mut self, id: usize, mut command: Command) {
         let log = self.directory.join(format!("{id}.log"));
         let log = std::fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
+
         let listening = format!("listening on {}", self.addresses[id - 1]);
         self.running[id - 1] = Some(Process::spawn(command.stderr(log)).expect_line(&listening));
     }
 
-    /// Stops a node in good order.
+    /// Stops a node gracefully.
     pub fn stop(&mut self, id: usize) {
         let mut process = self.running[id - 1].take().unwrap();
-        // It ends when its stdin does.
+        // The node exits when its stdin closes.
         drop(process.child.stdin.take());
         assert!(process.wait().success());
     }
@@ -132,20 +136,20 @@ impl Processes {
         self.running[id - 1].take().unwrap().kill();
     }
 
-    /// Runs a command of the client.
+    /// Runs a client command against the initial members.
     pub fn run(&self, arguments: &[&str]) -> Run {
         let nodes = self.nodes();
         run(["--nodes", &nodes].iter().chain(arguments))
     }
 
-    /// Runs a command that has to succeed, and gives what it said.
+    /// Runs a client command that must succeed, and returns its output.
     pub fn ok(&self, arguments: &[&str]) -> String {
         let run = self.run(arguments);
         assert_eq!(run.code, Some(0), "{arguments:?}: {run:?}");
         run.out
     }
 
-    /// The node that leads, confirmed, as its HTTP says.
+    /// Waits until a node's `/health` endpoint reports it as the confirmed leader, and returns its id.
     pub fn leader(&self) -> usize {
         eventually("a leader", || {
             (1..=self.running.len()).find(|id| {

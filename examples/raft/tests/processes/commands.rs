@@ -1,11 +1,13 @@
-//! Every command, with good and with bad arguments: none panics, and the exit codes are those of the README.
+//! Runs every command with valid and invalid arguments. None may panic, and the exit codes must match the
+//! README.
 
 use crate::cluster::{Processes, run};
 
-/// The commands that the help of a command lists.
+/// Returns the subcommands listed in a command's help.
 fn listed(command: &[&str]) -> Vec<String> {
     let help = run(command.iter().chain(&["--help"]));
     assert_eq!(help.code, Some(0), "{help:?}");
+
     let commands = help.out.lines().skip_while(|line| *line != "Commands:").skip(1);
     let names = commands.take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
     names.filter_map(|line| line.split_whitespace().next().map(str::to_owned)).collect()
@@ -16,10 +18,12 @@ fn every_command_with_good_and_bad_arguments() {
     let mut cluster = Processes::start("commands", 3, 2, |_| Vec::new());
     let leader = cluster.leader();
     cluster.spawn(4);
+
     let other = (leader % 3 + 1).to_string();
     let (fourth, dead) = (format!("4={}", cluster.addresses[3]), format!("5={}", cluster.addresses[4]));
     let elsewhere = format!("1={}", cluster.addresses[4]);
     let long = "k".repeat(5_000);
+
     let mut called = Vec::new();
     for (line, code, said) in [
         ("put k v", 0, "ok, revision 1"),
@@ -79,18 +83,24 @@ fn every_command_with_good_and_bad_arguments() {
     ] {
         let words: Vec<_> = line.split(' ').collect();
         let run = cluster.run(&words);
+
         assert_eq!(run.code, Some(code), "{line}: {run:?}");
         assert!(run.out.contains(said) || run.err.contains(said), "{line}: {run:?}");
         assert!(!run.err.contains("panicked"), "{line}: {run:?}");
+
         called.push((words[..2.min(words.len())].join(" "), code == 0));
     }
+
     let compacted = cluster.run(&["compact"]);
     assert!(compacted.out == "asked\n" && compacted.err.contains("may free no space"), "{compacted:?}");
-    // The rest has tests of its own: `serve` is what makes the cluster, `recover` ends it, and `member replace` takes a node away.
+
+    // These commands are tested elsewhere: `serve` starts the cluster, `recover` would end it, and `member replace`
+    // would remove a node.
     called.extend(
         ["serve", "recover", "member replace", "help", "member help"]
             .map(|command| (command.to_owned(), true)),
     );
+
     let top = listed(&[]).into_iter().filter(|command| command != "member");
     let all: Vec<_> =
         top.chain(listed(&["member"]).iter().map(|command| format!("member {command}"))).collect();

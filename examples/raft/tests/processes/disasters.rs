@@ -1,4 +1,4 @@
-//! The advice and the warnings for an operator who recovers a cluster, or changes its members.
+//! Tests the advice and warnings that an operator sees when recovering a cluster or changing its members.
 
 use std::process::Command;
 
@@ -57,20 +57,25 @@ fn log(cluster: &Processes, id: usize) -> String {
 fn each_advice_to_recover_begins_with_a_dry_run() {
     let mut cluster = Processes::start("advice", 3, 3, |_| vec!["--election-timeout=500ms".into()]);
     let data = cluster.directory(1).display().to_string();
+
     let running = run(["recover", "--dry-run", "--data", &data]);
     assert!(running.code == Some(1) && running.err.contains("stop it first"), "{running:?}");
+
+    // Restart one node alone, with new addresses for all members.
     (1..=3).for_each(|id| cluster.kill(id));
     cluster.addresses.rotate_left(3);
     cluster.spawn(1);
     let log = eventually("a node that is not ready", || {
         Some(log(&cluster, 1)).filter(|log| log.contains("not ready"))
     });
+
     let advice: Vec<_> = log.lines().filter(|line| line.contains("raft recover")).collect();
     assert_eq!(advice.len(), 2, "{log}");
     for line in advice {
         let (_, first) = line.split_once("raft recover").unwrap();
         assert!(first.starts_with(" --dry-run") && line.contains("Keep the other directories"), "{line}");
     }
+
     let unasked = run(["recover", "--data", &data]);
     assert!(unasked.code == Some(2) && unasked.err.contains("--dry-run"), "{unasked:?}");
 }
@@ -81,12 +86,14 @@ fn a_node_that_has_grown_into_a_cluster_warns_once_at_each_start() {
     let warnings = |cluster: &Processes, id| log(cluster, id).matches("could found a second cluster").count();
     cluster.ok(&["put", "k", "v", "--timeout=60s"]);
     assert_eq!(warnings(&cluster, 1), 0);
+
     for id in [2, 3] {
         cluster.spawn(id);
         cluster.ok(&["member", "add", &format!("{id}={}", cluster.addresses[id - 1]), "--timeout=60s"]);
         cluster.ok(&["member", "promote", &id.to_string(), "--timeout=60s"]);
     }
     assert_eq!([1, 2, 3].map(|id| warnings(&cluster, id)), [1, 0, 0]);
+
     cluster.stop(1);
     cluster.spawn(1);
     eventually("a warning after the restart", || (warnings(&cluster, 1) == 2).then_some(()));
@@ -102,6 +109,7 @@ fn status_shows_a_half_done_change_until_the_leader_has_finished_it() {
         cluster.ok(&["status", "--timeout=30s"]).contains("unfinished change of the voters from {1, 2, 3} to")
     };
     assert!(!is_unfinished(&cluster));
+
     eventually("the first step", || {
         assert_ne!(
             cluster.run(&["member", "remove", &removed.to_string(), "--force", "--timeout=1s"]).code,
@@ -109,6 +117,7 @@ fn status_shows_a_half_done_change_until_the_leader_has_finished_it() {
         );
         is_unfinished(&cluster).then_some(())
     });
+
     cluster.spawn(dead);
     eventually("the second step", || {
         let status = cluster.ok(&["status", "--timeout=30s"]);
@@ -121,16 +130,19 @@ fn a_replacement_says_what_it_has_done() {
     let mut cluster = Processes::start("slips", 3, 2, |_| Vec::new());
     (4..=5).for_each(|id| cluster.spawn(id));
     let node = |id: usize| format!("{id}={}", cluster.addresses[id - 1]);
+
     for id in [3, 4] {
         let refused = cluster.run(&["member", "replace", &id.to_string(), &node(id)]);
         assert!(refused.code == Some(2) && refused.err.contains("cannot replace itself"), "{refused:?}");
     }
     assert!(!cluster.ok(&["status"]).contains(&cluster.addresses[3]));
+
     let replace = |old, new| cluster.ok(&["member", "replace", old, &node(new), "--timeout=60s"]);
     assert_eq!(
         replace("33", 4),
         "node 33 is not a member, so no node was removed; node 4 votes; the voters are {1, 2, 3, 4}\n"
     );
+
     cluster.ok(&["member", "add", &node(5), "--timeout=60s"]);
     assert_eq!(
         replace("5", 4),

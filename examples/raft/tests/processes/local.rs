@@ -1,4 +1,4 @@
-//! `raft local`.
+//! Tests for `raft local`.
 
 use std::fs;
 use std::net::TcpStream;
@@ -8,14 +8,14 @@ use ::common::testing::Terminal;
 
 use crate::cluster::{eventually, program, run};
 
-/// Starts one node and its prompt. `--data` is relative to `directory`.
+/// Starts a single-node cluster with a prompt. `data` is relative to `directory`.
 fn prompt(directory: &Path, data: &str) -> Terminal {
     let mut local = program();
     local.args(["local", "--size=1", "--data", data]).current_dir(directory);
     Terminal::start(local)
 }
 
-/// A new directory for one test.
+/// Creates an empty directory for one test.
 fn directory(name: &str) -> std::path::PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = fs::remove_dir_all(&path);
@@ -38,6 +38,7 @@ fn three_nodes_and_a_prompt_in_one_command() {
         "get greeting",
     ];
     let run = run(["local"].into_iter().chain(commands.iter().flat_map(|command| ["-e", command])));
+
     assert_eq!((run.code, run.err.as_str()), (Some(0), ""), "{run:?}");
     let lines: Vec<_> = run.out.lines().collect();
     assert_eq!(lines[..3], ["ok, revision 1", "ok, revision 2", "hi (revision 2)"]);
@@ -51,6 +52,7 @@ fn three_nodes_and_a_prompt_in_one_command() {
 #[test]
 fn mistakes_are_told_and_nothing_is_left_behind() {
     let run = run(["local", "--size", "1", "-e", "get", "-e", "kill 7", "-e", "put 'a", "-e", "put a b"]);
+
     assert_eq!((run.code, run.out.as_str()), (Some(1), "ok, revision 1\n"), "{run:?}");
     for expected in ["<KEY>", "there is no node 7", "a quote is not closed"] {
         assert!(run.err.contains(expected), "{run:?}");
@@ -61,6 +63,7 @@ fn mistakes_are_told_and_nothing_is_left_behind() {
 fn the_prompt_ends_with_its_input() {
     let child = program().arg("local").stdin(std::process::Stdio::null()).output().unwrap();
     assert!(child.status.success(), "{child:?}");
+
     let out = String::from_utf8(child.stdout).unwrap();
     assert!(out.contains("node 3  127.0.0.1:") && out.contains("`help` lists the commands"), "{out}");
 }
@@ -70,10 +73,12 @@ fn values_are_stored_as_typed_or_with_a_warning() {
     let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("raft-value");
     std::fs::write(&file, b"a\xff\n").unwrap();
     let from_file = format!("put-file c '{}'", file.display());
+
     let commands =
         [r"put a C:\new", r"put b 'C:\old'", &from_file, "# no\rput b x", "get a", "get b", "get c"];
     let run =
         run(["local", "--size=1"].into_iter().chain(commands.iter().flat_map(|command| ["-e", command])));
+
     let values: Vec<_> = run.out.lines().skip(3).collect();
     assert_eq!(values, ["C:new (revision 1)", r"C:\old (revision 2)", r"a\xff\n (revision 3)"], "{run:?}");
     assert_eq!(run.err.matches("the backslash before").count(), 1, "{run:?}");
@@ -95,17 +100,21 @@ fn all_pasted_lines_run() {
 fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
     let mut terminal = prompt(&directory("raft-ctrl-c"), "data");
     let lines = "watch\nput a skipped\n";
+
     for (is_bracketed, revision) in [(true, 1), (false, 2)] {
         if is_bracketed {
             terminal.paste(lines);
         } else {
-            // Lines that come earlier can stay in the terminal's queue, which the real key empties, but a signal does not.
+            // Lines sent before the prompt can stay in the terminal's input queue. A real Ctrl-C flushes that
+            // queue, but a bare signal does not.
             terminal.wait_for_prompt();
             terminal.press(lines);
         }
+
         terminal.wait_for("watching after");
         terminal.interrupt();
         terminal.wait_for_prompt();
+
         terminal.press("put a 'it '\"runs\"\nget a\n");
         terminal.wait_for(&format!("it runs (revision {revision})"));
     }
@@ -118,12 +127,13 @@ fn ctrl_c_between_two_commands_ends_their_paste() {
 
 #[test]
 fn no_node_outlives_the_prompt() {
-    // A terminal that is closed sends SIGHUP.
+    // Closing a terminal sends SIGHUP.
     for end in ["exit\n", "TERM", "HUP", "KILL"] {
         let mut terminal = prompt(&directory("raft-outlived"), "data");
         terminal.wait_for("--nodes 1=");
         let address = terminal.wait_for("\r\n");
         TcpStream::connect(&address).unwrap();
+
         if end.ends_with('\n') {
             terminal.press(end);
         } else {
@@ -140,6 +150,7 @@ fn a_node_starts_again_after_the_working_directory_is_gone() {
     let mut terminal = prompt(&release, "../data");
     terminal.paste("put a 'still '\"there\"");
     terminal.wait_for("ok, revision 1");
+
     fs::remove_dir(release).unwrap();
     terminal.paste("kill 1\nstart 1\nget a");
     terminal.wait_for("still there");

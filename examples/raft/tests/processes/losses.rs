@@ -1,4 +1,4 @@
-//! What a node does when its disk has failed it, or its process may open no more files.
+//! Tests how a node handles lost or damaged data, full disks, and running out of file descriptors.
 
 use std::process::{Command, Stdio};
 
@@ -13,15 +13,15 @@ use raft::{Client, Consistency};
 
 use crate::cluster::{PATIENCE, Processes, Run, end_of, free_addresses, http};
 
-/// Tries to start a node that is to refuse.
+/// Starts a node, and checks that it refuses to run.
 fn refused(cluster: &Processes, id: usize) -> Run {
     let run = end_of(&mut cluster.serve(id));
     assert_eq!((run.code, run.out.as_str()), (Some(1), ""), "{run:?}");
     run
 }
 
-/// A write that two of three nodes have acknowledged. With one of them, emptied, and the third one there would be a quorum that
-/// has never heard of it.
+/// Only nodes 1 and 2 store the write. If node 2 could start without its data, it would form a quorum with
+/// node 3 that had never seen the write.
 #[test]
 fn a_node_without_its_log_or_its_state_refuses_to_start() {
     let mut cluster = Processes::start("lost", 3, 0, |_| Vec::new());
@@ -30,6 +30,7 @@ fn a_node_without_its_log_or_its_state_refuses_to_start() {
     cluster.ok(&["put", "x", "acknowledged", "--timeout", "20s"]);
     cluster.kill(1);
     cluster.kill(2);
+
     let (log, state) = (cluster.directory(2).join("log.redb"), cluster.directory(2).join("state.redb"));
     let kept = cluster.directory(2).join("kept");
     std::fs::copy(&log, &kept).unwrap();
@@ -63,6 +64,7 @@ fn bytes_that_were_altered_are_not_served() {
     let value = "a value that is found again in the file";
     cluster.ok(&["put", "k", value]);
     cluster.stop(1);
+
     let path = cluster.directory(1).join("state.redb");
     let mut bytes = std::fs::read(&path).unwrap();
     let found: Vec<_> =
@@ -73,31 +75,35 @@ fn bytes_that_were_altered_are_not_served() {
         bytes[place] = b'A';
     }
     std::fs::write(&path, bytes).unwrap();
+
     let run = refused(&cluster, 1);
     assert!(run.err.contains("state.redb is damaged"), "{run:?}");
 }
 
-/// A node that starts on a full disk would be elected, and fail at its first write.
+/// A node that started on a full disk could be elected, and would then fail on its first write.
 #[test]
 #[cfg(target_os = "linux")]
 fn a_node_does_not_start_on_a_full_disk() {
     let mut cluster = Processes::start("full", 1, 0, |_| Vec::new());
     cluster.leader();
     cluster.stop(1);
+
     std::os::unix::fs::symlink("/dev/full", cluster.directory(1).join("room")).unwrap();
     let run = refused(&cluster, 1);
     assert!(run.err.contains("No space left on device"), "{run:?}");
     cluster.spawn(1);
 }
 
-/// More clients than the process may have files stay connected.
+/// More clients try to stay connected than the process has file descriptors.
 #[test]
 fn health_answers_when_clients_would_use_all_files_up() {
     let mut cluster = Processes::start("files", 1, 0, |_| Vec::new());
     cluster.leader();
     cluster.stop(1);
+
     let command = limited(&cluster.serve(1), "ulimit -n 64");
     cluster.spawn_with(1, command);
+
     let address = &cluster.addresses[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let clients: Vec<_> = runtime.block_on(async {
@@ -111,6 +117,7 @@ fn health_answers_when_clients_would_use_all_files_up() {
         join_all(clients.iter().map(ask)).await.iter().filter(|answer| answer.is_ok()).count()
     });
     assert!((10..64).contains(&answered), "{answered} clients are connected");
+
     let (code, _) = http(&cluster.https[0], "/health").expect("an answer");
     assert_eq!(code, 200);
 }
@@ -118,12 +125,13 @@ fn health_answers_when_clients_would_use_all_files_up() {
 mod sustained {
     use super::*;
 
-    /// More than the node has in memory, so that it reads the disk again.
+    /// Writes more data than the node caches, so that reads have to go to disk.
     #[test]
     #[ignore = "slow: runs for a fixed time"]
     fn a_node_that_reads_altered_bytes_stops() {
         let mut cluster = Processes::start("rot", 1, 0, |_| Vec::new());
         cluster.leader();
+
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(async {
             let client = Client::builder().nodes([(1, cluster.addresses[0].clone())]).build().unwrap();
@@ -135,12 +143,14 @@ mod sustained {
             while client.status(1).await.unwrap().snapshot < 90 {
                 tokio::time::sleep(20 * MS).await;
             }
+
             let path = cluster.directory(1).join("state.redb");
             let bytes = std::fs::read(&path).unwrap();
             let file = std::fs::File::options().write(true).open(&path).unwrap();
             for place in (100..bytes.len()).step_by(64 << 10).filter(|place| bytes[*place] == b'x') {
                 file.write_all_at(b"y", place as u64).unwrap();
             }
+
             let mut served = 0;
             for number in 0..90 {
                 match client.get(format!("k{number}"), Consistency::Linearizable).await {
@@ -151,6 +161,7 @@ mod sustained {
             }
             assert!(served < 90, "all was in memory");
         });
+
         let status = cluster.running[0].as_mut().unwrap().wait();
         assert_eq!(status.code(), Some(1));
     }
@@ -161,10 +172,12 @@ mod sustained {
         let mut cluster = Processes::start("fails", 1, 0, |_| Vec::new());
         cluster.leader();
         cluster.stop(1);
-        // Files of 20 MiB at most, in units of 512 bytes.
+
+        // Limit files to 20 MiB; `ulimit -f` counts 512-byte blocks.
         let command = limited(&cluster.serve(1), "trap '' XFSZ; ulimit -f 40960");
         cluster.spawn_with(1, command);
         cluster.leader();
+
         let value = "x".repeat(100_000);
         let failed = (0..1_000).map(|key| cluster.run(&["put", &key.to_string(), &value, "--timeout", "1s"]));
         assert!(failed.into_iter().any(|run| run.code != Some(0)), "the limit is not reached");
@@ -172,7 +185,7 @@ mod sustained {
         assert_eq!(status.code(), Some(1));
     }
 
-    /// Values of the longest kind, with the settings and on the disks of real nodes.
+    /// Uses values of the maximum size, with default settings and real disks.
     #[test]
     #[ignore = "slow: runs for a fixed time"]
     fn a_follower_that_was_away_catches_up_on_large_values() {
@@ -180,6 +193,7 @@ mod sustained {
         let leader = cluster.leader();
         let away = leader % 3 + 1;
         cluster.stop(away);
+
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let count = length(80, 1_000);
         let (wrote, caught_up) = runtime.block_on(async {
@@ -190,22 +204,24 @@ mod sustained {
                 client.put(format!("k{number}"), vec![b'x'; 1 << 20]).await.unwrap();
             }
             let wrote = begun.elapsed();
+
             let committed = client.status(leader as u32).await.unwrap().committed;
             cluster.spawn(away);
             let back = Instant::now();
-            // Its first connection may still be that to the process before.
+            // The first call may fail, because it can use the connection to the old process.
             while client.status(away as u32).await.map_or(true, |status| status.applied < committed) {
                 tokio::time::sleep(20 * MS).await;
             }
             (wrote, back.elapsed())
         });
+
         report("large values", &format!("{count} MiB written in {wrote:?}, caught up on in {caught_up:?}"));
-        // It takes less, but the other tests do not take turns.
+        // Catching up is normally faster than this, but other tests may be running concurrently.
         assert!(caught_up < 2 * wrote + SECOND, "{caught_up:?} to catch up on what was written in {wrote:?}");
     }
 }
 
-/// On a file system of its own.
+/// Mounts a small, dedicated file system and fills it.
 #[test]
 #[ignore = "needs root, to mount a file system"]
 fn deleting_and_restarting_makes_room_on_a_real_disk() {
@@ -219,12 +235,14 @@ fn deleting_and_restarting_makes_room_on_a_real_disk() {
         for key in 0 1 2 3 4 5 6 7 8; do "$0" delete $key || exit 3; done
         kill $!; wait; serve "$1"
         put again && put and-again && [ "$("$0" get 9 | wc -c)" -gt 600000 ]"#;
+
     let (directory, mut shell) = (::common::Directory::new(None, "raft-small-disk"), Command::new("unshare"));
     std::fs::create_dir_all(directory.path()).unwrap();
     shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_raft")]).arg(directory.path());
     shell.env("RAFT_NODES", format!("1={}", free_addresses(1)[0])).env("RAFT_TIMEOUT", "30s");
+
     let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    // The node runs until this is closed.
+    // The node exits when its stdin closes, so keep the pipe open.
     let _stdin = shell.stdin.take();
     assert_eq!(shell.wait().unwrap().code(), Some(0));
 }

@@ -1,4 +1,4 @@
-//! The program: nodes as processes, and what it says.
+//! End-to-end tests of the `raft` program and its output, with nodes running as processes.
 #![cfg(unix)]
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! What an operator does and sees.
+//! Tests the commands and endpoints that operators use.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -11,6 +11,7 @@ use crate::cluster::{PATIENCE, Process, Processes, eventually, http, program, ru
 fn health_metrics_and_a_watch() {
     let cluster = Processes::start("health", 3, 0, |_| Vec::new());
     let leader = cluster.leader();
+
     let healthy: Vec<_> = (0..3).map(|index| http(&cluster.https[index], "/health").unwrap().0).collect();
     assert_eq!(healthy.iter().filter(|code| **code == 200).count(), 1, "{healthy:?}");
     for address in &cluster.https {
@@ -24,9 +25,11 @@ fn health_metrics_and_a_watch() {
     let mut watch = Process::spawn(&mut watch);
     let mut lines = BufReader::new(watch.child.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "watching after revision 0");
+
     assert_eq!(cluster.ok(&["put", "a/k", "v"]), "ok, revision 1\n");
     assert_eq!(cluster.ok(&["put", "b/k", "v"]), "ok, revision 2\n");
     assert_eq!(cluster.ok(&["delete", "a/k"]), "deleted\n");
+
     assert_eq!(lines.next().unwrap().unwrap(), "1 a/k = v");
     assert_eq!(lines.next().unwrap().unwrap(), "3 a/k deleted");
     assert!(watch.wait().success());
@@ -45,17 +48,21 @@ fn health_metrics_and_a_watch() {
 fn without_a_quorum_nobody_is_healthy() {
     let mut cluster = Processes::start("quorum", 3, 0, |_| Vec::new());
     let leader = cluster.leader();
+
     for id in (1..=3).filter(|id| *id != leader) {
         cluster.kill(id);
     }
+
     eventually("unhealthy", || http(&cluster.https[leader - 1], "/health").filter(|(code, _)| *code == 503));
     assert_eq!(http(&cluster.https[leader - 1], "/ready").unwrap().0, 503);
+
     let health = cluster.run(&["health", "--timeout", "1s"]);
     assert_eq!((health.code, health.err.as_str()), (Some(1), "error: not healthy\n"));
     let put = cluster.run(&["put", "k", "v", "--timeout", "1s"]);
     assert_eq!(put.code, Some(3), "nobody knows whether it takes effect: {put:?}");
     let get = cluster.run(&["get", "k", "--timeout", "1s"]);
     assert_eq!(get.code, Some(1), "{get:?}");
+
     let status = cluster.ok(&["status", "--timeout", "1s"]);
     assert!(status.contains("leader (unconfirmed)"), "{status}");
 }
@@ -67,20 +74,24 @@ fn a_node_is_replaced_by_command() {
         cluster.ok(&["put", &format!("k{number}"), "v"]);
     }
     cluster.ok(&["compact"]);
+
     cluster.spawn(4);
     let new = format!("4={}", cluster.addresses[3]);
     let gone = cluster.leader() % 3 + 1;
     let replaced = cluster.ok(&["member", "replace", &gone.to_string(), &new, "--timeout", "20s"]);
     assert_eq!(replaced, format!("node 4 is in the place of node {gone}\n"));
     cluster.kill(gone);
-    // The node has the log by now, and applies it a moment later.
+
+    // The new node already has the log, but may not have applied it yet.
     eventually("the last value at the new node", || {
         let stale = run(["--nodes", &new, "get", "k19", "--consistency", "stale"]);
         (stale.out == "v (revision 20)\n").then_some(())
     });
-    // It votes: with it and another one, there is a quorum.
+
+    // With the leader gone, the cluster has a quorum only if the new node votes.
     cluster.kill(cluster.leader());
     assert_eq!(cluster.ok(&["put", "after", "v", "--timeout", "20s"]), "ok, revision 21\n");
+
     let leader = cluster.leader();
     let other = if leader == 4 { (1..=3).find(|id| cluster.running[id - 1].is_some()).unwrap() } else { 4 };
     cluster.ok(&["transfer", &other.to_string()]);
@@ -92,8 +103,10 @@ fn options_come_from_a_file_and_mistakes_are_told() {
     let cluster = Processes::start("file", 1, 0, |_| Vec::new());
     let file = cluster.directory(1).join("raft.toml");
     std::fs::write(&file, format!("nodes = ['{}']\n", cluster.nodes())).unwrap();
+
     let put = run(["--config", file.to_str().unwrap(), "put", "k", "v"]);
     assert_eq!((put.code, put.out.as_str()), (Some(0), "ok, revision 1\n"), "{put:?}");
+
     let get = program().env("RAFT_NODES", cluster.nodes()).args(["get", "k"]).output().unwrap();
     assert_eq!(get.stdout, b"v (revision 1)\n");
 
@@ -112,6 +125,7 @@ fn options_come_from_a_file_and_mistakes_are_told() {
         assert_eq!(run.code, Some(2), "{arguments:?}: {run:?}");
         assert!(run.err.contains(expected), "{arguments:?}: {run:?}");
     }
+
     let nodes = cluster.nodes();
     let twice = run(["serve", "--id", "1", "--nodes", &nodes, "--data", data.to_str().unwrap()]);
     assert_eq!(twice.code, Some(1), "another process has the data: {twice:?}");
@@ -121,13 +135,15 @@ fn options_come_from_a_file_and_mistakes_are_told() {
 fn a_node_ends_in_good_order_when_it_is_asked_to() {
     let mut cluster = Processes::start("term", 1, 0, |_| Vec::new());
     cluster.ok(&["put", "k", "v"]);
+
     let mut process = cluster.running[0].take().unwrap();
     let pid = process.child.id().to_string();
     assert!(std::process::Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     let begun = std::time::Instant::now();
     assert!(process.wait().success());
-    // A busy machine can take longer, so only the soak has the short limit.
+    // Shutdown can be slow on a busy machine, so only soak runs use the tighter limit.
     assert!(begun.elapsed() < length(PATIENCE, PATIENCE / 3), "{:?}", begun.elapsed());
+
     cluster.spawn(1);
     assert_eq!(cluster.ok(&["get", "k"]), "v (revision 1)\n");
 }
@@ -136,6 +152,7 @@ fn a_node_ends_in_good_order_when_it_is_asked_to() {
 fn a_leader_hands_over_before_it_ends() {
     let mut cluster = Processes::start("handover", 3, 0, |_| Vec::new());
     let leader = cluster.leader();
+
     let mut process = cluster.running[leader - 1].take().unwrap();
     assert!(
         std::process::Command::new("kill")
@@ -145,6 +162,7 @@ fn a_leader_hands_over_before_it_ends() {
             .success()
     );
     assert!(process.wait().success());
+
     let log = std::fs::read_to_string(cluster.directory(leader).with_extension("log")).unwrap();
     let (_, since) = log.rsplit_once("this node leads in term").unwrap();
     assert!(since.contains(" leads in term"), "it has not seen its successor: {log}");
@@ -154,6 +172,7 @@ fn a_leader_hands_over_before_it_ends() {
 fn a_bench_tells_how_long_calls_took() {
     let cluster = Processes::start("bench", 3, 0, |_| Vec::new());
     cluster.leader();
+
     let bench = cluster.run(&["bench", "--duration", "1s", "--clients", "8", "--keys", "100"]);
     assert_eq!(bench.code, Some(0), "{bench:?}");
     for what in ["reads ", "writes", "p99", "failed  0"] {

@@ -1,4 +1,4 @@
-//! Nodes that know each other by their certificates.
+//! Tests nodes that authenticate each other with mutual TLS.
 
 use std::path::Path;
 
@@ -19,12 +19,14 @@ fn only_who_has_a_certificate_is_served_and_only_nodes_are_peers() {
     let cluster =
         Processes::start("tls", 3, 0, move |id| certificates.options(&format!("node{id}"), Some(id)));
     cluster.leader();
+
     let nodes = cluster.nodes();
     let as_client = |tls: &[String], command: &[&str]| {
         let arguments = ["--nodes", &nodes, "--timeout", "2s"].map(str::to_owned);
         let command = command.iter().map(|word| (*word).to_owned());
         run(arguments.into_iter().chain(tls.iter().cloned()).chain(command))
     };
+
     let put = as_client(&client, &["put", "k", "v"]);
     assert_eq!((put.code, put.out.as_str()), (Some(0), "ok, revision 1\n"), "{put:?}");
     assert_eq!(as_client(&client, &["get", "k"]).out, "v (revision 1)\n");
@@ -34,7 +36,8 @@ fn only_who_has_a_certificate_is_served_and_only_nodes_are_peers() {
         let get = as_client(tls, &["get", "k"]);
         assert_eq!((get.code, get.out.as_str()), (Some(1), ""), "{get:?}");
     }
-    // A client is no peer, although its certificate is good.
+
+    // A valid client certificate does not grant access to the peer service.
     let tls = ClientTls::from_ca_file(&client[1]).unwrap().identity_files(&client[3], &client[5]).unwrap();
     let refused = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let node = Configuration::builder()

@@ -1,4 +1,4 @@
-//! A node in trouble says what is wrong.
+//! Tests that a node reports its problems.
 
 use ::common::testing::troubles::{self, LoneNode};
 

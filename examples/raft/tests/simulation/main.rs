@@ -1,8 +1,9 @@
-//! Whole clusters in simulations: nodes lose power, pause and lose their disks, and links are cut or slow, most often at the
-//! leader. What clients see has to be linearizable.
+//! Simulates whole clusters in which nodes lose power, pause and lose their disks, and links are cut or slow.
+//! Most faults hit the leader. The clients' history must be linearizable.
 //!
-//! `GORUMS_SEEDS=1000 cargo test --release -p raft --test simulation -- --ignored` runs that many seeds. A seed repeats only with
-//! `RUSTFLAGS="--cfg tokio_unstable"`, because of openraft. Even then, traces list the members of a message in any order.
+//! `GORUMS_SEEDS=1000 cargo test --release -p raft --test simulation -- --ignored` runs 1,000 seeds. Because
+//! of openraft, a seed is reproducible only with `RUSTFLAGS="--cfg tokio_unstable"`. Even then, traces list
+//! the members in a message in arbitrary order.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 mod operation;
@@ -20,17 +21,17 @@ use tokio::time::sleep;
 
 use crate::operation::{execute, record};
 
-/// Faults happen until then.
+/// The simulated time at which fault injection stops.
 const FAULTS_END: Duration = Duration::from_secs(6);
 /// How long one bad machine may delay a call: five election timeouts to notice a hung disk, and then an election.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(4);
-/// Longer than an outage may be.
+/// The duration of a sustained fault, which must exceed `LONGEST_OUTAGE`.
 const LASTING_FAULT: Duration = Duration::from_millis(4_500);
-/// Long enough for faults that outlast an election.
+/// The duration of the mixed faults, which is long enough for some of them to outlast an election.
 const MIXED_FAULTS: Duration = Duration::from_secs(4);
-/// The time that a cluster gets to recover after the faults, with the usual election timeout.
+/// How long a cluster may take to recover from the faults, with the default election timeout.
 const RECOVERY: Duration = Duration::from_secs(6);
-/// The same with random election timeouts, which are up to four times as long.
+/// The recovery time with random election timeouts, which are up to four times as long.
 const SLOW_RECOVERY: Duration = Duration::from_secs(24);
 
 #[test]
@@ -47,12 +48,15 @@ fn what_clients_see_is_linearizable() {
             let load =
                 Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false, recovery };
             (1..=random(3..=5)).for_each(|number| load.add_client(&sim, number, &history));
+
             sleep(700 * MS).await;
             sim.nemesis(cluster.nemesis(FAULTS_END.saturating_sub(elapsed()))).await;
             sim.join_clients().await;
+
             count("operations", history.len() as u64);
             count("unknown outcomes", history.ambiguous() as u64);
         });
+
     report("simulations", &totals.to_string());
     assert!(totals.count("operations") > 50 * totals.seeds(), "{totals}");
 }
@@ -63,6 +67,7 @@ fn the_store_tolerates_one_failed_node() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         let cluster = cluster(&sim, None);
         cluster.settled_victim().await;
+
         let workload =
             Workload::<Register>::new().read(|_| (0, Op::Get)).write(|number| (0, Op::Set(Some(number))));
         sim.workload(workload.clients(3).nemesis(cluster.nemesis(2 * SECOND)).tolerates(1), async |user| {
@@ -83,8 +88,10 @@ fn lease_reads_are_fresh_while_restarts_change_the_election_timeouts() {
             let cluster = cluster_with(&sim, Machine::options_with_random_timeout, false);
             let history = sim.history();
             let old = cluster.isolate_leader_amid_restarts(&sim, restarts_first).await.id().get();
+
             sim.client("client", async move |host| {
-                // A client of several nodes would follow their hints to the old leader, and miss the moment.
+                // A client that knew several nodes would follow their hints to the old leader, and miss the
+                // window for a stale read.
                 let mut others = (1..=3).filter(|id| *id != old).cycle();
                 let new = loop {
                     let id = others.next().unwrap();
@@ -94,7 +101,8 @@ fn lease_reads_are_fresh_while_restarts_change_the_election_timeouts() {
                     }
                     sleep(20 * MS).await;
                 };
-                // Either call may fail. The history is checked for a stale answer.
+
+                // Either call may fail; the history check catches a stale read.
                 drop(record(&history, &new, 0, Op::Set(Some(1)), Consistency::Linearizable).await);
                 let isolated = client_of(&host, |id| id == old, 200 * MS)?;
                 drop(record(&history, &isolated, 0, Op::Get, Consistency::Lease).await);
@@ -104,8 +112,8 @@ fn lease_reads_are_fresh_while_restarts_change_the_election_timeouts() {
     }
 }
 
-/// One node's disk is wiped, fails, fills up or hangs, or its monotonic clock jumps; no node reads a wall clock. No write is
-/// lost, and the others make progress meanwhile.
+/// One node's disk is wiped, fails, fills up or hangs, or its monotonic clock jumps (nodes never read the
+/// wall clock). No write may be lost, and the other nodes must keep making progress.
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn one_bad_disk_stops_nothing() {
@@ -113,11 +121,12 @@ fn one_bad_disk_stops_nothing() {
         let (cluster, history) = (cluster(&sim, None), sim.history());
         let victim = cluster.settled_victim().await;
         let end = elapsed() + LASTING_FAULT + MIXED_FAULTS + SECOND;
+
         sim.client("writer", async move |host| {
             let store = client(&host, LONGEST_OUTAGE)?;
             let run = async |key, op| record(&history, &store, key, op, Consistency::Linearizable).await;
             for value in (0..).take_while(|_| elapsed() < end) {
-                // A leader with a full disk refuses values until it has handed over.
+                // A leader with a full disk rejects writes until it has transferred leadership.
                 let begun = elapsed();
                 while let Err(error) = run(value % 3, Op::Set(Some(value))).await {
                     assert!(
@@ -128,21 +137,25 @@ fn one_bad_disk_stops_nothing() {
                     sleep(100 * MS).await;
                 }
                 assert!(elapsed() < begun + LONGEST_OUTAGE, "the write from {begun:?} is late");
+
                 run(random(0..3), Op::Get).await?;
                 sleep(200 * MS).await;
             }
+
             for key in 0..3 {
                 run(key, Op::Get).await?;
             }
             Ok(())
         });
+
         sleep(Duration::from_millis(random(0..800))).await;
         cluster.machine_faults().run(&sim, &victim, LASTING_FAULT, MIXED_FAULTS).await;
     });
     report("bad disks", &totals.to_string());
 }
 
-/// The red proof: a leader that answers reads without asking a quorum is caught when it is deposed.
+/// A negative control: if a deposed leader answers reads without asking a quorum, the history check must
+/// fail.
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn reads_without_read_index_are_caught() {
@@ -153,14 +166,16 @@ fn reads_without_read_index_are_caught() {
                 Load { keys: 1, operations: 40, only_reads: number <= 2, recovery: RECOVERY }
                     .add_client(&sim, number, &history);
             }
+
             sleep(1_500 * MS).await;
-            // Clients still reach all nodes.
+            // Cut the leader off from its peers only; clients can still reach every node.
             let leader = cluster.leader().expect("a leader");
             sim.partition([&leader], cluster.hosts().iter().filter(|host| **host != leader));
             sleep(3_500 * MS).await;
             sim.heal();
         })
     };
+
     depose_leader(None).unwrap();
     let failure = depose_leader(Some(Defect::ReadsWithoutReadIndex)).unwrap_err();
     assert!(failure.reason().contains("not linearizable"), "{failure}");
@@ -181,6 +196,7 @@ fn cluster_with(
         if has_handovers {
             tokio::spawn(hand_over_now_and_then(node.clone(), Duration::from_millis(random(500..3_000))));
         }
+
         machine.serve(&node, node.add_services(machine.server(), false)).await
     })
 }
@@ -204,12 +220,13 @@ fn client_of(host: &Host, is_listed: impl Fn(u32) -> bool, timeout: Duration) ->
     Ok(store.timeout(timeout).seed(random(..)).build()?)
 }
 
-/// What a client does.
+/// The workload of one client.
 #[derive(Clone, Copy)]
 struct Load {
     keys: u64,
     operations: u32,
-    /// It reads from the leader that it knows, as long as that answers.
+    /// Whether the client only reads, in which case it stays with the leader it knows for as long as that
+    /// node answers.
     only_reads: bool,
     /// How long after the faults every key has to be readable.
     recovery: Duration,
@@ -221,7 +238,8 @@ impl Load {
         sim.client(format!("client{number}"), async move |host| {
             let store = client(&host, Duration::from_millis(random(400..1_500)))?;
             self.run(&store, number, &history).await;
-            // When all is well again, everything can be read.
+
+            // Once the cluster has recovered, every key must be readable.
             sleep((FAULTS_END + self.recovery).saturating_sub(elapsed())).await;
             for key in 0..self.keys {
                 let read = record(&history, &store, key, Op::Get, Consistency::Linearizable).await;
@@ -243,6 +261,7 @@ impl Load {
                 7 => Op::Delete,
                 _ => Op::Swap(last_seen[key as usize], value),
             };
+
             let reads =
                 if chance(0.3) && !self.only_reads { Consistency::Lease } else { Consistency::Linearizable };
             match record(history, store, key, op, reads).await {
@@ -250,7 +269,8 @@ impl Load {
                 Ok(Answer::Done) => last_seen[key as usize] = (op != Op::Delete).then_some(value),
                 Err(_) => {}
             }
-            // Spread over the time of the faults, and a while after.
+
+            // Spread the operations over the fault period and slightly beyond it.
             let pace = (FAULTS_END + SECOND) / self.operations;
             sleep(pace * random(0..150) as u32 / 100).await;
         }

@@ -1,4 +1,4 @@
-//! An operation of a client, recorded in a history.
+//! Executes client operations and records them in a history.
 
 use ::common::testing::model::{Answer, History, Op, text};
 use raft::{Client, Consistency, Error};

@@ -1,7 +1,7 @@
-//! A peer whose packets vanish, with no word to anybody: the leader keeps its role, and callers do not notice.
+//! When a peer's packets are silently dropped, the leader keeps its role and callers are unaffected.
 //!
-//! In real time, so that what takes time by computing counts as well. The links are in memory: bytes are dropped, and
-//! nothing is closed.
+//! These tests run in real time, so that CPU time counts too. The in-memory links drop bytes without closing
+//! connections.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,7 +16,7 @@ use raft::testing::{Cluster, Links};
 use raft::{Consistency, Defect};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The largest gaps between heartbeats, by the node that gets them.
+/// For each node, the time of its last heartbeat and the largest gap between heartbeats.
 #[derive(Clone, Default)]
 struct Gaps(Arc<Mutex<BTreeMap<u32, (Instant, Duration)>>>);
 
@@ -33,7 +33,7 @@ impl Gaps {
         self.0.lock().unwrap().clear();
     }
 
-    /// The largest gap so far, also the one that has not ended.
+    /// Returns the largest gap so far, including the time since the last heartbeat.
     fn largest(&self, node: u32) -> Duration {
         let gaps = self.0.lock().unwrap();
         gaps.get(&node).map_or(Duration::MAX, |(last, largest)| (*largest).max(last.elapsed()))
@@ -50,10 +50,11 @@ async fn cluster(gaps: &Gaps, defect: Option<Defect>) -> Cluster {
             None => options,
         }
     });
+
     let builder = builder.server(move |id, server| {
         let gaps = gaps.clone();
         server.interceptor(move |call: ServerCall, next: Next| {
-            // What has entries is longer.
+            // Heartbeats are short, because they carry no entries.
             if call.is::<AppendRequest>() && call.payload().len() < 100 {
                 gaps.heard(id);
             }
@@ -63,7 +64,7 @@ async fn cluster(gaps: &Gaps, defect: Option<Defect>) -> Cluster {
     builder.start().await
 }
 
-/// How long calls took while they were watched.
+/// The call latencies recorded since the last `take`.
 #[derive(Default)]
 struct Latencies {
     puts: Mutex<Vec<Duration>>,
@@ -76,7 +77,7 @@ impl Latencies {
     }
 }
 
-/// Callers that put and get, one call after the other, until they are told to stop. None of their calls may fail.
+/// Spawns callers that alternate between puts and gets until `done` is set. They panic if a call fails.
 fn callers(
     cluster: &Cluster,
     latencies: &Arc<Latencies>,
@@ -89,6 +90,7 @@ fn callers(
                 if done.load(Relaxed) {
                     return;
                 }
+
                 let begun = Instant::now();
                 let key = format!("caller/{number}");
                 if step % 2 == 0 {
@@ -103,6 +105,7 @@ fn callers(
             }
         })
     };
+
     (0..8).map(caller).collect()
 }
 
@@ -110,13 +113,15 @@ fn callers(
 #[ignore = "slow: runs for a fixed time"]
 async fn the_leader_keeps_its_role_and_nobody_notices() {
     const PUT_AND_GET: [&str; 2] = ["put", "get"];
+
     let _alone = alone().await;
     let gaps = Gaps::default();
     let mut cluster = cluster(&gaps, None).await;
     let leader = cluster.leader().await;
     let hole = cluster.follower().await;
     let healthy = 6 - leader - hole;
-    // What the snapshot will be of.
+
+    // Write 64 MiB of data for the snapshot.
     let client = cluster.client();
     for block in 0..1024 {
         client.put(format!("block/{block}"), vec![b'x'; 64 << 10]).await.unwrap();
@@ -127,6 +132,8 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
 
     let (latencies, done) = (Arc::<Latencies>::default(), Arc::<AtomicBool>::default());
     let callers = callers(&cluster, &latencies, &done);
+
+    // Discard the warm-up, and then measure the baseline.
     sleep(SECOND).await;
     latencies.take();
     let term = cluster.node(leader).status().term;
@@ -140,13 +147,15 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
     sleep(length / 2).await;
     let mut ill = latencies.take();
     let without_snapshot = gaps.largest(healthy);
-    // The second half with a snapshot of 64 MiB on its way.
+
+    // During the second half, the leader also sends a 64 MiB snapshot to a new learner.
     gaps.forget();
     cluster.start(4).await;
     let sent = Instant::now();
     let learner = cluster.client();
     let added = timeout(60 * SECOND, learner.add_learner(4, Links::address(4)));
-    // The call itself may be over before the snapshot is: it is made again.
+
+    // The call may time out before the snapshot arrives, so retry it.
     let mut added = Box::pin(added);
     let joined = loop {
         tokio::select! {
@@ -155,7 +164,8 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
         }
         added = Box::pin(timeout(60 * SECOND, learner.add_learner(4, Links::address(4))));
     };
-    // The node says so itself a moment after the leader knows.
+
+    // The learner's own status reflects the snapshot shortly after the leader's does.
     let by_snapshot = async {
         while cluster.node(4).status().purged <= 1024 {
             sleep(MS).await;
@@ -165,13 +175,14 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
     assert!(by_snapshot.is_ok(), "it was sent the entries: {:?}", cluster.node(4).status());
     let with_snapshot = [gaps.largest(healthy), gaps.largest(4)];
     let mut during_snapshot = latencies.take();
+
     sleep((holed + length).saturating_duration_since(Instant::now())).await;
     done.store(true, Relaxed);
     for caller in callers {
         caller.await.unwrap();
     }
 
-    // Without callers, whose reads ask for heartbeats of their own.
+    // Measure again without callers, because their reads trigger extra heartbeats.
     gaps.forget();
     sleep(3 * SECOND).await;
     let idle = gaps.largest(healthy);
@@ -182,6 +193,7 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
     assert_eq!(cluster.node(healthy).status().term, term);
     let gap = without_snapshot.max(with_snapshot[0]).max(with_snapshot[1]);
     assert!(gap < 500 * MS, "{gap:?}");
+
     let mut figures = format!(
         "{length:?}; no election; largest gap between heartbeats {without_snapshot:?}, {idle:?} without load, and while a snapshot of 64 MiB was \
          sent ({joined:?}) {:?} at the healthy follower and {:?} at the receiver",
@@ -194,17 +206,20 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
             format!("; {call} p99 {:?} well, {:?} with the hole ({ratio:.2}), ", p99[0], p99[1]),
             format!("{:?} with both", p99[2]),
         ]);
-        // A short run on a busy machine has few calls to take the hundredth of.
+
+        // A short run on a busy machine has too few samples for a stable p99.
         assert!(ratio < crate::common::length(4.0, 2.0), "{figures}");
     }
+
     report("a black hole", &figures);
+
     cluster.links().set_around(hole, Traffic::Forward);
     cluster.caught_up(hole).await;
     assert_eq!(cluster.node(leader).status().term, term, "the peer is back and disturbs nobody");
     cluster.finish().await;
 }
 
-/// The red proof: if each message waits for the answer to the one before, the leader falls.
+/// A negative control: if each message waits for the reply to the previous one, the leader loses its role.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn serial_sends_cost_the_leader_its_role() {
@@ -214,15 +229,17 @@ async fn serial_sends_cost_the_leader_its_role() {
     let term = cluster.node(leader).status().term;
     let client = cluster.client();
     let hole = cluster.follower().await;
+
     cluster.links().set_around(hole, Traffic::Drop);
     let begun = Instant::now();
     let writing = tokio::spawn(async move {
         loop {
-            // Some of them fail.
+            // Some of these writes are expected to fail.
             let _ = client.put("k", "v").await;
             sleep(10 * MS).await;
         }
     });
+
     let fell = async {
         loop {
             let status = cluster.node(leader).status();
@@ -234,6 +251,7 @@ async fn serial_sends_cost_the_leader_its_role() {
     };
     timeout(20 * SECOND, fell).await.expect("the leader is not disturbed");
     report("a black hole with serial sends", &format!("the leader fell after {:?}", begun.elapsed()));
+
     writing.abort();
     cluster.finish().await;
 }

@@ -1,4 +1,4 @@
-//! Real processes on real disks, killed with SIGKILL and stopped with SIGSTOP.
+//! Kills (SIGKILL) and stops (SIGSTOP) real processes that use real disks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -19,11 +19,12 @@ fn client(cluster: &Processes, timeout: Duration) -> Client {
     Client::builder().nodes(nodes).timeout(timeout).build().unwrap()
 }
 
-/// All nodes are killed at once, in the middle of writes, again and again.
+/// Repeatedly kills all nodes at the same time, while writes are in progress.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
     const WRITERS: usize = 16;
+
     let _alone = alone().await;
     let rounds = length(3, 50);
     let mut cluster = Processes::start("kill-all", 3, 0, |_| Vec::new());
@@ -31,8 +32,9 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
     let (mut total, mut slowest) = (0, Duration::ZERO);
     for round in 0..rounds {
         let store = client(&cluster, 20 * SECOND);
-        // The cluster is up.
+        // Wait until the cluster is up.
         store.put("up", "v").await.unwrap();
+
         let first = (round + 1) * 1_000_000;
         let mut writers = tokio::task::JoinSet::new();
         for (key, acknowledged) in acknowledged.iter().cloned().enumerate() {
@@ -45,17 +47,20 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
                 }
             });
         }
+
         let written =
             || acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum::<u64>();
         tokio::task::block_in_place(|| {
             crate::cluster::eventually("100 writes", || (written() > 100).then_some(()));
         });
         sleep(MS * (300 + 37 * (round as u32 % 10))).await;
+
         for id in 1..=3 {
             cluster.kill(id);
         }
         writers.shutdown().await;
         total += written();
+
         let begun = Instant::now();
         for id in 1..=3 {
             cluster.spawn(id);
@@ -72,6 +77,7 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
         }
         slowest = slowest.max(begun.elapsed());
     }
+
     report(
         "kill -9 of all nodes",
         &format!("{rounds} times, {total} acknowledged writes, none lost; back within {slowest:?}"),
@@ -79,26 +85,29 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
     assert!(total > 100 * rounds, "{total} writes in {rounds} rounds");
 }
 
-/// The seconds of processor time that a process has used.
+/// Returns the CPU time that a process has used, in seconds.
 fn processor_time(process: &Process) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.child.id())).unwrap();
-    // After the name, which may have spaces: the 12th and 13th fields, in hundredths of a second.
+    // The name may contain spaces, so count fields from its end. The 12th and 13th are the user and system
+    // times, in hundredths of a second.
     let fields: Vec<_> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
     [fields[11], fields[12]].iter().map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
 }
 
-/// 200 gets a second at a leader whose followers hang.
+/// Sends 200 gets per second to a leader whose followers are stopped, and checks its CPU use and backlog.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn gets_that_nobody_can_confirm_cost_little() {
     const RATE: u32 = 200;
+
     let _alone = alone().await;
     let cluster = Processes::start("hang", 3, 0, |_| Vec::new());
     let store = client(&cluster, 20 * SECOND);
     store.put("k", "v").await.unwrap();
     let leader = tokio::task::block_in_place(|| cluster.leader());
     let followers: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
+
     let process = |id: usize| cluster.running[id - 1].as_ref().unwrap();
     let health = || crate::cluster::http(&cluster.https[leader - 1], "/health").map(|(code, _)| code);
     let waiting = || {
@@ -106,6 +115,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
         let line = metrics.lines().find_map(|line| line.strip_prefix("raft_waiting_calls ")).unwrap();
         line.parse::<u32>().unwrap()
     };
+
     for id in &followers {
         process(*id).signal("STOP");
     }
@@ -116,9 +126,10 @@ async fn gets_that_nobody_can_confirm_cost_little() {
     let noticed = stopped.elapsed();
     assert!((700 * MS..2 * SECOND).contains(&noticed), "{noticed:?}");
 
-    // The node itself ends them after 5 s.
+    // The node itself fails these gets after 5 s.
     let connections = gorums::Configuration::builder().timeout(20 * SECOND);
     let one = connections.node(leader as u32, cluster.addresses[leader - 1].clone()).connect().await.unwrap();
+
     let time = length(6 * SECOND, 30 * SECOND);
     let (begun, used) = (Instant::now(), processor_time(process(leader)));
     let mut ticks = tokio::time::interval(SECOND / RATE);
@@ -128,6 +139,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
         if begun.elapsed() > time {
             break;
         }
+
         let get = one.nodes()[0].get(GetRequest { key: "k".into(), ..GetRequest::default() });
         let begun = Instant::now();
         let get = get.timeout(5 * SECOND).send();
@@ -135,11 +147,13 @@ async fn gets_that_nobody_can_confirm_cost_little() {
             let failed = get.await.unwrap_err();
             (failed.class(), begun.elapsed())
         });
+
         if number % RATE == 0 {
             most = most.max(tokio::task::block_in_place(waiting));
         }
     }
     let processor = (processor_time(process(leader)) - used) / begun.elapsed().as_secs_f64();
+
     while let Some(ended) = gets.join_next().await {
         let (class, took) = ended.unwrap();
         assert_eq!(class, ErrorClass::Transient);
@@ -147,6 +161,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
     }
     assert!((RATE * 4..=RATE * 5 * 11 / 10).contains(&most), "{most} calls waited at once");
     assert!(processor < 1.0, "{processor} of a core");
+
     for id in &followers {
         process(*id).signal("CONT");
     }
@@ -156,6 +171,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
     });
     store.get("k", Consistency::Linearizable).await.unwrap();
     assert!(healed.elapsed() < 5 * SECOND, "{:?}", healed.elapsed());
+
     report(
         "gets without a quorum",
         &format!(
@@ -166,7 +182,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
     );
 }
 
-/// Leaders and followers are killed, stopped for a while, and started again, and what clients see stays linearizable.
+/// Kills, pauses and restarts leaders and followers at random, and checks the clients' history.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn what_clients_see_of_killed_processes_is_linearizable() {
@@ -177,6 +193,7 @@ async fn what_clients_see_of_killed_processes_is_linearizable() {
         ["--election-timeout", "500ms", "--compact-every", "500"].map(str::to_owned).into()
     });
     client(&cluster, 20 * SECOND).put("up", "v").await.unwrap();
+
     let load = Load::new(5);
     let Load { history, begun, .. } = load.clone();
     let clients: Vec<_> = (1..=5)
@@ -189,6 +206,7 @@ async fn what_clients_see_of_killed_processes_is_linearizable() {
         sleep(MS * rng.random_range(500..1_500)).await;
         let leader = tokio::task::block_in_place(|| cluster.leader());
         let victim = if rng.random_bool(0.6) { leader } else { rng.random_range(1..=3) };
+
         if rng.random_bool(0.6) {
             kills += 1;
             cluster.kill(victim);
@@ -201,12 +219,14 @@ async fn what_clients_see_of_killed_processes_is_linearizable() {
             cluster.running[victim - 1].as_ref().unwrap().signal("CONT");
         }
     }
+
     sleep(SECOND).await;
     load.done.store(true, Relaxed);
     for client in clients {
         client.await.unwrap();
     }
     load.read_back(&client(&cluster, 20 * SECOND)).await;
+
     history.check().unwrap();
     let (operations, unknown) = (history.len(), history.ambiguous());
     report(

@@ -1,4 +1,4 @@
-//! Processes in network namespaces, where the packets of one of them vanish: dropped by the kernel, with no word to anybody.
+//! Runs processes in network namespaces, and has the kernel silently drop one node's packets.
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -18,7 +18,7 @@ fn a_peer_whose_packets_are_dropped_disturbs_nobody() {
     namespace::run("sustained::packets::a_peer_whose_packets_are_dropped_disturbs_nobody", black_hole());
 }
 
-/// The status of the confirmed leader.
+/// Waits for a confirmed leader, and returns its status.
 async fn leader(client: &Client) -> NodeStatus {
     let found = async {
         loop {
@@ -39,16 +39,17 @@ fn peer(status: &NodeStatus, id: u32) -> &PeerStatus {
     status.peers.iter().find(|peer| peer.node == id).unwrap()
 }
 
-/// The latencies of puts and of gets.
+/// The latencies of puts (index 0) and gets (index 1).
 type Latencies = Arc<Mutex<[Vec<Duration>; 2]>>;
 
-/// Puts and gets, one after the other, until it is told to stop. None may fail.
+/// Alternates between puts and gets until `done` is set. Panics if a call fails.
 async fn call(client: Client, number: u32, latencies: Latencies, done: Arc<AtomicBool>) {
     let key = format!("caller/{number}");
     for step in 0_u64.. {
         if done.load(Relaxed) {
             return;
         }
+
         let begun = Instant::now();
         if step % 2 == 0 {
             client.put(key.clone(), step.to_string()).await.unwrap();
@@ -57,6 +58,7 @@ async fn call(client: Client, number: u32, latencies: Latencies, done: Arc<Atomi
             assert_eq!(found.value.unwrap(), (step - 1).to_string());
         }
         latencies.lock().unwrap()[(step % 2) as usize].push(begun.elapsed());
+
         sleep(10 * MS).await;
     }
 }
@@ -66,6 +68,7 @@ async fn black_hole() {
         Hosts::start(concat!(env!("CARGO_TARGET_TMPDIR"), "/packets"), 3, env!("CARGO_BIN_EXE_raft"), &[]);
     let client = Client::builder().nodes(hosts.nodes()).build().unwrap();
     client.put("up", "v").await.unwrap();
+
     let before = leader(&client).await;
     let hole = (1..=3).find(|id| *id != before.node).unwrap();
     let healthy = 6 - before.node - hole;
@@ -75,6 +78,8 @@ async fn black_hole() {
     for number in 0..4 {
         callers.spawn(call(client.clone(), number, latencies.clone(), done.clone()));
     }
+
+    // Discard the warm-up, and then measure the baseline.
     sleep(SECOND).await;
     std::mem::take(&mut *latencies.lock().unwrap());
     sleep(length(3 * SECOND, 30 * SECOND)).await;
@@ -92,9 +97,11 @@ async fn black_hole() {
         gap = gap.max(peer(&status, healthy).acknowledged_ms.unwrap());
     }
     let mut ill = std::mem::take(&mut *latencies.lock().unwrap());
+
     let other = client.status(healthy).await.unwrap();
     assert_eq!((other.term, other.role.as_str()), (before.term, "follower"), "an election");
-    // The packets did vanish.
+
+    // Confirm that the packets were really dropped.
     let silent = peer(&status, hole).acknowledged_ms.unwrap();
     assert!(silent > time.as_millis() as u64 - 1_000 && !peer(&status, hole).reachable, "{status:?}");
     assert!(gap < 500, "the healthy follower acknowledged nothing for {gap} ms");
@@ -106,9 +113,11 @@ async fn black_hole() {
         let ratio = p99[1].as_secs_f64() / p99[0].as_secs_f64();
         let (calls, [well, ill]) = (ill[index].len(), p99);
         write!(figures, "; {calls} {name}s, p99 {well:?} well, {ill:?} with the hole ({ratio:.2})").unwrap();
-        // A short run on a busy machine has few calls to take the hundredth of.
+
+        // A short run on a busy machine has too few samples for a stable p99.
         assert!(ratio < length(4.0, 2.0), "{figures}");
     }
+
     hosts.cut(&Cuts::new());
     let back = Instant::now();
     loop {
@@ -120,6 +129,7 @@ async fn black_hole() {
         assert!(back.elapsed() < 30 * SECOND, "the peer is not back: {status:?}");
         sleep(20 * MS).await;
     }
+
     done.store(true, Relaxed);
     while let Some(caller) = callers.join_next().await {
         caller.unwrap();

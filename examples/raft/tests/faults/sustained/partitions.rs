@@ -1,7 +1,7 @@
-//! Five processes in network namespaces, with random partitions, one way and both ways, pauses and kills: what clients see is
-//! linearizable, and writes resume soon when a majority is connected.
+//! Runs five processes in network namespaces, with random one-way and two-way partitions, pauses and kills.
+//! The clients' history must be linearizable, and writes must resume soon after a majority is connected.
 //!
-//! `GORUMS_SEED=<seed>` replays the faults of a run; when they happen differs by what the machine has to do.
+//! `GORUMS_SEED=<seed>` replays the faults of a run, though their timing depends on the machine's load.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -23,15 +23,18 @@ fn what_clients_see_of_a_partitioned_cluster_is_linearizable() {
 
 async fn storm() {
     const CLIENTS: u32 = 16;
+
     let mut hosts = Hosts::start(
         concat!(env!("CARGO_TARGET_TMPDIR"), "/raft-partitions"),
         5,
         env!("CARGO_BIN_EXE_raft"),
         &["--compact-every", "2000"],
     );
+
     let client = |timeout| Client::builder().nodes(hosts.nodes()).timeout(timeout).build().unwrap();
     let patient = client(20 * SECOND);
     patient.put("up", "v").await.unwrap();
+
     let (load, mut clients) = (Load::new(CLIENTS), JoinSet::new());
     for number in 1..=CLIENTS {
         clients.spawn(crate::load::run(client(2 * SECOND), number, load.clone()));
@@ -42,6 +45,7 @@ async fn storm() {
         storm.rage(length(5 * SECOND, 120 * SECOND));
         storm.calm()
     });
+
     load.done.store(true, Relaxed);
     clients.join_all().await;
     patient.put("up", "again").await.unwrap();
@@ -49,6 +53,7 @@ async fn storm() {
 
     let history = &load.history;
     history.check().unwrap_or_else(|error| panic!("{figures}: {error}"));
+
     let (operations, unknown) = (history.len(), history.ambiguous());
     report(
         "partitions",
