@@ -23,13 +23,13 @@ const CLIENTS: u32 = 4;
 
 #[tokio::test]
 #[ignore = "slow: two minutes for each of nginx, haproxy and Traefik"]
-async fn what_clients_see_while_the_proxies_are_reloaded_is_linearizable() {
+async fn history_is_linearizable_while_proxies_reload() {
     for kind in Kind::ALL {
-        behind(kind).await;
+        check_behind_proxies(kind).await;
     }
 }
 
-async fn behind(kind: Kind) {
+async fn check_behind_proxies(kind: Kind) {
     let mut proxies = [Proxy::start(kind).await, Proxy::start(kind).await, Proxy::start(kind).await];
     let nodes: Vec<(u32, _)> = (1..).zip(proxies.iter().map(|proxy| proxy.front.address())).collect();
     let list: Vec<_> = nodes.iter().map(|(id, address)| format!("{id}={address}")).collect();
@@ -54,7 +54,7 @@ async fn behind(kind: Kind) {
         (1..=CLIENTS).map(|number| load::run(client().build().unwrap(), number, load.clone())).collect();
 
     keep_reloading(&mut proxies).await;
-    let gap = load.written.gap(load.begun);
+    let gap = load.written.gap(load.started);
 
     load.done.store(true, Relaxed);
     clients.join_all().await;
@@ -62,8 +62,10 @@ async fn behind(kind: Kind) {
 
     let history = &load.history;
     history.check().unwrap_or_else(|error| panic!("{kind:?}: {error}"));
-    assert!(gap < 10 * SECOND, "{kind:?}: no write from one reload to the next");
-    let (operations, unknown) = (history.len(), history.ambiguous());
+    assert!(gap < 10 * SECOND, "{kind:?}: no write succeeded between two reloads");
+
+    let operations = history.len();
+    let unknown = history.ambiguous();
     let figures = format!(
         "{operations} operations, {unknown} of unknown outcome, all linearizable; {gap:?} without a write"
     );

@@ -28,7 +28,7 @@ fn cluster_id(cluster: &Cluster, node: u32) -> ClusterId {
     ask_until_answered(cluster, node, async |client| client.cluster_id().await.ok()?)
 }
 
-fn lead(cluster: &Cluster, node: u32) {
+fn make_leader(cluster: &Cluster, node: u32) {
     ask_until_answered(cluster, node, async |client| {
         client.transfer(node).await.ok()?;
         client.status(node).await.ok()?.confirmed.then_some(())
@@ -50,7 +50,7 @@ fn assert_agreement(cluster: &Cluster, id: ClusterId, key: &'static str) {
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
-fn a_rolling_upgrade_loses_no_write() {
+fn rolling_upgrade_loses_no_writes() {
     let cluster = cluster();
     cluster.upgrade_store();
     assert_agreement(&cluster, cluster_id(&cluster, 1), "k");
@@ -58,7 +58,7 @@ fn a_rolling_upgrade_loses_no_write() {
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
-fn the_cluster_id_stays_while_nodes_are_old_or_down() {
+fn cluster_id_is_stable_while_nodes_are_old_or_down() {
     let cluster = cluster();
     (1..=3).for_each(|id| cluster.start(id, Old));
     cluster.run(New, "put before v");
@@ -71,26 +71,26 @@ fn the_cluster_id_stays_while_nodes_are_old_or_down() {
     cluster.kill(3);
     cluster.stop(1);
     cluster.start(1, New);
-    lead(&cluster, 1);
+    make_leader(&cluster, 1);
     assert_eq!(cluster_id(&cluster, 1), id);
 
     // With the only new node down, an old node has to pass the id on.
     cluster.kill(1);
     cluster.start(3, New);
-    lead(&cluster, 3);
+    make_leader(&cluster, 3);
     assert_eq!(cluster_id(&cluster, 3), id);
     cluster.start(1, New);
     assert_agreement(&cluster, id, "mixed");
 
     cluster.kill(2);
     cluster.start(2, New);
-    lead(&cluster, 2);
+    make_leader(&cluster, 2);
     assert_agreement(&cluster, id, "upgraded");
 }
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
-fn an_old_node_that_comes_late_to_a_new_cluster_has_the_same_state() {
+fn old_node_joining_new_cluster_gets_same_state() {
     let cluster = cluster();
     (1..=2).for_each(|id| cluster.start(id, New));
     let id = cluster_id(&cluster, 1);
@@ -99,6 +99,6 @@ fn an_old_node_that_comes_late_to_a_new_cluster_has_the_same_state() {
     cluster.start(3, Old);
     assert_agreement(&cluster, id, "follows");
 
-    lead(&cluster, 3);
+    make_leader(&cluster, 3);
     assert_agreement(&cluster, id, "leads");
 }

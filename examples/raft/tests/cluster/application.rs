@@ -17,7 +17,8 @@ impl Application for Mark {
     fn apply(&self, state: &mut ApplicationState<'_, '_>, command: Bytes) -> io::Result<Bytes> {
         let Ok(text) = std::str::from_utf8(&command) else { return Ok("not a command".into()) };
         let Some((term, mark)) = text.split_once(' ') else { return Ok("not a command".into()) };
-        let (term, mark): (u64, u64) = (term.parse().unwrap_or(0), mark.parse().unwrap_or(0));
+        let term: u64 = term.parse().unwrap_or(0);
+        let mark: u64 = mark.parse().unwrap_or(0);
         let known = |key: &[u8]| Ok::<_, io::Error>(number(state.get(key)?));
         if term < known(b"term")? || mark <= known(b"mark")? {
             return Ok("fenced".into());
@@ -51,7 +52,7 @@ async fn start(links: &Links, disks: &(Disk, Disk), id: u32) -> (Node, tokio::ta
 }
 
 #[tokio::test(start_paused = true)]
-async fn its_commands_are_applied_everywhere_and_survive() {
+async fn application_state_is_replicated_and_survives_power_failure() {
     let links = Links::new(2);
     let disks = [<(Disk, Disk)>::default(), <(Disk, Disk)>::default()];
     let (first, serving) = start(&links, &disks[0], 1).await;
@@ -63,8 +64,8 @@ async fn its_commands_are_applied_everywhere_and_survive() {
         let answer = first.propose(format!("{term} {mark}").into(), None).await.unwrap();
         assert_eq!(answer, "raised");
     }
-    for refused in [format!("{term} 50"), format!("{} 99", term - 1)] {
-        assert_eq!(first.propose(refused.into(), None).await.unwrap(), "fenced");
+    for stale in [format!("{term} 50"), format!("{} 99", term - 1)] {
+        assert_eq!(first.propose(stale.into(), None).await.unwrap(), "fenced");
     }
 
     first.linearize(Consistency::Linearizable, None).await.unwrap();
@@ -78,7 +79,8 @@ async fn its_commands_are_applied_everywhere_and_survive() {
     assert_eq!(number(second.application_value(b"mark").unwrap()), 50);
 
     let error = second.propose("9 99".into(), None).await.unwrap_err();
-    assert_eq!((error.class(), error.leader().map(|leader| leader.node)), (ErrorClass::SteppedDown, Some(1)));
+    assert_eq!(error.class(), ErrorClass::SteppedDown);
+    assert_eq!(error.leader().map(|leader| leader.node), Some(1));
     let error = second.linearize(Consistency::Linearizable, None).await.unwrap_err();
     assert!(matches!(error, Error::NotLeader { leader: Some(_) }), "{error:?}");
 
@@ -94,7 +96,7 @@ async fn its_commands_are_applied_everywhere_and_survive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_waits_when_the_node_stops_is_told() {
+async fn pending_read_fails_when_node_shuts_down() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader).clone();

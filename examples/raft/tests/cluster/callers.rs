@@ -15,7 +15,7 @@ fn put(key: String) -> Write {
 
 /// Ten writes share a log entry, and one of them is cancelled while the entry is being replicated.
 #[tokio::test(start_paused = true)]
-async fn one_of_a_batch_is_cancelled_and_the_others_are_not() {
+async fn cancelling_one_write_does_not_affect_its_batch() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader).clone();
@@ -38,11 +38,12 @@ async fn one_of_a_batch_is_cancelled_and_the_others_are_not() {
         }
     };
     timeout(SECOND, proposed).await.unwrap();
-    assert_eq!(node.status().last_index, before + 1, "one entry for all of them");
-    let begun = Instant::now();
+    assert_eq!(node.status().last_index, before + 1, "all writes should share one entry");
+
+    let started = Instant::now();
     writes[3].abort();
     assert!((&mut writes[3]).await.unwrap_err().is_cancelled());
-    assert!(begun.elapsed() <= MS);
+    assert!(started.elapsed() <= MS);
     assert_eq!(node.waiting(), 9);
     assert!(writes.iter().enumerate().all(|(number, write)| number == 3 || !write.is_finished()));
 
@@ -62,9 +63,9 @@ async fn one_of_a_batch_is_cancelled_and_the_others_are_not() {
 
     for other in others {
         cluster.caught_up(other).await;
-        let key =
+        let request =
             GetRequest { key: "k3".into(), consistency: Consistency::Stale.into(), ..GetRequest::default() };
-        assert_eq!(cluster.node(other).get(key, None).await.unwrap().revision, 5);
+        assert_eq!(cluster.node(other).get(request, None).await.unwrap().revision, 5);
     }
     cluster.finish().await;
 }
@@ -72,7 +73,7 @@ async fn one_of_a_batch_is_cancelled_and_the_others_are_not() {
 /// A command-line client writes once per session. A delayed duplicate of that write can arrive long after the
 /// session has expired.
 #[tokio::test(start_paused = true)]
-async fn the_only_write_of_a_forgotten_session_does_not_run_again() {
+async fn duplicate_write_from_expired_session_is_rejected() {
     let cluster = Cluster::builder(3).start().await;
     let node = cluster.node(cluster.leader().await).clone();
     let only_write = |client: u64, value: &'static str| Write {
@@ -82,12 +83,17 @@ async fn the_only_write_of_a_forgotten_session_does_not_run_again() {
 
     let first = only_write(0, "old");
     node.write(first.clone(), None).await.unwrap();
-    assert_eq!(node.write(first.clone(), None).await.unwrap().revision, 1, "it is remembered");
+    assert_eq!(
+        node.write(first.clone(), None).await.unwrap().revision,
+        1,
+        "the duplicate should get the cached reply"
+    );
 
     // Open enough sessions to evict the first one.
     let mut others = JoinSet::new();
     for client in 1..=10_050 {
-        let (node, write) = (node.clone(), only_write(client, "new"));
+        let node = node.clone();
+        let write = only_write(client, "new");
         others.spawn(async move { node.write(write, None).await.unwrap() });
         if others.len() == 1_000 {
             others.join_next().await.unwrap().unwrap();
@@ -99,8 +105,8 @@ async fn the_only_write_of_a_forgotten_session_does_not_run_again() {
 
     let error = node.write(first, None).await.unwrap_err();
     assert!(matches!(error, Error::SessionExpired), "{error:?}");
-    let found = GetRequest { key: "k".into(), ..GetRequest::default() };
-    assert_eq!(node.get(found, None).await.unwrap().value.as_deref(), Some(&b"new"[..]));
+    let request = GetRequest { key: "k".into(), ..GetRequest::default() };
+    assert_eq!(node.get(request, None).await.unwrap().value.as_deref(), Some(&b"new"[..]));
 
     // A write that leaves the session to the node still succeeds, because the node transparently opens a new
     // one.
@@ -110,7 +116,7 @@ async fn the_only_write_of_a_forgotten_session_does_not_run_again() {
 
 /// Without a session, the cluster could not detect a write that is resent after a connection failure.
 #[tokio::test(start_paused = true)]
-async fn a_write_without_a_session_is_refused_on_the_wire() {
+async fn write_rpc_without_session_is_rejected() {
     let cluster = Cluster::builder(1).start().await;
     let nodes = Configuration::builder().connector(cluster.links().from(0)).nodes([Links::address(1)]);
     let nodes = nodes.connect_lazy().unwrap();
@@ -124,36 +130,37 @@ async fn a_write_without_a_session_is_refused_on_the_wire() {
 /// A write that the leader appended before it crashed may still take effect, even though the later attempts
 /// find no leader.
 #[tokio::test(start_paused = true)]
-async fn what_an_earlier_attempt_may_have_done_is_not_forgotten() {
+async fn outcome_stays_unknown_after_ambiguous_attempt() {
     let mut cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
-    let [asked, third]: [_; 2] =
+    let [forwarder, third]: [_; 2] =
         (1..=3).filter(|other| *other != leader).collect::<Vec<_>>().try_into().unwrap();
 
     // Keep the leader from committing, and the followers from electing a new one.
-    for (from, to) in [(leader, asked), (leader, third), (asked, third), (third, asked)] {
+    for (from, to) in [(leader, forwarder), (leader, third), (forwarder, third), (third, forwarder)] {
         cluster.links().link(from, to).unwrap().set_both(Traffic::Hold);
     }
 
-    let (node, first) = (cluster.node(asked).clone(), cluster.node(leader).clone());
-    let before = first.status().last_index;
+    let node = cluster.node(forwarder).clone();
+    let leader_node = cluster.node(leader).clone();
+    let before = leader_node.status().last_index;
     let deadline = Instant::now() + 3 * SECOND;
     let write = spawn(async move { node.write(put("k".into()), Some(deadline)).await });
     let proposed = async {
-        while first.status().last_index == before {
+        while leader_node.status().last_index == before {
             sleep(MS).await;
         }
     };
     timeout(SECOND, proposed).await.unwrap();
-    drop(first);
+    drop(leader_node);
 
     cluster.kill(leader).await;
 
     let error = write.await.unwrap().unwrap_err();
-    assert!(Instant::now() + 100 * MS >= deadline, "it was tried again until the deadline");
+    assert!(Instant::now() + 100 * MS >= deadline, "the write should be retried until its deadline");
     assert!(matches!(error, Error::OutcomeUnknown), "{error:?}");
 
-    for (from, to) in [(asked, third), (third, asked)] {
+    for (from, to) in [(forwarder, third), (third, forwarder)] {
         cluster.links().link(from, to).unwrap().set_both(Traffic::Forward);
     }
     cluster.finish().await;
@@ -161,17 +168,17 @@ async fn what_an_earlier_attempt_may_have_done_is_not_forgotten() {
 
 /// Ten reads share a round trip to the quorum, and one of them is cancelled.
 #[tokio::test(start_paused = true)]
-async fn one_read_of_a_round_is_cancelled_and_the_others_are_not() {
+async fn cancelling_one_read_does_not_affect_its_round() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader).clone();
-    let set = |traffic| {
+    let set_traffic = |traffic| {
         for other in (1..=3).filter(|other| *other != leader) {
             cluster.links().link(leader, other).unwrap().set_both(traffic);
         }
     };
 
-    set(Traffic::Hold);
+    set_traffic(Traffic::Hold);
     let mut reads: Vec<_> = (0..10)
         .map(|_| {
             let node = node.clone();
@@ -181,7 +188,7 @@ async fn one_read_of_a_round_is_cancelled_and_the_others_are_not() {
     sleep(10 * MS).await;
 
     reads.remove(4).abort();
-    set(Traffic::Forward);
+    set_traffic(Traffic::Forward);
     for read in reads {
         timeout(SECOND, read).await.unwrap().unwrap().unwrap();
     }
@@ -190,7 +197,7 @@ async fn one_read_of_a_round_is_cancelled_and_the_others_are_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_calls_than_are_admitted_are_refused_at_once() {
+async fn calls_over_the_limit_are_rejected_immediately() {
     let cluster = Cluster::builder(3)
         .options(|mut options| {
             options.max_calls = 10;
@@ -209,35 +216,37 @@ async fn more_calls_than_are_admitted_are_refused_at_once() {
     for number in 0..25 {
         let node = node.clone();
         writes.spawn(async move {
-            let begun = Instant::now();
-            (node.write(put(format!("k{number}")), None).await, begun.elapsed())
+            let started = Instant::now();
+            (node.write(put(format!("k{number}")), None).await, started.elapsed())
         });
     }
 
-    let (mut refused, mut late) = (0, 0);
+    let mut rejected = 0;
+    let mut timed_out = 0;
     while let Some(ended) = writes.join_next().await {
         let (result, took) = ended.unwrap();
         match result.unwrap_err() {
             Error::Overloaded => {
-                refused += 1;
+                rejected += 1;
                 assert!(took <= MS, "{took:?}");
             }
             Error::OutcomeUnknown => {
-                late += 1;
+                timed_out += 1;
                 assert!((5 * SECOND..5 * SECOND + 200 * MS).contains(&took), "{took:?}");
             }
             error => panic!("{error}"),
         }
     }
 
-    assert_eq!((refused, late), (15, 10));
+    assert_eq!(rejected, 15);
+    assert_eq!(timed_out, 10);
     assert_eq!(metric(&node, "raft_overloaded_total"), 15);
     cluster.finish().await;
 }
 
 /// Sends 1,000 writes to a follower whose leader is dead, before a new leader can be elected.
 #[tokio::test(start_paused = true)]
-async fn a_dead_leader_is_called_a_few_times_and_then_once_per_step_of_the_pause() {
+async fn circuit_breaker_limits_forwarding_to_dead_leader() {
     const WRITERS: u64 = 1_000;
     let mut cluster = Cluster::builder(3)
         .options(|mut options| {
@@ -250,7 +259,7 @@ async fn a_dead_leader_is_called_a_few_times_and_then_once_per_step_of_the_pause
     let follower = cluster.follower().await;
     let node = cluster.node(follower).clone();
     node.write(put("k".into()), None).await.unwrap();
-    let made_before = metric(&node, "raft_forwards_total");
+    let forwards_before = metric(&node, "raft_forwards_total");
     cluster.kill(leader).await;
 
     let mut writers = JoinSet::new();
@@ -259,8 +268,8 @@ async fn a_dead_leader_is_called_a_few_times_and_then_once_per_step_of_the_pause
     for number in 0..WRITERS {
         let writer = node.clone();
         writers.spawn(async move {
-            let begun = Instant::now();
-            (writer.write(put(format!("k{number}")), None).await, begun.elapsed())
+            let started = Instant::now();
+            (writer.write(put(format!("k{number}")), None).await, started.elapsed())
         });
         sleep(MS).await;
         if opened.is_none() && metric(&node, "raft_circuit_open") == 1 {
@@ -268,7 +277,7 @@ async fn a_dead_leader_is_called_a_few_times_and_then_once_per_step_of_the_pause
         }
     }
 
-    let (in_flight, failed_then) = opened.unwrap();
+    let (in_flight, failed_at_opening) = opened.unwrap();
     while let Some(ended) = writers.join_next().await {
         let (result, took) = ended.unwrap();
         let error = result.unwrap_err();
@@ -280,14 +289,17 @@ async fn a_dead_leader_is_called_a_few_times_and_then_once_per_step_of_the_pause
     }
 
     let failed = metric(&node, "raft_forwards_failed_total");
-    let made = metric(&node, "raft_forwards_total") - made_before;
-    assert!(failed_then <= 3 + in_flight, "{failed_then} failed before it opened, {in_flight} in flight");
+    let forwards = metric(&node, "raft_forwards_total") - forwards_before;
+    assert!(
+        failed_at_opening <= 3 + in_flight,
+        "{failed_at_opening} failed before the circuit opened, {in_flight} in flight"
+    );
     assert!(in_flight < WRITERS / 4, "{in_flight}");
 
     // During these 6 s, the breaker sends probes at 0.1, 0.3, 0.7, 1.5, 3.1 and 5.1 s.
-    let probes = failed - failed_then;
-    assert!((5..=6).contains(&probes), "{probes} calls after it had opened");
-    assert_eq!(made, failed);
+    let probes = failed - failed_at_opening;
+    assert!((5..=6).contains(&probes), "{probes} calls after the circuit opened");
+    assert_eq!(forwards, failed);
     assert_eq!(metric(&node, "raft_circuit_open"), 1);
 
     cluster.start(leader).await;

@@ -16,7 +16,8 @@ const MIB: u32 = 1 << 20;
 async fn catch_up(values: u32, rate: u32) {
     let mut cluster = Cluster::builder(3).start().await;
     let client = cluster.client();
-    let (leader, away) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let away = cluster.follower().await;
     cluster.stop(away).await;
     for number in 0..values {
         client.put(format!("k{number}"), vec![b'x'; MIB as usize]).await.unwrap();
@@ -35,11 +36,12 @@ async fn catch_up(values: u32, rate: u32) {
             sleep(MS).await;
         }
     };
-    timeout(10 * SECOND, connected).await.expect("the leader connects to it again");
-    let begun = Instant::now();
+    timeout(10 * SECOND, connected).await.expect("the leader did not reconnect");
+
+    let started = Instant::now();
     cluster.caught_up(away).await;
-    let took = begun.elapsed();
-    assert_eq!(cluster.node(leader).status().term, term, "heartbeats came late");
+    let took = started.elapsed();
+    assert_eq!(cluster.node(leader).status().term, term, "late heartbeats caused an election");
     cluster.finish().await;
 
     let at_best = SECOND * values * MIB / rate;
@@ -48,17 +50,18 @@ async fn catch_up(values: u32, rate: u32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_values_arrive_at_the_speed_of_the_link() {
+async fn large_values_replicate_at_link_speed() {
     catch_up(10, 1 << 20).await;
     catch_up(30, 16 << 20).await;
 }
 
 /// With one of the three nodes dead, every write needs the follower that has just restarted.
 #[tokio::test(start_paused = true)]
-async fn writes_go_on_with_a_follower_that_was_behind() {
+async fn writes_continue_with_follower_that_was_behind() {
     let mut cluster = Cluster::builder(3).start().await;
     let client = cluster.client();
-    let (leader, away) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let away = cluster.follower().await;
     cluster.stop(away).await;
     for number in 0..30 {
         client.put(format!("k{number}"), vec![b'x'; MIB as usize]).await.unwrap();
@@ -67,8 +70,8 @@ async fn writes_go_on_with_a_follower_that_was_behind() {
     cluster.kill(6 - leader - away).await;
     cluster.start(away).await;
 
-    let begun = Instant::now();
+    let started = Instant::now();
     client.put("after", "v").await.unwrap();
-    assert!(begun.elapsed() < 3 * SECOND + 100 * MS, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < 3 * SECOND + 100 * MS, "{:?}", started.elapsed());
     cluster.finish().await;
 }

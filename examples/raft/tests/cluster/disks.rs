@@ -18,18 +18,19 @@ pub(crate) async fn wait_for_all_founders(cluster: &Cluster) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
+async fn leader_with_full_disk_hands_over_to_node_with_free_space() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
-    let (also_full, roomy) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let also_full = leader % 3 + 1;
+    let has_space = (leader + 1) % 3 + 1;
     for id in [leader, also_full] {
         cluster.node(id).disk().pretend(FULL);
     }
     sleep(5 * SECOND).await;
-    assert_eq!(cluster.leader().await, roomy);
+    assert_eq!(cluster.leader().await, has_space);
 
     let error = cluster.client().put("k", "v").await.unwrap_err();
-    assert!(error.to_string().contains("the disk is full"), "no majority has room: {error}");
+    assert!(error.to_string().contains("the disk is full"), "a majority of the disks are full: {error}");
 
     cluster.node(also_full).disk().pretend(Usage { free: 1 << 30, ..FULL });
     sleep(SECOND).await;
@@ -37,7 +38,7 @@ async fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_disks_keep_the_entries_that_a_member_lacks() {
+async fn full_disks_retain_entries_that_absent_member_needs() {
     let mut cluster = Cluster::builder(3).start().await;
     let absent = cluster.follower().await;
     cluster.nodes().for_each(|node| node.disk().pretend(FULL));
@@ -47,11 +48,14 @@ async fn full_disks_keep_the_entries_that_a_member_lacks() {
     cluster.client().delete("k").await.unwrap();
     sleep(5 * SECOND).await;
 
-    assert!(cluster.nodes().all(|node| node.status().purged <= last), "it would need a snapshot");
+    assert!(
+        cluster.nodes().all(|node| node.status().purged <= last),
+        "the absent node would need a snapshot"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
+async fn full_disks_reject_values_but_allow_reads_and_deletes() {
     let cluster = Cluster::builder(3).start().await;
     let client = cluster.client();
     for key in ["a", "b"] {
@@ -62,7 +66,8 @@ async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
     cluster.nodes().for_each(|node| node.disk().pretend(FULL));
     let swapped = client.compare_and_swap("a", Some("old".into()), Some("new".into())).await;
     for error in [client.put("a", "new").await.unwrap_err(), swapped.unwrap_err()] {
-        assert!(error.to_string().contains("the disk is full") && !error.is_ambiguous(), "{error}");
+        assert!(error.to_string().contains("the disk is full"), "{error}");
+        assert!(!error.is_ambiguous(), "{error}");
     }
 
     assert_eq!(client.get("a", Consistency::Linearizable).await.unwrap().value.unwrap(), "old");
@@ -72,7 +77,8 @@ async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
     sleep(5 * SECOND).await;
     for node in cluster.nodes() {
         let status = node.status();
-        assert_eq!((status.term, status.purged), (term, status.applied), "the log keeps no deleted value");
+        assert_eq!(status.term, term);
+        assert_eq!(status.purged, status.applied, "the log should not retain deleted values");
         assert!(node.metrics().unwrap().contains(&format!("raft_disk_free_bytes {}\n", FULL.free)));
         node.disk().pretend(Usage { free: 1 << 30, ..FULL });
     }
@@ -83,40 +89,44 @@ async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_write_rests_on_the_deleted_files_of_followers() {
+async fn rejects_writes_that_need_followers_with_deleted_files() {
     let cluster = Cluster::builder(3).start().await;
-    let (client, leader) = (cluster.client(), cluster.leader().await);
+    let client = cluster.client();
+    let leader = cluster.leader().await;
     client.put("k", "v").await.unwrap();
 
     cluster.nodes().filter(|node| node.id() != leader).for_each(|node| node.disk().pretend_deleted());
     sleep(SECOND).await;
 
     for error in [client.delete("k").await.unwrap_err(), client.put("k", "w").await.unwrap_err()] {
-        assert!(error.to_string().contains("were deleted") && !error.is_ambiguous(), "{error}");
+        assert!(error.to_string().contains("were deleted"), "{error}");
+        assert!(!error.is_ambiguous(), "{error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_hangs_says_so_and_is_followed_by_another() {
-    let quick = |mut options: Options| {
-        (options.heartbeat_interval, options.election_timeout) = (30 * MS, 200 * MS);
+async fn leader_with_hung_disk_reports_it_and_is_replaced() {
+    let short_timeouts = |mut options: Options| {
+        options.heartbeat_interval = 30 * MS;
+        options.election_timeout = 200 * MS;
         options
     };
-    let mut cluster = Cluster::builder(3).threads().options(quick).start().await;
+    let mut cluster = Cluster::builder(3).threads().options(short_timeouts).start().await;
 
     cluster.client().put("k", "v").await.unwrap();
     wait_for_all_founders(&cluster).await;
 
-    let (client, hung) = (cluster.client(), cluster.leader().await);
+    let client = cluster.client();
+    let hung = cluster.leader().await;
     cluster.log_disk(hung).hold_syncs();
 
-    let works = async {
+    let failover = async {
         while cluster.node(hung).disk().check().is_ok() {
             let _ = timeout(100 * MS, client.put("k", "v")).await;
         }
         while client.put("k", "v").await.is_err() || cluster.leader().await == hung {}
     };
-    timeout(60 * SECOND, works).await.unwrap();
+    timeout(60 * SECOND, failover).await.unwrap();
 
     let pages = raft::pages(cluster.node(hung), Extras::default());
     for page in [pages.health, pages.ready] {
@@ -126,7 +136,7 @@ async fn a_leader_whose_disk_hangs_says_so_and_is_followed_by_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hung_disk_blocks_no_change_of_the_members() {
+async fn hung_disk_does_not_block_membership_changes() {
     for was_leader in [true, false] {
         let cluster = Cluster::builder(3).start().await;
         let leader = cluster.leader().await;
@@ -143,10 +153,13 @@ async fn a_hung_disk_blocks_no_change_of_the_members() {
         cluster.node(hung).disk().hung().await;
 
         let node = cluster.node(hung);
-        timeout(MS, node.add_learner(4, "node4:1".into())).await.expect("an answer").unwrap_err();
-        timeout(MS, node.remove(hung)).await.expect("an answer").unwrap_err();
+        timeout(MS, node.add_learner(4, "node4:1".into())).await.expect("the call hung").unwrap_err();
+        timeout(MS, node.remove(hung)).await.expect("the call hung").unwrap_err();
         let error = node.promote(4, Some(hung)).await.unwrap_err();
-        assert!(matches!(error, raft::Error::NotLeader { .. }), "its members may be out of date: {error}");
+        assert!(
+            matches!(error, raft::Error::NotLeader { .. }),
+            "the hung node's membership may be stale: {error}"
+        );
 
         client.remove(hung).await.unwrap();
         client.put("k", "w").await.unwrap();
@@ -154,9 +167,10 @@ async fn a_hung_disk_blocks_no_change_of_the_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replayed_entries_are_synced_before_they_leave_the_log() {
+async fn replayed_entries_are_synced_before_log_is_purged() {
     let mut cluster = Cluster::builder(3).start().await;
-    let (client, id) = (cluster.client(), cluster.follower().await);
+    let client = cluster.client();
+    let id = cluster.follower().await;
     for key in ["a", "b", "c", "d"] {
         client.put(key, "v").await.unwrap();
         cluster.caught_up(id).await;
@@ -181,13 +195,15 @@ async fn replayed_entries_are_synced_before_they_leave_the_log() {
 
 /// The followers commit each entry while the leader's disk is busy.
 #[tokio::test(start_paused = true)]
-async fn appends_that_wait_share_a_sync_even_with_commits_between_them() {
+async fn queued_appends_share_one_sync_despite_commits_between_them() {
     let mut cluster = Cluster::builder(3).start().await;
-    let (client, leader) = (cluster.client(), cluster.leader().await);
+    let client = cluster.client();
+    let leader = cluster.leader().await;
     client.put("k", "v").await.unwrap();
     sleep(SECOND).await;
 
-    let (log, before) = (cluster.node(leader).disk().files().remove(0), cluster.log_disk(leader).syncs());
+    let log = cluster.node(leader).disk().files().remove(0);
+    let before = cluster.log_disk(leader).syncs();
     let busy = spawn(async move { log.hang(SECOND).await });
     for _ in 0..10 {
         client.put("k", "v").await.unwrap();
@@ -195,9 +211,14 @@ async fn appends_that_wait_share_a_sync_even_with_commits_between_them() {
 
     busy.await.unwrap();
     sleep(MS).await;
-    assert_eq!(cluster.log_disk(leader).syncs() - before, 2, "one for the first entry, and one for the rest");
+    assert_eq!(
+        cluster.log_disk(leader).syncs() - before,
+        2,
+        "expected one sync for the first entry, and one for the rest"
+    );
 
     let applied = cluster.node(leader).status().applied;
     cluster.kill(leader).await;
-    assert!(cluster.start(leader).await.status().applied >= applied - 1, "the log knows what is committed");
+    let restarted = cluster.start(leader).await;
+    assert!(restarted.status().applied >= applied - 1, "the log should record the commit index");
 }

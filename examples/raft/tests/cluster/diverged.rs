@@ -16,7 +16,7 @@ async fn put(cluster: &Cluster, key: &'static str, count: u32) {
     sleep(SECOND).await;
 }
 
-async fn has(cluster: &Cluster, id: u32, key: &'static str) -> bool {
+async fn has_key(cluster: &Cluster, id: u32, key: &'static str) -> bool {
     cluster.client_of([id]).get(key, Consistency::Stale).await.unwrap().value.is_some()
 }
 
@@ -41,7 +41,7 @@ async fn restore_all(cluster: &mut Cluster, elections: u32, writes: u32) {
 }
 
 /// Starts nodes 1 and 2, and writes the `acknowledged` key `writes` times.
-async fn go_on_without_node_3(cluster: &mut Cluster, writes: u32) {
+async fn continue_without_node_3(cluster: &mut Cluster, writes: u32) {
     for id in [1, 2] {
         cluster.start(id).await;
     }
@@ -50,30 +50,35 @@ async fn go_on_without_node_3(cluster: &mut Cluster, writes: u32) {
 
 async fn assert_only_node_3_stops(cluster: &mut Cluster, case: &str) {
     let reason = timeout(10 * SECOND, cluster.node(3).failed()).await.expect(case);
-    assert!(reason.contains("has diverged") && reason.contains("member replace 3"), "{case}: {reason}");
+    assert!(reason.contains("has diverged"), "{case}: {reason}");
+    assert!(reason.contains("member replace 3"), "{case}: {reason}");
 
     cluster.stop(3).await;
     put(cluster, "later", 1).await;
     for id in [1, 2] {
-        assert!(has(cluster, id, "acknowledged").await && has(cluster, id, "later").await, "{case}");
+        assert!(has_key(cluster, id, "acknowledged").await, "{case}");
+        assert!(has_key(cluster, id, "later").await, "{case}");
     }
 
     let (log, state) = cluster.copy_disks(3);
     let storage = Storage::on(log.backend(), state.backend()).unwrap();
-    let again =
+    let restarted =
         Node::start(Options::new(3, Links::address(3)), storage, |builder| builder, NoApplication).await;
-    assert!(again.unwrap_err().to_string().contains("has diverged"), "{case}: a restart hides it");
+    assert!(
+        restarted.unwrap_err().to_string().contains("has diverged"),
+        "{case}: the error must survive a restart"
+    );
 }
 
 /// Covers a new leader whose term is later than, equal to or earlier than node 3's, and whose log is shorter
 /// or longer.
 #[tokio::test(start_paused = true)]
-async fn the_newest_copy_stops_if_it_starts_last() {
+async fn node_with_newest_copy_stops_if_started_last() {
     for case in [(0, 4, 1), (0, 1, 6), (1, 4, 1), (1, 1, 1), (1, 1, 70), (2, 4, 1)] {
         let (elections, forgotten, acknowledged) = case;
         let mut cluster = Cluster::builder(3).start().await;
         restore_all(&mut cluster, elections, forgotten).await;
-        go_on_without_node_3(&mut cluster, acknowledged).await;
+        continue_without_node_3(&mut cluster, acknowledged).await;
 
         cluster.start(3).await;
         assert_only_node_3_stops(&mut cluster, &format!("{case:?}")).await;
@@ -81,7 +86,7 @@ async fn the_newest_copy_stops_if_it_starts_last() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_also_stops_under_a_leader_of_an_old_release() {
+async fn diverged_node_stops_under_leader_from_old_release() {
     let old_release = |call: ServerCall, next: Next| async move {
         if call.method().starts_with("raft.History.") {
             return Err(Status::unimplemented("no such method"));
@@ -92,7 +97,7 @@ async fn it_also_stops_under_a_leader_of_an_old_release() {
     let mut cluster =
         Cluster::builder(3).server(move |_, server| server.interceptor(old_release)).start().await;
     restore_all(&mut cluster, 0, 4).await;
-    go_on_without_node_3(&mut cluster, 1).await;
+    continue_without_node_3(&mut cluster, 1).await;
 
     cluster.start(3).await;
     assert_only_node_3_stops(&mut cluster, "old release").await;
@@ -100,10 +105,10 @@ async fn it_also_stops_under_a_leader_of_an_old_release() {
 
 /// Node 3's log has a higher term than node 2's, so it looks newer.
 #[tokio::test(start_paused = true)]
-async fn it_is_not_elected_while_the_others_have_no_leader() {
+async fn diverged_node_is_not_elected_while_others_have_no_leader() {
     let mut cluster = Cluster::builder(3).start().await;
     restore_all(&mut cluster, 3, 1).await;
-    go_on_without_node_3(&mut cluster, 10).await;
+    continue_without_node_3(&mut cluster, 10).await;
 
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
@@ -117,7 +122,7 @@ async fn it_is_not_elected_while_the_others_have_no_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_start_together_agree_or_stop() {
+async fn restored_nodes_started_together_agree_or_stop() {
     for seed in 1..=2 {
         let mut cluster = Cluster::builder(3).seed(seed).start().await;
         restore_all(&mut cluster, seed as u32 % 2, 3).await;
@@ -128,18 +133,16 @@ async fn nodes_that_start_together_agree_or_stop() {
         put(&cluster, "acknowledged", 5).await;
         sleep(5 * SECOND).await;
 
-        let is_kept = has(&cluster, cluster.leader().await, "forgotten").await;
+        let is_kept = has_key(&cluster, cluster.leader().await, "forgotten").await;
         for node in cluster.nodes() {
             let id = node.id();
-            match timeout(SECOND, node.failed()).await {
-                Ok(reason) => {
-                    assert!(id == 3 && !is_kept && reason.contains("has diverged"), "{seed}: {reason}");
-                }
-                Err(_) => assert!(
-                    has(&cluster, id, "forgotten").await == is_kept
-                        && has(&cluster, id, "acknowledged").await,
-                    "seed {seed}, node {id}"
-                ),
+            if let Ok(reason) = timeout(SECOND, node.failed()).await {
+                assert_eq!(id, 3, "{seed}: {reason}");
+                assert!(!is_kept, "{seed}: {reason}");
+                assert!(reason.contains("has diverged"), "{seed}: {reason}");
+            } else {
+                assert_eq!(has_key(&cluster, id, "forgotten").await, is_kept, "seed {seed}, node {id}");
+                assert!(has_key(&cluster, id, "acknowledged").await, "seed {seed}, node {id}");
             }
         }
     }

@@ -10,34 +10,34 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{MS, SECOND};
 
-async fn time_of_handover(cluster: &Cluster, id: u32) -> std::time::Duration {
-    let begun = Instant::now();
+async fn timed_handover(cluster: &Cluster, id: u32) -> std::time::Duration {
+    let started = Instant::now();
     cluster.node(id).hand_over().await;
-    begun.elapsed()
+    started.elapsed()
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_successor_is_a_voter_that_answers() {
+async fn leader_hands_over_to_responsive_voter() {
     for (silent, successor) in [(2, 3), (3, 2)] {
         let mut cluster = Cluster::builder(3).start().await;
         sleep(SECOND).await;
-        assert!(time_of_handover(&cluster, 2).await.is_zero(), "a follower has nothing to do");
+        assert!(timed_handover(&cluster, 2).await.is_zero(), "a follower has nothing to do");
 
         cluster.links().set_around(silent, Traffic::Hold);
         sleep(MS).await;
-        assert!(time_of_handover(&cluster, 1).await < 300 * MS);
+        assert!(timed_handover(&cluster, 1).await < 300 * MS);
         assert_eq!(cluster.leader().await, successor);
 
         cluster.links().set_around(silent, Traffic::Forward);
         cluster.stop(1).await;
-        let begun = Instant::now();
+        let started = Instant::now();
         cluster.client().put("k", "v").await.unwrap();
-        assert!(begun.elapsed() < SECOND, "{:?}", begun.elapsed());
+        assert!(started.elapsed() < SECOND, "{:?}", started.elapsed());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_without_other_voters_does_not_wait() {
+async fn leader_without_live_voters_does_not_wait() {
     for size in [1, 3] {
         let mut cluster = Cluster::builder(size).start().await;
         sleep(SECOND).await;
@@ -45,27 +45,27 @@ async fn a_leader_without_other_voters_does_not_wait() {
             cluster.stop(id).await;
         }
 
-        assert!(time_of_handover(&cluster, 1).await < 300 * MS);
+        assert!(timed_handover(&cluster, 1).await < 300 * MS);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_gives_up_if_nobody_takes_over() {
-    let refuse = |call: ServerCall, next: Next| async move {
+async fn handover_gives_up_if_no_voter_takes_over() {
+    let reject = |call: ServerCall, next: Next| async move {
         if call.method() == "raft.Peer.TransferLeader" {
             return Err(Status::unavailable("not now"));
         }
         next.run(call).await
     };
 
-    let cluster = Cluster::builder(3).server(move |_, server| server.interceptor(refuse)).start().await;
+    let cluster = Cluster::builder(3).server(move |_, server| server.interceptor(reject)).start().await;
     sleep(SECOND).await;
 
-    assert!(time_of_handover(&cluster, 1).await <= 2 * SECOND + MS);
+    assert!(timed_handover(&cluster, 1).await <= 2 * SECOND + MS);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_becomes_a_learner_hands_over() {
+async fn leader_hands_over_after_becoming_learner() {
     for voters in [vec![2, 3], vec![3]] {
         let cluster = Cluster::builder(3).start().await;
         sleep(SECOND).await;
@@ -89,22 +89,22 @@ fn delay_links(cluster: &Cluster) {
 
 /// The request is dropped during the first step of the change, during the second, or after both.
 #[tokio::test(start_paused = true)]
-async fn a_learner_hands_over_although_its_request_was_dropped() {
-    for patience in [10 * MS, 50 * MS, 90 * MS] {
+async fn learner_hands_over_even_if_change_request_is_dropped() {
+    for drop_after in [10 * MS, 50 * MS, 90 * MS] {
         let cluster = Cluster::builder(3).start().await;
         sleep(SECOND).await;
         delay_links(&cluster);
 
-        drop(timeout(patience, cluster.node(1).set_voters([2, 3].into())).await);
+        drop(timeout(drop_after, cluster.node(1).set_voters([2, 3].into())).await);
         sleep(SECOND).await;
-        assert_eq!(cluster.node(1).status().role, "learner", "after {patience:?}");
+        assert_eq!(cluster.node(1).status().role, "learner", "after {drop_after:?}");
     }
 }
 
 /// A large write follows the voter change, and reaches no voter until the first handover attempt has timed
 /// out.
 #[tokio::test(start_paused = true)]
-async fn a_learner_tries_again_if_no_voter_keeps_up() {
+async fn learner_retries_handover_if_no_voter_is_caught_up() {
     // The value must be larger than the entry that holds the cluster id.
     const LARGE: usize = 10_000;
     let delay = |call: ServerCall, next: Next| async move {
@@ -137,7 +137,7 @@ async fn a_learner_tries_again_if_no_voter_keeps_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_during_the_handover_of_a_learner_is_left_to_the_successor() {
+async fn membership_change_during_learner_handover_goes_to_successor() {
     let cluster = Cluster::builder(3).start().await;
     sleep(SECOND).await;
     delay_links(&cluster);
@@ -146,8 +146,8 @@ async fn a_change_during_the_handover_of_a_learner_is_left_to_the_successor() {
     leader.set_voters([2, 3].into()).await.unwrap();
     sleep(10 * MS).await;
 
-    let refused = leader.set_voters([1, 2, 3].into()).await;
-    assert!(matches!(refused, Err(Error::NotLeader { .. })), "{refused:?}");
+    let result = leader.set_voters([1, 2, 3].into()).await;
+    assert!(matches!(result, Err(Error::NotLeader { .. })), "{result:?}");
     cluster.client().set_voters(vec![1, 2, 3]).await.unwrap();
 }
 
@@ -165,7 +165,7 @@ async fn during_the_handover_of_a_learner() -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transfer_during_the_handover_of_a_learner_takes_effect() {
+async fn transfer_during_learner_handover_takes_effect() {
     for to in [2, 3] {
         let cluster = during_the_handover_of_a_learner().await;
         sleep(10 * MS).await;
@@ -177,6 +177,6 @@ async fn a_transfer_during_the_handover_of_a_learner_takes_effect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_learner_can_be_removed_during_its_handover() {
+async fn learner_can_be_removed_during_its_handover() {
     during_the_handover_of_a_learner().await.client().remove(1).await.unwrap();
 }

@@ -23,7 +23,7 @@ struct World {
     running: BTreeMap<u32, (Node, JoinHandle<()>)>,
 }
 
-fn list(hosts: &[u32]) -> BTreeMap<u32, String> {
+fn node_list(hosts: &[u32]) -> BTreeMap<u32, String> {
     (1..).zip(hosts.iter().copied().map(Links::address)).collect()
 }
 
@@ -51,7 +51,7 @@ impl World {
         let from = self.links.from(host);
         let connect = move |builder: ConfigurationBuilder| builder.connector(from.clone()).jitter_seed(1);
         let node = Node::start(options, storage, connect, NoApplication).await.unwrap();
-        node.initialize(list(&cluster)).await.unwrap();
+        node.initialize(node_list(&cluster)).await.unwrap();
 
         let bound = node.add_services(Server::builder(), false).with_incoming(self.links.listen(host));
         self.running.insert(host, (node, spawn(async { bound.serve().await.unwrap() })));
@@ -79,7 +79,12 @@ impl World {
 
     fn client_with(&self, hosts: &[u32], connections: ConfigurationBuilder) -> Client {
         let connections = connections.connector(self.links.from(0));
-        Client::builder().nodes(list(hosts)).connections(connections).timeout(20 * SECOND).build().unwrap()
+        Client::builder()
+            .nodes(node_list(hosts))
+            .connections(connections)
+            .timeout(20 * SECOND)
+            .build()
+            .unwrap()
     }
 
     /// Returns whether the node on `host` has a value for `key`.
@@ -97,7 +102,7 @@ async fn assert_reads(client: &Client, value: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_majority_founds_an_id_that_all_keep() {
+async fn majority_assigns_unique_cluster_id_that_survives_restarts() {
     let mut world = World::with(&[B]).await;
     let other = world.id(4);
     for host in B {
@@ -111,7 +116,7 @@ async fn a_majority_founds_an_id_that_all_keep() {
     }
 
     let id = world.id(1);
-    assert_ne!(id, other, "although both have the same seeds");
+    assert_ne!(id, other, "the ids must differ even with the same seeds");
     assert_eq!(world.client(&A).put("k", "v").await.unwrap().revision, 1);
 
     for host in A {
@@ -119,19 +124,19 @@ async fn a_majority_founds_an_id_that_all_keep() {
     }
     for host in A {
         world.start(A, host, host).await;
-        assert_eq!(world.id(host), id, "before there is a leader");
+        assert_eq!(world.id(host), id, "the id must be known before a leader is elected");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_node_at_a_reused_address_handles_nothing_and_counts_for_nothing() {
+async fn wrong_node_at_reused_address_gets_no_writes_and_does_not_count_for_quorum() {
     // The address is reused by node 3 of another cluster, or by node 2 of the same cluster.
     for (cluster, id, host) in [(B, 3, 6), (A, 2, 2)] {
         let mut world = World::with(&[A, B]).await;
         let client = world.client(&A);
         client.transfer(1).await.unwrap();
         sleep(5 * SECOND).await;
-        let own = world.id(host);
+        let own_id = world.id(host);
 
         for (cluster, host) in [(A, 2), (A, 3), (B, 4), (B, 5), (B, 6)] {
             world.kill(cluster, host).await;
@@ -143,20 +148,22 @@ async fn another_node_at_a_reused_address_handles_nothing_and_counts_for_nothing
         }
 
         client.put("lost", "v").await.unwrap_err();
-        assert!(!world.node(1).is_confirmed() && !world.has(3, "lost").await);
-        assert_eq!(world.id(3), own);
+        assert!(!world.node(1).is_confirmed());
+        assert!(!world.has(3, "lost").await);
+        assert_eq!(world.id(3), own_id);
         assert_reads(&client, "1").await;
 
         let error = format!("{:#}", client.status(3).await.unwrap_err());
-        for name in [own.to_string(), world.id(1).to_string(), format!("node {id}"), "node 3".to_owned()] {
+        for name in [own_id.to_string(), world.id(1).to_string(), format!("node {id}"), "node 3".to_owned()] {
             assert!(error.contains(&name), "{error}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_without_an_id_leaves_the_node_of_another_one_alone() {
-    let (mut world, wrong) = (World::with(&[A]).await, [4, 5, 3]);
+async fn new_cluster_does_not_disturb_node_of_another_cluster() {
+    let mut world = World::with(&[A]).await;
+    let wrong = [4, 5, 3];
 
     // Without its leader, node 3 is free to vote.
     world.kill(A, 1).await;
@@ -173,30 +180,34 @@ async fn a_cluster_without_an_id_leaves_the_node_of_another_one_alone() {
     sleep(10 * SECOND).await;
 
     let after = world.node(3).status();
-    assert_eq!((after.term, after.last_index), (before.term, before.last_index));
+    assert_eq!(after.term, before.term);
+    assert_eq!(after.last_index, before.last_index);
     assert_ne!(world.id(4), world.id(3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_at_an_address_of_another_cluster_is_not_taken_over() {
-    let (mut world, other) = (World::with(&[]).await, [4, 5, 3]);
+async fn initial_member_at_another_clusters_address_is_not_taken_over() {
+    let mut world = World::with(&[]).await;
+    let other = [4, 5, 3];
     world.start(A, 1, 1).await;
     world.start(A, 2, 2).await;
     world.client(&A).put("k", "1").await.unwrap();
 
     world.start(other, 3, 3).await;
     sleep(20 * SECOND).await;
-    assert_eq!((world.node(3).cluster_id(), world.node(3).status().last_index), (None, 0));
+    assert_eq!(world.node(3).cluster_id(), None);
+    assert_eq!(world.node(3).status().last_index, 0);
 
     world.start(other, 1, 4).await;
     world.client(&other).put("own", "v").await.unwrap();
     sleep(5 * SECOND).await;
-    assert!(world.has(3, "own").await && !world.has(3, "k").await);
+    assert!(world.has(3, "own").await);
+    assert!(!world.has(3, "k").await);
     assert_eq!(world.id(3), world.id(4));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_that_mixes_clusters_is_an_error() {
+async fn client_rejects_node_list_that_mixes_clusters() {
     let world = World::with(&[A, B]).await;
     for hosts in [&[1, 2, 6][..], &[4, 2, 3], &[1, 5]] {
         let client = world.client(hosts);
@@ -215,14 +226,14 @@ async fn a_list_that_mixes_clusters_is_an_error() {
         }
 
         for host in [1, 4] {
-            let named = world.client_with(hosts, Configuration::builder().cluster_id(world.id(host)));
-            assert_reads(&named, &host.to_string()).await;
+            let pinned = world.client_with(hosts, Configuration::builder().cluster_id(world.id(host)));
+            assert_reads(&pinned, &host.to_string()).await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_answer_decides_only_if_it_fits_the_list() {
+async fn client_trusts_sole_responder_only_if_its_members_match_node_list() {
     let mut world = World::with(&[A, B]).await;
     world.kill(A, 1).await;
     world.links.link(0, 2).unwrap().set_both(Traffic::Hold);

@@ -12,7 +12,8 @@ use tokio::time::sleep;
 use crate::common::{MS, SECOND};
 
 fn directory_of(cluster: &Cluster, id: u32) -> Directory {
-    let (directory, (log, state)) = (Directory::new(None, "raft-inspection"), cluster.copy_disks(id));
+    let directory = Directory::new(None, "raft-inspection");
+    let (log, state) = cluster.copy_disks(id);
     std::fs::write(directory.path().join("log.redb"), log.bytes()).unwrap();
     std::fs::write(directory.path().join("state.redb"), state.bytes()).unwrap();
     directory
@@ -20,7 +21,7 @@ fn directory_of(cluster: &Cluster, id: u32) -> Directory {
 
 /// An isolated leader appends entries that are never acknowledged, while the other nodes elect a new leader.
 #[tokio::test(start_paused = true)]
-async fn the_term_outranks_a_longer_log() {
+async fn newest_directory_has_higher_term_despite_shorter_log() {
     let mut cluster = Cluster::builder(3).start().await;
     sleep(SECOND).await;
     let cluster_id = cluster.node(1).cluster_id();
@@ -40,29 +41,34 @@ async fn the_term_outranks_a_longer_log() {
     let directories = [1, 2].map(|id| directory_of(&cluster, id));
     let [deposed, newest] =
         directories.each_ref().map(|directory| Storage::inspect(directory.path(), &NoApplication).unwrap());
-    assert!(
-        deposed.last_index > newest.last_index && deposed.last_term < newest.last_term,
-        "{deposed}\n{newest}"
-    );
-    assert_eq!((deposed.cluster_id, newest.cluster_id), (cluster_id, cluster_id));
-    assert_eq!((newest.node, newest.members.len()), (2, 3));
+    assert!(deposed.last_index > newest.last_index, "{deposed}\n{newest}");
+    assert!(deposed.last_term < newest.last_term, "{deposed}\n{newest}");
+    assert_eq!(deposed.cluster_id, cluster_id);
+    assert_eq!(newest.cluster_id, cluster_id);
+    assert_eq!(newest.node, 2);
+    assert_eq!(newest.members.len(), 3);
 }
 
 #[test]
-fn data_of_each_release_is_inspected_untouched_and_as_it_is_recovered() {
+fn inspecting_release_data_is_read_only_and_agrees_with_recovery() {
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases");
-    for folder in fixtures::folders(releases).into_iter().flat_map(fixtures::folders) {
+    for fixture in fixtures::folders(releases).into_iter().flat_map(fixtures::folders) {
         let directory = Directory::new(None, "raft-inspection");
-        fixtures::unpack(&folder, directory.path());
+        fixtures::unpack(&fixture, directory.path());
         let before = fixtures::contents(directory.path());
 
         let found = Storage::inspect(directory.path(), &NoApplication).unwrap();
         let last = (found.node, found.last_term, found.last_index);
         drop(found);
-        assert!(fixtures::contents(directory.path()) == before, "{} was changed", folder.display());
+        assert!(fixtures::contents(directory.path()) == before, "{} was changed", fixture.display());
 
         let storage = Storage::in_existing_directory(directory.path()).unwrap();
         let recovered = storage.recover("node1:1", NoApplication).unwrap();
-        assert_eq!((recovered.node, recovered.last_term, recovered.last_index), last, "{}", folder.display());
+        assert_eq!(
+            (recovered.node, recovered.last_term, recovered.last_index),
+            last,
+            "{}",
+            fixture.display()
+        );
     }
 }

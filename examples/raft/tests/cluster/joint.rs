@@ -30,7 +30,7 @@ fn peers(cluster: &Cluster, id: u32) -> Vec<(u32, bool)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_leader_finishes_the_change_and_keeps_the_former_voter_as_a_learner() {
+async fn leader_finishes_change_and_keeps_former_voter_as_learner() {
     for (removed, restarts) in [(3, false), (3, true), (1, false), (1, true)] {
         let mut cluster = half_removed(removed).await;
 
@@ -56,11 +56,12 @@ async fn any_leader_finishes_the_change_and_keeps_the_former_voter_as_a_learner(
 
 /// The retry arrives before, during or after the second step, which the leader starts by itself.
 #[tokio::test(start_paused = true)]
-async fn a_repeated_request_is_not_refused_because_of_the_leaders_step() {
+async fn retried_removal_succeeds_while_leader_finishes_change() {
     for delay in (0..12).map(|step| step * 10 * MS) {
         let cluster = Cluster::builder(3).start().await;
         sleep(SECOND).await;
-        let (leader, link) = (cluster.node(1), cluster.links().link(1, 2).unwrap());
+        let leader = cluster.node(1);
+        let link = cluster.links().link(1, 2).unwrap();
         link.set_both(Traffic::Delay(20 * MS));
 
         tokio::time::timeout(10 * MS, leader.remove(3)).await.unwrap_err();
@@ -72,21 +73,21 @@ async fn a_repeated_request_is_not_refused_because_of_the_leaders_step() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_node_replaces_itself() {
+async fn node_cannot_replace_itself() {
     let cluster = Cluster::builder(3).spare(1).start().await;
     let leader = cluster.node(cluster.leader().await);
     sleep(SECOND).await;
     let before = leader.status().last_index;
 
-    for refused in [
+    for result in [
         cluster.client().replace(3, 3, Links::address(3)).await,
         cluster.client().replace(4, 4, Links::address(4)).await,
         // Clients from earlier releases send this request.
         leader.promote(3, Some(3)).await.map(drop),
     ] {
         assert!(
-            matches!(&refused, Err(Error::Invalid(text)) if text.contains("replace itself")),
-            "{refused:?}"
+            matches!(&result, Err(Error::Invalid(text)) if text.contains("replace itself")),
+            "{result:?}"
         );
     }
 

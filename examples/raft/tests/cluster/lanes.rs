@@ -11,7 +11,7 @@ use raft::testing::{Cluster, Links};
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long the receiver takes to process each snapshot chunk.
-const CHUNK: Duration = Duration::from_secs(3);
+const CHUNK_TIME: Duration = Duration::from_secs(3);
 
 /// The id of the node that joins from a snapshot.
 const FRESH: u32 = 4;
@@ -45,7 +45,7 @@ async fn longest_silence(defect: Option<Defect>) -> Duration {
                 if is_chunk {
                     log.lock().unwrap().push((id, Sent::Chunk, Instant::now()));
                     // Sleep while holding the turn, so that later calls with the same order key have to wait.
-                    sleep(CHUNK).await;
+                    sleep(CHUNK_TIME).await;
                 } else if call.is::<AppendRequest>() && call.payload().len() < 100 {
                     // Heartbeats are short, because they carry no entries.
                     log.lock().unwrap().push((id, Sent::Heartbeat, Instant::now()));
@@ -60,30 +60,33 @@ async fn longest_silence(defect: Option<Defect>) -> Duration {
     let leader = cluster.node(cluster.leader().await).clone();
 
     // Purge the log, so that the new node needs a snapshot.
-    let cut = async {
+    let purge = async {
         while leader.status().purged < 100 {
             client.put("k", "more").await.unwrap();
         }
     };
-    timeout(30 * SECOND, cut).await.expect("the log is cut");
+    timeout(30 * SECOND, purge).await.expect("the log was not purged");
 
     cluster.start(FRESH).await;
     client.add_learner(FRESH, Links::address(FRESH)).await.unwrap();
     cluster.caught_up(FRESH).await;
 
     let now = Instant::now();
-    let sent: Vec<_> = sent.lock().unwrap().iter().filter(|sent| sent.0 == FRESH).copied().collect();
-    let begun = sent.iter().find(|sent| sent.1 == Sent::Chunk).expect("it was sent a snapshot").2;
-    let heartbeats =
-        sent.iter().filter(|sent| sent.1 == Sent::Heartbeat && sent.2 > begun).map(|sent| sent.2);
-    let times: Vec<_> = std::iter::once(begun).chain(heartbeats).chain([now]).collect();
+    let messages: Vec<_> = sent.lock().unwrap().iter().filter(|(id, ..)| *id == FRESH).copied().collect();
+    let (.., first_chunk) =
+        *messages.iter().find(|(_, kind, _)| *kind == Sent::Chunk).expect("no snapshot was sent");
+    let heartbeats = messages
+        .iter()
+        .filter(|(_, kind, at)| *kind == Sent::Heartbeat && *at > first_chunk)
+        .map(|(.., at)| *at);
+    let times: Vec<_> = std::iter::once(first_chunk).chain(heartbeats).chain([now]).collect();
 
     cluster.finish().await;
     times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_is_taken_slowly_delays_no_heartbeat() {
+async fn slow_snapshot_does_not_delay_heartbeats() {
     let silence = longest_silence(None).await;
     report("heartbeats beside a slow snapshot", &format!("at most {silence:?} apart"));
     assert!(silence < 500 * MS, "{silence:?}");
@@ -91,7 +94,7 @@ async fn a_snapshot_that_is_taken_slowly_delays_no_heartbeat() {
 
 /// A negative control: if all messages share one order key, heartbeats wait behind snapshot chunks.
 #[tokio::test(start_paused = true)]
-async fn in_one_order_a_snapshot_delays_heartbeats() {
+async fn slow_snapshot_delays_heartbeats_with_single_order_key() {
     let silence = longest_silence(Some(Defect::OneOrder)).await;
     report("heartbeats behind a slow snapshot", &format!("up to {silence:?} apart"));
     assert!(silence > SECOND, "{silence:?}");

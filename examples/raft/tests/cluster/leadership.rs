@@ -18,36 +18,36 @@ fn get(key: &'static str) -> GetRequest {
 }
 
 /// Sends an `ended` event when a routine is dropped.
-struct Alive(&'static str, mpsc::UnboundedSender<(Instant, &'static str)>);
+struct EndGuard(mpsc::UnboundedSender<(Instant, &'static str)>);
 
-impl Drop for Alive {
+impl Drop for EndGuard {
     fn drop(&mut self) {
-        let _ = self.1.send((Instant::now(), self.0));
+        let _ = self.0.send((Instant::now(), "ended"));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_without_followers_says_so_and_ends_its_routines_in_time() {
+async fn isolated_leader_reports_loss_and_cancels_routines_in_time() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
 
-    let (told, mut events) = mpsc::unbounded_channel();
+    let (sender, mut events) = mpsc::unbounded_channel();
     for node in cluster.nodes() {
-        let told = told.clone();
+        let sender = sender.clone();
         node.on_leadership("test", move |context| {
-            let told = told.clone();
+            let sender = sender.clone();
             async move {
                 assert!(context.is_current());
-                let _ = told.send((Instant::now(), "begun"));
-                let _alive = Alive("ended", told);
+                let _ = sender.send((Instant::now(), "started"));
+                let _guard = EndGuard(sender);
                 std::future::pending::<()>().await;
             }
         });
     }
 
-    assert_eq!(events.recv().await.unwrap().1, "begun");
+    assert_eq!(events.recv().await.unwrap().1, "started");
     sleep(5 * SECOND).await;
-    assert!(events.is_empty(), "a routine runs while its node leads");
+    assert!(events.is_empty(), "the routine should keep running while its node leads");
 
     let cut = Instant::now();
     for other in (1..=3).filter(|other| *other != leader) {
@@ -55,33 +55,33 @@ async fn a_leader_without_followers_says_so_and_ends_its_routines_in_time() {
     }
 
     let mut leadership = cluster.node(leader).leadership();
-    let lost = timeout(10 * SECOND, leadership.wait_for(|now| !now.is_leading()));
-    let now = lost.await.expect("the loss is noticed").unwrap().clone();
+    let lost = timeout(10 * SECOND, leadership.wait_for(|state| !state.is_leading()));
+    let state = lost.await.expect("the loss of leadership was not noticed").unwrap().clone();
     let noticed = cut.elapsed();
-    assert!(matches!(now, Leadership::Unconfirmed { .. }), "{now:?}");
+    assert!(matches!(state, Leadership::Unconfirmed { .. }), "{state:?}");
     // At the time of the cut, the last acknowledgement may already be one heartbeat interval plus the reply's
     // latency old.
     assert!((800 * MS..=2 * SECOND).contains(&noticed), "{noticed:?}");
 
-    let (at, what) = timeout(10 * SECOND, events.recv()).await.expect("the routine ends").unwrap();
-    assert_eq!(what, "ended");
+    let (at, event) = timeout(10 * SECOND, events.recv()).await.expect("the routine did not end").unwrap();
+    assert_eq!(event, "ended");
     assert!((800 * MS..=2 * SECOND).contains(&(at - cut)), "{:?}", at - cut);
 
     assert!(!cluster.node(leader).is_ready());
     let read = cluster.node(leader).linearize(Consistency::Lease, Some(Instant::now() + MS)).await;
-    assert!(matches!(read, Err(Error::Unconfirmed)), "its lease is over as well: {read:?}");
+    assert!(matches!(read, Err(Error::Unconfirmed)), "the lease should have expired too: {read:?}");
 
     for id in 1..=3 {
         cluster.links().set_around(id, Traffic::Forward);
     }
     let next = timeout(10 * SECOND, events.recv()).await.unwrap().unwrap();
-    assert_eq!(next.1, "begun", "somebody leads again");
+    assert_eq!(next.1, "started", "the routine should start on the next leader");
     cluster.finish().await;
 }
 
 /// The leader's lease may still depend on an acknowledgement that the follower sent before its restart.
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_was_restarted_does_not_vote_while_its_leader_relies_on_it() {
+async fn restarted_follower_delays_its_vote_for_one_election_timeout() {
     let mut cluster = Cluster::builder(3).start().await;
     let follower = cluster.follower().await;
     let term = cluster.node(follower).status().term + 1;
@@ -101,21 +101,22 @@ async fn a_follower_that_was_restarted_does_not_vote_while_its_leader_relies_on_
     };
 
     let reply = nodes.nodes()[0].request_vote(request).await.unwrap();
-    assert!(reply.granted && stopped.elapsed() >= SECOND, "after {:?}: {reply:?}", stopped.elapsed());
+    assert!(reply.granted, "after {:?}: {reply:?}", stopped.elapsed());
+    assert!(stopped.elapsed() >= SECOND, "after {:?}: {reply:?}", stopped.elapsed());
     cluster.finish().await;
 }
 
 /// A restarted follower answers only after an election timeout, so vote requests need a deadline of about
 /// that length.
 #[tokio::test(start_paused = true)]
-async fn a_candidate_waits_for_the_vote_of_a_follower_that_was_restarted() {
-    let seen: Arc<Mutex<Vec<Duration>>> = Arc::default();
-    let noted = seen.clone();
+async fn candidate_waits_long_enough_for_restarted_follower_to_vote() {
+    let recorded: Arc<Mutex<Vec<Duration>>> = Arc::default();
+    let log = recorded.clone();
     let cluster = Cluster::builder(3).server(move |_, server| {
-        let noted = noted.clone();
+        let log = log.clone();
         server.interceptor(move |call: ServerCall, next: Next| {
             if call.method() == "raft.Peer.RequestVote" {
-                noted.lock().unwrap().push(call.context().remaining().unwrap());
+                log.lock().unwrap().push(call.context().remaining().unwrap());
             }
             next.run(call)
         })
@@ -123,31 +124,33 @@ async fn a_candidate_waits_for_the_vote_of_a_follower_that_was_restarted() {
 
     cluster.start().await.finish().await;
 
-    let seen = seen.lock().unwrap();
-    assert!(!seen.is_empty() && seen.iter().all(|left| *left > 900 * MS), "{seen:?}");
+    let recorded = recorded.lock().unwrap();
+    assert!(!recorded.is_empty());
+    assert!(recorded.iter().all(|remaining| *remaining > 900 * MS), "{recorded:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_routine_that_panics_is_started_again() {
+async fn panicking_routine_restarts_with_backoff() {
     let cluster = Cluster::builder(1).start().await;
-    let (told, mut events) = mpsc::unbounded_channel();
+    let (sender, mut events) = mpsc::unbounded_channel();
     cluster.node(1).on_leadership("clumsy", move |_| {
-        let told = told.clone();
+        let sender = sender.clone();
         async move {
-            let _ = told.send(Instant::now());
-            panic!("as the test wants it");
+            let _ = sender.send(Instant::now());
+            panic!("intentional panic");
         }
     });
 
     let first = events.recv().await.unwrap();
-    let pauses = [events.recv().await.unwrap() - first, events.recv().await.unwrap() - first];
-    assert!(pauses[0] >= 100 * MS && pauses[1] >= 300 * MS, "{pauses:?}");
+    let restarts = [events.recv().await.unwrap() - first, events.recv().await.unwrap() - first];
+    assert!(restarts[0] >= 100 * MS, "{restarts:?}");
+    assert!(restarts[1] >= 300 * MS, "{restarts:?}");
     cluster.finish().await;
 }
 
 /// Sends 200 gets per second, without deadlines, to a leader that cannot reach a quorum.
 #[tokio::test(start_paused = true)]
-async fn gets_that_nobody_can_confirm_end_after_five_seconds_and_leave_nothing() {
+async fn unconfirmed_gets_fail_after_five_seconds_without_leaking() {
     const RATE: u32 = 200;
     const LIMIT: Duration = Duration::from_secs(5);
 
@@ -159,19 +162,19 @@ async fn gets_that_nobody_can_confirm_end_after_five_seconds_and_leave_nothing()
     for other in (1..=3).filter(|other| *other != leader) {
         cluster.links().set_around(other, Traffic::Drop);
     }
-    node.leadership().wait_for(|now| !now.is_leading()).await.unwrap();
+    node.leadership().wait_for(|state| !state.is_leading()).await.unwrap();
 
     let mut gets = JoinSet::new();
     let mut ticks = interval(SECOND / RATE);
-    let mut most = 0;
+    let mut most_waiting = 0;
     for _ in 0..30 * RATE {
         ticks.tick().await;
         let caller = node.clone();
         gets.spawn(async move {
-            let begun = Instant::now();
-            (caller.get(get("k"), None).await, begun.elapsed())
+            let started = Instant::now();
+            (caller.get(get("k"), None).await, started.elapsed())
         });
-        most = most.max(node.waiting());
+        most_waiting = most_waiting.max(node.waiting());
     }
 
     while let Some(ended) = gets.join_next().await {
@@ -181,7 +184,7 @@ async fn gets_that_nobody_can_confirm_end_after_five_seconds_and_leave_nothing()
     }
 
     let bound = RATE as usize * LIMIT.as_secs() as usize * 11 / 10;
-    assert!((RATE as usize * 4..=bound).contains(&most), "{most} calls waited at once");
+    assert!((RATE as usize * 4..=bound).contains(&most_waiting), "{most_waiting} calls waited concurrently");
 
     for id in 1..=3 {
         cluster.links().set_around(id, Traffic::Forward);
@@ -189,7 +192,8 @@ async fn gets_that_nobody_can_confirm_end_after_five_seconds_and_leave_nothing()
     sleep(5 * SECOND).await;
 
     assert_eq!(node.waiting(), 0);
-    assert_eq!([metric(&node, "raft_waiting_reads"), metric(&node, "raft_queued_writes")], [0, 0]);
+    assert_eq!(metric(&node, "raft_waiting_reads"), 0);
+    assert_eq!(metric(&node, "raft_queued_writes"), 0);
     assert!(node.is_ready(), "{:?}", node.status());
     cluster.client().get("k", Consistency::Linearizable).await.unwrap();
     cluster.finish().await;
@@ -197,9 +201,9 @@ async fn gets_that_nobody_can_confirm_end_after_five_seconds_and_leave_nothing()
 
 /// Calls a follower, which forwards the calls to a leader that cannot reach a quorum.
 #[tokio::test(start_paused = true)]
-async fn deadlines_hold_behind_a_forward_and_are_seen_there() {
-    let seen: Arc<Mutex<Vec<(u32, Duration)>>> = Arc::default();
-    let noted = seen.clone();
+async fn forwarded_calls_propagate_and_honor_deadlines() {
+    let recorded: Arc<Mutex<Vec<(u32, Duration)>>> = Arc::default();
+    let log = recorded.clone();
     let cluster = Cluster::builder(3)
         .options(|mut options| {
             // Prevent a new election during the test.
@@ -207,11 +211,11 @@ async fn deadlines_hold_behind_a_forward_and_are_seen_there() {
             options
         })
         .server(move |id, server| {
-            let noted = noted.clone();
+            let log = log.clone();
             server.interceptor(move |call: ServerCall, next: Next| {
                 if call.method() == "raft.Kv.Get" {
-                    let left = call.context().remaining().unwrap();
-                    noted.lock().unwrap().push((id, left));
+                    let remaining = call.context().remaining().unwrap();
+                    log.lock().unwrap().push((id, remaining));
                 }
                 next.run(call)
             })
@@ -229,17 +233,18 @@ async fn deadlines_hold_behind_a_forward_and_are_seen_there() {
 
     let node = cluster.node(follower);
     for deadline in [SECOND, 2 * SECOND] {
-        let nearly = deadline.checked_sub(200 * MS).unwrap();
-        seen.lock().unwrap().clear();
-        let begun = Instant::now();
-        let error = node.get(get("k"), Some(begun + deadline)).await.unwrap_err();
-        let took = begun.elapsed();
-        assert!((nearly..=deadline + 200 * MS).contains(&took), "{took:?} of {deadline:?}: {error}");
+        let earliest = deadline.checked_sub(200 * MS).unwrap();
+        recorded.lock().unwrap().clear();
+        let started = Instant::now();
+        let error = node.get(get("k"), Some(started + deadline)).await.unwrap_err();
+        let took = started.elapsed();
+
+        assert!((earliest..=deadline + 200 * MS).contains(&took), "{took:?} of {deadline:?}: {error}");
         assert!(matches!(error, Error::Unconfirmed), "{error:?}");
-        let seen = seen.lock().unwrap();
+        let recorded = recorded.lock().unwrap();
         assert!(
-            matches!(seen[..], [(at, left)] if at == leader && left <= deadline && left > nearly),
-            "{seen:?}"
+            matches!(recorded[..], [(id, remaining)] if id == leader && remaining <= deadline && remaining > earliest),
+            "{recorded:?}"
         );
     }
 
@@ -254,20 +259,20 @@ async fn deadlines_hold_behind_a_forward_and_are_seen_there() {
 /// Three of five voters can reach each other, but the leader can reach only one of them. As long as that node
 /// receives heartbeats, it will not vote for anyone else. The test covers both two-way and one-way cuts.
 #[tokio::test(start_paused = true)]
-async fn writes_resume_although_the_old_leader_still_reaches_one_of_the_majority() {
+async fn writes_resume_when_old_leader_reaches_only_one_node_of_majority() {
     for (name, to_leader, from_leader) in
         [("both ways", true, true), ("from the leader", false, true), ("to the leader", true, false)]
     {
         let cluster = Cluster::builder(5).start().await;
         let leader = cluster.leader().await;
         let others: Vec<_> = (1..=5).filter(|id| *id != leader).collect();
-        let [_seen, first, second, alone] = others[..] else { unreachable!() };
+        let [_bridge, first, second, isolated] = others[..] else { unreachable!() };
         let client = cluster.client();
         client.put("k", "before").await.unwrap();
 
         let links = cluster.links();
 
-        links.set_around(alone, Traffic::Drop);
+        links.set_around(isolated, Traffic::Drop);
         for other in [first, second] {
             if from_leader {
                 links.set_one_way(leader, other, Traffic::Drop);
@@ -291,17 +296,17 @@ async fn writes_resume_although_the_old_leader_still_reaches_one_of_the_majority
 
 /// The leader keeps its quorum, but only one node can reach both the leader and the client.
 #[tokio::test(start_paused = true)]
-async fn a_client_stays_with_the_only_node_that_can_forward_its_calls() {
+async fn client_sticks_to_only_node_that_can_forward() {
     let cluster = Cluster::builder(5).start().await;
     let leader = cluster.leader().await;
     let others: Vec<_> = (1..=5).filter(|id| *id != leader).collect();
-    let [beside_leader, _bridge, first, second] = others[..] else { unreachable!() };
+    let [leader_side, _bridge, first, second] = others[..] else { unreachable!() };
     let client = cluster.client();
     client.put("k", "before").await.unwrap();
 
     // `Links` uses id 0 for all clients.
     let clients = 0;
-    for far in [leader, beside_leader] {
+    for far in [leader, leader_side] {
         for near in [clients, first, second] {
             cluster.links().set_one_way(far, near, Traffic::Drop);
             cluster.links().set_one_way(near, far, Traffic::Drop);
@@ -324,7 +329,7 @@ async fn a_client_stays_with_the_only_node_that_can_forward_its_calls() {
 
 /// An isolated leader is still reachable by its clients, but can only return errors.
 #[tokio::test(start_paused = true)]
-async fn clients_leave_a_leader_that_is_cut_off_from_the_other_nodes() {
+async fn clients_abandon_leader_isolated_from_its_peers() {
     let cluster = Cluster::builder(3).start().await;
     let old = cluster.leader().await;
     let [reader, writer, operator, admin] = [(); 4].map(|()| cluster.client());
@@ -351,10 +356,10 @@ async fn clients_leave_a_leader_that_is_cut_off_from_the_other_nodes() {
     let moved = operator.transfer(new).await;
     let changed = admin.set_voters(vec![1, 2, 3]).await;
 
-    assert!(
-        read.is_ok() && written.is_ok() && moved.is_ok() && changed.is_ok(),
-        "{read:?}, {written:?}, {moved:?}, {changed:?}"
-    );
+    assert!(read.is_ok(), "{read:?}");
+    assert!(written.is_ok(), "{written:?}");
+    assert!(moved.is_ok(), "{moved:?}");
+    assert!(changed.is_ok(), "{changed:?}");
     assert_eq!(read.unwrap(), "before");
     cluster.finish().await;
 }

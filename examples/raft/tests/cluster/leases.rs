@@ -52,17 +52,18 @@ impl Mixed {
 
     /// Waits until another node has replaced node 1 and committed a write. Node 1 must have given up its lease by then.
     async fn assert_lease_ends_first(&self) {
-        let (old, begun) = (self.cluster.node(1), Instant::now());
+        let old = self.cluster.node(1);
+        let started = Instant::now();
         let new = loop {
             if let Some(new) = self.cluster.nodes().skip(1).find(|node| node.is_confirmed()) {
                 break new;
             }
-            assert!(begun.elapsed() < 6 * LONG, "no other node is elected");
+            assert!(started.elapsed() < 6 * LONG, "no other node was elected");
             sleep(5 * MS).await;
         };
         new.write(Write::new(Put { key: "k".into(), value: "new".into() }), None).await.unwrap();
 
-        assert!(!old.is_confirmed(), "two nodes are confirmed after {:?}", begun.elapsed());
+        assert!(!old.is_confirmed(), "two nodes are confirmed after {:?}", started.elapsed());
         assert!(!old.leadership().borrow().is_leading());
         let read = old.linearize(Consistency::Lease, Some(Instant::now() + MS)).await;
         assert!(matches!(read, Err(Error::Unconfirmed)), "{read:?}");
@@ -70,7 +71,7 @@ impl Mixed {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_ends_before_followers_with_shorter_timeouts_elect_a_leader() {
+async fn lease_expires_before_followers_with_shorter_timeouts_elect_leader() {
     for timeouts in [&[LONG, SHORT, SHORT][..], &[LONG, LONG, SHORT, SHORT, SHORT]] {
         let mixed = Mixed::start(timeouts).await;
         mixed.isolate_leader();
@@ -79,7 +80,7 @@ async fn a_lease_ends_before_followers_with_shorter_timeouts_elect_a_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_minority_with_a_shorter_timeout_does_not_shorten_the_lease() {
+async fn minority_with_shorter_timeout_does_not_shorten_lease() {
     let mixed = Mixed::start(&[LONG, LONG, SHORT]).await;
     mixed.isolate_leader();
     sleep(LONG * 9 / 10).await;
@@ -89,7 +90,7 @@ async fn a_minority_with_a_shorter_timeout_does_not_shorten_the_lease() {
 
 /// The lease depends on node 2 alone. Node 3 is ready to vote for node 2, and also campaigns for its vote.
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_restarts_with_a_shorter_timeout_neither_votes_nor_campaigns() {
+async fn follower_restarted_with_shorter_timeout_neither_votes_nor_campaigns() {
     for (first_timeout, restarts) in [(LONG, 1), (SHORT, 1), (LONG, 2)] {
         let mut mixed = Mixed::start(&[LONG, first_timeout, SHORT]).await;
         mixed.restart(2, LONG).await;
@@ -107,51 +108,51 @@ async fn a_follower_that_restarts_with_a_shorter_timeout_neither_votes_nor_campa
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_old_timeout_delays_elections_only_once() {
+async fn old_timeout_delays_elections_only_once() {
     let mut mixed = Mixed::start(&[LONG; 3]).await;
     for expected in [LONG..LONG + 2 * SECOND, SHORT..2 * SECOND] {
-        let begun = Instant::now();
+        let started = Instant::now();
         for id in 1..=3 {
             mixed.restart(id, SHORT).await;
         }
 
         mixed.cluster.leader().await;
-        assert!(expected.contains(&begun.elapsed()), "{:?} is not in {expected:?}", begun.elapsed());
+        assert!(expected.contains(&started.elapsed()), "{:?} is not in {expected:?}", started.elapsed());
         sleep(SECOND).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_old_timeout_delays_neither_a_transfer_nor_a_sole_voter() {
+async fn old_timeout_does_not_delay_transfer_or_sole_voter() {
     let mut mixed = Mixed::start(&[LONG; 3]).await;
     for id in [2, 3] {
         mixed.restart(id, SHORT).await;
     }
 
-    let begun = Instant::now();
+    let started = Instant::now();
     sleep(SECOND).await;
     mixed.cluster.node(1).hand_over().await;
     assert_ne!(mixed.cluster.leader().await, 1);
-    assert!(begun.elapsed() < 2 * SECOND, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < 2 * SECOND, "{:?}", started.elapsed());
 
     let mut alone = Mixed::start(&[LONG]).await;
     alone.restart(1, SHORT).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     alone.cluster.leader().await;
-    assert!(begun.elapsed() < SHORT, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < SHORT, "{:?}", started.elapsed());
 }
 
 /// A sole voter elects itself without waiting for any timeout.
 #[tokio::test(start_paused = true)]
-async fn a_leader_has_no_lease_once_another_node_is_the_sole_voter() {
+async fn leader_loses_lease_when_another_node_becomes_sole_voter() {
     let mixed = Mixed::start(&[LONG; 3]).await;
     mixed.cluster.links().link(1, 2).unwrap().set_both(Traffic::Delay(20 * MS));
 
     let leader = mixed.cluster.node(1).clone();
     spawn(async move { leader.set_voters([2].into()).await });
-    let begun = Instant::now();
+    let started = Instant::now();
     while mixed.cluster.node(2).status().peers.iter().any(|peer| peer.voter) {
-        assert!(begun.elapsed() < SECOND, "the voters do not change");
+        assert!(started.elapsed() < SECOND, "the voters did not change");
         sleep(MS).await;
     }
 
@@ -162,7 +163,7 @@ async fn a_leader_has_no_lease_once_another_node_is_the_sole_voter() {
 /// Simulates a rolling restart that has lowered the timeout and heartbeat interval on the followers, but not
 /// yet on the leader.
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_is_shorter_than_the_heartbeat_interval_is_renewed_in_time() {
+async fn lease_shorter_than_heartbeat_interval_is_renewed_in_time() {
     let builder = Cluster::builder(3).options(|mut options| {
         options.election_timeout = if options.id == 1 { LONG } else { SHORT };
         options.heartbeat_interval = options.election_timeout / 10;
@@ -176,6 +177,7 @@ async fn a_lease_that_is_shorter_than_the_heartbeat_interval_is_renewed_in_time(
     let before = leadership.borrow().clone();
     sleep(LONG).await;
 
-    assert!(before.is_leading() && *leadership.borrow() == before, "{before:?}, then {leadership:?}");
+    assert!(before.is_leading(), "{before:?}");
+    assert_eq!(*leadership.borrow(), before);
     assert!(cluster.nodes().all(Node::is_ready));
 }

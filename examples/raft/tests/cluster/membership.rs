@@ -25,7 +25,8 @@ impl Writer {
         let done = Arc::new(AtomicBool::new(false));
         let stop = done.clone();
         let writing = tokio::spawn(async move {
-            let (mut acknowledged, mut errors) = (0, Vec::new());
+            let mut acknowledged = 0;
+            let mut errors = Vec::new();
             for number in 1.. {
                 if stop.load(Relaxed) {
                     break;
@@ -61,7 +62,7 @@ async fn fill(client: &Client, keys: u32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fresh_node_joins_by_snapshot_and_replaces_another() {
+async fn new_node_joins_by_snapshot_and_replaces_follower() {
     let mut cluster = Cluster::builder(3)
         .spare(1)
         .options(|mut options| {
@@ -76,18 +77,18 @@ async fn a_fresh_node_joins_by_snapshot_and_replaces_another() {
     let client = cluster.client();
     fill(&client, 300).await;
     let leader = cluster.leader().await;
-    let log_is_cut = async {
+    let log_is_purged = async {
         while cluster.node(leader).status().purged < 100 {
             sleep(10 * MS).await;
         }
     };
-    timeout(10 * SECOND, log_is_cut).await.unwrap();
+    timeout(10 * SECOND, log_is_purged).await.unwrap();
 
     let writer = Writer::start(cluster.client(), "w");
     let fresh = cluster.start(4).await;
     assert!(!fresh.is_ready());
     client.add_learner(4, Links::address(4)).await.unwrap();
-    assert!(fresh.status().purged >= 100, "it was not sent the entries: {:?}", fresh.status());
+    assert!(fresh.status().purged >= 100, "the node should have received a snapshot: {:?}", fresh.status());
     assert_eq!(fresh.status().role, "learner");
 
     let gone = cluster.follower().await;
@@ -95,7 +96,8 @@ async fn a_fresh_node_joins_by_snapshot_and_replaces_another() {
     cluster.caught_up(4).await;
     cluster.stop(gone).await;
     let (written, errors) = writer.finish(&client).await;
-    assert!(errors.is_empty() && written > 0, "{errors:?}");
+    assert!(errors.is_empty(), "{errors:?}");
+    assert!(written > 0);
 
     // The new node has all the data.
     let stale = cluster.client_of([4]);
@@ -107,32 +109,34 @@ async fn a_fresh_node_joins_by_snapshot_and_replaces_another() {
     // The new node votes, so it forms a quorum with one old node.
     let old: Vec<_> = (1..=3).filter(|id| *id != gone).collect();
     cluster.kill(old[0]).await;
-    let left = cluster.client_of([old[1], 4]);
-    left.put("after", "v").await.unwrap();
+    let survivors = cluster.client_of([old[1], 4]);
+    survivors.put("after", "v").await.unwrap();
     cluster.finish().await;
 }
 
 /// Rejected membership changes and transfers must not stall the leader's writes.
 #[tokio::test(start_paused = true)]
-async fn only_nodes_that_answer_are_promoted_or_take_over() {
+async fn promotion_and_transfer_require_responsive_members() {
     let mut cluster = Cluster::builder(1).spare(2).start().await;
     cluster.start(2).await;
     let client = cluster.client();
     client.put("k", "v").await.unwrap();
     client.add_learner(2, Links::address(2)).await.unwrap();
-    client.add_learner(3, Links::address(3)).await.expect_err("it does not run");
-    for (what, changed) in [
+    client.add_learner(3, Links::address(3)).await.expect_err("node 3 is not running");
+
+    for (expected, result) in [
         ("is not a member", client.promote(9).await),
         ("does not answer", client.promote(3).await),
         ("does not answer", client.set_voters(vec![1, 3]).await.map(drop)),
         ("is not a member", client.transfer(9).await),
         ("does not vote", client.transfer(2).await),
     ] {
-        let error = changed.unwrap_err();
-        assert!(matches!(&error, Error::Invalid(text) if text.contains(what)), "{what}: {error:?}");
-        let begun = Instant::now();
+        let error = result.unwrap_err();
+        assert!(matches!(&error, Error::Invalid(text) if text.contains(expected)), "{expected}: {error:?}");
+
+        let started = Instant::now();
         client.put("k", "v").await.unwrap();
-        assert!(begun.elapsed() < 100 * MS, "{what}: {:?}", begun.elapsed());
+        assert!(started.elapsed() < 100 * MS, "{expected}: {:?}", started.elapsed());
     }
 
     // A new client does not know the leader yet, but the first node it asks happens to be the leader.
@@ -144,9 +148,10 @@ async fn only_nodes_that_answer_are_promoted_or_take_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_missed_a_removal_does_not_judge_the_next_change() {
+async fn node_unaware_of_its_removal_does_not_validate_membership_changes() {
     let cluster = Cluster::builder(3).start().await;
-    let (leader, removed) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let removed = cluster.follower().await;
     cluster.client().put("k", "v").await.unwrap();
 
     cluster.links().set_around(removed, Traffic::Hold);
@@ -160,7 +165,7 @@ async fn a_node_that_has_missed_a_removal_does_not_judge_the_next_change() {
 
 /// Leadership moves between the two steps of a voter change, so the first step may have taken effect.
 #[tokio::test(start_paused = true)]
-async fn half_a_change_is_not_reported_as_none() {
+async fn interrupted_voter_change_is_reported_as_ambiguous() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
     let [next, kept]: [_; 2] =
@@ -185,13 +190,13 @@ async fn half_a_change_is_not_reported_as_none() {
     assert!(error.is_ambiguous(), "{error:?}");
 
     cluster.links().link(leader, kept).unwrap().set_both(Traffic::Forward);
-    cluster.client().set_voters(vec![leader, kept]).await.expect("it can be completed");
+    cluster.client().set_voters(vec![leader, kept]).await.expect("a retry should complete the change");
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_added_and_replaces_nobody_is_reported() {
-    let refuse = |call: ServerCall, next: Next| async move {
+async fn failed_replacement_reports_that_learner_was_added() {
+    let reject = |call: ServerCall, next: Next| async move {
         if call.method() == "raft.Admin.Promote" {
             return Err(Error::Invalid("node 2 does not answer".into()).into());
         }
@@ -199,21 +204,23 @@ async fn a_node_that_was_added_and_replaces_nobody_is_reported() {
     };
 
     let mut cluster =
-        Cluster::builder(1).spare(1).server(move |_, server| server.interceptor(refuse)).start().await;
+        Cluster::builder(1).spare(1).server(move |_, server| server.interceptor(reject)).start().await;
     cluster.start(2).await;
     let client = cluster.client();
     client.put("k", "v").await.unwrap();
 
     let error = client.replace(1, 2, Links::address(2)).await.unwrap_err();
     let text = error.to_string();
-    assert!(error.is_ambiguous() && text.contains("added") && text.contains("does not answer"), "{error:?}");
+    assert!(error.is_ambiguous(), "{error:?}");
+    assert!(text.contains("added"), "{error:?}");
+    assert!(text.contains("does not answer"), "{error:?}");
     assert_eq!(cluster.node(2).status().role, "learner");
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replacement_goes_on_if_the_leader_fails_to_list_the_members() {
-    let refuse = |id| {
+async fn replacement_succeeds_if_leader_fails_to_list_members() {
+    let reject = |id| {
         move |call: ServerCall, next: Next| async move {
             if id == 1 && call.method().starts_with("raft.MemberList.") {
                 return Err(gorums::Status::unavailable("the node stops"));
@@ -222,17 +229,18 @@ async fn a_replacement_goes_on_if_the_leader_fails_to_list_the_members() {
         }
     };
     let mut cluster =
-        Cluster::builder(3).spare(1).server(move |id, server| server.interceptor(refuse(id))).start().await;
+        Cluster::builder(3).spare(1).server(move |id, server| server.interceptor(reject(id))).start().await;
     assert_eq!(cluster.leader().await, 1);
     cluster.start(4).await;
 
     let replacement = cluster.client().replace_and_report(3, 4, Links::address(4)).await.unwrap();
-    assert_eq!((replacement.former_voters, replacement.voters), ([1, 2, 3].into(), [1, 2, 4].into()));
+    assert_eq!(replacement.former_voters, [1, 2, 3].into());
+    assert_eq!(replacement.voters, [1, 2, 4].into());
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_leader_holds_a_change_until_its_first_commit_but_not_for_ever() {
+async fn membership_change_waits_for_first_commit_with_timeout() {
     let (open, gate) = watch::channel(false);
     let hold = move |call: ServerCall, next: Next| {
         let mut gate = gate.clone();
@@ -265,8 +273,8 @@ async fn a_first_leader_holds_a_change_until_its_first_commit_but_not_for_ever()
     };
     timeout(10 * SECOND, elected).await.unwrap();
 
-    let refused = timeout(2 * SECOND, leader.add_learner(3, Links::address(3))).await.unwrap().unwrap_err();
-    assert!(!refused.is_ambiguous(), "{refused:?}");
+    let error = timeout(2 * SECOND, leader.add_learner(3, Links::address(3))).await.unwrap().unwrap_err();
+    assert!(!error.is_ambiguous(), "{error:?}");
 
     let commit = async {
         sleep(10 * MS).await;
@@ -278,7 +286,7 @@ async fn a_first_leader_holds_a_change_until_its_first_commit_but_not_for_ever()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_was_away_catches_up() {
+async fn restarted_follower_catches_up() {
     let mut cluster = Cluster::builder(3).start().await;
     let client = cluster.client();
     let away = cluster.follower().await;
@@ -290,7 +298,8 @@ async fn a_follower_that_was_away_catches_up() {
     cluster.caught_up(away).await;
 
     let (written, errors) = writer.finish(&client).await;
-    assert!(errors.is_empty() && written > 0, "{errors:?}");
+    assert!(errors.is_empty(), "{errors:?}");
+    assert!(written > 0);
     let stale = cluster.client_of([away]).get("fill/99", Consistency::Stale).await.unwrap();
     assert!(stale.value.is_some());
     cluster.finish().await;
@@ -313,13 +322,13 @@ async fn with_failed_follower(traffic: Option<Traffic>) -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_change_costs_the_quorum() {
+async fn rejects_changes_that_would_lose_quorum() {
     for traffic in [None, Some(Traffic::Hold)] {
         let cluster = with_failed_follower(traffic).await;
         let client = cluster.client_of([1]);
         sleep(MS).await;
 
-        for refused in [
+        for result in [
             client.remove(3).await,
             client.remove(1).await,
             client.set_voters(vec![2]).await,
@@ -328,8 +337,8 @@ async fn no_change_costs_the_quorum() {
             cluster.node(1).remove(3).await.map(Some),
         ] {
             assert!(
-                matches!(&refused, Err(Error::Invalid(text)) if text.contains("nodes {2} do not")),
-                "{refused:?}"
+                matches!(&result, Err(Error::Invalid(text)) if text.contains("nodes {2} do not")),
+                "{result:?}"
             );
         }
 
@@ -341,7 +350,7 @@ async fn no_change_costs_the_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forced_change_waits_for_its_quorum() {
+async fn forced_change_blocks_writes_until_quorum_returns() {
     let mut cluster = with_failed_follower(None).await;
     let client = cluster.client_of([1]);
 
@@ -359,7 +368,7 @@ mod sustained {
     /// Restarts each node in turn, transferring leadership away from it first. No write may fail.
     #[tokio::test(start_paused = true)]
     #[ignore = "slow: runs for a fixed time"]
-    async fn a_rolling_restart_under_load_is_not_noticed() {
+    async fn rolling_restart_under_load_fails_no_writes() {
         let mut cluster = Cluster::builder(3).start().await;
         let client = cluster.client();
         let writers = ["a", "b", "c", "d"].map(|key| Writer::start(cluster.client(), key));
@@ -384,7 +393,8 @@ mod sustained {
 
         for writer in writers {
             let (written, errors) = writer.finish(&client).await;
-            assert!(written > 100 && errors.is_empty(), "{written} writes, and {errors:?}");
+            assert!(written > 100, "{written} writes, and {errors:?}");
+            assert!(errors.is_empty(), "{written} writes, and {errors:?}");
         }
         cluster.finish().await;
     }
@@ -392,7 +402,7 @@ mod sustained {
     /// Repeatedly kills and restarts a node, alternating between the leader and a follower.
     #[tokio::test(start_paused = true)]
     #[ignore = "slow: runs for a fixed time"]
-    async fn kills_in_turn_fail_nothing_that_is_not_told() {
+    async fn repeated_kills_under_load_fail_no_writes() {
         let mut cluster = Cluster::builder(3).start().await;
         let client = cluster.client();
         let writers = ["a", "b", "c", "d"].map(|key| Writer::start(cluster.client(), key));

@@ -117,7 +117,7 @@ async fn unsynced_log_loses_acknowledged_writes() {
 /// The two followers form a majority, so a write can be committed and acknowledged before it reaches the
 /// leader's disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_only_the_followers_have_on_disk_survives_the_leader() {
+async fn write_synced_only_by_followers_survives_power_failure() {
     let mut cluster = Cluster::builder(3).threads().start().await;
     let client = cluster.client();
     client.put("k1", "1").await.unwrap();

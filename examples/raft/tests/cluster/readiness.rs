@@ -16,15 +16,17 @@ const SLOW: Traffic = Traffic::Limit(100_000);
 async fn settled(size: u32) -> Cluster {
     let cluster = Cluster::builder(size).start().await;
     sleep(SECOND).await;
-    assert!(cluster.nodes().all(Node::is_ready) && cluster.leader().await == 1);
+    assert!(cluster.nodes().all(Node::is_ready));
+    assert_eq!(cluster.leader().await, 1);
     cluster
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_node_ends_its_watches_and_new_ones_go_elsewhere() {
+async fn removed_node_ends_its_watches_and_new_watches_use_other_nodes() {
     for removed in [1, 2] {
         let cluster = settled(3).await;
-        let (client, mut watch) = (cluster.client(), cluster.client_of([removed]).watch("").await.unwrap());
+        let client = cluster.client();
+        let mut watch = cluster.client_of([removed]).watch("").await.unwrap();
         client.remove(removed).await.unwrap();
         let ended = timeout(9 * SECOND, watch.next()).await;
         assert!(matches!(ended, Ok(Err(Error::NotLeader { .. }))), "{ended:?}");
@@ -42,7 +44,7 @@ async fn a_removed_node_ends_its_watches_and_new_ones_go_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_node_is_not_ready_until_another_is_back() {
+async fn lone_node_is_not_ready_until_quorum_returns() {
     let mut cluster = settled(3).await;
 
     for id in [1, 2] {
@@ -54,7 +56,7 @@ async fn the_last_node_is_not_ready_until_another_is_back() {
     cluster.stop(3).await;
     cluster.start(3).await;
     sleep(SECOND).await;
-    assert!(!cluster.node(3).is_ready(), "it remembers a leader, but hears none");
+    assert!(!cluster.node(3).is_ready(), "remembering a leader should not make a node ready");
 
     cluster.start(2).await;
     sleep(10 * SECOND).await;
@@ -62,7 +64,7 @@ async fn the_last_node_is_not_ready_until_another_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_is_cut_off_together_with_its_leader() {
+async fn follower_isolated_with_its_leader_is_not_ready() {
     let cluster = settled(5).await;
     for id in 3..=5 {
         cluster.links().set_around(id, Traffic::Hold);
@@ -76,7 +78,7 @@ async fn a_follower_is_cut_off_together_with_its_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_outlasts_an_election() {
+async fn watch_survives_election() {
     let mut cluster = settled(3).await;
     let client = cluster.client_of([2]);
     let mut watch = client.watch("").await.unwrap();
@@ -95,9 +97,10 @@ fn ready_page(node: &Node) -> Result<String, String> {
 /// Waits until `/ready` succeeds. Returns whether it failed in the meantime only because the node was
 /// catching up.
 async fn wait_for_ready_page(node: &Node) -> bool {
-    let (begun, mut has_lagged) = (Instant::now(), false);
+    let started = Instant::now();
+    let mut has_lagged = false;
     while let Err(reason) = ready_page(node) {
-        assert!(begun.elapsed() < 30 * SECOND, "{reason}");
+        assert!(started.elapsed() < 30 * SECOND, "{reason}");
         has_lagged |= node.is_ready() && reason.contains("catching up");
         sleep(10 * MS).await;
     }
@@ -111,11 +114,12 @@ async fn write_backlog(client: &Client) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_start_the_ready_page_waits_until_the_node_has_caught_up() {
+async fn ready_page_waits_until_restarted_node_has_caught_up() {
     // A new leader that needs node 3 for its majority does not initially know what is committed.
     for (needs_snapshot, has_new_leader) in [(false, false), (true, false), (false, true)] {
         let builder = Cluster::builder(3).options(|mut options| {
-            (options.keep_entries, options.snapshot_chunk) = (0, 20_000);
+            options.keep_entries = 0;
+            options.snapshot_chunk = 20_000;
             options
         });
         let mut cluster = builder.start().await;
@@ -145,14 +149,14 @@ async fn after_a_start_the_ready_page_waits_until_the_node_has_caught_up() {
 
         let applied = node.status().applied;
         assert!(applied >= committed, "{applied} of {committed}; {needs_snapshot}, {has_new_leader}");
-        assert!(has_lagged || has_new_leader, "`is_ready` does not wait");
+        assert!(has_lagged || has_new_leader, "`is_ready` should not wait for the node to catch up");
     }
 }
 
 /// The leader resends an unanswered append on its next connection, with the stale commit index from before
 /// the outage.
 #[tokio::test(start_paused = true)]
-async fn an_append_from_before_the_restart_does_not_make_a_node_ready() {
+async fn append_from_before_restart_does_not_make_node_ready() {
     let mut cluster = settled(3).await;
     let client = cluster.client();
     cluster.links().link(1, 2).unwrap().set_both(Traffic::Delay(10 * MS));
@@ -172,7 +176,7 @@ async fn an_append_from_before_the_restart_does_not_make_a_node_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_always_trails_a_busy_leader_becomes_ready() {
+async fn follower_trailing_busy_leader_becomes_ready() {
     let mut cluster = settled(3).await;
     cluster.stop(3).await;
     let client = cluster.client();
@@ -190,7 +194,7 @@ async fn a_follower_that_always_trails_a_busy_leader_becomes_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_caught_up_once_stays_ready_while_it_lags() {
+async fn caught_up_node_stays_ready_while_lagging() {
     let cluster = settled(3).await;
     cluster.links().link(1, 3).unwrap().set_both(SLOW);
     write_backlog(&cluster.client()).await;

@@ -13,7 +13,7 @@ fn recover((log, state): &(Disk, Disk), address: String) -> io::Result<Recovered
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_keeps_the_last_write_and_does_not_mix_with_the_old_cluster() {
+async fn recovered_cluster_keeps_last_write_and_stays_separate_from_old_one() {
     let mut cluster = Cluster::builder(3).spare(1).start().await;
     let old = cluster.client_of([2, 3]);
     sleep(SECOND).await;
@@ -23,9 +23,11 @@ async fn it_keeps_the_last_write_and_does_not_mix_with_the_old_cluster() {
     // Kill node 2 before it has persisted that this write is committed.
     cluster.kill(2).await;
 
-    let (disks, old_id) = (cluster.copy_disks(2), cluster.node(1).cluster_id().unwrap());
+    let disks = cluster.copy_disks(2);
+    let old_id = cluster.node(1).cluster_id().unwrap();
     let recovered = recover(&disks, Links::address(2)).unwrap();
-    assert!(recovered.node == 2 && recovered.cluster_id != old_id);
+    assert_eq!(recovered.node, 2);
+    assert_ne!(recovered.cluster_id, old_id);
     cluster.restore(2, disks).await;
 
     // The old cluster keeps running, and still calls node 2 at the same address.
@@ -38,7 +40,7 @@ async fn it_keeps_the_last_write_and_does_not_mix_with_the_old_cluster() {
     sleep(5 * SECOND).await;
     cluster.client_of([1, 3]).put("k", "old cluster").await.unwrap();
     assert!(old.put("k", "mixed").await.unwrap_err().to_string().contains("different clusters"));
-    new.add_learner(3, Links::address(3)).await.expect_err("it has the directory of the old cluster");
+    new.add_learner(3, Links::address(3)).await.expect_err("node 3 still has the old cluster's data");
     new.remove(3).await.unwrap();
 
     cluster.start(4).await;
@@ -54,7 +56,7 @@ async fn it_keeps_the_last_write_and_does_not_mix_with_the_old_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_refused_can_be_recovered() {
+async fn directory_marked_unusable_can_be_recovered() {
     let mut cluster = Cluster::builder(3).start().await;
     cluster.client().put("k", "copied").await.unwrap();
     cluster.caught_up(3).await;
@@ -71,14 +73,12 @@ async fn a_node_that_was_refused_can_be_recovered() {
     cluster.restore(3, disks).await;
     cluster.start(3).await;
 
-    assert_eq!(
-        cluster.client_of([3]).get("k", Consistency::Linearizable).await.unwrap().value.unwrap(),
-        "copied"
-    );
+    let found = cluster.client_of([3]).get("k", Consistency::Linearizable).await.unwrap();
+    assert_eq!(found.value.unwrap(), "copied");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_directory_without_data_is_refused_untouched() {
+async fn recovery_rejects_empty_directory_without_modifying_it() {
     let mut cluster = Cluster::builder(0).spare(3).start().await;
     cluster.found(1, &[1, 2, 3]).await;
     cluster.kill(1).await;
@@ -86,6 +86,7 @@ async fn a_directory_without_data_is_refused_untouched() {
     for disks in [cluster.copy_disks(1), Default::default()] {
         let before = (disks.0.bytes(), disks.1.bytes());
         let error = recover(&disks, Links::address(1)).unwrap_err().to_string();
-        assert!(error.contains("is empty") && (disks.0.bytes(), disks.1.bytes()) == before, "{error}");
+        assert!(error.contains("is empty"), "{error}");
+        assert!((disks.0.bytes(), disks.1.bytes()) == before, "the data was modified: {error}");
     }
 }

@@ -14,12 +14,12 @@ fn recorded(program: &str) -> impl Iterator<Item = PathBuf> {
     fixtures::folders(examples.join(program).join("tests/releases")).into_iter().flat_map(fixtures::folders)
 }
 
-fn small() -> impl Iterator<Item = PathBuf> {
-    recorded("raft").filter(|folder| folder.ends_with("killed") || folder.ends_with("stopped"))
+fn small_fixtures() -> impl Iterator<Item = PathBuf> {
+    recorded("raft").filter(|fixture| fixture.ends_with("killed") || fixture.ends_with("stopped"))
 }
 
-fn disks(folder: &Path) -> [Disk; 2] {
-    ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(folder.join(file))))
+fn disks(fixture: &Path) -> [Disk; 2] {
+    ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(fixture.join(file))))
 }
 
 async fn start([log, state]: &[Disk; 2]) -> Result<Node, Error> {
@@ -35,11 +35,11 @@ async fn kill(node: Option<Node>, disks: &[Disk; 2]) {
 }
 
 /// Starts a node, and checks that it returns the same values as the release that wrote the data.
-async fn start_checked(folder: &Path, disks: &[Disk; 2]) -> Node {
-    let node = start(disks).await.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+async fn start_checked(fixture: &Path, disks: &[Disk; 2]) -> Node {
+    let node = start(disks).await.unwrap_or_else(|error| panic!("{}: {error}", fixture.display()));
     node.leadership().wait_for(Leadership::is_leading).await.unwrap();
 
-    let answers = std::fs::read_to_string(folder.join("answers")).unwrap();
+    let answers = std::fs::read_to_string(fixture.join("answers")).unwrap();
     assert!(!answers.is_empty());
     for (key, expected) in answers.lines().map(|line| line.split_once(": ").unwrap()) {
         let request = GetRequest { key: key.to_owned().into(), ..GetRequest::default() };
@@ -47,16 +47,17 @@ async fn start_checked(folder: &Path, disks: &[Disk; 2]) -> Node {
         let answer = found.value.map_or("no value".to_owned(), |value| {
             format!("{} (revision {})", String::from_utf8_lossy(&value), found.revision)
         });
-        assert_eq!(answer, expected, "{key} in {}", folder.display());
+        assert_eq!(answer, expected, "{key} in {}", fixture.display());
     }
     node
 }
 
-async fn assert_refused(disks: &[Disk; 2], message: &str) {
+async fn assert_rejected(disks: &[Disk; 2], message: &str) {
     let before = disks.each_ref().map(Disk::bytes);
     let error = start(disks).await.unwrap_err().to_string();
 
-    assert!(error.contains(message) && !error.contains("damaged"), "not {message:?}: {error}");
+    assert!(error.contains(message), "expected {message:?}: {error}");
+    assert!(!error.contains("damaged"), "expected {message:?}: {error}");
     assert!(disks.each_ref().map(Disk::bytes) == before, "{message}: the data was changed");
 }
 
@@ -73,12 +74,12 @@ fn put() -> Write {
 }
 
 #[tokio::test(start_paused = true)]
-async fn data_of_each_release_gives_the_same_answers_and_takes_writes() {
-    for folder in recorded("raft") {
-        let disks = disks(&folder);
+async fn data_from_each_release_is_readable_and_writable() {
+    for fixture in recorded("raft") {
+        let disks = disks(&fixture);
         let mut id = None;
         for restarts in 0..2 {
-            let node = start_checked(&folder, &disks).await;
+            let node = start_checked(&fixture, &disks).await;
 
             let last = node.get(GetRequest { key: "last".into(), ..GetRequest::default() }, None).await;
             assert_eq!(
@@ -94,9 +95,9 @@ async fn data_of_each_release_gives_the_same_answers_and_takes_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_migration_survives_a_power_failure_at_each_sync() {
-    for folder in recorded("raft") {
-        let recorded = disks(&folder);
+async fn migration_survives_power_failure_at_each_sync() {
+    for fixture in recorded("raft") {
+        let recorded = disks(&fixture);
         for file in 0..2 {
             for syncs in 0.. {
                 let disks = recorded.each_ref().map(|disk| Disk::with_bytes(disk.bytes()));
@@ -105,7 +106,7 @@ async fn a_migration_survives_a_power_failure_at_each_sync() {
                 let is_migrated = node.is_some();
 
                 kill(node, &disks).await;
-                kill(Some(start_checked(&folder, &disks).await), &disks).await;
+                kill(Some(start_checked(&fixture, &disks).await), &disks).await;
                 if is_migrated {
                     assert!(syncs > 0);
                     break;
@@ -122,11 +123,12 @@ fn recover([log, state]: &[Disk; 2]) -> std::io::Result<raft::Recovered> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn data_of_each_release_can_be_recovered() {
-    for folder in recorded("raft") {
-        let disks = disks(&folder);
-        let recovered = recover(&disks).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-        let node = start_checked(&folder, &disks).await;
+async fn data_from_each_release_can_be_recovered() {
+    for fixture in recorded("raft") {
+        let disks = disks(&fixture);
+        let recovered = recover(&disks).unwrap_or_else(|error| panic!("{}: {error}", fixture.display()));
+
+        let node = start_checked(&fixture, &disks).await;
         node.write(put(), None).await.unwrap();
         assert_eq!(node.cluster_id(), Some(recovered.cluster_id));
         kill(Some(node), &disks).await;
@@ -136,13 +138,13 @@ async fn data_of_each_release_can_be_recovered() {
 /// After a power failure, the node is either unchanged or fully recovered, or it asks the operator to repeat
 /// the recovery.
 #[tokio::test(start_paused = true)]
-async fn a_recovery_survives_a_power_failure_at_each_sync() {
-    let folder = small().find(|folder| folder.ends_with("0f6c971e/killed")).unwrap();
+async fn recovery_survives_power_failure_at_each_sync() {
+    let fixture = small_fixtures().find(|fixture| fixture.ends_with("0f6c971e/killed")).unwrap();
     let mut refusals = 0;
 
     for file in 0..2 {
         for syncs in 0.. {
-            let disks = disks(&folder);
+            let disks = disks(&fixture);
             disks[file].fail_after_syncs(syncs);
             if recover(&disks).is_ok() {
                 break;
@@ -153,7 +155,7 @@ async fn a_recovery_survives_a_power_failure_at_each_sync() {
             match start(&copy).await {
                 Ok(node) => {
                     kill(Some(node), &copy).await;
-                    kill(Some(start_checked(&folder, &copy).await), &copy).await;
+                    kill(Some(start_checked(&fixture, &copy).await), &copy).await;
                 }
                 Err(error) => {
                     assert!(error.to_string().contains("run `raft recover` again"), "{error}");
@@ -162,7 +164,7 @@ async fn a_recovery_survives_a_power_failure_at_each_sync() {
             }
 
             recover(&disks).unwrap();
-            kill(Some(start_checked(&folder, &disks).await), &disks).await;
+            kill(Some(start_checked(&fixture, &disks).await), &disks).await;
         }
     }
 
@@ -170,47 +172,48 @@ async fn a_recovery_survives_a_power_failure_at_each_sync() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn data_of_tso_is_refused_untouched() {
-    for folder in recorded("tso") {
-        assert_refused(&disks(&folder), "another program, tso").await;
+async fn rejects_tso_data_without_modifying_it() {
+    for fixture in recorded("tso") {
+        assert_rejected(&disks(&fixture), "another program, tso").await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_format_or_a_missing_file_is_refused_untouched() {
-    for folder in small() {
+async fn rejects_newer_format_or_missing_file_without_modifying_data() {
+    for fixture in small_fixtures() {
         for file in 0..2 {
-            let mut disks = disks(&folder);
+            let mut disks = disks(&fixture);
 
             edit(&disks[file], |write| {
                 let mut mark = write.open_table(TableDefinition::<&str, u32>::new("format")).unwrap();
                 mark.insert("raft", 99).unwrap();
             });
-            assert_refused(&disks, "format 99 of raft, which is newer").await;
+            assert_rejected(&disks, "format 99 of raft, which is newer").await;
 
             disks[file] = Disk::new();
-            assert_refused(&disks, "is missing or empty").await;
+            assert_rejected(&disks, "is missing or empty").await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_renamed_table_is_noticed() {
-    for folder in small() {
+async fn rejects_data_with_any_table_missing() {
+    for fixture in small_fixtures() {
         for file in 0..2 {
-            let tables: Vec<_> = edit(&disks(&folder)[file], |write| write.list_tables().unwrap().collect());
+            let tables: Vec<_> = edit(&disks(&fixture)[file], |write| write.list_tables().unwrap().collect());
             for table in tables.into_iter().filter(|table| table.name() != "format") {
-                let (disks, message) = (disks(&folder), format!("{:?} is missing", table.name()));
+                let disks = disks(&fixture);
+                let message = format!("{:?} is missing", table.name());
                 edit(&disks[file], |write| write.rename_table(table, TableDefinition::<(), ()>::new("x")))
                     .unwrap();
-                assert_refused(&disks, &message).await;
+                assert_rejected(&disks, &message).await;
             }
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_opens_no_session_writes_once_after_sessions_were_forgotten() {
+async fn write_with_unopened_session_applies_once_after_sessions_expire() {
     let cluster = Cluster::builder(1).start().await;
     let node = cluster.node(1);
     let write = |client, opened| {
@@ -231,7 +234,7 @@ async fn a_client_that_opens_no_session_writes_once_after_sessions_were_forgotte
 
 #[tokio::test]
 #[allow(deprecated, reason = "it tests the old names")]
-async fn a_program_of_the_first_release_still_works() {
+async fn code_written_for_first_release_still_works() {
     use raft::program::{Tls, http, output, parse, terminate};
 
     assert_eq!(raft::Defect::SharedConnection, raft::Defect::OneOrder);
@@ -241,11 +244,14 @@ async fn a_program_of_the_first_release_still_works() {
 
     let directory = ::common::Directory::new(None, "raft-program");
     let options = ::common::testing::Certificates::new(directory.path()).options("one", Some(1));
-    let [ca, certificate, key] = [1, 3, 5].map(|at| PathBuf::from(&options[at]));
+    let [ca, certificate, key] = [1, 3, 5].map(|index| PathBuf::from(&options[index]));
     Tls::of(Some(&ca), Some(&certificate), None).unwrap_err();
     let tls = Tls::of(Some(&ca), Some(&certificate), Some(&key)).unwrap().unwrap();
-    assert_eq!((&tls.ca, &tls.identity), (&ca, &Some((certificate, key))));
-    let (storage, connect) = (Storage::in_memory().unwrap(), tls.connector().unwrap());
+    assert_eq!(tls.ca, ca);
+    assert_eq!(tls.identity, Some((certificate, key)));
+
+    let storage = Storage::in_memory().unwrap();
+    let connect = tls.connector().unwrap();
     let node = Node::start(Options::new(1, "node1:1"), storage, connect, NoApplication).await.unwrap();
     let server = tls.accept(node.add_services(gorums::Server::builder(), true)).unwrap();
 

@@ -36,16 +36,17 @@ async fn rolled_back(id: u32) -> Cluster {
     cluster
 }
 
-async fn assert_found_out(node: &Node, seconds: u32) {
-    let reason = timeout(seconds * SECOND, node.failed()).await.expect("it finds out");
-    assert!(reason.contains("gone back in time") && reason.contains("member replace"), "{reason}");
+async fn assert_detects_rollback(node: &Node, seconds: u32) {
+    let reason = timeout(seconds * SECOND, node.failed()).await.expect("the rollback was not detected");
+    assert!(reason.contains("gone back in time"), "{reason}");
+    assert!(reason.contains("member replace"), "{reason}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_a_follower_nor_the_leader_gets_to_vote() {
+async fn rolled_back_follower_or_leader_never_votes() {
     for (restored, witness) in [(2, 1), (1, 2)] {
         let mut cluster = rolled_back(restored).await;
-        assert_found_out(&cluster.start(restored).await, 1).await;
+        assert_detects_rollback(&cluster.start(restored).await, 1).await;
 
         cluster.stop(witness).await;
         cluster.start(3).await;
@@ -59,15 +60,18 @@ async fn neither_a_follower_nor_the_leader_gets_to_vote() {
         let storage = Storage::on(log.backend(), state.backend()).unwrap();
         let links = cluster.links().from(restored);
         let options = Options::new(restored, Links::address(restored));
-        let again =
+        let restarted =
             Node::start(options, storage, move |builder| builder.connector(links.clone()), NoApplication)
                 .await;
-        assert!(again.unwrap_err().to_string().contains("gone back in time"), "a restart does not hide it");
+        assert!(
+            restarted.unwrap_err().to_string().contains("gone back in time"),
+            "the error must survive a restart"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_later_leader_tells_a_node_that_started_out_of_reach() {
+async fn later_leader_reveals_rollback_to_node_that_started_isolated() {
     let mut cluster = rolled_back(2).await;
     for id in [3, 1] {
         cluster.stop(id).await;
@@ -80,17 +84,18 @@ async fn a_later_leader_tells_a_node_that_started_out_of_reach() {
     sleep(3 * SECOND).await;
     cluster.links().set_around(2, Traffic::Forward);
 
-    assert_found_out(&restored, 10).await;
+    assert_detects_rollback(&restored, 10).await;
 }
 
 /// The followers can commit an entry on their own. If the leader then loses that entry, it has lost nothing
 /// that it acknowledged.
 #[tokio::test(start_paused = true)]
-async fn a_leader_may_lose_a_committed_entry_that_it_has_not_synced() {
+async fn leader_may_lose_committed_entry_it_has_not_synced() {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
 
-    let (copy, log) = (cluster.copy_disks(1), cluster.node(1).disk().files().remove(0));
+    let copy = cluster.copy_disks(1);
+    let log = cluster.node(1).disk().files().remove(0);
     let committed = cluster.node(2).status().committed;
     spawn(async move { log.hang(4 * SECOND).await });
     put(&cluster, "new").await;
@@ -106,7 +111,7 @@ async fn a_leader_may_lose_a_committed_entry_that_it_has_not_synced() {
 /// Before openraft installs a snapshot that conflicts with its log, it removes every entry that it does not
 /// know to be committed.
 #[tokio::test(start_paused = true)]
-async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
+async fn crash_during_snapshot_install_is_not_treated_as_rollback() {
     let holds_entries = Arc::new(AtomicBool::new(false));
     let holds = holds_entries.clone();
     let hold = move |call: ServerCall, next: Next| {
@@ -151,17 +156,20 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
     cluster.restore(1, (log, state.clone())).await;
     let installing = cluster.start(1).await;
     state.fail_after_syncs(0);
-    timeout(10 * SECOND, installing.failed()).await.expect("the snapshot is not saved");
+    timeout(10 * SECOND, installing.failed()).await.expect("saving the snapshot should have failed");
     cluster.kill(1).await;
 
     let restarted = cluster.start(1).await;
-    assert!(restarted.status().last_index < before.committed, "it has removed an acknowledged entry");
+    assert!(
+        restarted.status().last_index < before.committed,
+        "the node should have removed an acknowledged entry"
+    );
     assert_eq!(timeout(5 * SECOND, restarted.failed()).await.ok(), None);
     cluster.caught_up(1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_id_of_a_removed_node_may_come_back_with_a_new_directory() {
+async fn removed_node_id_can_rejoin_with_new_directory() {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
     let client = cluster.client_of([1]);
@@ -194,7 +202,7 @@ async fn after_idle_trial(id: u32) -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_lacks_no_write_catches_up() {
+async fn restored_node_missing_no_writes_catches_up() {
     // While the copy runs, node 1 is a follower and node 2 is the leader.
     for id in [1, 2] {
         let mut cluster = after_idle_trial(id).await;
@@ -214,15 +222,15 @@ async fn a_copy_that_lacks_no_write_catches_up() {
 /// Nodes 1 and 2 committed the first entry of a term. Node 3 never received that entry, and node 1 has lost
 /// it.
 #[tokio::test(start_paused = true)]
-async fn until_it_has_caught_up_it_elects_no_leader_that_lacks_its_entries() {
+async fn restored_node_does_not_elect_leader_missing_its_acknowledged_entries() {
     let is_cut_off = Arc::new(AtomicBool::new(false));
-    let refuses = is_cut_off.clone();
-    let refuse = move |call: ServerCall, next: Next| {
-        let is_refused = refuses.load(Relaxed) && call.method().starts_with("raft.Peer.");
-        async move { if is_refused { Err(Status::unavailable("cut off")) } else { next.run(call).await } }
+    let switch = is_cut_off.clone();
+    let reject = move |call: ServerCall, next: Next| {
+        let is_rejected = switch.load(Relaxed) && call.method().starts_with("raft.Peer.");
+        async move { if is_rejected { Err(Status::unavailable("cut off")) } else { next.run(call).await } }
     };
     let mut cluster =
-        Cluster::builder(3).server(move |_, server| server.interceptor(refuse.clone())).start().await;
+        Cluster::builder(3).server(move |_, server| server.interceptor(reject.clone())).start().await;
 
     put(&cluster, "old").await;
 
@@ -249,8 +257,9 @@ async fn until_it_has_caught_up_it_elects_no_leader_that_lacks_its_entries() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_directory_belongs_to_a_node_only_once_it_has_taken_part() {
-    let [log, state] = [Disk::new(), Disk::new()];
+async fn directory_is_bound_to_node_id_only_after_participating() {
+    let log = Disk::new();
+    let state = Disk::new();
     let start = async |id| {
         let storage = Storage::on(log.backend(), state.backend()).unwrap();
         Node::start(Options::new(id, Links::address(id)), storage, |builder| builder, NoApplication).await

@@ -11,7 +11,7 @@ async fn value(client: &raft::Client, key: &'static str, consistency: Consistenc
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_operation_by_any_node() {
+async fn every_node_serves_every_operation() {
     let cluster = Cluster::builder(3).start().await;
     for id in 1..=3 {
         let client = cluster.client_of([id]);
@@ -24,8 +24,9 @@ async fn every_operation_by_any_node() {
 
         let swapped = client.compare_and_swap(key, Some("1".into()), Some("2".into())).await.unwrap();
         assert!(swapped.done);
-        let refused = client.compare_and_swap(key, Some("1".into()), None).await.unwrap();
-        assert_eq!((refused.done, refused.found.as_deref()), (false, Some(&b"2"[..])));
+        let mismatch = client.compare_and_swap(key, Some("1".into()), None).await.unwrap();
+        assert!(!mismatch.done);
+        assert_eq!(mismatch.found.as_deref(), Some(&b"2"[..]));
 
         assert!(client.delete(key).await.unwrap().done);
         assert!(!client.delete(key).await.unwrap().done);
@@ -35,7 +36,7 @@ async fn every_operation_by_any_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_sees_every_change_under_its_prefix_once() {
+async fn watch_sees_each_change_under_its_prefix_once() {
     let cluster = Cluster::builder(3).start().await;
     let client = cluster.client();
     client.put("a/0", "before").await.unwrap();
@@ -56,7 +57,7 @@ async fn a_watch_sees_every_change_under_its_prefix_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_makes_no_sense_is_refused_by_name() {
+async fn rejects_oversized_keys_and_values() {
     let cluster = Cluster::builder(1).start().await;
     let client = cluster.client();
 
@@ -69,7 +70,7 @@ async fn what_makes_no_sense_is_refused_by_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_goes_on_without_a_leader_that_was_killed_and_with_it_when_it_is_back() {
+async fn writes_survive_leader_failure_and_full_restart() {
     let mut cluster = Cluster::builder(3).start().await;
     let client = cluster.client();
     client.put("k", "1").await.unwrap();

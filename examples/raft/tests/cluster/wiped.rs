@@ -21,9 +21,13 @@ async fn restart_empty(cluster: &mut Cluster, id: u32, founders: &[u32]) -> Node
 }
 
 async fn assert_lost(node: &Node) {
-    let reason = timeout(20 * SECOND, node.failed()).await.expect("it finds out");
-    assert!(reason.contains("its data is gone") && reason.contains("member replace"), "{reason}");
-    assert_eq!((node.is_ready(), node.status().term, node.status().last_index), (false, 0, 0));
+    let reason = timeout(20 * SECOND, node.failed()).await.expect("the loss was not detected");
+    assert!(reason.contains("its data is gone"), "{reason}");
+    assert!(reason.contains("member replace"), "{reason}");
+
+    assert!(!node.is_ready());
+    assert_eq!(node.status().term, 0);
+    assert_eq!(node.status().last_index, 0);
 }
 
 /// Bootstraps a cluster with the initial members `founders`, of which only `started` run. Each node enrolls
@@ -38,7 +42,7 @@ async fn founded(founders: &[u32], started: &[u32]) -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_cannot_make_a_quorum_that_lacks_an_acknowledged_write() {
+async fn wiped_node_cannot_form_quorum_missing_acknowledged_write() {
     for founders in [&[1, 2, 3][..], &[]] {
         let mut cluster = founded(&[1, 2, 3], &[1, 2, 3]).await;
         let client = cluster.client_of([1, 2, 3]);
@@ -51,7 +55,8 @@ async fn it_cannot_make_a_quorum_that_lacks_an_acknowledged_write() {
         let wiped = restart_empty(&mut cluster, 3, founders).await;
         cluster.start(2).await;
         sleep(20 * SECOND).await;
-        assert!(!cluster.node(2).is_confirmed() && wiped.status().term == 0);
+        assert!(!cluster.node(2).is_confirmed());
+        assert_eq!(wiped.status().term, 0);
 
         cluster.start(1).await;
         assert_lost(&wiped).await;
@@ -61,7 +66,7 @@ async fn it_cannot_make_a_quorum_that_lacks_an_acknowledged_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_that_has_never_met_it_does_not_vouch_for_it() {
+async fn peer_that_never_met_wiped_node_does_not_vouch_for_it() {
     let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
 
     // Node 3 starts late and is admitted. Node 2 has enrolled only with node 1.
@@ -71,21 +76,22 @@ async fn a_founder_that_has_never_met_it_does_not_vouch_for_it() {
     cluster.stop(1).await;
     let wiped = restart_empty(&mut cluster, 2, &[1, 2, 3]).await;
     sleep(20 * SECOND).await;
-    assert!(!cluster.node(3).is_confirmed() && wiped.status().term == 0);
+    assert!(!cluster.node(3).is_confirmed());
+    assert_eq!(wiped.status().term, 0);
 
     cluster.start(1).await;
     assert_lost(&wiped).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_founder_needs_a_majority_of_the_others() {
+async fn late_initial_member_joins_with_majority_of_peers() {
     let mut cluster = founded(&[1, 2, 3, 4, 5], &[1, 2, 3]).await;
     cluster.found(4, &[1, 2, 3, 4, 5]).await;
     cluster.caught_up(4).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_joined_later_is_found_out_and_replaced() {
+async fn wiped_node_that_joined_later_is_detected_and_replaced() {
     for founders in [&[1, 2, 3, 4][..], &[]] {
         let mut cluster = founded(&[1, 2, 3], &[1, 2, 3]).await;
         let client = cluster.client_of([1, 2, 3]);
@@ -106,7 +112,7 @@ async fn a_node_that_joined_later_is_found_out_and_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_empty_founder_that_answers_first_does_not_decide() {
+async fn wipe_is_detected_even_if_empty_peer_answers_first() {
     let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
     cluster.wipe(2).await;
 
@@ -120,7 +126,7 @@ async fn an_empty_founder_that_answers_first_does_not_decide() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiting_founder_remembers_that_the_cluster_has_begun() {
+async fn waiting_initial_member_remembers_that_cluster_has_started() {
     let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
     cluster.wipe(2).await;
     cluster.found(3, &[1, 2, 3]).await;
@@ -138,7 +144,7 @@ async fn a_waiting_founder_remembers_that_the_cluster_has_begun() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_of_an_old_release_does_not_vouch_for_it() {
+async fn peer_from_old_release_does_not_vouch_for_wiped_node() {
     let builder = Cluster::builder(0).spare(3).server(|id, server| {
         server.interceptor(move |call: ServerCall, next: Next| async move {
             if id == 3 && call.method().starts_with("raft.Roster.") {
@@ -181,7 +187,7 @@ async fn founded_without_node_3() -> (Cluster, Arc<AtomicBool>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_founder_restores_the_quorum_by_following_its_error() {
+async fn rejected_initial_member_restores_quorum_with_first_start() {
     let (mut cluster, first_start) = founded_without_node_3().await;
     for (old, new) in [(1, 4), (2, 5)] {
         cluster.start(new).await;
@@ -206,7 +212,7 @@ async fn a_refused_founder_restores_the_quorum_by_following_its_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_start_does_not_overrule_a_peer_that_knows_an_earlier_directory() {
+async fn first_start_does_not_override_peer_that_knows_earlier_directory() {
     let (mut cluster, first_start) = founded_without_node_3().await;
     first_start.store(true, SeqCst);
     assert_lost(&restart_empty(&mut cluster, 2, &[1, 2, 3]).await).await;
@@ -223,14 +229,15 @@ impl Connector for Aliases {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_with_other_spellings_is_let_in_unless_it_has_lost_its_data() {
+async fn initial_member_with_aliased_addresses_joins_unless_wiped() {
     for started in [&[1, 2][..], &[1, 2, 3]] {
         let mut cluster = founded(&[1, 2, 3], started).await;
         cluster.wipe(3).await;
 
         let aliases = Aliases(cluster.links().from(3));
         let connect = move |builder: ConfigurationBuilder| builder.connector(aliases.clone());
-        let (options, storage) = (Options::new(3, "alias3:1"), Storage::in_memory().unwrap());
+        let options = Options::new(3, "alias3:1");
+        let storage = Storage::in_memory().unwrap();
         let node = Node::start(options, storage, connect, NoApplication).await.unwrap();
         node.initialize((1..=3).map(|id| (id, format!("alias{id}:1"))).collect()).await.unwrap();
         let bound = node.add_services(Server::builder(), false).with_incoming(cluster.links().listen(3));
@@ -240,7 +247,9 @@ async fn a_founder_with_other_spellings_is_let_in_unless_it_has_lost_its_data() 
             assert_lost(&node).await;
         } else {
             let committed = cluster.node(cluster.leader().await).status().committed;
-            assert!(timeout(20 * SECOND, node.wait_applied(committed)).await.expect("it catches up"));
+            assert!(
+                timeout(20 * SECOND, node.wait_applied(committed)).await.expect("the node did not catch up")
+            );
         }
     }
 }

@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(30);
 #[derive(Clone)]
 pub struct Load {
     pub history: History,
-    pub begun: Instant,
+    pub started: Instant,
     pub done: Arc<AtomicBool>,
     /// The number of keys in use at any one time.
     pub keys: u32,
@@ -33,7 +33,7 @@ impl Load {
     pub fn new(clients: u32) -> Self {
         Self {
             history: History::default(),
-            begun: Instant::now(),
+            started: Instant::now(),
             done: Arc::default(),
             keys: clients * 3 / 2,
             written: Served::default(),
@@ -42,14 +42,13 @@ impl Load {
 
     /// Returns the first key of the current epoch.
     fn first_key(&self) -> u32 {
-        (self.begun.elapsed().as_millis() / EPOCH.as_millis()) as u32 * self.keys
+        (self.started.elapsed().as_millis() / EPOCH.as_millis()) as u32 * self.keys
     }
 
     /// Performs an operation, and records it in the history.
     async fn call(&self, store: &Client, key: u32, op: Op) {
-        if record(&self.history, store, key.into(), op, Consistency::Linearizable).await.is_ok()
-            && op != Op::Get
-        {
+        let result = record(&self.history, store, key.into(), op, Consistency::Linearizable).await;
+        if result.is_ok() && op != Op::Get {
             self.written.note();
         }
     }

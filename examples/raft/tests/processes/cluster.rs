@@ -28,11 +28,11 @@ pub struct Run {
 pub fn run<S: AsRef<std::ffi::OsStr>>(arguments: impl IntoIterator<Item = S>) -> Run {
     let mut program = program();
     program.args(arguments);
-    end_of(&mut program)
+    run_command(&mut program)
 }
 
 /// Runs a command, and waits for it to exit.
-pub fn end_of(command: &mut Command) -> Run {
+pub fn run_command(command: &mut Command) -> Run {
     let output = command.stdin(Stdio::null()).output().unwrap();
     Run {
         out: String::from_utf8(output.stdout).unwrap(),
@@ -48,9 +48,9 @@ pub fn free_addresses(count: usize) -> Vec<String> {
 /// A cluster of node processes, with spare addresses for additional nodes.
 pub struct Processes {
     pub addresses: Vec<String>,
-    pub https: Vec<String>,
-    /// How many of them are the first cluster.
-    first: usize,
+    pub http_addresses: Vec<String>,
+    /// The number of initial members.
+    initial_size: usize,
     directory: PathBuf,
     /// Returns extra command-line options for the node with the given id.
     options: Box<dyn Fn(usize) -> Vec<String>>,
@@ -70,16 +70,23 @@ impl Processes {
         std::fs::create_dir_all(&directory).unwrap();
 
         let mut addresses = free_addresses(2 * (size + spare));
-        let https = addresses.split_off(size + spare);
+        let http_addresses = addresses.split_off(size + spare);
         let running = addresses.iter().map(|_| None).collect();
-        let mut this = Self { addresses, https, first: size, directory, options: Box::new(options), running };
+        let mut this = Self {
+            addresses,
+            http_addresses,
+            initial_size: size,
+            directory,
+            options: Box::new(options),
+            running,
+        };
         for id in 1..=size {
             this.spawn(id);
         }
 
         // An initial member that has not joined yet may need all of its peers, so wait for every node before
         // a test can stop one.
-        for address in &this.https[..size] {
+        for address in &this.http_addresses[..size] {
             eventually("a ready node", || http(address, "/ready").filter(|(code, _)| *code == 200));
         }
         this
@@ -87,7 +94,8 @@ impl Processes {
 
     /// Returns the initial members, formatted for `--nodes`.
     pub fn nodes(&self) -> String {
-        let nodes: Vec<_> = (1..=self.first).map(|id| format!("{id}={}", self.addresses[id - 1])).collect();
+        let nodes: Vec<_> =
+            (1..=self.initial_size).map(|id| format!("{id}={}", self.addresses[id - 1])).collect();
         nodes.join(",")
     }
 
@@ -99,8 +107,9 @@ impl Processes {
     pub fn serve(&self, id: usize) -> Command {
         let mut command = program();
         command.args(["serve", "--until-stdin-closes", "--id", &id.to_string()]);
-        command.arg("--data").arg(self.directory(id)).args(["--http", &self.https[id - 1]]);
-        if id <= self.first {
+        command.arg("--data").arg(self.directory(id)).args(["--http", &self.http_addresses[id - 1]]);
+
+        if id <= self.initial_size {
             command.args(["--nodes", &self.nodes()]);
         } else {
             command.args(["--join", &self.addresses[id - 1]]);
@@ -154,7 +163,7 @@ impl Processes {
         eventually("a leader", || {
             (1..=self.running.len()).find(|id| {
                 self.running[id - 1].is_some()
-                    && http(&self.https[id - 1], "/health").is_some_and(|(code, _)| code == 200)
+                    && http(&self.http_addresses[id - 1], "/health").is_some_and(|(code, _)| code == 200)
             })
         })
     }

@@ -4,7 +4,7 @@
 use crate::cluster::{Processes, run};
 
 /// Returns the subcommands listed in a command's help.
-fn listed(command: &[&str]) -> Vec<String> {
+fn subcommands(command: &[&str]) -> Vec<String> {
     let help = run(command.iter().chain(&["--help"]));
     assert_eq!(help.code, Some(0), "{help:?}");
 
@@ -14,18 +14,19 @@ fn listed(command: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn every_command_with_good_and_bad_arguments() {
+fn every_command_handles_valid_and_invalid_arguments() {
     let mut cluster = Processes::start("commands", 3, 2, |_| Vec::new());
     let leader = cluster.leader();
     cluster.spawn(4);
 
     let other = (leader % 3 + 1).to_string();
-    let (fourth, dead) = (format!("4={}", cluster.addresses[3]), format!("5={}", cluster.addresses[4]));
+    let fourth = format!("4={}", cluster.addresses[3]);
+    let dead = format!("5={}", cluster.addresses[4]);
     let elsewhere = format!("1={}", cluster.addresses[4]);
     let long = "k".repeat(5_000);
 
     let mut called = Vec::new();
-    for (line, code, said) in [
+    for (line, code, expected) in [
         ("put k v", 0, "ok, revision 1"),
         ("put k", 2, "<VALUE>"),
         (&format!("put {long} v"), 1, "longer than"),
@@ -85,14 +86,16 @@ fn every_command_with_good_and_bad_arguments() {
         let run = cluster.run(&words);
 
         assert_eq!(run.code, Some(code), "{line}: {run:?}");
-        assert!(run.out.contains(said) || run.err.contains(said), "{line}: {run:?}");
+        assert!(run.out.contains(expected) || run.err.contains(expected), "{line}: {run:?}");
         assert!(!run.err.contains("panicked"), "{line}: {run:?}");
 
-        called.push((words[..2.min(words.len())].join(" "), code == 0));
+        let command = words[..2.min(words.len())].join(" ");
+        called.push((command, code == 0));
     }
 
     let compacted = cluster.run(&["compact"]);
-    assert!(compacted.out == "asked\n" && compacted.err.contains("may free no space"), "{compacted:?}");
+    assert_eq!(compacted.out, "asked\n", "{compacted:?}");
+    assert!(compacted.err.contains("may free no space"), "{compacted:?}");
 
     // These commands are tested elsewhere: `serve` starts the cluster, `recover` would end it, and `member replace`
     // would remove a node.
@@ -101,13 +104,13 @@ fn every_command_with_good_and_bad_arguments() {
             .map(|command| (command.to_owned(), true)),
     );
 
-    let top = listed(&[]).into_iter().filter(|command| command != "member");
+    let top = subcommands(&[]).into_iter().filter(|command| command != "member");
     let all: Vec<_> =
-        top.chain(listed(&["member"]).iter().map(|command| format!("member {command}"))).collect();
+        top.chain(subcommands(&["member"]).iter().map(|command| format!("member {command}"))).collect();
     assert!(all.len() > 15, "{all:?}");
     for command in all {
         let succeeded =
             |(line, good): &(String, bool)| *good && format!("{line} ").starts_with(&format!("{command} "));
-        assert!(called.iter().any(succeeded), "`{command}` is not called");
+        assert!(called.iter().any(succeeded), "`{command}` was not tested");
     }
 }

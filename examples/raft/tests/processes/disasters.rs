@@ -12,9 +12,9 @@ struct Store {
 }
 
 fn ok(nodes: &str, arguments: &[&str]) -> String {
-    let ran = run(["--nodes", nodes, "--timeout=60s"].iter().chain(arguments));
-    assert_eq!(ran.code, Some(0), "{arguments:?}: {ran:?}");
-    ran.out
+    let output = run(["--nodes", nodes, "--timeout=60s"].iter().chain(arguments));
+    assert_eq!(output.code, Some(0), "{arguments:?}: {output:?}");
+    output.out
 }
 
 impl Subject for Store {
@@ -45,7 +45,7 @@ impl Subject for Store {
 }
 
 #[test]
-fn the_recovery_of_the_readme_loses_no_write_even_if_another_disk_is_lost() {
+fn readme_recovery_loses_no_writes_after_another_disk_loss() {
     disaster::recover_and_lose_another_disk(&mut Store::default());
 }
 
@@ -54,12 +54,13 @@ fn log(cluster: &Processes, id: usize) -> String {
 }
 
 #[test]
-fn each_advice_to_recover_begins_with_a_dry_run() {
+fn recovery_advice_starts_with_dry_run() {
     let mut cluster = Processes::start("advice", 3, 3, |_| vec!["--election-timeout=500ms".into()]);
     let data = cluster.directory(1).display().to_string();
 
     let running = run(["recover", "--dry-run", "--data", &data]);
-    assert!(running.code == Some(1) && running.err.contains("stop it first"), "{running:?}");
+    assert_eq!(running.code, Some(1), "{running:?}");
+    assert!(running.err.contains("stop it first"), "{running:?}");
 
     // Restart one node alone, with new addresses for all members.
     (1..=3).for_each(|id| cluster.kill(id));
@@ -73,15 +74,17 @@ fn each_advice_to_recover_begins_with_a_dry_run() {
     assert_eq!(advice.len(), 2, "{log}");
     for line in advice {
         let (_, first) = line.split_once("raft recover").unwrap();
-        assert!(first.starts_with(" --dry-run") && line.contains("Keep the other directories"), "{line}");
+        assert!(first.starts_with(" --dry-run"), "{line}");
+        assert!(line.contains("Keep the other directories"), "{line}");
     }
 
-    let unasked = run(["recover", "--data", &data]);
-    assert!(unasked.code == Some(2) && unasked.err.contains("--dry-run"), "{unasked:?}");
+    let without_address = run(["recover", "--data", &data]);
+    assert_eq!(without_address.code, Some(2), "{without_address:?}");
+    assert!(without_address.err.contains("--dry-run"), "{without_address:?}");
 }
 
 #[test]
-fn a_node_that_has_grown_into_a_cluster_warns_once_at_each_start() {
+fn node_with_peers_missing_from_its_list_warns_once_per_start() {
     let mut cluster = Processes::start("grown", 1, 2, |_| Vec::new());
     let warnings = |cluster: &Processes, id| log(cluster, id).matches("could found a second cluster").count();
     cluster.ok(&["put", "k", "v", "--timeout=60s"]);
@@ -100,10 +103,11 @@ fn a_node_that_has_grown_into_a_cluster_warns_once_at_each_start() {
 }
 
 #[test]
-fn status_shows_a_half_done_change_until_the_leader_has_finished_it() {
+fn status_shows_unfinished_voter_change_until_leader_completes_it() {
     let mut cluster = Processes::start("half-done", 3, 0, |_| vec!["--election-timeout=3s".into()]);
     let leader = cluster.leader();
-    let (dead, removed) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let dead = leader % 3 + 1;
+    let removed = (leader + 1) % 3 + 1;
     cluster.kill(dead);
     let is_unfinished = |cluster: &Processes| {
         cluster.ok(&["status", "--timeout=30s"]).contains("unfinished change of the voters from {1, 2, 3} to")
@@ -111,10 +115,8 @@ fn status_shows_a_half_done_change_until_the_leader_has_finished_it() {
     assert!(!is_unfinished(&cluster));
 
     eventually("the first step", || {
-        assert_ne!(
-            cluster.run(&["member", "remove", &removed.to_string(), "--force", "--timeout=1s"]).code,
-            Some(0)
-        );
+        let removal = cluster.run(&["member", "remove", &removed.to_string(), "--force", "--timeout=1s"]);
+        assert_ne!(removal.code, Some(0));
         is_unfinished(&cluster).then_some(())
     });
 
@@ -126,14 +128,15 @@ fn status_shows_a_half_done_change_until_the_leader_has_finished_it() {
 }
 
 #[test]
-fn a_replacement_says_what_it_has_done() {
+fn member_replace_reports_what_it_changed() {
     let mut cluster = Processes::start("slips", 3, 2, |_| Vec::new());
     (4..=5).for_each(|id| cluster.spawn(id));
     let node = |id: usize| format!("{id}={}", cluster.addresses[id - 1]);
 
     for id in [3, 4] {
-        let refused = cluster.run(&["member", "replace", &id.to_string(), &node(id)]);
-        assert!(refused.code == Some(2) && refused.err.contains("cannot replace itself"), "{refused:?}");
+        let rejected = cluster.run(&["member", "replace", &id.to_string(), &node(id)]);
+        assert_eq!(rejected.code, Some(2), "{rejected:?}");
+        assert!(rejected.err.contains("cannot replace itself"), "{rejected:?}");
     }
     assert!(!cluster.ok(&["status"]).contains(&cluster.addresses[3]));
 

@@ -24,7 +24,7 @@ fn directory(name: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn three_nodes_and_a_prompt_in_one_command() {
+fn runs_commands_against_three_node_cluster() {
     let commands = [
         "put greeting 'hello world'",
         "cas greeting --expect 'hello world' hi",
@@ -39,7 +39,8 @@ fn three_nodes_and_a_prompt_in_one_command() {
     ];
     let run = run(["local"].into_iter().chain(commands.iter().flat_map(|command| ["-e", command])));
 
-    assert_eq!((run.code, run.err.as_str()), (Some(0), ""), "{run:?}");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    assert_eq!(run.err, "", "{run:?}");
     let lines: Vec<_> = run.out.lines().collect();
     assert_eq!(lines[..3], ["ok, revision 1", "ok, revision 2", "hi (revision 2)"]);
     for heading in ["node  address", "leader", "follower", "node  votes  reachable  last seen"] {
@@ -50,26 +51,28 @@ fn three_nodes_and_a_prompt_in_one_command() {
 }
 
 #[test]
-fn mistakes_are_told_and_nothing_is_left_behind() {
+fn reports_invalid_commands_and_continues() {
     let run = run(["local", "--size", "1", "-e", "get", "-e", "kill 7", "-e", "put 'a", "-e", "put a b"]);
 
-    assert_eq!((run.code, run.out.as_str()), (Some(1), "ok, revision 1\n"), "{run:?}");
+    assert_eq!(run.code, Some(1), "{run:?}");
+    assert_eq!(run.out, "ok, revision 1\n", "{run:?}");
     for expected in ["<KEY>", "there is no node 7", "a quote is not closed"] {
         assert!(run.err.contains(expected), "{run:?}");
     }
 }
 
 #[test]
-fn the_prompt_ends_with_its_input() {
+fn prompt_exits_at_end_of_input() {
     let child = program().arg("local").stdin(std::process::Stdio::null()).output().unwrap();
     assert!(child.status.success(), "{child:?}");
 
     let out = String::from_utf8(child.stdout).unwrap();
-    assert!(out.contains("node 3  127.0.0.1:") && out.contains("`help` lists the commands"), "{out}");
+    assert!(out.contains("node 3  127.0.0.1:"), "{out}");
+    assert!(out.contains("`help` lists the commands"), "{out}");
 }
 
 #[test]
-fn values_are_stored_as_typed_or_with_a_warning() {
+fn stores_values_verbatim_or_warns() {
     let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("raft-value");
     std::fs::write(&file, b"a\xff\n").unwrap();
     let from_file = format!("put-file c '{}'", file.display());
@@ -82,22 +85,23 @@ fn values_are_stored_as_typed_or_with_a_warning() {
     let values: Vec<_> = run.out.lines().skip(3).collect();
     assert_eq!(values, ["C:new (revision 1)", r"C:\old (revision 2)", r"a\xff\n (revision 3)"], "{run:?}");
     assert_eq!(run.err.matches("the backslash before").count(), 1, "{run:?}");
-    assert!(run.err.contains("before `n`") && run.err.contains("lines end with CR"), "{run:?}");
+    assert!(run.err.contains("before `n`"), "{run:?}");
+    assert!(run.err.contains("lines end with CR"), "{run:?}");
 }
 
 #[test]
-fn commands_may_have_the_prompts_of_the_readme() {
+fn ignores_leading_prompt_marker_in_commands() {
     let run = run(["local", "--size=1", "-e", "> put > '> b'", "-e", ">", "-e", "    > get >"]);
     assert_eq!(run.out, "ok, revision 1\n> b (revision 1)\n", "{run:?}");
 }
 
 #[test]
-fn all_pasted_lines_run() {
+fn runs_all_pasted_lines() {
     prompt(&directory("raft-pastes"), "data").check_pastes();
 }
 
 #[test]
-fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
+fn ctrl_c_cancels_command_and_paste_but_keeps_nodes_running() {
     let mut terminal = prompt(&directory("raft-ctrl-c"), "data");
     let lines = "watch\nput a skipped\n";
 
@@ -121,12 +125,12 @@ fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
 }
 
 #[test]
-fn ctrl_c_between_two_commands_ends_their_paste() {
+fn ctrl_c_between_commands_discards_rest_of_paste() {
     prompt(&directory("raft-ctrl-c-between"), "data").check_ctrl_c_between_commands("watch");
 }
 
 #[test]
-fn no_node_outlives_the_prompt() {
+fn nodes_exit_with_the_prompt() {
     // Closing a terminal sends SIGHUP.
     for end in ["exit\n", "TERM", "HUP", "KILL"] {
         let mut terminal = prompt(&directory("raft-outlived"), "data");
@@ -144,7 +148,7 @@ fn no_node_outlives_the_prompt() {
 }
 
 #[test]
-fn a_node_starts_again_after_the_working_directory_is_gone() {
+fn node_restarts_after_working_directory_is_deleted() {
     let release = directory("raft-relative").join("release");
     fs::create_dir(&release).unwrap();
     let mut terminal = prompt(&release, "../data");

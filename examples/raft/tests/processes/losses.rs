@@ -11,19 +11,20 @@ use gorums::Configuration;
 use raft::proto::{AdminNodeClient, StatusRequest};
 use raft::{Client, Consistency};
 
-use crate::cluster::{PATIENCE, Processes, Run, end_of, free_addresses, http};
+use crate::cluster::{PATIENCE, Processes, Run, free_addresses, http, run_command};
 
 /// Starts a node, and checks that it refuses to run.
-fn refused(cluster: &Processes, id: usize) -> Run {
-    let run = end_of(&mut cluster.serve(id));
-    assert_eq!((run.code, run.out.as_str()), (Some(1), ""), "{run:?}");
+fn failed_start(cluster: &Processes, id: usize) -> Run {
+    let run = run_command(&mut cluster.serve(id));
+    assert_eq!(run.code, Some(1), "{run:?}");
+    assert_eq!(run.out, "", "{run:?}");
     run
 }
 
 /// Only nodes 1 and 2 store the write. If node 2 could start without its data, it would form a quorum with
 /// node 3 that had never seen the write.
 #[test]
-fn a_node_without_its_log_or_its_state_refuses_to_start() {
+fn node_refuses_to_start_without_log_or_state() {
     let mut cluster = Processes::start("lost", 3, 0, |_| Vec::new());
     cluster.leader();
     cluster.stop(3);
@@ -31,34 +32,40 @@ fn a_node_without_its_log_or_its_state_refuses_to_start() {
     cluster.kill(1);
     cluster.kill(2);
 
-    let (log, state) = (cluster.directory(2).join("log.redb"), cluster.directory(2).join("state.redb"));
-    let kept = cluster.directory(2).join("kept");
-    std::fs::copy(&log, &kept).unwrap();
+    let log = cluster.directory(2).join("log.redb");
+    let state = cluster.directory(2).join("state.redb");
+    let backup = cluster.directory(2).join("kept");
+
+    // The log is empty on the first attempt, and missing on the second.
+    std::fs::copy(&log, &backup).unwrap();
     std::fs::write(&log, "").unwrap();
     for _ in 0..2 {
-        let run = refused(&cluster, 2);
-        assert!(run.err.contains("log.redb") && run.err.contains("raft member replace"), "{run:?}");
+        let run = failed_start(&cluster, 2);
+        assert!(run.err.contains("log.redb"), "{run:?}");
+        assert!(run.err.contains("raft member replace"), "{run:?}");
         std::fs::remove_file(&log).unwrap();
     }
-    std::fs::rename(&kept, &log).unwrap();
-    std::fs::rename(&state, &kept).unwrap();
-    let run = refused(&cluster, 2);
-    assert!(run.err.contains("state.redb") && run.err.contains("raft member replace"), "{run:?}");
-    std::fs::rename(&kept, &state).unwrap();
+    std::fs::rename(&backup, &log).unwrap();
+
+    std::fs::rename(&state, &backup).unwrap();
+    let run = failed_start(&cluster, 2);
+    assert!(run.err.contains("state.redb"), "{run:?}");
+    assert!(run.err.contains("raft member replace"), "{run:?}");
+    std::fs::rename(&backup, &state).unwrap();
     cluster.spawn(2);
     cluster.spawn(3);
     assert_eq!(cluster.ok(&["get", "x", "--timeout", "20s"]), "acknowledged (revision 1)\n");
 }
 
 #[test]
-fn a_waiting_founder_restores_the_quorum_by_following_its_log() {
+fn late_initial_member_restores_quorum_with_logged_advice() {
     let [_, after] =
         late_founder::follow_advice(crate::cluster::program, [&["put", "k", "v"], &["get", "k"]]);
     assert!(after.starts_with("v (revision "), "{after}");
 }
 
 #[test]
-fn bytes_that_were_altered_are_not_served() {
+fn node_refuses_to_start_with_corrupted_state() {
     let mut cluster = Processes::start("altered", 1, 0, |_| Vec::new());
     cluster.leader();
     let value = "a value that is found again in the file";
@@ -67,36 +74,36 @@ fn bytes_that_were_altered_are_not_served() {
 
     let path = cluster.directory(1).join("state.redb");
     let mut bytes = std::fs::read(&path).unwrap();
-    let found: Vec<_> =
+    let matches: Vec<_> =
         bytes.windows(value.len()).enumerate().filter(|(_, window)| *window == value.as_bytes()).collect();
-    let places: Vec<_> = found.into_iter().map(|(place, _)| place).collect();
-    assert!(!places.is_empty());
-    for place in places {
-        bytes[place] = b'A';
+    let offsets: Vec<_> = matches.into_iter().map(|(offset, _)| offset).collect();
+    assert!(!offsets.is_empty());
+    for offset in offsets {
+        bytes[offset] = b'A';
     }
     std::fs::write(&path, bytes).unwrap();
 
-    let run = refused(&cluster, 1);
+    let run = failed_start(&cluster, 1);
     assert!(run.err.contains("state.redb is damaged"), "{run:?}");
 }
 
 /// A node that started on a full disk could be elected, and would then fail on its first write.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_node_does_not_start_on_a_full_disk() {
+fn node_refuses_to_start_on_full_disk() {
     let mut cluster = Processes::start("full", 1, 0, |_| Vec::new());
     cluster.leader();
     cluster.stop(1);
 
     std::os::unix::fs::symlink("/dev/full", cluster.directory(1).join("room")).unwrap();
-    let run = refused(&cluster, 1);
+    let run = failed_start(&cluster, 1);
     assert!(run.err.contains("No space left on device"), "{run:?}");
     cluster.spawn(1);
 }
 
 /// More clients try to stay connected than the process has file descriptors.
 #[test]
-fn health_answers_when_clients_would_use_all_files_up() {
+fn health_endpoint_responds_when_clients_exceed_file_limit() {
     let mut cluster = Processes::start("files", 1, 0, |_| Vec::new());
     cluster.leader();
     cluster.stop(1);
@@ -118,7 +125,7 @@ fn health_answers_when_clients_would_use_all_files_up() {
     });
     assert!((10..64).contains(&answered), "{answered} clients are connected");
 
-    let (code, _) = http(&cluster.https[0], "/health").expect("an answer");
+    let (code, _) = http(&cluster.http_addresses[0], "/health").expect("no response from /health");
     assert_eq!(code, 200);
 }
 
@@ -128,7 +135,7 @@ mod sustained {
     /// Writes more data than the node caches, so that reads have to go to disk.
     #[test]
     #[ignore = "slow: runs for a fixed time"]
-    fn a_node_that_reads_altered_bytes_stops() {
+    fn node_exits_on_reading_corrupted_data() {
         let mut cluster = Processes::start("rot", 1, 0, |_| Vec::new());
         cluster.leader();
 
@@ -147,8 +154,8 @@ mod sustained {
             let path = cluster.directory(1).join("state.redb");
             let bytes = std::fs::read(&path).unwrap();
             let file = std::fs::File::options().write(true).open(&path).unwrap();
-            for place in (100..bytes.len()).step_by(64 << 10).filter(|place| bytes[*place] == b'x') {
-                file.write_all_at(b"y", place as u64).unwrap();
+            for offset in (100..bytes.len()).step_by(64 << 10).filter(|offset| bytes[*offset] == b'x') {
+                file.write_all_at(b"y", offset as u64).unwrap();
             }
 
             let mut served = 0;
@@ -159,7 +166,7 @@ mod sustained {
                 }
                 served += 1;
             }
-            assert!(served < 90, "all was in memory");
+            assert!(served < 90, "all values were served from the cache");
         });
 
         let status = cluster.running[0].as_mut().unwrap().wait();
@@ -168,7 +175,7 @@ mod sustained {
 
     #[test]
     #[ignore = "slow: runs for a fixed time"]
-    fn a_disk_that_fails_ends_the_node_with_code_1() {
+    fn node_exits_with_code_1_on_disk_failure() {
         let mut cluster = Processes::start("fails", 1, 0, |_| Vec::new());
         cluster.leader();
         cluster.stop(1);
@@ -179,8 +186,8 @@ mod sustained {
         cluster.leader();
 
         let value = "x".repeat(100_000);
-        let failed = (0..1_000).map(|key| cluster.run(&["put", &key.to_string(), &value, "--timeout", "1s"]));
-        assert!(failed.into_iter().any(|run| run.code != Some(0)), "the limit is not reached");
+        let puts = (0..1_000).map(|key| cluster.run(&["put", &key.to_string(), &value, "--timeout", "1s"]));
+        assert!(puts.into_iter().any(|run| run.code != Some(0)), "the file size limit was never reached");
         let status = cluster.running[0].as_mut().unwrap().wait();
         assert_eq!(status.code(), Some(1));
     }
@@ -188,7 +195,7 @@ mod sustained {
     /// Uses values of the maximum size, with default settings and real disks.
     #[test]
     #[ignore = "slow: runs for a fixed time"]
-    fn a_follower_that_was_away_catches_up_on_large_values() {
+    fn restarted_follower_catches_up_on_large_values() {
         let mut cluster = Processes::start("large", 3, 0, |_| Vec::new());
         let leader = cluster.leader();
         let away = leader % 3 + 1;
@@ -199,20 +206,20 @@ mod sustained {
         let (wrote, caught_up) = runtime.block_on(async {
             let nodes = (1..).zip(cluster.addresses.iter().cloned());
             let client = Client::builder().nodes(nodes).timeout(PATIENCE).build().unwrap();
-            let begun = Instant::now();
+            let started = Instant::now();
             for number in 0..count {
                 client.put(format!("k{number}"), vec![b'x'; 1 << 20]).await.unwrap();
             }
-            let wrote = begun.elapsed();
+            let wrote = started.elapsed();
 
             let committed = client.status(leader as u32).await.unwrap().committed;
             cluster.spawn(away);
-            let back = Instant::now();
+            let restarted = Instant::now();
             // The first call may fail, because it can use the connection to the old process.
             while client.status(away as u32).await.map_or(true, |status| status.applied < committed) {
                 tokio::time::sleep(20 * MS).await;
             }
-            (wrote, back.elapsed())
+            (wrote, restarted.elapsed())
         });
 
         report("large values", &format!("{count} MiB written in {wrote:?}, caught up on in {caught_up:?}"));
@@ -224,7 +231,7 @@ mod sustained {
 /// Mounts a small, dedicated file system and fills it.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn deleting_and_restarting_makes_room_on_a_real_disk() {
+fn deleting_and_restarting_frees_space_on_a_real_disk() {
     let script = r#"mount -t tmpfs -o size=64m none "$1" || exit 1
         exec 3<&0; serve() { "$0" serve --until-stdin-closes --id 1 --data "$1" <&3 & }
         put() { head -c 600000 /dev/zero | "$0" put-file "$1" -; }
@@ -236,7 +243,8 @@ fn deleting_and_restarting_makes_room_on_a_real_disk() {
         kill $!; wait; serve "$1"
         put again && put and-again && [ "$("$0" get 9 | wc -c)" -gt 600000 ]"#;
 
-    let (directory, mut shell) = (::common::Directory::new(None, "raft-small-disk"), Command::new("unshare"));
+    let directory = ::common::Directory::new(None, "raft-small-disk");
+    let mut shell = Command::new("unshare");
     std::fs::create_dir_all(directory.path()).unwrap();
     shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_raft")]).arg(directory.path());
     shell.env("RAFT_NODES", format!("1={}", free_addresses(1)[0])).env("RAFT_TIMEOUT", "30s");

@@ -8,17 +8,18 @@ use ::common::testing::length;
 use crate::cluster::{PATIENCE, Process, Processes, eventually, http, program, run};
 
 #[test]
-fn health_metrics_and_a_watch() {
+fn running_cluster_serves_health_metrics_and_watches() {
     let cluster = Processes::start("health", 3, 0, |_| Vec::new());
     let leader = cluster.leader();
 
-    let healthy: Vec<_> = (0..3).map(|index| http(&cluster.https[index], "/health").unwrap().0).collect();
+    let healthy: Vec<_> =
+        (0..3).map(|index| http(&cluster.http_addresses[index], "/health").unwrap().0).collect();
     assert_eq!(healthy.iter().filter(|code| **code == 200).count(), 1, "{healthy:?}");
-    for address in &cluster.https {
+    for address in &cluster.http_addresses {
         let ready = eventually("ready", || http(address, "/ready").filter(|(code, _)| *code == 200));
         assert_eq!(ready.1, "ready\n");
     }
-    assert_eq!(http(&cluster.https[0], "/nothing").unwrap().0, 404);
+    assert_eq!(http(&cluster.http_addresses[0], "/nothing").unwrap().0, 404);
 
     let mut watch = program();
     watch.args(["--nodes", &cluster.nodes(), "watch", "a/", "--count", "2"]).stdout(Stdio::piped());
@@ -34,7 +35,7 @@ fn health_metrics_and_a_watch() {
     assert_eq!(lines.next().unwrap().unwrap(), "3 a/k deleted");
     assert!(watch.wait().success());
 
-    let (code, metrics) = http(&cluster.https[leader - 1], "/metrics").unwrap();
+    let (code, metrics) = http(&cluster.http_addresses[leader - 1], "/metrics").unwrap();
     assert_eq!(code, 200);
     for line in ["raft_leading 1", "raft_circuit_open 0", "raft_calls_total{method=\"put\",outcome=\"ok\"} 2"]
     {
@@ -45,7 +46,7 @@ fn health_metrics_and_a_watch() {
 }
 
 #[test]
-fn without_a_quorum_nobody_is_healthy() {
+fn health_checks_fail_without_quorum() {
     let mut cluster = Processes::start("quorum", 3, 0, |_| Vec::new());
     let leader = cluster.leader();
 
@@ -53,13 +54,16 @@ fn without_a_quorum_nobody_is_healthy() {
         cluster.kill(id);
     }
 
-    eventually("unhealthy", || http(&cluster.https[leader - 1], "/health").filter(|(code, _)| *code == 503));
-    assert_eq!(http(&cluster.https[leader - 1], "/ready").unwrap().0, 503);
+    eventually("unhealthy", || {
+        http(&cluster.http_addresses[leader - 1], "/health").filter(|(code, _)| *code == 503)
+    });
+    assert_eq!(http(&cluster.http_addresses[leader - 1], "/ready").unwrap().0, 503);
 
     let health = cluster.run(&["health", "--timeout", "1s"]);
-    assert_eq!((health.code, health.err.as_str()), (Some(1), "error: not healthy\n"));
+    assert_eq!(health.code, Some(1));
+    assert_eq!(health.err, "error: not healthy\n");
     let put = cluster.run(&["put", "k", "v", "--timeout", "1s"]);
-    assert_eq!(put.code, Some(3), "nobody knows whether it takes effect: {put:?}");
+    assert_eq!(put.code, Some(3), "the outcome should be ambiguous: {put:?}");
     let get = cluster.run(&["get", "k", "--timeout", "1s"]);
     assert_eq!(get.code, Some(1), "{get:?}");
 
@@ -68,7 +72,7 @@ fn without_a_quorum_nobody_is_healthy() {
 }
 
 #[test]
-fn a_node_is_replaced_by_command() {
+fn member_replace_swaps_in_new_voter() {
     let mut cluster = Processes::start("replace", 3, 1, |_| vec!["--compact-every".into(), "50".into()]);
     for number in 0..20 {
         cluster.ok(&["put", &format!("k{number}"), "v"]);
@@ -95,17 +99,18 @@ fn a_node_is_replaced_by_command() {
     let leader = cluster.leader();
     let other = if leader == 4 { (1..=3).find(|id| cluster.running[id - 1].is_some()).unwrap() } else { 4 };
     cluster.ok(&["transfer", &other.to_string()]);
-    eventually("the other one leads", || (cluster.leader() == other).then_some(()));
+    eventually("the leadership transfer", || (cluster.leader() == other).then_some(()));
 }
 
 #[test]
-fn options_come_from_a_file_and_mistakes_are_told() {
+fn reads_options_from_file_and_reports_invalid_ones() {
     let cluster = Processes::start("file", 1, 0, |_| Vec::new());
     let file = cluster.directory(1).join("raft.toml");
     std::fs::write(&file, format!("nodes = ['{}']\n", cluster.nodes())).unwrap();
 
     let put = run(["--config", file.to_str().unwrap(), "put", "k", "v"]);
-    assert_eq!((put.code, put.out.as_str()), (Some(0), "ok, revision 1\n"), "{put:?}");
+    assert_eq!(put.code, Some(0), "{put:?}");
+    assert_eq!(put.out, "ok, revision 1\n", "{put:?}");
 
     let get = program().env("RAFT_NODES", cluster.nodes()).args(["get", "k"]).output().unwrap();
     assert_eq!(get.stdout, b"v (revision 1)\n");
@@ -127,55 +132,50 @@ fn options_come_from_a_file_and_mistakes_are_told() {
     }
 
     let nodes = cluster.nodes();
-    let twice = run(["serve", "--id", "1", "--nodes", &nodes, "--data", data.to_str().unwrap()]);
-    assert_eq!(twice.code, Some(1), "another process has the data: {twice:?}");
+    let duplicate = run(["serve", "--id", "1", "--nodes", &nodes, "--data", data.to_str().unwrap()]);
+    assert_eq!(duplicate.code, Some(1), "the directory is in use by another process: {duplicate:?}");
 }
 
 #[test]
-fn a_node_ends_in_good_order_when_it_is_asked_to() {
+fn node_exits_cleanly_on_sigterm() {
     let mut cluster = Processes::start("term", 1, 0, |_| Vec::new());
     cluster.ok(&["put", "k", "v"]);
 
     let mut process = cluster.running[0].take().unwrap();
     let pid = process.child.id().to_string();
     assert!(std::process::Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     assert!(process.wait().success());
     // Shutdown can be slow on a busy machine, so only soak runs use the tighter limit.
-    assert!(begun.elapsed() < length(PATIENCE, PATIENCE / 3), "{:?}", begun.elapsed());
+    assert!(started.elapsed() < length(PATIENCE, PATIENCE / 3), "{:?}", started.elapsed());
 
     cluster.spawn(1);
     assert_eq!(cluster.ok(&["get", "k"]), "v (revision 1)\n");
 }
 
 #[test]
-fn a_leader_hands_over_before_it_ends() {
+fn leader_transfers_leadership_before_exiting() {
     let mut cluster = Processes::start("handover", 3, 0, |_| Vec::new());
     let leader = cluster.leader();
 
     let mut process = cluster.running[leader - 1].take().unwrap();
-    assert!(
-        std::process::Command::new("kill")
-            .args(["-TERM", &process.child.id().to_string()])
-            .status()
-            .unwrap()
-            .success()
-    );
+    let pid = process.child.id().to_string();
+    assert!(std::process::Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     assert!(process.wait().success());
 
     let log = std::fs::read_to_string(cluster.directory(leader).with_extension("log")).unwrap();
     let (_, since) = log.rsplit_once("this node leads in term").unwrap();
-    assert!(since.contains(" leads in term"), "it has not seen its successor: {log}");
+    assert!(since.contains(" leads in term"), "the node did not log a successor: {log}");
 }
 
 #[test]
-fn a_bench_tells_how_long_calls_took() {
+fn bench_reports_latencies() {
     let cluster = Processes::start("bench", 3, 0, |_| Vec::new());
     cluster.leader();
 
     let bench = cluster.run(&["bench", "--duration", "1s", "--clients", "8", "--keys", "100"]);
     assert_eq!(bench.code, Some(0), "{bench:?}");
-    for what in ["reads ", "writes", "p99", "failed  0"] {
-        assert!(bench.out.contains(what), "{bench:?}");
+    for expected in ["reads ", "writes", "p99", "failed  0"] {
+        assert!(bench.out.contains(expected), "{bench:?}");
     }
 }

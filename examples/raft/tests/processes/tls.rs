@@ -13,7 +13,7 @@ fn issuer(name: &str) -> Certificates {
 }
 
 #[test]
-fn only_who_has_a_certificate_is_served_and_only_nodes_are_peers() {
+fn clients_need_trusted_certificate_and_peers_need_node_certificate() {
     let certificates = issuer("tls-good");
     let client = certificates.options("client", None);
     let cluster =
@@ -28,18 +28,20 @@ fn only_who_has_a_certificate_is_served_and_only_nodes_are_peers() {
     };
 
     let put = as_client(&client, &["put", "k", "v"]);
-    assert_eq!((put.code, put.out.as_str()), (Some(0), "ok, revision 1\n"), "{put:?}");
+    assert_eq!(put.code, Some(0), "{put:?}");
+    assert_eq!(put.out, "ok, revision 1\n", "{put:?}");
     assert_eq!(as_client(&client, &["get", "k"]).out, "v (revision 1)\n");
 
-    let stranger = issuer("tls-stranger").options("client", None);
-    for tls in [&stranger[..], &[]] {
+    let untrusted = issuer("tls-stranger").options("client", None);
+    for tls in [&untrusted[..], &[]] {
         let get = as_client(tls, &["get", "k"]);
-        assert_eq!((get.code, get.out.as_str()), (Some(1), ""), "{get:?}");
+        assert_eq!(get.code, Some(1), "{get:?}");
+        assert_eq!(get.out, "", "{get:?}");
     }
 
     // A valid client certificate does not grant access to the peer service.
     let tls = ClientTls::from_ca_file(&client[1]).unwrap().identity_files(&client[3], &client[5]).unwrap();
-    let refused = tokio::runtime::Runtime::new().unwrap().block_on(async {
+    let error = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let node = Configuration::builder()
             .node(1_u32, cluster.addresses[0].clone())
             .tls(tls)
@@ -48,8 +50,8 @@ fn only_who_has_a_certificate_is_served_and_only_nodes_are_peers() {
             .unwrap();
         node.node(1_u32).unwrap().request_vote(VoteRequest::default()).await.unwrap_err()
     });
-    assert_eq!(refused.status().map(Status::code), Some(Code::PermissionDenied), "{refused}");
+    assert_eq!(error.status().map(Status::code), Some(Code::PermissionDenied), "{error}");
 
-    let half = as_client(&client[2..], &["get", "k"]);
-    assert_eq!(half.code, Some(2), "{half:?}");
+    let without_ca = as_client(&client[2..], &["get", "k"]);
+    assert_eq!(without_ca.code, Some(2), "{without_ca:?}");
 }

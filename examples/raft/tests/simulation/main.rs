@@ -36,7 +36,7 @@ const SLOW_RECOVERY: Duration = Duration::from_secs(24);
 
 #[test]
 #[ignore = "slow: simulates whole clusters"]
-fn what_clients_see_is_linearizable() {
+fn history_is_linearizable_under_random_faults() {
     let totals =
         Simulation::new().realistic_disks().seeds(4).must_reach(["unknown outcomes"]).run(async |sim| {
             let (options, recovery): (fn(&Machine) -> Options, _) = if chance(0.5) {
@@ -44,7 +44,9 @@ fn what_clients_see_is_linearizable() {
             } else {
                 (Machine::options_with_random_timeout, SLOW_RECOVERY)
             };
-            let (cluster, history) = (cluster_with(&sim, options, chance(0.5)), sim.history());
+            let has_handovers = chance(0.5);
+            let cluster = cluster_with(&sim, options, has_handovers);
+            let history = sim.history();
             let load =
                 Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false, recovery };
             (1..=random(3..=5)).for_each(|number| load.add_client(&sim, number, &history));
@@ -63,7 +65,7 @@ fn what_clients_see_is_linearizable() {
 
 #[test]
 #[ignore = "slow: simulates whole clusters"]
-fn the_store_tolerates_one_failed_node() {
+fn store_tolerates_one_failed_node() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         let cluster = cluster(&sim, None);
         cluster.settled_victim().await;
@@ -116,9 +118,10 @@ fn lease_reads_are_fresh_while_restarts_change_the_election_timeouts() {
 /// wall clock). No write may be lost, and the other nodes must keep making progress.
 #[test]
 #[ignore = "slow: simulates whole clusters"]
-fn one_bad_disk_stops_nothing() {
+fn cluster_makes_progress_with_one_bad_disk() {
     let totals = Simulation::new().realistic_disks().seeds(5).run(async |sim| {
-        let (cluster, history) = (cluster(&sim, None), sim.history());
+        let cluster = cluster(&sim, None);
+        let history = sim.history();
         let victim = cluster.settled_victim().await;
         let end = elapsed() + LASTING_FAULT + MIXED_FAULTS + SECOND;
 
@@ -127,16 +130,19 @@ fn one_bad_disk_stops_nothing() {
             let run = async |key, op| record(&history, &store, key, op, Consistency::Linearizable).await;
             for value in (0..).take_while(|_| elapsed() < end) {
                 // A leader with a full disk rejects writes until it has transferred leadership.
-                let begun = elapsed();
+                let started = elapsed();
                 while let Err(error) = run(value % 3, Op::Set(Some(value))).await {
                     assert!(
                         error.to_string().contains("the disk is full") || error.is_ambiguous(),
                         "{error}"
                     );
-                    assert!(elapsed() < begun + LONGEST_OUTAGE, "no progress: {error}");
+                    assert!(elapsed() < started + LONGEST_OUTAGE, "no progress: {error}");
                     sleep(100 * MS).await;
                 }
-                assert!(elapsed() < begun + LONGEST_OUTAGE, "the write from {begun:?} is late");
+                assert!(
+                    elapsed() < started + LONGEST_OUTAGE,
+                    "the write started at {started:?} took too long"
+                );
 
                 run(random(0..3), Op::Get).await?;
                 sleep(200 * MS).await;
@@ -161,7 +167,8 @@ fn one_bad_disk_stops_nothing() {
 fn reads_without_read_index_are_caught() {
     let depose_leader = |defect| {
         Simulation::new().fixed_seeds(1..2).shrink(false).try_run(async move |sim| {
-            let (cluster, history) = (cluster(&sim, defect), sim.history());
+            let cluster = cluster(&sim, defect);
+            let history = sim.history();
             for number in 1..=4 {
                 Load { keys: 1, operations: 40, only_reads: number <= 2, recovery: RECOVERY }
                     .add_client(&sim, number, &history);
@@ -194,14 +201,15 @@ fn cluster_with(
         let node =
             Node::start(options(&machine), machine.storage()?, machine.connect(), NoApplication).await?;
         if has_handovers {
-            tokio::spawn(hand_over_now_and_then(node.clone(), Duration::from_millis(random(500..3_000))));
+            let pause = Duration::from_millis(random(500..3_000));
+            tokio::spawn(hand_over_periodically(node.clone(), pause));
         }
 
         machine.serve(&node, node.add_services(machine.server(), false)).await
     })
 }
 
-async fn hand_over_now_and_then(node: Node, pause: Duration) {
+async fn hand_over_periodically(node: Node, pause: Duration) {
     while elapsed() + pause < FAULTS_END {
         sleep(pause).await;
         node.hand_over().await;
@@ -271,8 +279,8 @@ impl Load {
             }
 
             // Spread the operations over the fault period and slightly beyond it.
-            let pace = (FAULTS_END + SECOND) / self.operations;
-            sleep(pace * random(0..150) as u32 / 100).await;
+            let interval = (FAULTS_END + SECOND) / self.operations;
+            sleep(interval * random(0..150) as u32 / 100).await;
         }
     }
 }

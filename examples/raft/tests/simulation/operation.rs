@@ -25,7 +25,8 @@ pub async fn execute(store: &Client, key: u64, op: Op, reads: Consistency) -> Re
     match op {
         Op::Get => store.get(key, reads).await.map(|found| Answer::found(found.value)),
         Op::Set(value) => {
-            store.put(key, text(value.expect("it deletes with `Delete`"))).await.map(|_| Answer::Done)
+            let value = value.expect("deletions use `Op::Delete`");
+            store.put(key, text(value)).await.map(|_| Answer::Done)
         }
         Op::Delete => store
             .delete(key)

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 struct Gaps(Arc<Mutex<BTreeMap<u32, (Instant, Duration)>>>);
 
 impl Gaps {
-    fn heard(&self, node: u32) {
+    fn record_heartbeat(&self, node: u32) {
         let mut gaps = self.0.lock().unwrap();
         let now = Instant::now();
         let (last, largest) = gaps.entry(node).or_insert((now, Duration::ZERO));
@@ -29,7 +29,7 @@ impl Gaps {
         *last = now;
     }
 
-    fn forget(&self) {
+    fn reset(&self) {
         self.0.lock().unwrap().clear();
     }
 
@@ -56,7 +56,7 @@ async fn cluster(gaps: &Gaps, defect: Option<Defect>) -> Cluster {
         server.interceptor(move |call: ServerCall, next: Next| {
             // Heartbeats are short, because they carry no entries.
             if call.is::<AppendRequest>() && call.payload().len() < 100 {
-                gaps.heard(id);
+                gaps.record_heartbeat(id);
             }
             next.run(call)
         })
@@ -84,21 +84,23 @@ fn callers(
     done: &Arc<AtomicBool>,
 ) -> Vec<tokio::task::JoinHandle<()>> {
     let caller = |number: u32| {
-        let (client, latencies, done) = (cluster.client(), latencies.clone(), done.clone());
+        let client = cluster.client();
+        let latencies = latencies.clone();
+        let done = done.clone();
         tokio::spawn(async move {
             for step in 0_u64.. {
                 if done.load(Relaxed) {
                     return;
                 }
 
-                let begun = Instant::now();
+                let started = Instant::now();
                 let key = format!("caller/{number}");
                 if step % 2 == 0 {
                     client.put(key, step.to_string()).await.unwrap();
-                    latencies.puts.lock().unwrap().push(begun.elapsed());
+                    latencies.puts.lock().unwrap().push(started.elapsed());
                 } else {
                     let found = client.get(key, Consistency::Linearizable).await.unwrap();
-                    latencies.gets.lock().unwrap().push(begun.elapsed());
+                    latencies.gets.lock().unwrap().push(started.elapsed());
                     assert_eq!(found.value.unwrap(), (step - 1).to_string());
                 }
                 sleep(5 * MS).await;
@@ -111,7 +113,7 @@ fn callers(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn the_leader_keeps_its_role_and_nobody_notices() {
+async fn black_holed_follower_does_not_affect_leader_or_callers() {
     const PUT_AND_GET: [&str; 2] = ["put", "get"];
 
     let _alone = alone().await;
@@ -130,7 +132,8 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
     cluster.caught_up(hole).await;
     cluster.caught_up(healthy).await;
 
-    let (latencies, done) = (Arc::<Latencies>::default(), Arc::<AtomicBool>::default());
+    let latencies = Arc::<Latencies>::default();
+    let done = Arc::<AtomicBool>::default();
     let callers = callers(&cluster, &latencies, &done);
 
     // Discard the warm-up, and then measure the baseline.
@@ -138,18 +141,18 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
     latencies.take();
     let term = cluster.node(leader).status().term;
     sleep(length(3 * SECOND, 30 * SECOND)).await;
-    let mut well = latencies.take();
+    let mut baseline = latencies.take();
 
     cluster.links().set_around(hole, Traffic::Drop);
-    gaps.forget();
-    let holed = Instant::now();
-    let length = length(10 * SECOND, 180 * SECOND);
-    sleep(length / 2).await;
-    let mut ill = latencies.take();
+    gaps.reset();
+    let fault_start = Instant::now();
+    let duration = length(10 * SECOND, 180 * SECOND);
+    sleep(duration / 2).await;
+    let mut degraded = latencies.take();
     let without_snapshot = gaps.largest(healthy);
 
     // During the second half, the leader also sends a 64 MiB snapshot to a new learner.
-    gaps.forget();
+    gaps.reset();
     cluster.start(4).await;
     let sent = Instant::now();
     let learner = cluster.client();
@@ -172,35 +175,38 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
         }
     };
     let by_snapshot = timeout(10 * SECOND, by_snapshot).await;
-    assert!(by_snapshot.is_ok(), "it was sent the entries: {:?}", cluster.node(4).status());
+    assert!(by_snapshot.is_ok(), "the learner did not get a snapshot: {:?}", cluster.node(4).status());
     let with_snapshot = [gaps.largest(healthy), gaps.largest(4)];
     let mut during_snapshot = latencies.take();
 
-    sleep((holed + length).saturating_duration_since(Instant::now())).await;
+    sleep((fault_start + duration).saturating_duration_since(Instant::now())).await;
     done.store(true, Relaxed);
     for caller in callers {
         caller.await.unwrap();
     }
 
     // Measure again without callers, because their reads trigger extra heartbeats.
-    gaps.forget();
+    gaps.reset();
     sleep(3 * SECOND).await;
     let idle = gaps.largest(healthy);
     assert!((50 * MS..500 * MS).contains(&idle), "{idle:?}");
 
     let status = cluster.node(leader).status();
-    assert_eq!((status.term, status.role.as_str(), status.confirmed), (term, "leader", true), "an election");
+    assert_eq!(status.term, term, "unexpected election");
+    assert_eq!(status.role, "leader", "unexpected election");
+    assert!(status.confirmed, "unexpected election");
     assert_eq!(cluster.node(healthy).status().term, term);
     let gap = without_snapshot.max(with_snapshot[0]).max(with_snapshot[1]);
     assert!(gap < 500 * MS, "{gap:?}");
 
     let mut figures = format!(
-        "{length:?}; no election; largest gap between heartbeats {without_snapshot:?}, {idle:?} without load, and while a snapshot of 64 MiB was \
+        "{duration:?}; no election; largest gap between heartbeats {without_snapshot:?}, {idle:?} without load, and while a snapshot of 64 MiB was \
          sent ({joined:?}) {:?} at the healthy follower and {:?} at the receiver",
         with_snapshot[0], with_snapshot[1]
     );
     for (index, call) in PUT_AND_GET.into_iter().enumerate() {
-        let p99 = [&mut well, &mut ill, &mut during_snapshot].map(|calls| percentile(&mut calls[index], 99));
+        let p99 = [&mut baseline, &mut degraded, &mut during_snapshot]
+            .map(|calls| percentile(&mut calls[index], 99));
         let ratio = p99[1].as_secs_f64() / p99[0].as_secs_f64();
         figures.extend([
             format!("; {call} p99 {:?} well, {:?} with the hole ({ratio:.2}), ", p99[0], p99[1]),
@@ -208,21 +214,21 @@ async fn the_leader_keeps_its_role_and_nobody_notices() {
         ]);
 
         // A short run on a busy machine has too few samples for a stable p99.
-        assert!(ratio < crate::common::length(4.0, 2.0), "{figures}");
+        assert!(ratio < length(4.0, 2.0), "{figures}");
     }
 
     report("a black hole", &figures);
 
     cluster.links().set_around(hole, Traffic::Forward);
     cluster.caught_up(hole).await;
-    assert_eq!(cluster.node(leader).status().term, term, "the peer is back and disturbs nobody");
+    assert_eq!(cluster.node(leader).status().term, term, "the returning peer caused an election");
     cluster.finish().await;
 }
 
 /// A negative control: if each message waits for the reply to the previous one, the leader loses its role.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn serial_sends_cost_the_leader_its_role() {
+async fn leader_with_serial_sends_loses_leadership() {
     let _alone = alone().await;
     let cluster = cluster(&Gaps::default(), Some(Defect::SerialSends)).await;
     let leader = cluster.leader().await;
@@ -231,7 +237,7 @@ async fn serial_sends_cost_the_leader_its_role() {
     let hole = cluster.follower().await;
 
     cluster.links().set_around(hole, Traffic::Drop);
-    let begun = Instant::now();
+    let started = Instant::now();
     let writing = tokio::spawn(async move {
         loop {
             // Some of these writes are expected to fail.
@@ -240,7 +246,7 @@ async fn serial_sends_cost_the_leader_its_role() {
         }
     });
 
-    let fell = async {
+    let deposed = async {
         loop {
             let status = cluster.node(leader).status();
             if status.term != term || !status.confirmed {
@@ -249,8 +255,8 @@ async fn serial_sends_cost_the_leader_its_role() {
             sleep(10 * MS).await;
         }
     };
-    timeout(20 * SECOND, fell).await.expect("the leader is not disturbed");
-    report("a black hole with serial sends", &format!("the leader fell after {:?}", begun.elapsed()));
+    timeout(20 * SECOND, deposed).await.expect("the leader kept its role despite the defect");
+    report("a black hole with serial sends", &format!("the leader fell after {:?}", started.elapsed()));
 
     writing.abort();
     cluster.finish().await;

@@ -29,7 +29,8 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
     let rounds = length(3, 50);
     let mut cluster = Processes::start("kill-all", 3, 0, |_| Vec::new());
     let acknowledged: Vec<Arc<AtomicU64>> = (0..WRITERS).map(|_| Arc::default()).collect();
-    let (mut total, mut slowest) = (0, Duration::ZERO);
+    let mut total = 0;
+    let mut slowest = Duration::ZERO;
     for round in 0..rounds {
         let store = client(&cluster, 20 * SECOND);
         // Wait until the cluster is up.
@@ -61,7 +62,7 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
         writers.shutdown().await;
         total += written();
 
-        let begun = Instant::now();
+        let started = Instant::now();
         for id in 1..=3 {
             cluster.spawn(id);
         }
@@ -72,10 +73,10 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
             let found = found.map_or(0, |value| std::str::from_utf8(&value).unwrap().parse::<u64>().unwrap());
             assert!(
                 found >= acknowledged,
-                "round {round}: {acknowledged} was acknowledged, and {found} is there"
+                "round {round}: {acknowledged} was acknowledged, but the store has {found}"
             );
         }
-        slowest = slowest.max(begun.elapsed());
+        slowest = slowest.max(started.elapsed());
     }
 
     report(
@@ -109,9 +110,10 @@ async fn gets_that_nobody_can_confirm_cost_little() {
     let followers: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
 
     let process = |id: usize| cluster.running[id - 1].as_ref().unwrap();
-    let health = || crate::cluster::http(&cluster.https[leader - 1], "/health").map(|(code, _)| code);
+    let health =
+        || crate::cluster::http(&cluster.http_addresses[leader - 1], "/health").map(|(code, _)| code);
     let waiting = || {
-        let metrics = crate::cluster::http(&cluster.https[leader - 1], "/metrics").unwrap().1;
+        let metrics = crate::cluster::http(&cluster.http_addresses[leader - 1], "/metrics").unwrap().1;
         let line = metrics.lines().find_map(|line| line.strip_prefix("raft_waiting_calls ")).unwrap();
         line.parse::<u32>().unwrap()
     };
@@ -128,46 +130,52 @@ async fn gets_that_nobody_can_confirm_cost_little() {
 
     // The node itself fails these gets after 5 s.
     let connections = gorums::Configuration::builder().timeout(20 * SECOND);
-    let one = connections.node(leader as u32, cluster.addresses[leader - 1].clone()).connect().await.unwrap();
+    let to_leader =
+        connections.node(leader as u32, cluster.addresses[leader - 1].clone()).connect().await.unwrap();
 
     let time = length(6 * SECOND, 30 * SECOND);
-    let (begun, used) = (Instant::now(), processor_time(process(leader)));
+    let started = Instant::now();
+    let cpu_before = processor_time(process(leader));
     let mut ticks = tokio::time::interval(SECOND / RATE);
-    let (mut gets, mut most) = (tokio::task::JoinSet::new(), 0);
+    let mut gets = tokio::task::JoinSet::new();
+    let mut most_waiting = 0;
     for number in 0.. {
         ticks.tick().await;
-        if begun.elapsed() > time {
+        if started.elapsed() > time {
             break;
         }
 
-        let get = one.nodes()[0].get(GetRequest { key: "k".into(), ..GetRequest::default() });
-        let begun = Instant::now();
+        let get = to_leader.nodes()[0].get(GetRequest { key: "k".into(), ..GetRequest::default() });
+        let started = Instant::now();
         let get = get.timeout(5 * SECOND).send();
         gets.spawn(async move {
             let failed = get.await.unwrap_err();
-            (failed.class(), begun.elapsed())
+            (failed.class(), started.elapsed())
         });
 
         if number % RATE == 0 {
-            most = most.max(tokio::task::block_in_place(waiting));
+            most_waiting = most_waiting.max(tokio::task::block_in_place(waiting));
         }
     }
-    let processor = (processor_time(process(leader)) - used) / begun.elapsed().as_secs_f64();
+    let cpu_share = (processor_time(process(leader)) - cpu_before) / started.elapsed().as_secs_f64();
 
     while let Some(ended) = gets.join_next().await {
         let (class, took) = ended.unwrap();
         assert_eq!(class, ErrorClass::Transient);
         assert!((4_800 * MS..5_200 * MS).contains(&took), "{took:?}");
     }
-    assert!((RATE * 4..=RATE * 5 * 11 / 10).contains(&most), "{most} calls waited at once");
-    assert!(processor < 1.0, "{processor} of a core");
+    assert!(
+        (RATE * 4..=RATE * 5 * 11 / 10).contains(&most_waiting),
+        "{most_waiting} calls waited concurrently"
+    );
+    assert!(cpu_share < 1.0, "{cpu_share} of a core");
 
     for id in &followers {
         process(*id).signal("CONT");
     }
     let healed = Instant::now();
     tokio::task::block_in_place(|| {
-        crate::cluster::eventually("nobody waits", || (waiting() == 0).then_some(()));
+        crate::cluster::eventually("no calls are waiting", || (waiting() == 0).then_some(()));
     });
     store.get("k", Consistency::Linearizable).await.unwrap();
     assert!(healed.elapsed() < 5 * SECOND, "{:?}", healed.elapsed());
@@ -175,7 +183,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
     report(
         "gets without a quorum",
         &format!(
-            "{RATE}/s for {time:?}: noticed after {noticed:?}; at most {most} waited; {processor:.3} of a core; well \
+            "{RATE}/s for {time:?}: noticed after {noticed:?}; at most {most_waiting} waited; {cpu_share:.3} of a core; well \
              {:?} after the followers",
             healed.elapsed()
         ),
@@ -185,7 +193,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
 /// Kills, pauses and restarts leaders and followers at random, and checks the clients' history.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn what_clients_see_of_killed_processes_is_linearizable() {
+async fn history_is_linearizable_under_kills_and_pauses() {
     let _alone = alone().await;
     let time = std::env::var("GORUMS_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
     let time = time.map_or(length(10 * SECOND, 600 * SECOND), Duration::from_secs);
@@ -195,14 +203,15 @@ async fn what_clients_see_of_killed_processes_is_linearizable() {
     client(&cluster, 20 * SECOND).put("up", "v").await.unwrap();
 
     let load = Load::new(5);
-    let Load { history, begun, .. } = load.clone();
+    let Load { history, started, .. } = load.clone();
     let clients: Vec<_> = (1..=5)
         .map(|number| tokio::spawn(crate::load::run(client(&cluster, 2 * SECOND), number, load.clone())))
         .collect();
 
     let mut rng = SmallRng::seed_from_u64(9);
-    let (mut kills, mut stops) = (0, 0);
-    while begun.elapsed() < time {
+    let mut kills = 0;
+    let mut stops = 0;
+    while started.elapsed() < time {
         sleep(MS * rng.random_range(500..1_500)).await;
         let leader = tokio::task::block_in_place(|| cluster.leader());
         let victim = if rng.random_bool(0.6) { leader } else { rng.random_range(1..=3) };
@@ -228,7 +237,8 @@ async fn what_clients_see_of_killed_processes_is_linearizable() {
     load.read_back(&client(&cluster, 20 * SECOND)).await;
 
     history.check().unwrap();
-    let (operations, unknown) = (history.len(), history.ambiguous());
+    let operations = history.len();
+    let unknown = history.ambiguous();
     report(
         "processes that are killed",
         &format!(

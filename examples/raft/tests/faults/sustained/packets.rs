@@ -14,13 +14,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 #[test]
 #[ignore = "slow: runs for a fixed time, and needs root"]
-fn a_peer_whose_packets_are_dropped_disturbs_nobody() {
-    namespace::run("sustained::packets::a_peer_whose_packets_are_dropped_disturbs_nobody", black_hole());
+fn black_holed_follower_does_not_disturb_cluster() {
+    namespace::run("sustained::packets::black_holed_follower_does_not_disturb_cluster", black_hole());
 }
 
 /// Waits for a confirmed leader, and returns its status.
 async fn leader(client: &Client) -> NodeStatus {
-    let found = async {
+    let search = async {
         loop {
             for id in 1..=3 {
                 if let Ok(status) = client.status(id).await
@@ -32,7 +32,7 @@ async fn leader(client: &Client) -> NodeStatus {
             sleep(20 * MS).await;
         }
     };
-    timeout(30 * SECOND, found).await.expect("a leader is elected in time")
+    timeout(30 * SECOND, search).await.expect("no leader was elected in time")
 }
 
 fn peer(status: &NodeStatus, id: u32) -> &PeerStatus {
@@ -50,14 +50,14 @@ async fn call(client: Client, number: u32, latencies: Latencies, done: Arc<Atomi
             return;
         }
 
-        let begun = Instant::now();
+        let started = Instant::now();
         if step % 2 == 0 {
             client.put(key.clone(), step.to_string()).await.unwrap();
         } else {
             let found = client.get(key.clone(), Consistency::Linearizable).await.unwrap();
             assert_eq!(found.value.unwrap(), (step - 1).to_string());
         }
-        latencies.lock().unwrap()[(step % 2) as usize].push(begun.elapsed());
+        latencies.lock().unwrap()[(step % 2) as usize].push(started.elapsed());
 
         sleep(10 * MS).await;
     }
@@ -73,7 +73,8 @@ async fn black_hole() {
     let hole = (1..=3).find(|id| *id != before.node).unwrap();
     let healthy = 6 - before.node - hole;
 
-    let (latencies, done) = (Latencies::default(), Arc::<AtomicBool>::default());
+    let latencies = Latencies::default();
+    let done = Arc::<AtomicBool>::default();
     let mut callers = JoinSet::new();
     for number in 0..4 {
         callers.spawn(call(client.clone(), number, latencies.clone(), done.clone()));
@@ -83,50 +84,60 @@ async fn black_hole() {
     sleep(SECOND).await;
     std::mem::take(&mut *latencies.lock().unwrap());
     sleep(length(3 * SECOND, 30 * SECOND)).await;
-    let mut well = std::mem::take(&mut *latencies.lock().unwrap());
+    let mut baseline = std::mem::take(&mut *latencies.lock().unwrap());
 
     hosts.cut(
         &[before.node, healthy, CLIENTS].iter().flat_map(|host| [(*host, hole), (hole, *host)]).collect(),
     );
-    let (begun, time) = (Instant::now(), length(8 * SECOND, 180 * SECOND));
-    let (mut gap, mut status) = (0, before.clone());
-    while begun.elapsed() < time {
+    let started = Instant::now();
+    let time = length(8 * SECOND, 180 * SECOND);
+    let mut gap = 0;
+    let mut status = before.clone();
+    while started.elapsed() < time {
         sleep(20 * MS).await;
         status = client.status(before.node).await.unwrap();
-        assert!(status.confirmed && status.term == before.term, "an election: {status:?}");
+        assert!(status.confirmed, "unexpected election: {status:?}");
+        assert_eq!(status.term, before.term, "unexpected election: {status:?}");
         gap = gap.max(peer(&status, healthy).acknowledged_ms.unwrap());
     }
-    let mut ill = std::mem::take(&mut *latencies.lock().unwrap());
+    let mut degraded = std::mem::take(&mut *latencies.lock().unwrap());
 
     let other = client.status(healthy).await.unwrap();
-    assert_eq!((other.term, other.role.as_str()), (before.term, "follower"), "an election");
+    assert_eq!(other.term, before.term, "unexpected election");
+    assert_eq!(other.role, "follower", "unexpected election");
 
     // Confirm that the packets were really dropped.
     let silent = peer(&status, hole).acknowledged_ms.unwrap();
-    assert!(silent > time.as_millis() as u64 - 1_000 && !peer(&status, hole).reachable, "{status:?}");
+    assert!(silent > time.as_millis() as u64 - 1_000, "{status:?}");
+    assert!(!peer(&status, hole).reachable, "{status:?}");
     assert!(gap < 500, "the healthy follower acknowledged nothing for {gap} ms");
 
     let mut figures =
         format!("{time:?}; no election; the healthy follower acknowledged at least every {gap} ms");
     for (index, name) in ["put", "get"].into_iter().enumerate() {
-        let p99 = [&mut well, &mut ill].map(|calls| percentile(&mut calls[index], 99));
-        let ratio = p99[1].as_secs_f64() / p99[0].as_secs_f64();
-        let (calls, [well, ill]) = (ill[index].len(), p99);
-        write!(figures, "; {calls} {name}s, p99 {well:?} well, {ill:?} with the hole ({ratio:.2})").unwrap();
+        let [baseline_p99, degraded_p99] =
+            [&mut baseline, &mut degraded].map(|calls| percentile(&mut calls[index], 99));
+        let ratio = degraded_p99.as_secs_f64() / baseline_p99.as_secs_f64();
+        let calls = degraded[index].len();
+        write!(
+            figures,
+            "; {calls} {name}s, p99 {baseline_p99:?} well, {degraded_p99:?} with the hole ({ratio:.2})"
+        )
+        .unwrap();
 
         // A short run on a busy machine has too few samples for a stable p99.
         assert!(ratio < length(4.0, 2.0), "{figures}");
     }
 
     hosts.cut(&Cuts::new());
-    let back = Instant::now();
+    let healed = Instant::now();
     loop {
         let status = client.status(before.node).await.unwrap();
-        assert_eq!(status.term, before.term, "the peer is back and disturbs nobody");
+        assert_eq!(status.term, before.term, "the returning peer caused an election");
         if peer(&status, hole).acknowledged_ms.is_some_and(|ms| ms < 500) {
             break;
         }
-        assert!(back.elapsed() < 30 * SECOND, "the peer is not back: {status:?}");
+        assert!(healed.elapsed() < 30 * SECOND, "the peer did not reconnect: {status:?}");
         sleep(20 * MS).await;
     }
 
@@ -134,5 +145,5 @@ async fn black_hole() {
     while let Some(caller) = callers.join_next().await {
         caller.unwrap();
     }
-    report("packets that vanish", &format!("{figures}; the peer is back after {:?}", back.elapsed()));
+    report("packets that vanish", &format!("{figures}; the peer is back after {:?}", healed.elapsed()));
 }

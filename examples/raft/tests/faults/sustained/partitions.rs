@@ -14,11 +14,8 @@ use tokio::task::{JoinSet, block_in_place};
 
 #[test]
 #[ignore = "slow: runs for a fixed time, and needs root"]
-fn what_clients_see_of_a_partitioned_cluster_is_linearizable() {
-    namespace::run(
-        "sustained::partitions::what_clients_see_of_a_partitioned_cluster_is_linearizable",
-        storm(),
-    );
+fn history_is_linearizable_under_partitions() {
+    namespace::run("sustained::partitions::history_is_linearizable_under_partitions", storm());
 }
 
 async fn storm() {
@@ -35,12 +32,14 @@ async fn storm() {
     let patient = client(20 * SECOND);
     patient.put("up", "v").await.unwrap();
 
-    let (load, mut clients) = (Load::new(CLIENTS), JoinSet::new());
+    let load = Load::new(CLIENTS);
+    let mut clients = JoinSet::new();
     for number in 1..=CLIENTS {
         clients.spawn(crate::load::run(client(2 * SECOND), number, load.clone()));
     }
 
-    let mut storm = Storm::new(&mut hosts, load.written.clone(), true);
+    let cuts_clients = true;
+    let mut storm = Storm::new(&mut hosts, load.written.clone(), cuts_clients);
     let figures = block_in_place(|| {
         storm.rage(length(5 * SECOND, 120 * SECOND));
         storm.calm()
@@ -54,7 +53,8 @@ async fn storm() {
     let history = &load.history;
     history.check().unwrap_or_else(|error| panic!("{figures}: {error}"));
 
-    let (operations, unknown) = (history.len(), history.ambiguous());
+    let operations = history.len();
+    let unknown = history.ambiguous();
     report(
         "partitions",
         &format!(
