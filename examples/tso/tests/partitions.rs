@@ -1,7 +1,8 @@
-//! Five processes in network namespaces, with random partitions, one way and both ways, pauses and kills: timestamps are unique
-//! and in the order of real time, and there are new ones soon when a majority is connected.
+//! Runs five processes in network namespaces, with random one-way and two-way partitions, pauses and kills.
+//! Timestamps must be unique and ordered in real time, and service must resume soon after a majority is
+//! connected.
 //!
-//! `GORUMS_SEED=<seed>` replays the faults of a run; when they happen differs by what the machine has to do.
+//! `GORUMS_SEED=<seed>` replays the faults of a run, though their timing depends on the machine's load.
 #![cfg(target_os = "linux")]
 #![allow(missing_docs, unreachable_pub, dead_code, clippy::unwrap_used)]
 
@@ -23,6 +24,7 @@ async fn storm() {
     );
     let client = Client::builder().nodes(hosts.nodes()).timeout(20 * SECOND).build().unwrap();
     client.get().await.unwrap();
+
     let mut stress = Command::new(env!("CARGO_BIN_EXE_tso"));
     stress.args([
         "--nodes",
@@ -48,6 +50,7 @@ async fn storm() {
         storm.rage(length(5 * SECOND, 120 * SECOND));
         storm.calm()
     });
+
     asking.abort();
     stress.signal("INT");
     let (mut out, mut stdout) = (String::new(), stress.child.stdout.take().unwrap());
@@ -56,7 +59,7 @@ async fn storm() {
     report("partitions of the oracle", &format!("{figures}; {}", out.lines().next().unwrap()));
 }
 
-/// Notes whenever there is a timestamp.
+/// Requests timestamps in a loop, and records each success.
 async fn ask(client: Client, served: Served) {
     loop {
         if client.get().await.is_ok() {

@@ -1,4 +1,4 @@
-//! A rolling upgrade from the last release.
+//! Tests a rolling upgrade from the last release.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -10,6 +10,7 @@ use common::testing::upgrade::Cluster;
 fn timestamps_grow_throughout_a_rolling_upgrade() {
     let cluster = Cluster::new(env!("CARGO_BIN_EXE_tso"));
     let granted = Mutex::new(BTreeSet::new());
+
     cluster.upgrade("stress running --clients 2 --duration 12s", |version| {
         let before = granted.lock().unwrap().last().copied();
         let timestamp = cluster.number(version, "get");

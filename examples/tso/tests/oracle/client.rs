@@ -1,4 +1,4 @@
-//! Whom a client follows.
+//! Tests how a client finds the leader and batches its calls.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use tso::{Client, Error};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A node that says what it is told to.
+/// A fake node with a scripted reply.
 #[derive(Clone, Default)]
 struct Fake {
     calls: Arc<AtomicU64>,
@@ -42,6 +42,7 @@ impl Tso for Fake {
         request: TimestampsRequest,
     ) -> Result<Timestamps, Status> {
         self.calls.fetch_add(1, Relaxed);
+
         let says = self.says.lock().unwrap().clone();
         match says {
             Says::Grants(epoch) => {
@@ -62,7 +63,7 @@ impl Tso for Fake {
     }
 }
 
-/// Runs a node at an address of a network in memory.
+/// Serves a fake node at an address on an in-memory network.
 fn serve_at(network: &Network, address: &str, fake: &Fake, tls: Option<ServerTls>) {
     let mut server = Server::builder().add_service(TsoServer::new(fake.clone()));
     if let Some(tls) = tls {
@@ -71,7 +72,7 @@ fn serve_at(network: &Network, address: &str, fake: &Fake, tls: Option<ServerTls
     tokio::spawn(server.with_incoming(network.listen(address)).serve());
 }
 
-/// Runs a node on a free port, and returns its address.
+/// Serves a fake node on a free port, and returns its address.
 async fn serve(fake: &Fake) -> String {
     let bound =
         Server::builder().add_service(TsoServer::new(fake.clone())).bind("127.0.0.1:0").await.unwrap();
@@ -91,17 +92,20 @@ async fn hints_lead_to_nodes_that_were_not_known_and_never_back_to_an_earlier_te
     for (address, fake) in [("node1:1", &first), ("node2:1", &second), ("node3:1", &third)] {
         serve_at(&network, address, fake, None);
     }
+
     first.says(hint(2, "node2:1", 5));
     second.says(Says::Grants(5));
     let connections = Configuration::builder().connector(network.clone());
     let client = Client::builder().nodes([(1, "node1:1")]).timeout(SECOND).connections(connections);
     let client = client.build().unwrap();
+
     assert_eq!(client.get_batch(3).await.unwrap().epoch(), 5);
     assert_eq!((first.calls.load(Relaxed), second.calls.load(Relaxed)), (1, 1));
+
     client.get().await.unwrap();
     assert_eq!(first.calls.load(Relaxed), 1, "it knows the leader by now");
 
-    // The leader has gone, and somebody tells of an earlier one, who still grants.
+    // The leader steps down, and a stale hint points to an earlier leader that is still granting timestamps.
     second.says(Says::Nothing);
     first.says(hint(3, "node3:1", 4));
     third.says(Says::Grants(4));
@@ -110,6 +114,7 @@ async fn hints_lead_to_nodes_that_were_not_known_and_never_back_to_an_earlier_te
     // And what the leader of an earlier term grants does not count.
     second.says(Says::Grants(4));
     assert!(client.get().await.is_err());
+
     second.says(Says::Grants(6));
     assert_eq!(client.get_batch(1).await.unwrap().epoch(), 6);
 }
@@ -122,8 +127,10 @@ async fn a_hint_leads_to_a_new_node_at_the_address_of_an_old_one() {
     let bound = server.bind("127.0.0.1:0").await.unwrap();
     let reused = bound.local_addr().to_string();
     tokio::spawn(bound.serve());
+
     follower.says(hint(4, &reused, 5));
     new.says(Says::Grants(5));
+
     let nodes = [(1, reused), (2, serve(&follower).await), (3, serve(&follower).await)];
     assert_eq!(Client::builder().nodes(nodes).build().unwrap().get_batch(1).await.unwrap().epoch(), 5);
 }
@@ -133,11 +140,13 @@ async fn callers_at_once_share_calls_and_get_different_timestamps() {
     let fake = Fake::default();
     fake.says(Says::Grants(1));
     let client = Client::builder().nodes([(1, serve(&fake).await)]).build().unwrap();
+
     let mut callers = tokio::task::JoinSet::new();
     for _ in 0..200 {
         let client = client.clone();
         callers.spawn(async move { client.get_batch(3).await.unwrap().iter().collect::<Vec<_>>() });
     }
+
     let mut all: Vec<_> = callers.join_all().await.into_iter().flatten().collect();
     all.sort_unstable();
     all.dedup();
@@ -152,11 +161,13 @@ async fn a_hint_does_not_lead_from_tls_to_plain() {
     let network = Network::new();
     serve_at(&network, "node1:1", &secured, Some(ca.server(&["node1"])));
     serve_at(&network, "node2:1", &plain, None);
+
     secured.says(hint(2, "node2:1", 5));
     plain.says(Says::Grants(5));
     let connections = Configuration::builder().connector(network.clone()).tls(ca.client());
     let client = Client::builder().nodes([(1, "node1:1")]).timeout(SECOND).connections(connections);
     let client = client.build().unwrap();
+
     assert!(client.get().await.is_err());
     assert!(secured.calls.load(Relaxed) > 0);
     assert_eq!(plain.calls.load(Relaxed), 0);

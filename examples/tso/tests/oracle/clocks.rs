@@ -1,4 +1,4 @@
-//! Wrong clocks in a cluster.
+//! Tests clusters in which some clocks are wrong.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
@@ -14,7 +14,7 @@ use crate::embedded::Cluster;
 
 pub(crate) const YEAR_MS: i64 = 365 * 86_400_000;
 
-/// Follows Tokio's clock, and can be shifted.
+/// A wall clock that follows Tokio's clock, with an adjustable offset.
 pub(crate) struct TestClock {
     started: Instant,
     shift_ms: AtomicI64,
@@ -42,7 +42,8 @@ impl Clock for TestClock {
     }
 }
 
-/// Gets timestamps for five seconds. They have to grow, and be this far from the true time, give or take a window.
+/// Requests timestamps for five seconds, and checks that they increase and are roughly `ahead_ms` ahead of
+/// the true time.
 async fn assert_served(cluster: &Cluster, client: &Client, last: &mut Timestamp, ahead_ms: i64) {
     for _ in 0..20 {
         let stamp = client.get().await.unwrap();
@@ -58,6 +59,7 @@ async fn a_leader_with_the_odd_clock_hands_over_and_follows_no_jump() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let mut last = client.get().await.unwrap();
+
     for shift in [YEAR_MS, -600_000, -YEAR_MS] {
         let leader = cluster.leader().await;
         cluster.clocks[leader as usize - 1].shift(shift);
@@ -73,6 +75,7 @@ async fn one_wrong_clock_and_one_dead_node_stop_nothing() {
         let mut cluster = Cluster::start(2).await;
         let client = cluster.client();
         let (mut last, leader) = (client.get().await.unwrap(), cluster.leader().await);
+
         cluster.clocks[(leader as usize - 1 + wrong) % 3].shift(shift);
         cluster.kill(leader).await;
         assert_served(&cluster, &client, &mut last, 0).await;
@@ -84,11 +87,13 @@ async fn a_cluster_serves_on_after_all_its_clocks_were_far_ahead() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();
     let mut last = client.get().await.unwrap();
+
     for shift in [YEAR_MS, 0] {
         cluster.clocks.iter().for_each(|clock| clock.shift(shift));
         sleep(SECOND).await;
         assert_served(&cluster, &client, &mut last, YEAR_MS).await;
     }
+
     cluster.kill(cluster.leader().await).await;
     assert_served(&cluster, &client, &mut last, YEAR_MS).await;
 }
@@ -103,8 +108,10 @@ async fn a_single_node_says_that_its_clock_stops_it_unless_it_may_be_that_far_ah
         node.raft().initialize([(1, "node1:1".to_owned())].into()).await.unwrap();
         sleep(5 * SECOND).await;
         let first = node.grant(1).unwrap().first;
+
         clock.shift(-600_000);
         sleep(SECOND).await;
+
         assert_eq!(node.is_serving(), serves);
         match node.grant(1) {
             Ok(grant) => assert!(serves && grant.first > first),
@@ -120,10 +127,13 @@ async fn leadership_passes_a_low_disk_and_a_wrong_clock_to_the_healthy_node() {
     sleep(10 * SECOND).await;
     raft(cluster.leader().await).transfer(1).await.unwrap();
     sleep(5 * SECOND).await;
+
     raft(1).disk().pretend(Usage { size: 0, free: RESERVE });
     cluster.clocks[1].shift(YEAR_MS);
-    // Each round of about two seconds has an even chance to end at node 3.
+
+    // Each round of transfers takes about two seconds, and has a 50% chance of ending at node 3.
     timeout(60 * SECOND, raft(3).leadership().wait_for(Leadership::is_leading)).await.unwrap().unwrap();
+
     let term = raft(3).status().term;
     sleep(10 * SECOND).await;
     assert_eq!((cluster.leader().await, raft(3).status().term), (3, term), "it stays there");

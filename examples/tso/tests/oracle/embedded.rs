@@ -1,4 +1,4 @@
-//! The oracle in Raft nodes, in one process on a paused clock.
+//! Tests the oracle embedded in Raft nodes, in one process with a paused clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub(crate) struct Running {
     serving: JoinHandle<Result<(), gorums::ServerError>>,
 }
 
-/// Nodes, and the disks that outlive them.
+/// A three-node cluster whose disks outlive its nodes.
 pub(crate) struct Cluster {
     pub(crate) clocks: Vec<Arc<TestClock>>,
     links: Links,
@@ -38,6 +38,7 @@ impl Cluster {
             running,
             seed,
         };
+
         for id in 1..=3 {
             cluster.spawn(id).await;
         }
@@ -48,11 +49,13 @@ impl Cluster {
         let index = id as usize - 1;
         let (log, state) = &self.disks[index];
         let storage = Storage::on(log.backend(), state.backend()).unwrap();
+
         let mut raft = raft::Options::new(id, Links::address(id));
         raft.seed = self.seed * 10 + u64::from(id);
         let (links, seed) = (self.links.clone(), raft.seed);
         let connect =
             move |builder: ConfigurationBuilder| builder.connector(links.from(id)).jitter_seed(seed);
+
         let node = TsoNode::start_with_clock(
             raft,
             storage,
@@ -63,14 +66,16 @@ impl Cluster {
         )
         .await
         .unwrap();
+
         let bound = node.add_services(Server::builder(), false, false).with_incoming(self.links.listen(id));
         let serving = tokio::spawn(bound.serve());
+
         let members = (1..=3).map(|id| (id, Links::address(id))).collect();
         node.raft().initialize(members).await.unwrap();
         self.running[index] = Some(Running { node, serving });
     }
 
-    /// As if its power was cut.
+    /// Kills a node as if it had lost power.
     pub(crate) async fn kill(&mut self, id: u32) {
         let index = id as usize - 1;
         let Running { node, serving } = self.running[index].take().unwrap();
@@ -80,7 +85,7 @@ impl Cluster {
         node.shutdown().await;
     }
 
-    /// A client that is patient enough for several elections.
+    /// Returns a client whose timeout is long enough for several elections.
     pub(crate) fn client(&self) -> Client {
         self.client_builder().timeout(20 * SECOND).build().unwrap()
     }
@@ -108,31 +113,37 @@ impl Cluster {
     }
 }
 
-/// The engine hands leadership over when the leader is taken out, and the old one believes in itself for a moment longer.
+/// When the leader is removed, openraft transfers leadership, but the old leader briefly believes that it
+/// still leads.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_is_taken_out_grants_nothing_beside_the_next_one() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let old = &cluster.running[leader as usize - 1].as_ref().unwrap().node;
     old.grant(1).unwrap();
+
     old.raft().remove(leader).await.unwrap();
     cluster.leader_other_than(leader).await;
+
     let granted = old.grant(1);
     assert!(granted.is_err(), "{granted:?}");
 }
 
-/// After a restart, these nodes would not know the mark, and could grant the same timestamps again.
+/// After a restart, nodes without their files would not know the mark, and could grant the same timestamps
+/// again.
 #[tokio::test(start_paused = true)]
 async fn nothing_is_granted_once_a_majority_has_lost_its_files() {
-    // The nodes are counted from the leader.
+    // Each node is given as an offset from the leader, so 0 is the leader itself.
     for (deleted, serves) in [(&[0][..], true), (&[1], true), (&[0, 1], false), (&[1, 2], false)] {
         let cluster = Cluster::start(5).await;
         let (client, leader) = (cluster.client_builder().build().unwrap(), cluster.leader().await as usize);
         let nodes: Vec<_> = cluster.running.iter().flatten().map(|running| &running.node).collect();
+
         for offset in deleted {
             nodes[(leader - 1 + offset) % 3].raft().disk().pretend_deleted();
         }
         sleep(3 * SECOND).await;
+
         assert_eq!(nodes.iter().any(|node| node.grant(1).is_ok()), serves, "{deleted:?}");
         assert_eq!(nodes.iter().any(|node| node.is_serving()), serves, "{deleted:?}");
         if !serves {
@@ -148,6 +159,7 @@ async fn metrics_and_status_tell_who_serves() {
     let client = cluster.client();
     client.get_batch(100).await.unwrap();
     let leader = cluster.leader().await;
+
     let node = &cluster.running[leader as usize - 1].as_ref().unwrap().node;
     let metrics = node.metrics();
     for line in
@@ -155,6 +167,7 @@ async fn metrics_and_status_tell_who_serves() {
     {
         assert!(metrics.contains(line), "{line} in\n{metrics}");
     }
+
     for id in 1..=3 {
         let status = client.status(id).await.unwrap();
         assert_eq!(status.phase, if id == leader { "serving" } else { "idle" });

@@ -1,4 +1,4 @@
-//! The fence and the extensions, on a scripted store and a paused clock.
+//! Tests the fence and window extensions, using a scripted store and a paused clock.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -15,7 +15,7 @@ use tso::{Allocator, Clock, Error, Mark, MarkStore, Options, Oracle, Phase, Pois
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A mark of which accesses fail as they are told to.
+/// A mark store whose loads and persists fail according to a script.
 #[derive(Clone, Default)]
 struct Script(Arc<Mutex<State>>);
 
@@ -24,7 +24,7 @@ struct State {
     mark: Option<Mark>,
     loads: VecDeque<Trouble>,
     persists: VecDeque<Trouble>,
-    /// What every further persist fails with.
+    /// An error that every persist returns once `persists` is empty.
     latched: Option<Trouble>,
     persisted: usize,
     takes: Duration,
@@ -61,7 +61,7 @@ impl MarkStore for Script {
     }
 }
 
-/// A clock that stands where it is put.
+/// A clock that moves only when the test sets it.
 #[derive(Default)]
 struct Hand(AtomicU64);
 
@@ -84,10 +84,12 @@ impl Rig {
     fn new(options: Options) -> Self {
         let (store, clock) = (Script::default(), Arc::new(Hand::default()));
         clock.0.store(1_000, Relaxed);
+
         let allocator = Arc::new(Allocator::new(options.max_ahead));
         let (leadership, stream) = watch::channel(Leadership::Following { leader: None, term: 0 });
         let oracle = Oracle::new(store.clone(), clock.clone(), allocator.clone(), options);
         let oracle = tokio::spawn(oracle.run(stream));
+
         Self { store, clock, allocator, leadership, oracle, epochs: 0 }
     }
 
@@ -191,6 +193,7 @@ async fn permanent_trouble_poisons_the_state_and_tells_everybody() {
     let told = tokio::spawn(async move {
         waiting.wait_for(|phase| matches!(phase, Phase::Poisoned { .. })).await.is_ok()
     });
+
     rig.lead(1);
     assert!(timeout(SECOND, told).await.unwrap().unwrap());
     assert_eq!(
@@ -222,14 +225,17 @@ async fn leaders_come_and_go_and_faults_with_them() {
             state.loads.push_back(transient());
             state.persists.extend([transient(), transient()]);
         });
+
         rig.clock.0.fetch_add(cycle * 100, Relaxed);
         rig.lead(2 * cycle);
         rig.serving(2 * cycle).await;
+
         for _ in 0..100 {
             let next = rig.grant().unwrap();
             assert!(next > last);
             last = next;
         }
+
         rig.follow(2, 2 * cycle + 1);
         rig.until(|phase| matches!(phase, Phase::Idle { .. })).await;
         assert!(rig.grant().is_err());
@@ -248,11 +254,13 @@ async fn the_window_is_extended_before_it_is_used_up() {
     let mut rig = Rig::new(Options::default());
     rig.lead(1);
     rig.serving(1).await;
+
     for _ in 0..1_000 {
         sleep(10 * MS).await;
         rig.clock.0.fetch_add(10, Relaxed);
         rig.grant().unwrap();
     }
+
     let persisted = rig.store.persisted();
     assert!((3..=6).contains(&persisted), "in 10 s, with a window of 3 s: {persisted}");
 }
@@ -271,7 +279,8 @@ async fn without_extensions_what_is_granted_is_served_to_its_end() {
     rig.store.with(|state| state.latched = None);
     sleep(SECOND).await;
     rig.grant().unwrap();
-    // And another leader makes it step down, with a hint.
+
+    // If an extension finds another leader, the oracle steps down and passes on the hint.
     let leader = tso::proto::LeaderHint { node: 3, address: "c:1".into(), epoch: 9 };
     rig.store.with(|state| state.latched = Some(Trouble::NotLeader(Some(leader.clone()))));
     rig.clock.0.store(6_000, Relaxed);
@@ -284,7 +293,8 @@ async fn an_access_that_is_still_on_its_way_is_waited_for_before_the_mark_is_rea
     rig.store.with(|state| state.takes = 500 * MS);
     rig.lead(1);
     sleep(10 * MS).await;
-    // Leadership is lost and gained while the first one is raising the mark.
+
+    // The node loses and regains leadership while its first fence is still raising the mark.
     rig.lead(2);
     sleep(100 * MS).await;
     assert_eq!(rig.store.persisted(), 1);
@@ -305,6 +315,7 @@ async fn a_clock_that_steps_back_takes_nothing_back() {
     assert!(rig.grant().unwrap() > before);
     rig.clock.0.store(30_000, Relaxed);
     assert!(matches!(rig.grant(), Err(Error::ClockBehind { .. })));
+
     sleep(SECOND).await;
     rig.clock.0.store(100_001, Relaxed);
     assert!(rig.grant().unwrap() > before);

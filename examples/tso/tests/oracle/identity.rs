@@ -1,4 +1,4 @@
-//! A client takes its timestamps from one oracle.
+//! A client gets all its timestamps from a single oracle.
 
 use common::testing::SECOND;
 use gorums::{Configuration, Server, ServerHandle};
@@ -6,14 +6,16 @@ use raft::Storage;
 use raft::testing::Links;
 use tso::{Client, Options, TsoNode};
 
-/// Founds an oracle of one node, and returns the id of its cluster.
+/// Bootstraps a single-node oracle, and returns its cluster id and server handle.
 async fn oracle(links: &Links, id: u32) -> (String, ServerHandle) {
     let (options, storage) = (raft::Options::new(id, Links::address(id)), Storage::in_memory().unwrap());
     let node = TsoNode::start(options, storage, |builder| builder, Options::default(), None).await.unwrap();
     node.raft().initialize([(id, Links::address(id))].into()).await.unwrap();
+
     let bound = node.add_services(Server::builder(), false, false).with_incoming(links.listen(id));
     let server = bound.handle();
     tokio::spawn(bound.serve());
+
     tokio::time::sleep(5 * SECOND).await;
     (node.raft().cluster_id().unwrap().to_string(), server)
 }
@@ -31,6 +33,7 @@ fn client(links: &Links, ids: &[u32]) -> Client {
 async fn a_list_that_mixes_oracles_is_an_error() {
     let links = Links::new(2);
     let ((first, _), (second, _)) = (oracle(&links, 1).await, oracle(&links, 2).await);
+
     let error = client(&links, &[1, 2]).get().await.unwrap_err().to_string();
     assert!(error.contains(&first) && error.contains(&second), "{error}");
 }
@@ -41,9 +44,12 @@ async fn another_oracle_at_the_same_address_grants_nothing() {
     let (first, server) = oracle(&links, 1).await;
     let bound = client(&links, &[1]);
     bound.get().await.unwrap();
+
     server.shutdown().await;
     let (second, _) = oracle(&links, 1).await;
+
     let error = format!("{:#}", bound.get().await.unwrap_err());
     assert!(error.contains(&first) && error.contains(&second), "{error}");
+
     client(&links, &[1]).get().await.unwrap();
 }

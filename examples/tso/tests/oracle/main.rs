@@ -1,4 +1,4 @@
-//! What callers of the oracle can rely on: its clients, its nodes in one process, and the fence.
+//! In-process tests of the oracle's guarantees, covering its client, its nodes and the fence.
 #![allow(clippy::unwrap_used)]
 
 mod client;

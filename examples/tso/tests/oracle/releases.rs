@@ -1,4 +1,4 @@
-//! The data of earlier releases. `raft/tests/releases/record` writes it.
+//! Tests compatibility with data from earlier releases. `raft/tests/releases/record` records the data.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ async fn start(storage: Storage, application: impl Application) -> Result<Node, 
     Node::start(Options::new(1, "node1:1"), storage, |builder| builder, application).await
 }
 
-/// It reads the mark, because timestamps would grow with the clock even without it.
+/// Checks the mark directly, because timestamps would increase with the clock even if the mark were lost.
 #[tokio::test(start_paused = true)]
 async fn the_mark_of_each_release_covers_its_last_timestamp() {
     for folder in recorded("tso") {
@@ -26,14 +26,17 @@ async fn the_mark_of_each_release_covers_its_last_timestamp() {
         let disks =
             ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(folder.join(file))));
         let storage = || Storage::on(disks[0].backend(), disks[1].backend()).unwrap();
+
         for _ in 0..2 {
             let node = start(storage(), MarkMachine).await.unwrap();
             node.leadership().wait_for(Leadership::is_leading).await.unwrap();
             let mark = RaftStore::new(node.clone(), SECOND).load().await.unwrap().unwrap();
             assert!((last..last + 10_000).contains(&mark.physical), "{}: {mark:?}", folder.display());
+
             disks.iter().for_each(Disk::lose_power);
             node.shutdown().await;
         }
+
         let error = start(storage(), NoApplication).await.unwrap_err();
         assert!(error.to_string().contains("another program, tso"), "{error}");
     }
@@ -47,8 +50,10 @@ async fn a_recovery_keeps_the_mark_of_each_release() {
         let disks =
             ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(folder.join(file))));
         let storage = || Storage::on(disks[0].backend(), disks[1].backend()).unwrap();
+
         storage().recover("node1:1", NoApplication).expect_err("it is not the data of raft");
         storage().recover("node1:1", MarkMachine).unwrap();
+
         let node = start(storage(), MarkMachine).await.unwrap();
         node.leadership().wait_for(Leadership::is_leading).await.unwrap();
         let mark = RaftStore::new(node.clone(), SECOND).load().await.unwrap().unwrap();
@@ -63,6 +68,7 @@ async fn a_directory_of_raft_is_refused_untouched() {
         let directory = Directory::new(None, "tso-releases");
         fixtures::unpack(&folder, directory.path());
         let before = fixtures::contents(directory.path());
+
         let error = start(Storage::in_directory(directory.path()).unwrap(), MarkMachine).await.unwrap_err();
         assert!(error.to_string().contains("another program, raft"), "{error}");
         assert!(fixtures::contents(directory.path()) == before, "{} was changed", folder.display());

@@ -1,4 +1,4 @@
-//! Nodes on copies of their directories.
+//! Tests nodes that are restored from copies of their directories.
 
 use common::testing::SECOND;
 use raft::Storage;
@@ -8,7 +8,7 @@ use tso::{Clock, MarkMachine, MarkStore, RaftStore};
 
 use crate::embedded::Cluster;
 
-/// The mark rises all the time, so each copy lacks some entries.
+/// The leader raises the mark periodically, even when idle, so every copy lacks some entries.
 #[tokio::test(start_paused = true)]
 async fn a_copy_is_refused_only_if_timestamps_were_granted_under_a_mark_that_it_lacks() {
     for is_idle in [true, false] {
@@ -16,6 +16,7 @@ async fn a_copy_is_refused_only_if_timestamps_were_granted_under_a_mark_that_it_
         let client = cluster.client();
         client.get().await.unwrap();
         sleep(5 * SECOND).await;
+
         let id = cluster.leader().await % 3 + 1;
         let (log, state) = &cluster.disks[id as usize - 1];
         let copy = (Disk::with_bytes(log.bytes()), Disk::with_bytes(state.bytes()));
@@ -23,9 +24,11 @@ async fn a_copy_is_refused_only_if_timestamps_were_granted_under_a_mark_that_it_
         if !is_idle {
             client.get().await.unwrap();
         }
+
         cluster.kill(id).await;
         cluster.disks[id as usize - 1] = copy;
         cluster.spawn(id).await;
+
         let node = cluster.running[id as usize - 1].as_ref().unwrap().node.raft();
         match timeout(5 * SECOND, node.failed()).await {
             Ok(reason) => assert!(!is_idle && reason.contains("gone back in time"), "{reason}"),
@@ -34,7 +37,8 @@ async fn a_copy_is_refused_only_if_timestamps_were_granted_under_a_mark_that_it_
     }
 }
 
-/// The old cluster may have granted up to its clock plus the reserve. Its mark is later if the clock has stepped back.
+/// The old cluster may have granted timestamps up to its clock plus the reserve. If the clock has since
+/// stepped back, the saved mark is the higher bound.
 #[tokio::test(start_paused = true)]
 async fn a_recovered_oracle_starts_above_its_mark_and_above_its_clock_plus_the_reserve() {
     for shift_ms in [-20_000, 20_000] {
@@ -42,9 +46,11 @@ async fn a_recovered_oracle_starts_above_its_mark_and_above_its_clock_plus_the_r
         let client = cluster.client();
         sleep(5 * SECOND).await;
         client.get().await.unwrap();
+
         let leader = cluster.leader().await;
         let node = cluster.running[leader as usize - 1].as_ref().unwrap().node.raft().clone();
         let mark = RaftStore::new(node, SECOND).load().await.unwrap().unwrap();
+
         for id in 1..=3 {
             cluster.kill(id).await;
         }
@@ -58,6 +64,7 @@ async fn a_recovered_oracle_starts_above_its_mark_and_above_its_clock_plus_the_r
         let floor = mark.physical.max(clock.now_ms() + 3_000);
         cluster.spawn(leader).await;
         cluster.leader().await;
+
         let first = cluster.running[leader as usize - 1].as_ref().unwrap().node.grant(1).unwrap().first;
         assert!((floor + 1..floor + 2_000).contains(&first.physical()), "{first} for {floor}");
     }

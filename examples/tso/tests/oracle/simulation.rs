@@ -1,5 +1,5 @@
-//! Timestamps only grow, whatever happens to nodes, links, disks and clocks. `GORUMS_SEEDS=2000` runs that many seeds.
-//! A seed repeats only with `RUSTFLAGS="--cfg tokio_unstable"`, because of openraft.
+//! Timestamps always increase, whatever happens to nodes, links, disks and clocks. `GORUMS_SEEDS=2000` runs
+//! 2,000 seeds. Because of openraft, a seed is reproducible only with `RUSTFLAGS="--cfg tokio_unstable"`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -19,12 +19,12 @@ use crate::clocks::YEAR_MS;
 const FAULTS_END: Duration = Duration::from_secs(6);
 /// How long one bad machine may delay a call: five election timeouts to notice a hung disk, and then an election.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(4);
-/// Longer than an outage may be.
+/// The duration of a sustained fault, which must exceed `LONGEST_OUTAGE`.
 const LASTING_FAULT: Duration = Duration::from_millis(4_500);
-/// Long enough for faults that outlast an election.
+/// The duration of the mixed faults, which is long enough for some of them to outlast an election.
 const MIXED_FAULTS: Duration = Duration::from_secs(4);
 
-/// A failover by a crash and one by a partition, and timestamps that grow through both.
+/// Forces one failover with a crash, and another with a partition.
 #[test]
 fn many_failovers_in_a_row() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
@@ -38,11 +38,13 @@ fn many_failovers_in_a_row() {
         };
         oracle.add_client(&sim, "steady", 20 * SECOND, 2 * SECOND);
         next().await;
+
         let leader = oracle.serving(None).await;
         leader.crash();
         next().await;
         leader.start();
         next().await;
+
         let leader = oracle.serving(None).await;
         sim.partition([&leader], oracle.cluster.hosts().iter().filter(|host| **host != leader));
         oracle.serving(Some(&leader)).await;
@@ -51,6 +53,7 @@ fn many_failovers_in_a_row() {
             leader.spawn(async move { old.grant(1).is_err() }).await.unwrap(),
             "it is not confirmed any more"
         );
+
         next().await;
         sim.heal();
         next().await;
@@ -85,8 +88,10 @@ fn a_replaced_leader_grants_nothing_while_restarts_change_the_election_timeouts(
         Simulation::new().realistic_disks().seeds(2).run(async move |sim| {
             let oracle = Oracle::start_with(&sim, Machine::options_with_random_timeout);
             oracle.serving(None).await;
+
             let leader = oracle.cluster.isolate_leader_amid_restarts(&sim, restarts_first).await;
             oracle.serving(Some(&leader)).await;
+
             let old = oracle.nodes[leader.id().get() as usize - 1].borrow().clone().unwrap();
             let granted = leader.spawn(async move { old.grant(1) }).await.unwrap();
             assert!(matches!(granted, Err(Error::NotServing { .. })), "two nodes serve: {granted:?}");
@@ -105,11 +110,13 @@ fn one_bad_disk_or_clock_stops_nothing() {
             LONGEST_OUTAGE,
             elapsed() + LASTING_FAULT + MIXED_FAULTS + 2 * SECOND,
         );
+
         let faults = oracle.cluster.machine_faults().with("a wrong clock", async move |host, lasts| {
             host.clock().set_offset_ms([YEAR_MS, -YEAR_MS, 5_000, -600_000][random(0..4) as usize]);
             sleep(lasts).await;
             host.clock().set_offset_ms(0);
         });
+
         sleep(Duration::from_millis(random(0..800))).await;
         faults.run(&sim, &victim, LASTING_FAULT, MIXED_FAULTS).await;
     });
@@ -121,6 +128,7 @@ fn the_oracle_tolerates_one_failed_node() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         let oracle = Oracle::start(&sim);
         oracle.serving(None).await;
+
         let workload = Workload::<Stateless>::new().write(|_| ()).clients(2);
         sim.workload(workload.nemesis(oracle.cluster.nemesis(2 * SECOND)).tolerates(1), async move |user| {
             let client = client(user.host(), SECOND)?;
@@ -151,10 +159,10 @@ impl Clock for HostClock {
 
 struct Oracle {
     cluster: Rc<Simulated>,
-    /// The Unix time at which the oracle has started, with the run.
+    /// The Unix time at the start of the simulation.
     started: Duration,
     nodes: Rc<[RefCell<Option<TsoNode>>; 3]>,
-    /// The timestamps that clients have got.
+    /// The timestamps that clients have received.
     granted: RefCell<BTreeSet<u64>>,
 }
 
@@ -178,9 +186,11 @@ impl Oracle {
                 clock,
             )
             .await?;
+
             running[place].replace(Some(node.clone()));
             machine.serve(node.raft(), node.add_services(machine.server(), false, false)).await
         });
+
         let started = cluster.hosts()[0].clock().unix_time();
         Rc::new(Self { cluster, started, nodes, granted: RefCell::default() })
     }
@@ -189,7 +199,7 @@ impl Oracle {
         (self.started + elapsed()).as_millis() as u64
     }
 
-    /// Waits until a node serves, other than `not`.
+    /// Waits until a node other than `except` is serving, and returns its host.
     async fn serving(&self, not: Option<&Host>) -> Host {
         loop {
             for (host, node) in self.cluster.hosts().iter().zip(&*self.nodes) {
@@ -202,7 +212,8 @@ impl Oracle {
         }
     }
 
-    /// Adds a client that gets timestamps until a time. Each of its calls has to succeed within the timeout.
+    /// Adds a client that requests timestamps until the time `until`. Each call must succeed within
+    /// `timeout`.
     fn add_client(self: &Rc<Self>, sim: &Sim, name: &str, timeout: Duration, until: Duration) {
         let oracle = self.clone();
         sim.client(name, async move |host| {
@@ -215,12 +226,14 @@ impl Oracle {
         });
     }
 
-    /// Gets timestamps. They have to be new, above all that any client had before, and near the true time.
+    /// Requests timestamps, and checks that they are unique, greater than any that a client had already
+    /// received, and close to the true time.
     async fn get(&self, client: &Client, count: u32) -> std::result::Result<(), Error> {
         let (before, asked_ms) = (self.granted.borrow().last().copied(), self.true_ms());
         for stamp in client.get_batch(count).await?.iter() {
             assert!(Some(stamp.raw()) > before, "{stamp} after {before:?}");
             assert!(self.granted.borrow_mut().insert(stamp.raw()), "{stamp} was granted twice");
+
             // Each failover may skip a window.
             assert!(
                 (asked_ms - 2_000..self.true_ms() + 30_000).contains(&stamp.physical()),

@@ -1,4 +1,4 @@
-//! Recoveries with the program, and what it tells the operator.
+//! Tests `tso recover`, and what it reports to the operator.
 
 use std::process::{Command, Stdio};
 
@@ -20,7 +20,7 @@ fn get(nodes: &str) -> Timestamp {
     )
 }
 
-/// Runs calls of `raft`'s client, because the tests of this package do not build that program.
+/// Makes admin calls through `raft::Client`, because this package's tests do not build the `raft` program.
 fn administer(nodes: &str, timeout: std::time::Duration, calls: impl AsyncFnOnce(raft::Client)) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let nodes = nodes.split(',').map(|text| node(text).unwrap());
@@ -52,7 +52,7 @@ impl Subject for Oracle {
         });
     }
 
-    /// Gets timestamps until one of them needs a new mark.
+    /// Requests timestamps until the leader has to write a new mark to the log.
     fn write(&mut self, nodes: &str) {
         let first = get(nodes).physical();
         let reserve = tso::Options::default().window_ahead.as_millis() as u64;
@@ -81,7 +81,8 @@ fn serve(id: u32, nodes: &str, data: &str, options: &[&str]) -> Process {
     Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()))
 }
 
-/// The old cluster has granted timestamps two days ahead of the clock. The directory's mark is only one day ahead.
+/// The old cluster granted timestamps two days ahead of the clock, but the directory's mark is only one day
+/// ahead.
 #[test]
 fn a_mark_ahead_of_the_clock_is_warned_of_and_a_floor_raises_it() {
     let directory = Directory::new(None, "tso-floor");
@@ -92,8 +93,9 @@ fn a_mark_ahead_of_the_clock_is_warned_of_and_a_floor_raises_it() {
         assert!(done.status.success(), "{done:?}");
         [done.stdout, done.stderr].map(|output| text(&output).to_owned())
     };
+
     let mut node = serve(1, &nodes, data, &["--window-ahead=1d"]);
-    // The fence reserves only a second, and the next mark the whole window.
+    // The fence reserves only one second, so wait for the next mark, which reserves the whole window.
     let first = get(&nodes).physical();
     while get(&nodes).physical() <= first + 1_000 {
         std::thread::sleep(100 * MS);
@@ -106,12 +108,14 @@ fn a_mark_ahead_of_the_clock_is_warned_of_and_a_floor_raises_it() {
     assert!(warning.contains("ahead of the clock") && warning.contains("with --floor"), "{warning}");
     let saved: u64 = report.split_once("mark is ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
     assert!((now + DAY_MS..floor.physical()).contains(&saved), "{report}");
+
     recover(&["--dry-run", "--floor", &floor.to_string()]);
     assert!(fixtures::contents(data) == before, "a dry run has changed the directory");
 
     assert!(recover(&[])[1].contains("with --floor"));
     assert!(recover(&["--floor", &floor.to_string()])[0].contains("--floor raises it"));
     assert!(recover(&["--floor", &now.to_string()])[0].contains("does not raise it"));
+
     let _node = serve(1, &nodes, data, &["--max-ahead=3d"]);
     assert_eq!(get(&nodes).physical(), floor.physical() + 1);
 }
@@ -121,12 +125,15 @@ fn status_shows_a_half_done_change() {
     let (directory, addresses) = (Directory::new(None, "tso-half-done"), free_addresses(2).unwrap());
     let data = |id: u32| directory.path().join(id.to_string()).display().to_string();
     let nodes = format!("1={}", addresses[0]);
+
     let _first = serve(1, &nodes, &data(1), &[]);
     let mut second = serve(2, &nodes, &data(2), &["--join", &addresses[1]]);
     Oracle::change_members(&nodes, &["add", &format!("2={}", addresses[1])]);
+
     let status = || text(&run(&["--nodes", &nodes, "status"]).stdout).to_owned();
     Oracle::change_members(&nodes, &["promote", "2"]);
     assert!(!status().contains("unfinished"));
+
     second.kill();
     administer(&nodes, 2 * SECOND, async |client| drop(client.with_force().remove(2).await.unwrap_err()));
     assert!(status().contains("unfinished change of the voters from {1, 2} to {1}"), "{}", status());

@@ -1,4 +1,4 @@
-//! Nodes as processes, as users and the stress test start them.
+//! End-to-end tests with nodes running as processes, started by hand or by the stress test.
 #![cfg(unix)]
 #![allow(clippy::unwrap_used)]
 
@@ -28,13 +28,14 @@ fn stress(arguments: &[&str]) {
     eprintln!("{}: {}", arguments[0], out.lines().next().unwrap());
 }
 
-/// A cluster of one, which is called and stopped, loses its log, and is not to start again.
+/// Starts a single-node cluster, stops it, deletes its log, and tries to start it again.
 #[test]
 fn a_node_that_has_lost_its_log_refuses_to_start() {
     let data = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("tso-lost");
     let _ = std::fs::remove_dir_all(&data);
     let address = common::processes::free_addresses(1).unwrap().remove(0);
     let nodes = format!("1={address}");
+
     let serve = ["--nodes", &nodes, "serve", "--until-stdin-closes", "--id", "1", "--data"];
     let mut node =
         program().args(serve).arg(&data).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
@@ -43,12 +44,16 @@ fn a_node_that_has_lost_its_log_refuses_to_start() {
         assert!(node.try_wait().unwrap().is_none(), "it has ended");
         std::thread::sleep(Duration::from_millis(20));
     }
+
     let got = run(&["--nodes", &nodes, "--timeout", "20s", "get", "3"]);
     assert_eq!((got.status.code(), text(&got.stdout).lines().count()), (Some(0), 3), "{got:?}");
+
     let status = run(&["--nodes", &nodes, "status"]);
     assert!(status.status.success() && text(&status.stdout).contains("serving in term"), "{status:?}");
+
     drop(node.stdin.take());
     assert!(node.wait().unwrap().success());
+
     std::fs::remove_file(data.join("log.redb")).unwrap();
     let refused = program().args(serve).arg(&data).stdin(Stdio::null()).output().unwrap();
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
@@ -67,6 +72,7 @@ fn status_and_metrics_tell_of_a_leader_that_is_not_listed() {
     let data = common::Directory::new(None, "tso-unlisted");
     let addresses = common::processes::free_addresses(4).unwrap();
     let nodes = format!("--nodes=1={},2={}", addresses[0], addresses[1]);
+
     let _running = [1, 2].map(|id| {
         let mut serve = program();
         serve.args([
@@ -81,14 +87,16 @@ fn status_and_metrics_tell_of_a_leader_that_is_not_listed() {
         serve.arg("--data").arg(data.path().join(id.to_string()));
         Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null()))
     });
+
     for id in [1, 2] {
-        // On a busy machine, an election may come between the two commands.
+        // On a busy machine, an election may happen between the two commands, so try a few times.
         let is_served = |_| {
             assert!(run(&[&nodes, "--timeout=60s", "get"]).status.success());
             run(&[&format!("--nodes={id}={}", addresses[id - 1]), "status"]).status.success()
         };
         assert!((0..5).any(is_served), "through node {id}");
     }
+
     let counts_calls = |address: &String| {
         let (_, metrics) = http(address, "/metrics").unwrap();
         metrics
@@ -121,9 +129,11 @@ fn a_leader_hands_over_before_it_ends_and_its_directory_can_be_recovered() {
         let got = run(&[nodes, "--timeout=60s", "get"]);
         text(&got.stdout).split(' ').next().unwrap().parse::<u64>().unwrap_or_else(|_| panic!("{got:?}"))
     };
+
     let nodes = format!("--nodes=1={},2={}", addresses[0], addresses[1]);
     let mut running = [1, 2].map(|id| serve(id, &nodes));
     let before = get(&nodes);
+
     let status = run(&[&nodes, "status"]);
     let line = text(&status.stdout).lines().find(|line| line.contains("serving in term")).unwrap();
     let leader = 1 + usize::from(line.contains(&addresses[1]));
@@ -151,6 +161,7 @@ fn status_and_metrics_tell_of_certificates() {
 fn a_node_notices_that_its_private_directory_is_gone() {
     let node = troubles::LoneNode::start(program, &[]);
     assert!(node.run(&["get"]).status.success());
+
     node.lose_directory();
     let status = node.run(&["status"]);
     assert!(!status.status.success() && text(&status.stdout).contains("refuses calls"), "{status:?}");
@@ -188,7 +199,8 @@ fn mistakes_are_told() {
 mod sustained {
     use super::*;
 
-    /// An election timeout is drawn from 300 to 600 ms; two of them and the fence. The short form runs beside other tests.
+    /// The full run's gap limit allows for two election timeouts (300 to 600 ms each) plus the fence. The
+    /// short run's limit is looser, because it runs alongside other tests.
     #[test]
     #[ignore = "slow: runs for a fixed time"]
     fn killing_the_leader_again_and_again_harms_no_timestamp() {
@@ -204,6 +216,7 @@ mod sustained {
         {
             for round in 0..length(1, 4) {
                 let seed = (10 * round + seed).to_string();
+
                 stress(&[scenario, "--duration", length("5s", "20s"), "--seed", &seed]);
             }
         }
@@ -224,6 +237,7 @@ mod sustained {
         let done = run(&["local", "--duration", "25s", "--kill-every", "2s"]);
         let out = text(&done.stdout);
         assert_eq!(done.status.code(), Some(0), "{out}{}", text(&done.stderr));
+
         let (before, after) = out.split_once("the leader").expect(out);
         assert!(before.contains(" of term ") && after.contains(" of term "), "{out}");
     }
