@@ -40,27 +40,29 @@ async fn storm() {
     let mut stress = Process::spawn(stress.stdout(Stdio::piped()));
 
     let served = Served::default();
-    let asking = tokio::spawn(ask(
-        Client::builder().nodes(hosts.nodes()).timeout(SECOND).build().unwrap(),
-        served.clone(),
-    ));
-    // Clients reach all nodes: only the leader grants, and the others do not forward calls to it.
-    let mut storm = Storm::new(&mut hosts, served, false);
+    let probe_client = Client::builder().nodes(hosts.nodes()).timeout(SECOND).build().unwrap();
+    let probing = tokio::spawn(probe(probe_client, served.clone()));
+
+    // Clients must reach every node, because only the leader grants timestamps and followers do not forward
+    // calls.
+    let cuts_clients = false;
+    let mut storm = Storm::new(&mut hosts, served, cuts_clients);
     let figures = block_in_place(|| {
         storm.rage(length(5 * SECOND, 120 * SECOND));
         storm.calm()
     });
 
-    asking.abort();
+    probing.abort();
     stress.signal("INT");
-    let (mut out, mut stdout) = (String::new(), stress.child.stdout.take().unwrap());
-    let judged = block_in_place(|| stdout.read_to_string(&mut out).and_then(|_| stress.child.wait()));
-    assert!(judged.unwrap().success(), "{figures}: {out}");
+    let mut out = String::new();
+    let mut stdout = stress.child.stdout.take().unwrap();
+    let status = block_in_place(|| stdout.read_to_string(&mut out).and_then(|_| stress.child.wait()));
+    assert!(status.unwrap().success(), "{figures}: {out}");
     report("partitions of the oracle", &format!("{figures}; {}", out.lines().next().unwrap()));
 }
 
 /// Requests timestamps in a loop, and records each success.
-async fn ask(client: Client, served: Served) {
+async fn probe(client: Client, served: Served) {
     loop {
         if client.get().await.is_ok() {
             served.note();
@@ -74,7 +76,7 @@ mod sustained {
 
     #[test]
     #[ignore = "slow: runs for a fixed time, and needs root"]
-    fn timestamps_of_a_partitioned_cluster_are_in_order() {
-        namespace::run("sustained::timestamps_of_a_partitioned_cluster_are_in_order", storm());
+    fn timestamps_stay_ordered_under_partitions() {
+        namespace::run("sustained::timestamps_stay_ordered_under_partitions", storm());
     }
 }

@@ -7,7 +7,7 @@ use common::testing::upgrade::Cluster;
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
-fn timestamps_grow_throughout_a_rolling_upgrade() {
+fn timestamps_increase_during_rolling_upgrade() {
     let cluster = Cluster::new(env!("CARGO_BIN_EXE_tso"));
     let granted = Mutex::new(BTreeSet::new());
 

@@ -17,21 +17,22 @@ const SECOND: Duration = Duration::from_secs(1);
 struct Fake {
     calls: Arc<AtomicU64>,
     next: Arc<AtomicU64>,
-    says: Arc<Mutex<Says>>,
+    reply: Arc<Mutex<Reply>>,
 }
 
 #[derive(Clone, Default)]
-enum Says {
-    /// Grants in this term.
-    Grants(u64),
-    Leads(LeaderHint),
+enum Reply {
+    /// Grants timestamps in this term.
+    Grant(u64),
+    /// Redirects the client to another node.
+    Redirect(LeaderHint),
     #[default]
-    Nothing,
+    NoLeader,
 }
 
 impl Fake {
-    fn says(&self, says: Says) {
-        *self.says.lock().unwrap() = says;
+    fn set_reply(&self, reply: Reply) {
+        *self.reply.lock().unwrap() = reply;
     }
 }
 
@@ -43,14 +44,14 @@ impl Tso for Fake {
     ) -> Result<Timestamps, Status> {
         self.calls.fetch_add(1, Relaxed);
 
-        let says = self.says.lock().unwrap().clone();
-        match says {
-            Says::Grants(epoch) => {
+        let reply = self.reply.lock().unwrap().clone();
+        match reply {
+            Reply::Grant(epoch) => {
                 let first = self.next.fetch_add(request.count.into(), Relaxed);
                 Ok(Timestamps { first, count: request.count, epoch })
             }
-            Says::Leads(leader) => Err(Error::NotServing { leader: Some(leader) }.into()),
-            Says::Nothing => Err(Error::NotServing { leader: None }.into()),
+            Reply::Redirect(leader) => Err(Error::NotServing { leader: Some(leader) }.into()),
+            Reply::NoLeader => Err(Error::NotServing { leader: None }.into()),
         }
     }
 
@@ -81,64 +82,70 @@ async fn serve(fake: &Fake) -> String {
     address
 }
 
-fn hint(node: u32, address: &str, epoch: u64) -> Says {
-    Says::Leads(LeaderHint { node, address: address.to_owned(), epoch })
+fn hint(node: u32, address: &str, epoch: u64) -> Reply {
+    Reply::Redirect(LeaderHint { node, address: address.to_owned(), epoch })
 }
 
 #[tokio::test(start_paused = true)]
-async fn hints_lead_to_nodes_that_were_not_known_and_never_back_to_an_earlier_term() {
-    let (first, second, third) = (Fake::default(), Fake::default(), Fake::default());
+async fn client_follows_hints_to_unknown_nodes_but_not_to_earlier_terms() {
+    let first = Fake::default();
+    let second = Fake::default();
+    let third = Fake::default();
     let network = Network::new();
     for (address, fake) in [("node1:1", &first), ("node2:1", &second), ("node3:1", &third)] {
         serve_at(&network, address, fake, None);
     }
 
-    first.says(hint(2, "node2:1", 5));
-    second.says(Says::Grants(5));
+    first.set_reply(hint(2, "node2:1", 5));
+    second.set_reply(Reply::Grant(5));
     let connections = Configuration::builder().connector(network.clone());
     let client = Client::builder().nodes([(1, "node1:1")]).timeout(SECOND).connections(connections);
     let client = client.build().unwrap();
 
     assert_eq!(client.get_batch(3).await.unwrap().epoch(), 5);
-    assert_eq!((first.calls.load(Relaxed), second.calls.load(Relaxed)), (1, 1));
+    assert_eq!(first.calls.load(Relaxed), 1);
+    assert_eq!(second.calls.load(Relaxed), 1);
 
     client.get().await.unwrap();
-    assert_eq!(first.calls.load(Relaxed), 1, "it knows the leader by now");
+    assert_eq!(first.calls.load(Relaxed), 1, "the client should remember the leader");
 
     // The leader steps down, and a stale hint points to an earlier leader that is still granting timestamps.
-    second.says(Says::Nothing);
-    first.says(hint(3, "node3:1", 4));
-    third.says(Says::Grants(4));
+    second.set_reply(Reply::NoLeader);
+    first.set_reply(hint(3, "node3:1", 4));
+    third.set_reply(Reply::Grant(4));
     assert!(client.get().await.is_err());
-    assert_eq!(third.calls.load(Relaxed), 0, "the hint is old");
-    // And what the leader of an earlier term grants does not count.
-    second.says(Says::Grants(4));
+    assert_eq!(third.calls.load(Relaxed), 0, "the client followed a stale hint");
+
+    // The client also rejects timestamps that were granted in an earlier term.
+    second.set_reply(Reply::Grant(4));
     assert!(client.get().await.is_err());
 
-    second.says(Says::Grants(6));
+    second.set_reply(Reply::Grant(6));
     assert_eq!(client.get_batch(1).await.unwrap().epoch(), 6);
 }
 
 #[tokio::test]
-async fn a_hint_leads_to_a_new_node_at_the_address_of_an_old_one() {
-    let (follower, new) = (Fake::default(), Fake::default());
+async fn client_follows_hint_to_new_node_at_reused_address() {
+    let follower = Fake::default();
+    let new = Fake::default();
     let server =
         Server::builder().node_id(gorums::NodeId::new(4).unwrap()).add_service(TsoServer::new(new.clone()));
     let bound = server.bind("127.0.0.1:0").await.unwrap();
     let reused = bound.local_addr().to_string();
     tokio::spawn(bound.serve());
 
-    follower.says(hint(4, &reused, 5));
-    new.says(Says::Grants(5));
+    follower.set_reply(hint(4, &reused, 5));
+    new.set_reply(Reply::Grant(5));
 
     let nodes = [(1, reused), (2, serve(&follower).await), (3, serve(&follower).await)];
-    assert_eq!(Client::builder().nodes(nodes).build().unwrap().get_batch(1).await.unwrap().epoch(), 5);
+    let client = Client::builder().nodes(nodes).build().unwrap();
+    assert_eq!(client.get_batch(1).await.unwrap().epoch(), 5);
 }
 
 #[tokio::test]
-async fn callers_at_once_share_calls_and_get_different_timestamps() {
+async fn concurrent_callers_share_requests_and_get_unique_timestamps() {
     let fake = Fake::default();
-    fake.says(Says::Grants(1));
+    fake.set_reply(Reply::Grant(1));
     let client = Client::builder().nodes([(1, serve(&fake).await)]).build().unwrap();
 
     let mut callers = tokio::task::JoinSet::new();
@@ -155,15 +162,16 @@ async fn callers_at_once_share_calls_and_get_different_timestamps() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hint_does_not_lead_from_tls_to_plain() {
+async fn hint_cannot_downgrade_tls_to_plaintext() {
     let ca = Ca::new("ca");
-    let (secured, plain) = (Fake::default(), Fake::default());
+    let secured = Fake::default();
+    let plain = Fake::default();
     let network = Network::new();
     serve_at(&network, "node1:1", &secured, Some(ca.server(&["node1"])));
     serve_at(&network, "node2:1", &plain, None);
 
-    secured.says(hint(2, "node2:1", 5));
-    plain.says(Says::Grants(5));
+    secured.set_reply(hint(2, "node2:1", 5));
+    plain.set_reply(Reply::Grant(5));
     let connections = Configuration::builder().connector(network.clone()).tls(ca.client());
     let client = Client::builder().nodes([(1, "node1:1")]).timeout(SECOND).connections(connections);
     let client = client.build().unwrap();

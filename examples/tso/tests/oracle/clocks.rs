@@ -48,14 +48,15 @@ async fn assert_served(cluster: &Cluster, client: &Client, last: &mut Timestamp,
     for _ in 0..20 {
         let stamp = client.get().await.unwrap();
         let expected = cluster.clocks[0].true_ms().saturating_add_signed(ahead_ms);
-        assert!(stamp > *last && stamp.physical().abs_diff(expected) < 30_000, "{stamp} after {last}");
+        assert!(stamp > *last, "{stamp} after {last}");
+        assert!(stamp.physical().abs_diff(expected) < 30_000, "{stamp} after {last}");
         *last = stamp;
         sleep(SECOND / 4).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_with_the_odd_clock_hands_over_and_follows_no_jump() {
+async fn leader_with_wrong_clock_hands_over_without_timestamp_jump() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let mut last = client.get().await.unwrap();
@@ -70,11 +71,12 @@ async fn a_leader_with_the_odd_clock_hands_over_and_follows_no_jump() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_wrong_clock_and_one_dead_node_stop_nothing() {
+async fn cluster_serves_with_one_wrong_clock_and_one_dead_node() {
     for (shift, wrong) in [(YEAR_MS, 1), (YEAR_MS, 2), (-YEAR_MS, 1), (-YEAR_MS, 2)] {
         let mut cluster = Cluster::start(2).await;
         let client = cluster.client();
-        let (mut last, leader) = (client.get().await.unwrap(), cluster.leader().await);
+        let mut last = client.get().await.unwrap();
+        let leader = cluster.leader().await;
 
         cluster.clocks[(leader as usize - 1 + wrong) % 3].shift(shift);
         cluster.kill(leader).await;
@@ -83,7 +85,7 @@ async fn one_wrong_clock_and_one_dead_node_stop_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_serves_on_after_all_its_clocks_were_far_ahead() {
+async fn cluster_keeps_serving_after_all_clocks_were_far_ahead() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();
     let mut last = client.get().await.unwrap();
@@ -99,10 +101,12 @@ async fn a_cluster_serves_on_after_all_its_clocks_were_far_ahead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_single_node_says_that_its_clock_stops_it_unless_it_may_be_that_far_ahead() {
+async fn single_node_rejects_calls_if_clock_steps_back_beyond_max_ahead() {
     for (max_ahead, serves) in [(60 * SECOND, false), (Duration::from_secs(3_600), true)] {
-        let (clock, options) = (Arc::new(TestClock::default()), Options { max_ahead, ..Options::default() });
-        let (raft, storage) = (raft::Options::new(1, "node1:1"), Storage::in_memory().unwrap());
+        let clock = Arc::new(TestClock::default());
+        let options = Options { max_ahead, ..Options::default() };
+        let raft = raft::Options::new(1, "node1:1");
+        let storage = Storage::in_memory().unwrap();
         let node = TsoNode::start_with_clock(raft, storage, |builder| builder, options, None, clock.clone());
         let node = node.await.unwrap();
         node.raft().initialize([(1, "node1:1".to_owned())].into()).await.unwrap();
@@ -114,14 +118,20 @@ async fn a_single_node_says_that_its_clock_stops_it_unless_it_may_be_that_far_ah
 
         assert_eq!(node.is_serving(), serves);
         match node.grant(1) {
-            Ok(grant) => assert!(serves && grant.first > first),
-            Err(error) => assert!(!serves && matches!(error, Error::ClockBehind { .. }), "{error}"),
+            Ok(grant) => {
+                assert!(serves, "the node should have rejected the call");
+                assert!(grant.first > first);
+            }
+            Err(error) => {
+                assert!(!serves, "{error}");
+                assert!(matches!(error, Error::ClockBehind { .. }), "{error}");
+            }
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_passes_a_low_disk_and_a_wrong_clock_to_the_healthy_node() {
+async fn leadership_settles_on_node_with_good_disk_and_clock() {
     let cluster = Cluster::start(1).await;
     let raft = |id: u32| cluster.running[id as usize - 1].as_ref().unwrap().node.raft();
     sleep(10 * SECOND).await;
@@ -136,6 +146,7 @@ async fn leadership_passes_a_low_disk_and_a_wrong_clock_to_the_healthy_node() {
 
     let term = raft(3).status().term;
     sleep(10 * SECOND).await;
-    assert_eq!((cluster.leader().await, raft(3).status().term), (3, term), "it stays there");
+    assert_eq!(cluster.leader().await, 3, "leadership should stay at node 3");
+    assert_eq!(raft(3).status().term, term, "leadership should stay at node 3");
     cluster.client().get().await.unwrap();
 }

@@ -52,7 +52,8 @@ impl Cluster {
 
         let mut raft = raft::Options::new(id, Links::address(id));
         raft.seed = self.seed * 10 + u64::from(id);
-        let (links, seed) = (self.links.clone(), raft.seed);
+        let links = self.links.clone();
+        let seed = raft.seed;
         let connect =
             move |builder: ConfigurationBuilder| builder.connector(links.from(id)).jitter_seed(seed);
 
@@ -103,7 +104,8 @@ impl Cluster {
     pub(crate) async fn leader_other_than(&self, other: u32) -> u32 {
         let others = self.running.iter().flatten().filter(|running| running.node.raft().id() != other);
         let waiting = others.map(|running| {
-            let (id, mut phase) = (running.node.raft().id(), running.node.phase());
+            let id = running.node.raft().id();
+            let mut phase = running.node.phase();
             Box::pin(async move {
                 phase.wait_for(|phase| matches!(phase, Phase::Serving { .. })).await.map(|_| id)
             })
@@ -116,7 +118,7 @@ impl Cluster {
 /// When the leader is removed, openraft transfers leadership, but the old leader briefly believes that it
 /// still leads.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_taken_out_grants_nothing_beside_the_next_one() {
+async fn removed_leader_grants_nothing_once_successor_serves() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let old = &cluster.running[leader as usize - 1].as_ref().unwrap().node;
@@ -132,11 +134,12 @@ async fn a_leader_that_is_taken_out_grants_nothing_beside_the_next_one() {
 /// After a restart, nodes without their files would not know the mark, and could grant the same timestamps
 /// again.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_granted_once_a_majority_has_lost_its_files() {
+async fn grants_nothing_once_majority_has_lost_its_files() {
     // Each node is given as an offset from the leader, so 0 is the leader itself.
     for (deleted, serves) in [(&[0][..], true), (&[1], true), (&[0, 1], false), (&[1, 2], false)] {
         let cluster = Cluster::start(5).await;
-        let (client, leader) = (cluster.client_builder().build().unwrap(), cluster.leader().await as usize);
+        let client = cluster.client_builder().build().unwrap();
+        let leader = cluster.leader().await as usize;
         let nodes: Vec<_> = cluster.running.iter().flatten().map(|running| &running.node).collect();
 
         for offset in deleted {
@@ -154,7 +157,7 @@ async fn nothing_is_granted_once_a_majority_has_lost_its_files() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn metrics_and_status_tell_who_serves() {
+async fn metrics_and_status_show_serving_node() {
     let cluster = Cluster::start(7).await;
     let client = cluster.client();
     client.get_batch(100).await.unwrap();

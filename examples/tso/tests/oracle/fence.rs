@@ -17,7 +17,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// A mark store whose loads and persists fail according to a script.
 #[derive(Clone, Default)]
-struct Script(Arc<Mutex<State>>);
+struct ScriptedStore(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -27,10 +27,10 @@ struct State {
     /// An error that every persist returns once `persists` is empty.
     latched: Option<Trouble>,
     persisted: usize,
-    takes: Duration,
+    latency: Duration,
 }
 
-impl Script {
+impl ScriptedStore {
     fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         change(&mut self.0.lock().unwrap())
     }
@@ -40,17 +40,17 @@ impl Script {
     }
 }
 
-impl MarkStore for Script {
+impl MarkStore for ScriptedStore {
     async fn load(&self) -> Result<Option<Mark>, Trouble> {
         self.with(|state| state.loads.pop_front().map_or(Ok(state.mark), Err))
     }
 
     async fn persist(&self, mark: Mark) -> Result<(), Trouble> {
-        let takes = self.with(|state| {
+        let latency = self.with(|state| {
             state.persisted += 1;
-            state.takes
+            state.latency
         });
-        sleep(takes).await;
+        sleep(latency).await;
         self.with(|state| {
             if let Some(trouble) = state.persists.pop_front().or(state.latched.clone()) {
                 return Err(trouble);
@@ -63,26 +63,27 @@ impl MarkStore for Script {
 
 /// A clock that moves only when the test sets it.
 #[derive(Default)]
-struct Hand(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Hand {
+impl Clock for ManualClock {
     fn now_ms(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
 
-struct Rig {
-    store: Script,
-    clock: Arc<Hand>,
+struct Fixture {
+    store: ScriptedStore,
+    clock: Arc<ManualClock>,
     allocator: Arc<Allocator>,
     leadership: watch::Sender<Leadership>,
     oracle: JoinHandle<Result<(), Poison>>,
     epochs: u64,
 }
 
-impl Rig {
+impl Fixture {
     fn new(options: Options) -> Self {
-        let (store, clock) = (Script::default(), Arc::new(Hand::default()));
+        let store = ScriptedStore::default();
+        let clock = Arc::new(ManualClock::default());
         clock.0.store(1_000, Relaxed);
 
         let allocator = Arc::new(Allocator::new(options.max_ahead));
@@ -121,218 +122,245 @@ fn transient() -> Trouble {
 }
 
 #[tokio::test(start_paused = true)]
-async fn transient_faults_of_persisting_are_outlived() {
+async fn fence_retries_transient_persist_errors() {
     for faults in [1, 10] {
-        let mut rig = Rig::new(Options::default());
-        rig.store.with(|state| state.persists.extend(vec![transient(); faults]));
-        rig.lead(1);
-        rig.serving(1).await;
-        assert_eq!(rig.store.persisted(), faults + 1);
-        rig.grant().unwrap();
+        let mut fixture = Fixture::new(Options::default());
+        fixture.store.with(|state| state.persists.extend(vec![transient(); faults]));
+
+        fixture.lead(1);
+        fixture.serving(1).await;
+
+        assert_eq!(fixture.store.persisted(), faults + 1);
+        fixture.grant().unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn transient_faults_of_loading_are_outlived() {
+async fn fence_retries_transient_load_errors() {
     for faults in [1, 10] {
-        let mut rig = Rig::new(Options::default());
-        rig.store.with(|state| state.loads.extend(vec![transient(); faults]));
-        rig.lead(1);
-        rig.serving(1).await;
-        assert_eq!(rig.store.persisted(), 1);
-        rig.grant().unwrap();
+        let mut fixture = Fixture::new(Options::default());
+        fixture.store.with(|state| state.loads.extend(vec![transient(); faults]));
+
+        fixture.lead(1);
+        fixture.serving(1).await;
+
+        assert_eq!(fixture.store.persisted(), 1);
+        fixture.grant().unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fence_that_never_goes_up_ends_with_the_leadership() {
-    let mut rig = Rig::new(Options::default());
-    rig.store.with(|state| state.latched = Some(transient()));
-    rig.lead(1);
+async fn failing_fence_retries_until_leadership_is_lost() {
+    let mut fixture = Fixture::new(Options::default());
+    fixture.store.with(|state| state.latched = Some(transient()));
+
+    fixture.lead(1);
     sleep(10 * SECOND).await;
-    assert!(rig.store.persisted() > 30, "it does not give up: {}", rig.store.persisted());
-    assert!(matches!(rig.grant(), Err(Error::NotServing { leader: None })));
-    rig.follow(2, 2);
-    rig.until(|phase| matches!(phase, Phase::Idle { leader: Some(leader) } if leader.node == 2)).await;
-    let persisted = rig.store.persisted();
+    assert!(fixture.store.persisted() > 30, "the fence should keep retrying: {}", fixture.store.persisted());
+    assert!(matches!(fixture.grant(), Err(Error::NotServing { leader: None })));
+
+    fixture.follow(2, 2);
+    fixture.until(|phase| matches!(phase, Phase::Idle { leader: Some(leader) } if leader.node == 2)).await;
+    let persisted = fixture.store.persisted();
     sleep(10 * SECOND).await;
-    assert_eq!(rig.store.persisted(), persisted, "it does not lead any more");
-    let error = rig.grant().unwrap_err();
+    assert_eq!(fixture.store.persisted(), persisted, "a follower should not retry the fence");
+
+    let error = fixture.grant().unwrap_err();
     assert!(matches!(error, Error::NotServing { leader: Some(hint) } if (hint.node, hint.epoch) == (2, 2)));
-    assert!(!rig.oracle.is_finished());
+    assert!(!fixture.oracle.is_finished());
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_does_not_lead_serves_after_the_next_election() {
+async fn oracle_that_stepped_down_serves_after_next_election() {
     for trouble in [Trouble::NotLeader(None), Trouble::Fenced(7)] {
-        let mut rig = Rig::new(Options::default());
-        rig.store.with(|state| state.persists.push_back(trouble));
-        rig.lead(1);
+        let mut fixture = Fixture::new(Options::default());
+        fixture.store.with(|state| state.persists.push_back(trouble));
+
+        fixture.lead(1);
         sleep(100 * MS).await;
-        assert_eq!(rig.store.persisted(), 1, "it has stepped down");
-        rig.lead(8);
-        rig.serving(8).await;
-        rig.grant().unwrap();
+        assert_eq!(fixture.store.persisted(), 1, "the oracle should have stepped down");
+
+        fixture.lead(8);
+        fixture.serving(8).await;
+        fixture.grant().unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_of_leadership_that_says_nothing_new_does_not_hold_it_up_for_ever() {
-    let mut rig = Rig::new(Options::default());
-    rig.store.with(|state| state.persists.push_back(Trouble::NotLeader(None)));
-    rig.lead(1);
-    rig.serving(1).await;
-    assert_eq!(rig.store.persisted(), 2);
+async fn fence_retries_after_not_leader_error_if_leadership_is_unchanged() {
+    let mut fixture = Fixture::new(Options::default());
+    fixture.store.with(|state| state.persists.push_back(Trouble::NotLeader(None)));
+
+    fixture.lead(1);
+    fixture.serving(1).await;
+    assert_eq!(fixture.store.persisted(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn permanent_trouble_poisons_the_state_and_tells_everybody() {
-    let mut rig = Rig::new(Options::default());
-    rig.store.with(|state| state.persists.push_back(Trouble::Permanent("the disk is gone".into())));
-    let mut waiting = rig.allocator.phase();
-    let told = tokio::spawn(async move {
+async fn permanent_error_poisons_oracle_and_notifies_waiters() {
+    let mut fixture = Fixture::new(Options::default());
+    fixture.store.with(|state| state.persists.push_back(Trouble::Permanent("the disk is gone".into())));
+    let mut waiting = fixture.allocator.phase();
+    let notified = tokio::spawn(async move {
         waiting.wait_for(|phase| matches!(phase, Phase::Poisoned { .. })).await.is_ok()
     });
 
-    rig.lead(1);
-    assert!(timeout(SECOND, told).await.unwrap().unwrap());
+    fixture.lead(1);
+    assert!(timeout(SECOND, notified).await.unwrap().unwrap());
     assert_eq!(
-        timeout(SECOND, &mut rig.oracle).await.unwrap().unwrap(),
+        timeout(SECOND, &mut fixture.oracle).await.unwrap().unwrap(),
         Err(Poison("the disk is gone".into()))
     );
-    assert!(matches!(rig.grant(), Err(Error::Poisoned(_))));
-    rig.lead(2);
+    assert!(matches!(fixture.grant(), Err(Error::Poisoned(_))));
+
+    fixture.lead(2);
     sleep(SECOND).await;
-    assert!(matches!(rig.grant(), Err(Error::Poisoned(_))), "for good");
+    assert!(matches!(fixture.grant(), Err(Error::Poisoned(_))), "poisoning should be permanent");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_begins_above_all_that_may_have_been_granted() {
-    let mut rig = Rig::new(Options { failover_advance: Duration::ZERO, ..Options::default() });
-    rig.store.with(|state| state.mark = Some(Mark { epoch: 1, physical: 50_000 }));
-    rig.lead(2);
-    rig.serving(2).await;
-    let last_of_the_mark = (50_000 << 18) | ((1 << 18) - 1);
-    assert!(rig.grant().unwrap() > last_of_the_mark);
+async fn new_leader_starts_above_previous_mark() {
+    let mut fixture = Fixture::new(Options { failover_advance: Duration::ZERO, ..Options::default() });
+    fixture.store.with(|state| state.mark = Some(Mark { epoch: 1, physical: 50_000 }));
+
+    fixture.lead(2);
+    fixture.serving(2).await;
+
+    let highest_under_mark = (50_000 << 18) | ((1 << 18) - 1);
+    assert!(fixture.grant().unwrap() > highest_under_mark);
 }
 
 #[tokio::test(start_paused = true)]
-async fn leaders_come_and_go_and_faults_with_them() {
-    let mut rig = Rig::new(Options::default());
+async fn timestamps_increase_across_leader_changes_with_store_errors() {
+    let mut fixture = Fixture::new(Options::default());
     let mut last = 0;
     for cycle in 1..=4 {
-        rig.store.with(|state| {
+        fixture.store.with(|state| {
             state.loads.push_back(transient());
             state.persists.extend([transient(), transient()]);
         });
 
-        rig.clock.0.fetch_add(cycle * 100, Relaxed);
-        rig.lead(2 * cycle);
-        rig.serving(2 * cycle).await;
+        fixture.clock.0.fetch_add(cycle * 100, Relaxed);
+        fixture.lead(2 * cycle);
+        fixture.serving(2 * cycle).await;
 
         for _ in 0..100 {
-            let next = rig.grant().unwrap();
+            let next = fixture.grant().unwrap();
             assert!(next > last);
             last = next;
         }
 
-        rig.follow(2, 2 * cycle + 1);
-        rig.until(|phase| matches!(phase, Phase::Idle { .. })).await;
-        assert!(rig.grant().is_err());
-        // The other leader grants as well.
-        let theirs = rig.store.with(|state| {
+        fixture.follow(2, 2 * cycle + 1);
+        fixture.until(|phase| matches!(phase, Phase::Idle { .. })).await;
+        assert!(fixture.grant().is_err());
+
+        // Simulate the other leader raising the mark and granting timestamps up to it.
+        let other_mark = fixture.store.with(|state| {
             let mark = state.mark.as_mut().unwrap();
-            (mark.epoch, mark.physical) = (2 * cycle + 1, mark.physical + 500);
+            mark.epoch = 2 * cycle + 1;
+            mark.physical += 500;
             mark.physical
         });
-        last = last.max((theirs << 18) | ((1 << 18) - 1));
+        last = last.max((other_mark << 18) | ((1 << 18) - 1));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_window_is_extended_before_it_is_used_up() {
-    let mut rig = Rig::new(Options::default());
-    rig.lead(1);
-    rig.serving(1).await;
+async fn window_is_extended_before_it_is_exhausted() {
+    let mut fixture = Fixture::new(Options::default());
+    fixture.lead(1);
+    fixture.serving(1).await;
 
     for _ in 0..1_000 {
         sleep(10 * MS).await;
-        rig.clock.0.fetch_add(10, Relaxed);
-        rig.grant().unwrap();
+        fixture.clock.0.fetch_add(10, Relaxed);
+        fixture.grant().unwrap();
     }
 
-    let persisted = rig.store.persisted();
+    let persisted = fixture.store.persisted();
     assert!((3..=6).contains(&persisted), "in 10 s, with a window of 3 s: {persisted}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_extensions_what_is_granted_is_served_to_its_end() {
-    let mut rig = Rig::new(Options::default());
-    rig.lead(1);
-    rig.serving(1).await;
-    rig.store.with(|state| state.latched = Some(transient()));
+async fn serves_rest_of_window_when_extension_fails() {
+    let mut fixture = Fixture::new(Options::default());
+    fixture.lead(1);
+    fixture.serving(1).await;
+
+    fixture.store.with(|state| state.latched = Some(transient()));
     sleep(SECOND).await;
-    rig.clock.0.store(2_000, Relaxed);
-    rig.grant().unwrap();
-    rig.clock.0.store(2_001, Relaxed);
-    assert!(matches!(rig.grant(), Err(Error::Exhausted)));
-    rig.store.with(|state| state.latched = None);
+    fixture.clock.0.store(2_000, Relaxed);
+    fixture.grant().unwrap();
+
+    fixture.clock.0.store(2_001, Relaxed);
+    assert!(matches!(fixture.grant(), Err(Error::Exhausted)));
+
+    fixture.store.with(|state| state.latched = None);
     sleep(SECOND).await;
-    rig.grant().unwrap();
+    fixture.grant().unwrap();
 
     // If an extension finds another leader, the oracle steps down and passes on the hint.
     let leader = tso::proto::LeaderHint { node: 3, address: "c:1".into(), epoch: 9 };
-    rig.store.with(|state| state.latched = Some(Trouble::NotLeader(Some(leader.clone()))));
-    rig.clock.0.store(6_000, Relaxed);
-    rig.until(|phase| *phase == Phase::Idle { leader: Some(leader.clone()) }).await;
+    fixture.store.with(|state| state.latched = Some(Trouble::NotLeader(Some(leader.clone()))));
+    fixture.clock.0.store(6_000, Relaxed);
+    fixture.until(|phase| *phase == Phase::Idle { leader: Some(leader.clone()) }).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_access_that_is_still_on_its_way_is_waited_for_before_the_mark_is_read() {
-    let mut rig = Rig::new(Options::default());
-    rig.store.with(|state| state.takes = 500 * MS);
-    rig.lead(1);
+async fn fence_waits_for_pending_persist_before_loading_mark() {
+    let mut fixture = Fixture::new(Options::default());
+    fixture.store.with(|state| state.latency = 500 * MS);
+    fixture.lead(1);
     sleep(10 * MS).await;
 
     // The node loses and regains leadership while its first fence is still raising the mark.
-    rig.lead(2);
+    fixture.lead(2);
     sleep(100 * MS).await;
-    assert_eq!(rig.store.persisted(), 1);
-    rig.serving(2).await;
-    assert_eq!(rig.store.persisted(), 2);
-    let first = rig.grant().unwrap();
-    assert!(first >> 18 > 2_000, "above what the first one was granted: {}", first >> 18);
+    assert_eq!(fixture.store.persisted(), 1);
+
+    fixture.serving(2).await;
+    assert_eq!(fixture.store.persisted(), 2);
+    let first = fixture.grant().unwrap();
+    assert!(first >> 18 > 2_000, "timestamps must start above the first fence's mark: {}", first >> 18);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_clock_that_steps_back_takes_nothing_back() {
-    let mut rig = Rig::new(Options::default());
-    rig.clock.0.store(100_000, Relaxed);
-    rig.lead(1);
-    rig.serving(1).await;
-    let before = rig.grant().unwrap();
-    rig.clock.0.store(70_000, Relaxed);
-    assert!(rig.grant().unwrap() > before);
-    rig.clock.0.store(30_000, Relaxed);
-    assert!(matches!(rig.grant(), Err(Error::ClockBehind { .. })));
+async fn timestamps_do_not_decrease_when_clock_steps_back() {
+    let mut fixture = Fixture::new(Options::default());
+    fixture.clock.0.store(100_000, Relaxed);
+    fixture.lead(1);
+    fixture.serving(1).await;
+    let before = fixture.grant().unwrap();
+
+    fixture.clock.0.store(70_000, Relaxed);
+    assert!(fixture.grant().unwrap() > before);
+
+    fixture.clock.0.store(30_000, Relaxed);
+    assert!(matches!(fixture.grant(), Err(Error::ClockBehind { .. })));
 
     sleep(SECOND).await;
-    rig.clock.0.store(100_001, Relaxed);
-    assert!(rig.grant().unwrap() > before);
-    assert!(!rig.oracle.is_finished());
+    fixture.clock.0.store(100_001, Relaxed);
+    assert!(fixture.grant().unwrap() > before);
+    assert!(!fixture.oracle.is_finished());
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_served_when_the_oracle_has_gone() {
-    let mut rig = Rig::new(Options::default());
-    rig.lead(1);
-    rig.serving(1).await;
-    rig.oracle.abort();
-    rig.until(|phase| matches!(phase, Phase::Idle { .. })).await;
-    assert!(rig.grant().is_err());
-    let mut other = Rig::new(Options::default());
+async fn serving_stops_when_oracle_task_ends() {
+    let mut fixture = Fixture::new(Options::default());
+    fixture.lead(1);
+    fixture.serving(1).await;
+
+    fixture.oracle.abort();
+    fixture.until(|phase| matches!(phase, Phase::Idle { .. })).await;
+    assert!(fixture.grant().is_err());
+
+    let mut other = Fixture::new(Options::default());
     other.lead(1);
     other.serving(1).await;
     drop(other.leadership);
-    assert_eq!(timeout(SECOND, other.oracle).await.unwrap().unwrap(), Ok(()), "the node was shut down");
+    assert_eq!(
+        timeout(SECOND, other.oracle).await.unwrap().unwrap(),
+        Ok(()),
+        "the oracle should exit cleanly when its node shuts down"
+    );
 }

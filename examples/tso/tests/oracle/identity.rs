@@ -8,7 +8,8 @@ use tso::{Client, Options, TsoNode};
 
 /// Bootstraps a single-node oracle, and returns its cluster id and server handle.
 async fn oracle(links: &Links, id: u32) -> (String, ServerHandle) {
-    let (options, storage) = (raft::Options::new(id, Links::address(id)), Storage::in_memory().unwrap());
+    let options = raft::Options::new(id, Links::address(id));
+    let storage = Storage::in_memory().unwrap();
     let node = TsoNode::start(options, storage, |builder| builder, Options::default(), None).await.unwrap();
     node.raft().initialize([(id, Links::address(id))].into()).await.unwrap();
 
@@ -30,16 +31,18 @@ fn client(links: &Links, ids: &[u32]) -> Client {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_that_mixes_oracles_is_an_error() {
+async fn client_rejects_node_list_that_mixes_oracles() {
     let links = Links::new(2);
-    let ((first, _), (second, _)) = (oracle(&links, 1).await, oracle(&links, 2).await);
+    let (first, _) = oracle(&links, 1).await;
+    let (second, _) = oracle(&links, 2).await;
 
     let error = client(&links, &[1, 2]).get().await.unwrap_err().to_string();
-    assert!(error.contains(&first) && error.contains(&second), "{error}");
+    assert!(error.contains(&first), "{error}");
+    assert!(error.contains(&second), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_oracle_at_the_same_address_grants_nothing() {
+async fn client_rejects_different_oracle_at_same_address() {
     let links = Links::new(1);
     let (first, server) = oracle(&links, 1).await;
     let bound = client(&links, &[1]);
@@ -49,7 +52,8 @@ async fn another_oracle_at_the_same_address_grants_nothing() {
     let (second, _) = oracle(&links, 1).await;
 
     let error = format!("{:#}", bound.get().await.unwrap_err());
-    assert!(error.contains(&first) && error.contains(&second), "{error}");
+    assert!(error.contains(&first), "{error}");
+    assert!(error.contains(&second), "{error}");
 
     client(&links, &[1]).get().await.unwrap();
 }

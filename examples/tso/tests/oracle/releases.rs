@@ -19,19 +19,19 @@ async fn start(storage: Storage, application: impl Application) -> Result<Node, 
 
 /// Checks the mark directly, because timestamps would increase with the clock even if the mark were lost.
 #[tokio::test(start_paused = true)]
-async fn the_mark_of_each_release_covers_its_last_timestamp() {
-    for folder in recorded("tso") {
-        let last = std::fs::read_to_string(folder.join("answers")).unwrap();
+async fn mark_from_each_release_covers_its_last_timestamp() {
+    for fixture in recorded("tso") {
+        let last = std::fs::read_to_string(fixture.join("answers")).unwrap();
         let last = Timestamp::from_raw(last.trim().parse().unwrap()).physical();
         let disks =
-            ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(folder.join(file))));
+            ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(fixture.join(file))));
         let storage = || Storage::on(disks[0].backend(), disks[1].backend()).unwrap();
 
         for _ in 0..2 {
             let node = start(storage(), MarkMachine).await.unwrap();
             node.leadership().wait_for(Leadership::is_leading).await.unwrap();
             let mark = RaftStore::new(node.clone(), SECOND).load().await.unwrap().unwrap();
-            assert!((last..last + 10_000).contains(&mark.physical), "{}: {mark:?}", folder.display());
+            assert!((last..last + 10_000).contains(&mark.physical), "{}: {mark:?}", fixture.display());
 
             disks.iter().for_each(Disk::lose_power);
             node.shutdown().await;
@@ -43,34 +43,34 @@ async fn the_mark_of_each_release_covers_its_last_timestamp() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_keeps_the_mark_of_each_release() {
-    for folder in recorded("tso") {
-        let last = std::fs::read_to_string(folder.join("answers")).unwrap();
+async fn recovery_keeps_mark_from_each_release() {
+    for fixture in recorded("tso") {
+        let last = std::fs::read_to_string(fixture.join("answers")).unwrap();
         let last = Timestamp::from_raw(last.trim().parse().unwrap()).physical();
         let disks =
-            ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(folder.join(file))));
+            ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(fixture.join(file))));
         let storage = || Storage::on(disks[0].backend(), disks[1].backend()).unwrap();
 
-        storage().recover("node1:1", NoApplication).expect_err("it is not the data of raft");
+        storage().recover("node1:1", NoApplication).expect_err("raft should reject tso data");
         storage().recover("node1:1", MarkMachine).unwrap();
 
         let node = start(storage(), MarkMachine).await.unwrap();
         node.leadership().wait_for(Leadership::is_leading).await.unwrap();
         let mark = RaftStore::new(node.clone(), SECOND).load().await.unwrap().unwrap();
-        assert!((last..last + 10_000).contains(&mark.physical), "{}: {mark:?}", folder.display());
+        assert!((last..last + 10_000).contains(&mark.physical), "{}: {mark:?}", fixture.display());
         node.shutdown().await;
     }
 }
 
 #[tokio::test]
-async fn a_directory_of_raft_is_refused_untouched() {
-    for folder in recorded("raft") {
+async fn rejects_raft_directory_without_modifying_it() {
+    for fixture in recorded("raft") {
         let directory = Directory::new(None, "tso-releases");
-        fixtures::unpack(&folder, directory.path());
+        fixtures::unpack(&fixture, directory.path());
         let before = fixtures::contents(directory.path());
 
         let error = start(Storage::in_directory(directory.path()).unwrap(), MarkMachine).await.unwrap_err();
         assert!(error.to_string().contains("another program, raft"), "{error}");
-        assert!(fixtures::contents(directory.path()) == before, "{} was changed", folder.display());
+        assert!(fixtures::contents(directory.path()) == before, "{} was changed", fixture.display());
     }
 }

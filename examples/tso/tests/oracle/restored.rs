@@ -10,7 +10,7 @@ use crate::embedded::Cluster;
 
 /// The leader raises the mark periodically, even when idle, so every copy lacks some entries.
 #[tokio::test(start_paused = true)]
-async fn a_copy_is_refused_only_if_timestamps_were_granted_under_a_mark_that_it_lacks() {
+async fn old_copy_is_rejected_only_if_timestamps_were_granted_under_missing_mark() {
     for is_idle in [true, false] {
         let mut cluster = Cluster::start(1).await;
         let client = cluster.client();
@@ -30,9 +30,12 @@ async fn a_copy_is_refused_only_if_timestamps_were_granted_under_a_mark_that_it_
         cluster.spawn(id).await;
 
         let node = cluster.running[id as usize - 1].as_ref().unwrap().node.raft();
-        match timeout(5 * SECOND, node.failed()).await {
-            Ok(reason) => assert!(!is_idle && reason.contains("gone back in time"), "{reason}"),
-            Err(_) => assert!(is_idle && node.is_ready()),
+        if let Ok(reason) = timeout(5 * SECOND, node.failed()).await {
+            assert!(!is_idle, "{reason}");
+            assert!(reason.contains("gone back in time"), "{reason}");
+        } else {
+            assert!(is_idle, "the old copy was not rejected");
+            assert!(node.is_ready());
         }
     }
 }
@@ -40,7 +43,7 @@ async fn a_copy_is_refused_only_if_timestamps_were_granted_under_a_mark_that_it_
 /// The old cluster may have granted timestamps up to its clock plus the reserve. If the clock has since
 /// stepped back, the saved mark is the higher bound.
 #[tokio::test(start_paused = true)]
-async fn a_recovered_oracle_starts_above_its_mark_and_above_its_clock_plus_the_reserve() {
+async fn recovered_oracle_starts_above_mark_and_clock_plus_reserve() {
     for shift_ms in [-20_000, 20_000] {
         let mut cluster = Cluster::start(2).await;
         let client = cluster.client();

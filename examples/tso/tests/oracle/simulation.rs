@@ -26,24 +26,25 @@ const MIXED_FAULTS: Duration = Duration::from_secs(4);
 
 /// Forces one failover with a crash, and another with a partition.
 #[test]
-fn many_failovers_in_a_row() {
+fn timestamps_increase_across_consecutive_failovers() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         let oracle = Oracle::start(&sim);
-        let asked = Rc::new(Cell::new(0));
-        let next = async || {
-            let (oracle, name) = (oracle.clone(), format!("client{}", asked.replace(asked.get() + 1)));
+        let clients = Rc::new(Cell::new(0));
+        let get_from_new_client = async || {
+            let oracle = oracle.clone();
+            let name = format!("client{}", clients.replace(clients.get() + 1));
             sim.client(name, async move |host| Ok(oracle.get(&client(&host, 20 * SECOND)?, 4).await?))
                 .finished()
                 .await;
         };
         oracle.add_client(&sim, "steady", 20 * SECOND, 2 * SECOND);
-        next().await;
+        get_from_new_client().await;
 
         let leader = oracle.serving(None).await;
         leader.crash();
-        next().await;
+        get_from_new_client().await;
         leader.start();
-        next().await;
+        get_from_new_client().await;
 
         let leader = oracle.serving(None).await;
         sim.partition([&leader], oracle.cluster.hosts().iter().filter(|host| **host != leader));
@@ -51,17 +52,17 @@ fn many_failovers_in_a_row() {
         let old = oracle.nodes[leader.id().get() as usize - 1].borrow().clone().unwrap();
         assert!(
             leader.spawn(async move { old.grant(1).is_err() }).await.unwrap(),
-            "it is not confirmed any more"
+            "the deposed leader granted a timestamp"
         );
 
-        next().await;
+        get_from_new_client().await;
         sim.heal();
-        next().await;
+        get_from_new_client().await;
     });
 }
 
 #[test]
-fn timestamps_grow_under_all_faults_of_hosts_and_links() {
+fn timestamps_increase_under_host_and_link_faults() {
     Simulation::new().realistic_disks().seeds(1).run(async |sim| {
         let oracle = Oracle::start(&sim);
         for name in ["first", "second"] {
@@ -72,7 +73,7 @@ fn timestamps_grow_under_all_faults_of_hosts_and_links() {
 }
 
 #[test]
-fn timestamps_grow_under_all_faults_with_unequal_election_timeouts() {
+fn timestamps_increase_under_faults_with_unequal_election_timeouts() {
     Simulation::new().realistic_disks().seeds(1).run(async |sim| {
         let oracle = Oracle::start_with(&sim, Machine::options_with_random_timeout);
         for name in ["first", "second"] {
@@ -83,7 +84,7 @@ fn timestamps_grow_under_all_faults_with_unequal_election_timeouts() {
 }
 
 #[test]
-fn a_replaced_leader_grants_nothing_while_restarts_change_the_election_timeouts() {
+fn deposed_leader_grants_nothing_while_restarts_change_election_timeouts() {
     for restarts_first in [true, false] {
         Simulation::new().realistic_disks().seeds(2).run(async move |sim| {
             let oracle = Oracle::start_with(&sim, Machine::options_with_random_timeout);
@@ -94,13 +95,13 @@ fn a_replaced_leader_grants_nothing_while_restarts_change_the_election_timeouts(
 
             let old = oracle.nodes[leader.id().get() as usize - 1].borrow().clone().unwrap();
             let granted = leader.spawn(async move { old.grant(1) }).await.unwrap();
-            assert!(matches!(granted, Err(Error::NotServing { .. })), "two nodes serve: {granted:?}");
+            assert!(matches!(granted, Err(Error::NotServing { .. })), "two nodes are serving: {granted:?}");
         });
     }
 }
 
 #[test]
-fn one_bad_disk_or_clock_stops_nothing() {
+fn oracle_makes_progress_with_one_bad_disk_or_clock() {
     let totals = Simulation::new().realistic_disks().seeds(6).run(async |sim| {
         let oracle = Oracle::start(&sim);
         let victim = oracle.cluster.settled_victim().await;
@@ -111,9 +112,9 @@ fn one_bad_disk_or_clock_stops_nothing() {
             elapsed() + LASTING_FAULT + MIXED_FAULTS + 2 * SECOND,
         );
 
-        let faults = oracle.cluster.machine_faults().with("a wrong clock", async move |host, lasts| {
+        let faults = oracle.cluster.machine_faults().with("a wrong clock", async move |host, duration| {
             host.clock().set_offset_ms([YEAR_MS, -YEAR_MS, 5_000, -600_000][random(0..4) as usize]);
-            sleep(lasts).await;
+            sleep(duration).await;
             host.clock().set_offset_ms(0);
         });
 
@@ -124,7 +125,7 @@ fn one_bad_disk_or_clock_stops_nothing() {
 }
 
 #[test]
-fn the_oracle_tolerates_one_failed_node() {
+fn oracle_tolerates_one_failed_node() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         let oracle = Oracle::start(&sim);
         oracle.serving(None).await;
@@ -175,8 +176,10 @@ impl Oracle {
         let nodes = Rc::<[RefCell<_>; 3]>::default();
         let running = nodes.clone();
         let cluster = Simulated::start(sim, 3, async move |machine| {
-            let (place, storage) = (machine.host().id().get() as usize - 1, machine.storage()?);
-            let (options, clock) = (Options::default(), Arc::new(HostClock(machine.host().clock())));
+            let index = machine.host().id().get() as usize - 1;
+            let storage = machine.storage()?;
+            let options = Options::default();
+            let clock = Arc::new(HostClock(machine.host().clock()));
             let node = TsoNode::start_with_clock(
                 raft_options(&machine),
                 storage,
@@ -187,7 +190,7 @@ impl Oracle {
             )
             .await?;
 
-            running[place].replace(Some(node.clone()));
+            running[index].replace(Some(node.clone()));
             machine.serve(node.raft(), node.add_services(machine.server(), false, false)).await
         });
 
@@ -200,11 +203,11 @@ impl Oracle {
     }
 
     /// Waits until a node other than `except` is serving, and returns its host.
-    async fn serving(&self, not: Option<&Host>) -> Host {
+    async fn serving(&self, except: Option<&Host>) -> Host {
         loop {
             for (host, node) in self.cluster.hosts().iter().zip(&*self.nodes) {
                 let serves = |node: &TsoNode| matches!(*node.phase().borrow(), Phase::Serving { .. });
-                if host.is_up() && Some(host) != not && node.borrow().as_ref().is_some_and(serves) {
+                if host.is_up() && Some(host) != except && node.borrow().as_ref().is_some_and(serves) {
                     return host.clone();
                 }
             }
@@ -229,7 +232,8 @@ impl Oracle {
     /// Requests timestamps, and checks that they are unique, greater than any that a client had already
     /// received, and close to the true time.
     async fn get(&self, client: &Client, count: u32) -> std::result::Result<(), Error> {
-        let (before, asked_ms) = (self.granted.borrow().last().copied(), self.true_ms());
+        let before = self.granted.borrow().last().copied();
+        let asked_ms = self.true_ms();
         for stamp in client.get_batch(count).await?.iter() {
             assert!(Some(stamp.raw()) > before, "{stamp} after {before:?}");
             assert!(self.granted.borrow_mut().insert(stamp.raw()), "{stamp} was granted twice");

@@ -14,10 +14,9 @@ use crate::{program, run, text};
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 fn get(nodes: &str) -> Timestamp {
-    let got = run(&["--nodes", nodes, "--timeout=60s", "get"]);
-    Timestamp::from_raw(
-        text(&got.stdout).split(' ').next().unwrap().parse().unwrap_or_else(|_| panic!("{got:?}")),
-    )
+    let output = run(&["--nodes", nodes, "--timeout=60s", "get"]);
+    let first_word = text(&output.stdout).split(' ').next().unwrap();
+    Timestamp::from_raw(first_word.parse().unwrap_or_else(|_| panic!("{output:?}")))
 }
 
 /// Makes admin calls through `raft::Client`, because this package's tests do not build the `raft` program.
@@ -70,7 +69,7 @@ impl Subject for Oracle {
 }
 
 #[test]
-fn no_timestamp_goes_back_in_the_recovery_of_the_readme_even_if_another_disk_is_lost() {
+fn readme_recovery_keeps_timestamps_increasing_after_another_disk_loss() {
     disaster::recover_and_lose_another_disk(&mut Oracle::default());
 }
 
@@ -84,14 +83,16 @@ fn serve(id: u32, nodes: &str, data: &str, options: &[&str]) -> Process {
 /// The old cluster granted timestamps two days ahead of the clock, but the directory's mark is only one day
 /// ahead.
 #[test]
-fn a_mark_ahead_of_the_clock_is_warned_of_and_a_floor_raises_it() {
+fn recover_warns_about_future_mark_and_floor_raises_it() {
     let directory = Directory::new(None, "tso-floor");
-    let (data, address) = (directory.path().to_str().unwrap(), free_addresses(1).unwrap().remove(0));
-    let (nodes, now) = (format!("1={address}"), SystemClock::default().now_ms());
+    let data = directory.path().to_str().unwrap();
+    let address = free_addresses(1).unwrap().remove(0);
+    let nodes = format!("1={address}");
+    let now = SystemClock::default().now_ms();
     let recover = |options: &[&str]| {
-        let done = run(&[&["recover", "--data", data, "--address", &address], options].concat());
-        assert!(done.status.success(), "{done:?}");
-        [done.stdout, done.stderr].map(|output| text(&output).to_owned())
+        let output = run(&[&["recover", "--data", data, "--address", &address], options].concat());
+        assert!(output.status.success(), "{output:?}");
+        [output.stdout, output.stderr].map(|bytes| text(&bytes).to_owned())
     };
 
     let mut node = serve(1, &nodes, data, &["--window-ahead=1d"]);
@@ -105,12 +106,14 @@ fn a_mark_ahead_of_the_clock_is_warned_of_and_a_floor_raises_it() {
     let floor = Timestamp::from_raw(((now + 2 * DAY_MS) << 18) + 7);
     let before = fixtures::contents(data);
     let [report, warning] = recover(&["--dry-run"]);
-    assert!(warning.contains("ahead of the clock") && warning.contains("with --floor"), "{warning}");
-    let saved: u64 = report.split_once("mark is ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
+    assert!(warning.contains("ahead of the clock"), "{warning}");
+    assert!(warning.contains("with --floor"), "{warning}");
+    let (_, after_mark) = report.split_once("mark is ").unwrap();
+    let saved: u64 = after_mark.split(' ').next().unwrap().parse().unwrap();
     assert!((now + DAY_MS..floor.physical()).contains(&saved), "{report}");
 
     recover(&["--dry-run", "--floor", &floor.to_string()]);
-    assert!(fixtures::contents(data) == before, "a dry run has changed the directory");
+    assert!(fixtures::contents(data) == before, "a dry run changed the directory");
 
     assert!(recover(&[])[1].contains("with --floor"));
     assert!(recover(&["--floor", &floor.to_string()])[0].contains("--floor raises it"));
@@ -121,8 +124,9 @@ fn a_mark_ahead_of_the_clock_is_warned_of_and_a_floor_raises_it() {
 }
 
 #[test]
-fn status_shows_a_half_done_change() {
-    let (directory, addresses) = (Directory::new(None, "tso-half-done"), free_addresses(2).unwrap());
+fn status_shows_unfinished_voter_change() {
+    let directory = Directory::new(None, "tso-half-done");
+    let addresses = free_addresses(2).unwrap();
     let data = |id: u32| directory.path().join(id.to_string()).display().to_string();
     let nodes = format!("1={}", addresses[0]);
 

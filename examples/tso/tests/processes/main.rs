@@ -22,15 +22,16 @@ fn text(output: &[u8]) -> &str {
 }
 
 fn stress(arguments: &[&str]) {
-    let done = run(&[&["stress"], arguments].concat());
-    let (out, err) = (text(&done.stdout), text(&done.stderr));
-    assert_eq!(done.status.code(), Some(0), "{arguments:?}: {out}{err}");
+    let output = run(&[&["stress"], arguments].concat());
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(0), "{arguments:?}: {out}{err}");
     eprintln!("{}: {}", arguments[0], out.lines().next().unwrap());
 }
 
 /// Starts a single-node cluster, stops it, deletes its log, and tries to start it again.
 #[test]
-fn a_node_that_has_lost_its_log_refuses_to_start() {
+fn node_refuses_to_start_without_log() {
     let data = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("tso-lost");
     let _ = std::fs::remove_dir_all(&data);
     let address = common::processes::free_addresses(1).unwrap().remove(0);
@@ -41,34 +42,36 @@ fn a_node_that_has_lost_its_log_refuses_to_start() {
         program().args(serve).arg(&data).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let connected = || std::net::TcpStream::connect(&address).is_ok();
     while !connected() {
-        assert!(node.try_wait().unwrap().is_none(), "it has ended");
+        assert!(node.try_wait().unwrap().is_none(), "the node exited during startup");
         std::thread::sleep(Duration::from_millis(20));
     }
 
-    let got = run(&["--nodes", &nodes, "--timeout", "20s", "get", "3"]);
-    assert_eq!((got.status.code(), text(&got.stdout).lines().count()), (Some(0), 3), "{got:?}");
+    let output = run(&["--nodes", &nodes, "--timeout", "20s", "get", "3"]);
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    assert_eq!(text(&output.stdout).lines().count(), 3, "{output:?}");
 
     let status = run(&["--nodes", &nodes, "status"]);
-    assert!(status.status.success() && text(&status.stdout).contains("serving in term"), "{status:?}");
+    assert!(status.status.success(), "{status:?}");
+    assert!(text(&status.stdout).contains("serving in term"), "{status:?}");
 
     drop(node.stdin.take());
     assert!(node.wait().unwrap().success());
 
     std::fs::remove_file(data.join("log.redb")).unwrap();
-    let refused = program().args(serve).arg(&data).stdin(Stdio::null()).output().unwrap();
-    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-    assert!(text(&refused.stderr).contains("raft member replace"), "{refused:?}");
+    let restart = program().args(serve).arg(&data).stdin(Stdio::null()).output().unwrap();
+    assert_eq!(restart.status.code(), Some(1), "{restart:?}");
+    assert!(text(&restart.stderr).contains("raft member replace"), "{restart:?}");
 }
 
 #[test]
-fn a_waiting_founder_restores_the_quorum_by_following_its_log() {
+fn late_initial_member_restores_quorum_with_logged_advice() {
     let outputs = late_founder::follow_advice(program, [&["get"]; 2]);
     let [before, after] = outputs.map(|output| output.split(' ').next().unwrap().parse::<u64>().unwrap());
     assert!(before < after, "{after} came after {before}");
 }
 
 #[test]
-fn status_and_metrics_tell_of_a_leader_that_is_not_listed() {
+fn status_finds_unlisted_leader_and_metrics_count_calls() {
     let data = common::Directory::new(None, "tso-unlisted");
     let addresses = common::processes::free_addresses(4).unwrap();
     let nodes = format!("--nodes=1={},2={}", addresses[0], addresses[1]);
@@ -108,7 +111,7 @@ fn status_and_metrics_tell_of_a_leader_that_is_not_listed() {
 }
 
 #[test]
-fn a_leader_hands_over_before_it_ends_and_its_directory_can_be_recovered() {
+fn leader_hands_over_on_sigterm_and_its_directory_is_recoverable() {
     let data = common::Directory::new(None, "tso-handover");
     let addresses = common::processes::free_addresses(3).unwrap();
     let directory = |id: usize| data.path().join(id.to_string()).display().to_string();
@@ -126,8 +129,9 @@ fn a_leader_hands_over_before_it_ends_and_its_directory_can_be_recovered() {
         Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()))
     };
     let get = |nodes: &str| {
-        let got = run(&[nodes, "--timeout=60s", "get"]);
-        text(&got.stdout).split(' ').next().unwrap().parse::<u64>().unwrap_or_else(|_| panic!("{got:?}"))
+        let output = run(&[nodes, "--timeout=60s", "get"]);
+        let first_word = text(&output.stdout).split(' ').next().unwrap();
+        first_word.parse::<u64>().unwrap_or_else(|_| panic!("{output:?}"))
     };
 
     let nodes = format!("--nodes=1={},2={}", addresses[0], addresses[1]);
@@ -143,7 +147,7 @@ fn a_leader_hands_over_before_it_ends_and_its_directory_can_be_recovered() {
     let log = std::io::read_to_string(process.stderr.take().unwrap()).unwrap();
     assert!(process.wait().unwrap().success());
     let (_, since) = log.rsplit_once("this node leads in term").unwrap();
-    assert!(since.contains(" leads in term"), "it has not seen its successor: {log}");
+    assert!(since.contains(" leads in term"), "the node did not log a successor: {log}");
 
     let recovered = run(&["recover", "--data", &directory(leader), "--address", &addresses[2]]);
     assert!(text(&recovered.stdout).contains("`tso serve --id"), "{recovered:?}");
@@ -153,29 +157,30 @@ fn a_leader_hands_over_before_it_ends_and_its_directory_can_be_recovered() {
 }
 
 #[test]
-fn status_and_metrics_tell_of_certificates() {
+fn status_and_metrics_report_certificate_expiry() {
     troubles::check_certificates(program, "raft");
 }
 
 #[test]
-fn a_node_notices_that_its_private_directory_is_gone() {
+fn node_detects_deleted_directory() {
     let node = troubles::LoneNode::start(program, &[]);
     assert!(node.run(&["get"]).status.success());
 
     node.lose_directory();
     let status = node.run(&["status"]);
-    assert!(!status.status.success() && text(&status.stdout).contains("refuses calls"), "{status:?}");
+    assert!(!status.status.success(), "{status:?}");
+    assert!(text(&status.stdout).contains("refuses calls"), "{status:?}");
 }
 
 #[test]
-fn the_bench_needs_no_cluster() {
+fn in_process_bench_needs_no_cluster() {
     let bench = run(&["bench", "--in-process", "--duration", "200ms", "--callers", "4"]);
     assert_eq!(bench.status.code(), Some(0), "{bench:?}");
 }
 
 #[test]
-fn mistakes_are_told() {
-    for (arguments, code, what) in [
+fn reports_invalid_arguments_and_unreachable_nodes() {
+    for (arguments, code, expected) in [
         (&["get"][..], 2, "no nodes: set --nodes"),
         (&["--nodes", "1=a:1", "get", "0"], 1, "a batch has 1 to 65536 timestamps"),
         (&["--nodes", "1=127.0.0.1:1", "--timeout", "500ms", "get"], 1, "no connection"),
@@ -190,9 +195,10 @@ fn mistakes_are_told() {
         (&["stress", "nothing"], 2, "killer-loop"),
         (&["nothing"], 2, "nothing"),
     ] {
-        let done = run(arguments);
-        let err = text(&done.stderr);
-        assert!(done.status.code() == Some(code) && err.contains(what), "{arguments:?}: {done:?}");
+        let output = run(arguments);
+        let err = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {output:?}");
+        assert!(err.contains(expected), "{arguments:?}: {output:?}");
     }
 }
 
@@ -203,14 +209,14 @@ mod sustained {
     /// short run's limit is looser, because it runs alongside other tests.
     #[test]
     #[ignore = "slow: runs for a fixed time"]
-    fn killing_the_leader_again_and_again_harms_no_timestamp() {
+    fn timestamps_stay_ordered_under_repeated_leader_kills() {
         let (duration, gap) = length(("8s", "5s"), ("60s", "1500ms"));
         stress(&["killer-loop", "--duration", duration, "--clients", "32", "--batch", "4", "--max-gap", gap]);
     }
 
     #[test]
     #[ignore = "slow: runs for a fixed time"]
-    fn neither_faults_nor_clocks_nor_pauses_harm_a_timestamp() {
+    fn timestamps_stay_ordered_under_faults_clock_jumps_and_pauses() {
         for (seed, scenario) in
             ["steady", "burst", "fence-faults", "clock-jumps", "partition"].iter().enumerate()
         {
@@ -224,27 +230,28 @@ mod sustained {
 
     #[test]
     #[ignore = "slow: runs for a fixed time"]
-    fn a_violation_is_found() {
-        let done = run(&["stress", "inject-violation", "--duration", "6s"]);
-        let err = text(&done.stderr);
-        assert_eq!(done.status.code(), Some(1), "{}{err}", text(&done.stdout));
+    fn stress_detects_injected_violation() {
+        let output = run(&["stress", "inject-violation", "--duration", "6s"]);
+        let err = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{}{err}", text(&output.stdout));
         assert!(err.contains("a timestamp is wrong: "), "{err}");
     }
 
     #[test]
     #[ignore = "slow: runs for a fixed time"]
-    fn a_cluster_in_one_command() {
-        let done = run(&["local", "--duration", "25s", "--kill-every", "2s"]);
-        let out = text(&done.stdout);
-        assert_eq!(done.status.code(), Some(0), "{out}{}", text(&done.stderr));
+    fn local_cluster_serves_before_and_after_leader_kill() {
+        let output = run(&["local", "--duration", "25s", "--kill-every", "2s"]);
+        let out = text(&output.stdout);
+        assert_eq!(output.status.code(), Some(0), "{out}{}", text(&output.stderr));
 
         let (before, after) = out.split_once("the leader").expect(out);
-        assert!(before.contains(" of term ") && after.contains(" of term "), "{out}");
+        assert!(before.contains(" of term "), "{out}");
+        assert!(after.contains(" of term "), "{out}");
     }
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_host_name_that_resolves_to_loopback_is_reported() {
+fn warns_if_host_name_resolves_to_loopback() {
     ::common::testing::loopback::check_warning(program);
 }
