@@ -1,10 +1,10 @@
-//! The golden files compile without a warning, against a runtime that has only its signatures.
+//! The golden files compile without warnings against a stub runtime that has only the signatures.
 #![deny(missing_docs, unreachable_pub, unused, warnings)]
 
-// What `::gorums` is in the generated code.
+// Makes `::gorums` in the generated code refer to this crate.
 extern crate self as gorums;
 
-/// The least that the generated code needs.
+/// The minimal API that the generated code needs.
 pub mod codegen {
     use std::future::Future;
     use std::marker::PhantomData;
@@ -20,7 +20,7 @@ pub mod codegen {
     /// The context of a call.
     #[derive(Debug)]
     pub struct ServerContext;
-    /// An error of a handler.
+    /// A handler error.
     #[derive(Debug)]
     pub struct Status;
     /// Sends updates.
@@ -30,15 +30,15 @@ pub mod codegen {
     #[derive(Debug, Default)]
     pub struct Methods(pub Vec<&'static str>);
 
-    /// What can be served.
+    /// A service that a server can host.
     pub trait Service {
-        /// Its name.
+        /// The full name of the service.
         const NAME: &'static str;
-        /// Hands its handlers over.
+        /// Registers the service's handlers.
         fn register(self, methods: &mut Methods);
     }
 
-    /// A method.
+    /// A method descriptor.
     #[derive(Debug)]
     pub struct Method<Req, Resp> {
         name: &'static str,
@@ -49,12 +49,12 @@ pub mod codegen {
     #[derive(Debug, Clone, Copy)]
     pub struct Codec<T>(PhantomData<fn(T) -> T>);
 
-    /// As prost does.
+    /// Returns the prost codec.
     pub const fn prost<T>() -> Codec<T> {
         Codec(PhantomData)
     }
 
-    /// How it is called.
+    /// How a method is called.
     #[derive(Debug, Clone, Copy)]
     #[allow(missing_docs, reason = "they say it")]
     pub enum CallType {
@@ -66,18 +66,18 @@ pub mod codegen {
     }
 
     impl<Req, Resp> Method<Req, Resp> {
-        /// A method whose messages have these codecs.
+        /// Creates a method with the given request and response codecs.
         pub const fn with_codecs(name: &'static str, _: CallType, _: Codec<Req>, _: Codec<Resp>) -> Self {
             Self { name, types: PhantomData }
         }
 
-        /// Says that it may be called twice.
+        /// Marks the method as safe to call more than once.
         #[must_use]
         pub const fn idempotent(self) -> Self {
             self
         }
 
-        /// Says that its handlers run at the same time.
+        /// Lets the method's handlers run concurrently.
         #[must_use]
         pub const fn concurrent(self) -> Self {
             self
@@ -115,11 +115,11 @@ pub mod codegen {
         }
     }
 
-    /// No quorum was chosen.
+    /// Marks a call whose quorum has not been chosen yet.
     #[derive(Debug)]
     pub struct Undecided;
 
-    /// A configuration.
+    /// A set of nodes that accepts quorum calls.
     pub trait QuorumTarget<Q = Undecided> {
         /// Describes a quorum call.
         fn quorum_call<Req, Resp>(
@@ -143,9 +143,9 @@ pub mod codegen {
         }
     }
 
-    /// A node.
+    /// A single node that accepts calls.
     pub trait NodeTarget {
-        /// Describes an rpc.
+        /// Describes an RPC.
         fn rpc<Req, Resp>(&self, method: &'static Method<Req, Resp>, request: Req) -> Rpc<Req, Resp> {
             Rpc(method.name, request, PhantomData)
         }
@@ -163,30 +163,30 @@ pub mod codegen {
         }
     }
 
-    /// A call.
+    /// A quorum call.
     #[derive(Debug)]
     pub struct QuorumCall<Req, Resp, Q>(pub &'static str, pub Req, PhantomData<(Resp, Q)>);
-    /// A call.
+    /// A streaming call.
     #[derive(Debug)]
     pub struct StreamingCall<Req, Resp>(pub &'static str, pub Req, PhantomData<Resp>);
-    /// A call.
+    /// A multicast.
     #[derive(Debug)]
     pub struct Multicast<Req>(pub &'static str, pub Req);
-    /// A call.
+    /// An RPC.
     #[derive(Debug)]
     pub struct Rpc<Req, Resp>(pub &'static str, pub Req, PhantomData<Resp>);
-    /// A call.
+    /// A unicast.
     #[derive(Debug)]
     pub struct Unicast<Req>(pub &'static str, pub Req);
 }
 
-/// Every call type.
+/// Generated code for a service that uses every call type.
 pub mod storage {
     #![allow(missing_docs, reason = "messages have the docs of the .proto")]
     include!("golden/storage.rs");
 }
 
-/// Names that need care; nothing of it is used.
+/// Generated code for awkward names. It only has to compile.
 mod names {
     #![allow(missing_docs, unreachable_pub, dead_code, reason = "messages are prost's business")]
     include!("golden/names.rs");
@@ -226,6 +226,7 @@ impl Storage for Memory {
 fn all_methods_are_served() {
     let mut methods = Methods::default();
     StorageServer::new(Memory).clone().register(&mut methods);
+
     assert_eq!(<StorageServer<Memory> as Service>::NAME, "storage.Storage");
     assert_eq!(
         methods.0,
@@ -246,13 +247,16 @@ fn all_methods_can_be_called() {
     struct Node;
     impl QuorumTarget for Nodes {}
     impl NodeTarget for Node {}
+
     let key = || ReadRequest { key: "k".to_owned() };
     let write = || WriteRequest { key: "k".to_owned(), value: Vec::new() };
+
     assert_eq!(Node.read_rpc(key()).0, "storage.Storage.ReadRPC");
     assert_eq!(Node.write_unicast(write()).0, "storage.Storage.WriteUnicast");
     assert_eq!(Node.write_multicast(write()).0, "storage.Storage.WriteMulticast");
     assert_eq!(Node.read_qc(key()).0, "storage.Storage.ReadQC");
     assert_eq!(Node.watch(key()).0, "storage.Storage.Watch");
+
     assert_eq!(Nodes.write_multicast(write()).0, "storage.Storage.WriteMulticast");
     assert_eq!(Nodes.read_qc(key()).0, "storage.Storage.ReadQC");
     assert_eq!(Nodes.write_qc(write()).0, "storage.Storage.WriteQC");

@@ -12,7 +12,7 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// The allocations of a run on packages that do not import one another.
+/// Counts the allocations of a plugin run on packages that do not import one another.
 fn allocations(packages: usize, parameter: &str) -> usize {
     let file = |number| FileDescriptorProto {
         name: Some(format!("p{number}.proto")),
@@ -28,9 +28,11 @@ fn allocations(packages: usize, parameter: &str) -> usize {
         ..CodeGeneratorRequest::default()
     };
     let request = request.encode_to_vec();
+
     let region = Region::new(ALLOCATOR);
     let output = gorums_gen::plugin::run(&request);
     let allocations = region.change().allocations;
+
     assert_eq!(CodeGeneratorResponse::decode(output.response.as_slice()).unwrap().file.len(), packages);
     allocations
 }
@@ -39,6 +41,7 @@ fn allocations(packages: usize, parameter: &str) -> usize {
 fn the_cost_of_a_descriptor_set_does_not_depend_on_the_other_packages() {
     // The first run also initializes statics.
     allocations(1, "file_descriptor_set");
+
     let per_package =
         |packages| (allocations(packages, "file_descriptor_set") - allocations(packages, "")) / packages;
     let (few, many) = (per_package(10), per_package(80));

@@ -1,4 +1,4 @@
-//! What the tests of the front ends share.
+//! Helpers shared by the build script and plugin tests.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "each test uses its part")]
 
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use gorums_gen::{Builder, Error};
 
-/// A folder of `.proto` files, and one for the code that comes of them.
+/// A temporary directory of `.proto` files, with a subdirectory for the generated code.
 pub struct Project {
     folder: tempfile::TempDir,
 }
@@ -15,6 +15,7 @@ impl Project {
     pub fn new(files: &[(&str, &str)]) -> Self {
         let project = Self { folder: tempfile::tempdir().unwrap() };
         fs::create_dir(project.out_dir()).unwrap();
+
         for (name, source) in files {
             let path = project.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -23,12 +24,12 @@ impl Project {
         project
     }
 
-    /// A file `test.proto` in package `test`, whose service `S` has these methods.
+    /// Creates `test.proto` in package `test`, with a service `S` that has the given methods.
     pub fn with_methods(methods: &str) -> Self {
         Self::with_items(&format!("service S {{\n{methods}\n}}\nmessage M {{}}"))
     }
 
-    /// A file `test.proto` in package `test` with these services and messages.
+    /// Creates `test.proto` in package `test`, with the given services and messages.
     pub fn with_items(items: &str) -> Self {
         Self::new(&[("test.proto", &format!("{HEADER}{items}"))])
     }
@@ -52,12 +53,12 @@ impl Project {
         builder.compile_protos(&files, &[self.path()])
     }
 
-    /// The code of a package.
+    /// Returns the contents of the output file `name`.
     pub fn output(&self, name: &str) -> String {
         fs::read_to_string(self.out_dir().join(name)).unwrap()
     }
 
-    /// The names of all output files.
+    /// Returns the sorted names of all output files.
     pub fn outputs(&self) -> Vec<String> {
         let entries = fs::read_dir(self.out_dir()).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -66,32 +67,33 @@ impl Project {
         names
     }
 
-    /// What is wrong with `test.proto`.
+    /// Compiles `test.proto`, which must fail, and returns the error messages.
     pub fn mistakes(&self) -> Vec<String> {
         let error = self.compile(gorums_gen::configure()).expect_err("there is a mistake");
         error.messages().to_vec()
     }
 }
 
-/// The lines of `HEADER`; mistakes count theirs from here.
+/// The first four lines of a test file. The line numbers in expected errors depend on its length.
 pub const HEADER: &str = "syntax = \"proto3\";
 package test;
 import \"google/protobuf/empty.proto\";
 import \"gorums.proto\";
 ";
 
-/// A file of the plugin without its last line, which is all that a build script does not write.
+/// Strips the insertion point from a plugin's output, which is then identical to a build script's output.
 pub fn without_insertion_point(code: &str) -> &str {
     code.strip_suffix("// @@protoc_insertion_point(module)\n")
         .expect("the file ends with the insertion point")
 }
 
-/// Compares with a checked-in file; `BLESS=1 cargo test` writes it.
+/// Compares `actual` with a checked-in golden file. Run `BLESS=1 cargo test` to update the file.
 pub fn assert_golden(name: &str, actual: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     if std::env::var_os("BLESS").is_some() {
         fs::write(&path, actual).unwrap();
     }
+
     let expected = fs::read_to_string(&path).unwrap_or_default().replace("\r\n", "\n");
     assert!(
         expected == actual,

@@ -7,15 +7,17 @@ use gorums_gen::{Builder, configure};
 
 use crate::common::{HEADER, Project};
 
-/// Runs `script` in a process of its own, in the folder of a project, and returns the values that it prints for `key`.
+/// Runs `script` in a child process in the project directory, and returns the values that it prints for
+/// `cargo:{key}`.
 ///
-/// The process runs the calling test again, and ends here.
+/// The child process reruns the calling test, and exits inside this function.
 fn printed(project: impl FnOnce() -> Project, key: &str, script: impl FnOnce()) -> Vec<String> {
     const IS_SCRIPT: &str = "GORUMS_TEST_IS_BUILD_SCRIPT";
     if env::var_os(IS_SCRIPT).is_some() {
         script();
         std::process::exit(0);
     }
+
     let project = project();
     let output = Command::new(env::current_exe().unwrap())
         .args([thread::current().name().unwrap(), "--exact", "--nocapture"])
@@ -24,6 +26,7 @@ fn printed(project: impl FnOnce() -> Project, key: &str, script: impl FnOnce()) 
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let (text, start) = (String::from_utf8(output.stdout).unwrap(), format!("cargo:{key}="));
     text.lines().filter_map(|line| Some(line.split_once(&start)?.1.replace('\\', "/"))).collect()
 }
@@ -71,6 +74,7 @@ fn overwriting_the_services_of_tonic_is_a_warning() {
         fs::write("out/admin.rs", FROM_TONIC).unwrap();
         builder().compile_protos(&["shop.proto"], &["proto"]).unwrap();
     });
+
     let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
     assert!(warning.starts_with("out/admin.rs: this call has overwritten code from tonic: `admin_server`; "));
     assert!(warning.contains("`grpc_generator`"), "{warning}");
@@ -120,6 +124,7 @@ fn a_byte_order_mark_and_latin_1_are_read_as_by_protoc() {
         let start = format!("\u{feff}{syntax} package test; message M {{ {label} bytes b = 1 [default = \"");
         fs::write(project.path().join("test.proto"), [start.as_bytes(), b"\xe9\"]; } // caf\xe9\n"].concat())
             .unwrap();
+
         project.compile(configure()).unwrap();
         let code = project.output("test.rs");
         assert!(code.contains(r#"default = "b\"\\xe9\"""#), "{code}");
@@ -132,6 +137,7 @@ fn imports_that_protoc_finds() {
         + "import \"google/protobuf/java_features.proto\"; import \"google/protobuf/cpp_features.proto\";
            message M {} service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";
     let project = Project::new(&[("test.proto", &source), ("gorums/gorums.proto", gorums_gen::PROTO)]);
+
     project.compile(configure()).unwrap();
     assert_eq!(project.outputs(), ["test.rs"]);
     assert!(project.output("test.rs").contains("trait SClient"));

@@ -1,4 +1,4 @@
-//! The settings of the builder, and what it writes.
+//! The builder's settings and output files.
 
 use std::fs;
 
@@ -29,7 +29,7 @@ fn each_package_is_a_file() {
     assert!(code.contains("-> ::gorums::codegen::QuorumCall<Entry, super::super::super::ids::Id, __Quorum>"));
 }
 
-/// As `include_proto!` describes it.
+/// The documentation of `include_proto!` promises this file name.
 #[test]
 fn a_keyword_in_a_package_is_raw_in_the_name_of_the_file() {
     let project = Project::new(&[("test.proto", "syntax = \"proto3\"; package game.match; message M {}")]);
@@ -37,7 +37,7 @@ fn a_keyword_in_a_package_is_raw_in_the_name_of_the_file() {
     assert_eq!(project.outputs(), ["game.r#match.rs"]);
 }
 
-/// As `include_proto!` describes it.
+/// The documentation of `include_proto!` promises this file name.
 #[test]
 fn the_name_of_the_file_is_in_snake_case() {
     let project = Project::new(&[("test.proto", "syntax = \"proto3\"; package MyCo.KvStore; message M {}")]);
@@ -51,6 +51,7 @@ fn without_a_package_the_file_has_the_name_of_the_proto() {
         |imports: &str, message: &str| format!("syntax = \"proto3\"; {imports} message {message} {{}}");
     let (store, imported) = (plain("import \"used.proto\";", "User"), plain("", "Used"));
     let project = Project::new(&[("store.proto", &store), ("used.proto", &imported)]);
+
     project.compile_files(configure(), &["store.proto"]).unwrap();
     assert_eq!(project.outputs(), ["_.rs", "store.rs"]);
     assert!(project.output("_.rs").ends_with("include!(\"store.rs\");\n"));
@@ -58,7 +59,8 @@ fn without_a_package_the_file_has_the_name_of_the_proto() {
         project.output("store.rs").contains("struct Used")
             && project.output("store.rs").contains("struct User")
     );
-    // Unless a package has it.
+
+    // If a package already uses that name, the code without a package goes to `_.rs` instead.
     let packaged = imported.replace("message", "package store; message");
     let project = Project::new(&[("store.proto", &store), ("used.proto", &packaged)]);
     project.compile_files(configure(), &["store.proto"]).unwrap();
@@ -73,7 +75,7 @@ fn the_earlier_file_name_does_not_replace_code_of_the_same_build() {
     assert!(project.output("_.rs").contains("struct A"));
 }
 
-/// A file with a service of gorums, and one of tonic, which share their messages.
+/// A file with a gorums service and two plain gRPC services, all of which share one message.
 const WITH_GRPC: &str = "syntax = \"proto3\"; package test; import \"gorums.proto\"; message M {}
 service Storage { rpc Read(M) returns (M) { option (gorums.quorumcall) = true; } rpc One(M) returns (M); }
 service Uploads { rpc Put(stream M) returns (M); rpc Size(M) returns (M); }
@@ -86,7 +88,8 @@ fn ordinary_grpc_services_are_left_out() {
     let code = project.output("test.rs");
     assert!(code.contains("struct M") && code.contains("trait StorageClient"));
     assert!(!code.contains("Uploads") && !code.contains("Admin"), "{code}");
-    // A package may have no others.
+
+    // A package may contain only plain gRPC services.
     let only = "syntax = \"proto3\"; package only; import \"google/protobuf/empty.proto\";
         service Uploads { rpc Put(stream google.protobuf.Empty) returns (google.protobuf.Empty); }";
     Project::new(&[("test.proto", only)]).compile(configure()).unwrap();
@@ -108,8 +111,10 @@ fn ordinary_grpc_services_are_generated_by_another_generator() {
             buf.push_str("pub struct EndOfPackage;");
         }
     }
+
     let project = Project::new(&[("test.proto", WITH_GRPC)]);
     project.compile(configure().grpc_service("test.Admin").grpc_generator(Box::new(Names))).unwrap();
+
     let code = project.output("test.rs");
     for item in ["UploadsOfTonic", "AdminOfTonic", "EndOfFile", "EndOfPackage"] {
         assert_eq!(code.matches(&format!("pub struct {item};")).count(), 1, "{item} in\n{code}");
@@ -124,6 +129,7 @@ import \"google/protobuf/go_features.proto\";
 option features.(pb.go).api_level = API_OPAQUE;
 message M { string a = 1; }
 enum E { option features.(pb.go).strip_enum_prefix = STRIP_ENUM_PREFIX_STRIP; E_ZERO = 0; }";
+
     let project = Project::new(&[("test.proto", source)]);
     project.compile(configure()).unwrap();
     assert_eq!(project.outputs(), ["test.rs"]);
@@ -144,7 +150,9 @@ fn messages_are_as_the_settings_say() {
         .boxed("Entry.id")
         .prost_path("::my::prost")
         .include_file("all.rs");
+
     project.compile(builder).unwrap();
+
     assert_eq!(project.outputs(), ["acme.storage.v1.rs", "all.rs"]);
     let code = project.output("acme.storage.v1.rs");
     let parts = [
@@ -217,13 +225,13 @@ fn a_folder_that_is_missing() {
 
 #[test]
 fn one_proto_with_the_defaults() {
-    // `compile_protos` writes to cargo's OUT_DIR, which only a build script has.
+    // `compile_protos` writes to `OUT_DIR`, which cargo sets only for build scripts.
     let project = Project::with_methods("");
     let error = gorums_gen::compile_protos(project.path().join("test.proto")).expect_err("no OUT_DIR");
     assert_eq!(error.to_string(), "cannot write the code: OUT_DIR environment variable is not set");
 }
 
-/// The files of Gorums for Go are of an edition.
+/// Gorums for Go writes its `.proto` files in editions syntax.
 #[test]
 fn files_of_an_edition_without_presence() {
     let source = "// A comment.
@@ -242,11 +250,13 @@ message M {
   repeated int32 expanded = 5 [features.repeated_field_encoding = EXPANDED];
   oneof choice { string left = 6; int32 right = 7; }
 }";
-    // Go's own copy of the options, which is found but not taken.
+
+    // Go's copy of the options is on the include path, but the built-in copy takes precedence.
     let options = "edition = \"2023\"; package gorums; import \"google/protobuf/descriptor.proto\";
         option features.field_presence = IMPLICIT;
         extend google.protobuf.MethodOptions { bool quorumcall = 50004; }";
     let project = Project::new(&[("test.proto", source), ("gorums.proto", options)]);
+
     project.compile(configure()).unwrap();
     let code = project.output("test.rs");
     let parts = [
@@ -274,6 +284,7 @@ message M {
   message Inner { int32 deep = 1; }
 }";
     let project = Project::new(&[("test.proto", source)]);
+
     project.compile(configure()).unwrap();
     let code = project.output("test.rs");
     let parts = [
@@ -298,6 +309,7 @@ message M {
   repeated int32 expanded = 3;
 }";
     let project = Project::new(&[("test.proto", source)]);
+
     project.compile(configure()).unwrap();
     let code = project.output("test.rs");
     let parts = [
@@ -316,8 +328,10 @@ fn maps_are_never_groups() {
 message M { map<string, M> inner = 1; }";
     let project = Project::new(&[("test.proto", source)]);
     let set = project.path().join("set.bin");
+
     project.compile(configure().file_descriptor_set_path(&set)).unwrap();
     assert!(project.output("test.rs").contains("#[prost(map = \"string, message\", tag = \"1\")]"));
+
     let set = prost_types::FileDescriptorSet::decode(fs::read(set).unwrap().as_slice()).unwrap();
     let file = set.file.iter().find(|file| file.name() == "test.proto").unwrap();
     assert_eq!(file.message_type[0].field[0].r#type(), Type::Message);

@@ -17,7 +17,8 @@ const STORE: &str = "service Store {
 const ALL_CONVERTED: &str =
     "Store.Get=QuorumCall Store.Drop=QuorumCall Store.Watch=StreamingQuorumCall Store.Load=QuorumUpload";
 
-/// `test.proto` with these items and a message `M`. It imports `gorums.proto`, which is slow to parse, only if they need it.
+/// Builds a `test.proto` with the given items and a message `M`. The file imports `gorums.proto`, which is
+/// slow to parse, only if the items need it.
 fn source(items: &str) -> String {
     let header =
         if items.contains("gorums.") { HEADER } else { &HEADER.replace("import \"gorums.proto\";", "") };
@@ -28,12 +29,13 @@ pub(crate) fn request(items: &str, parameter: &str) -> Request {
     Request::new(&[("test.proto", &source(items))], &["test.proto"], parameter)
 }
 
-/// Each generated method with its call type, as in `Store.Get=QuorumCall`.
+/// Lists each generated method with its call type, as in `Store.Get=QuorumCall`.
 pub(crate) fn call_types_in(code: &str) -> String {
     let constants = code.split("::with_codecs(").skip(1).map(|rest| {
         let (_, rest) = rest.split_once("\"test.").unwrap();
         let (name, rest) = rest.split_once('"').unwrap();
         let (call_type, _) = rest.split_once("CallType::").unwrap().1.split_once(',').unwrap();
+
         // The runtime has one call type for both kinds of streaming call, but their docs differ.
         let is_for_one_node = code.contains(&format!("`test.{name}`, a streaming rpc."));
         format!("{name}={}", if is_for_one_node { "StreamingRpc" } else { call_type })
@@ -41,7 +43,7 @@ pub(crate) fn call_types_in(code: &str) -> String {
     constants.collect::<Vec<_>>().join(" ")
 }
 
-/// The call types that the plugin generates, and its warnings.
+/// Runs the plugin, and returns the generated call types and the warnings.
 pub(crate) fn generate(items: &str, parameter: &str) -> (String, Vec<String>) {
     let request = request(items, parameter);
     (call_types_in(&request.files()[0].1), request.warnings())
@@ -59,10 +61,12 @@ fn each_setting_generates_the_same_code_as_its_option() {
         ("unicast", Builder::unicast, "(gorums.unicast) = true", &one_way[..1]),
         ("idempotent", Builder::idempotent, "idempotency_level = IDEMPOTENT", &two_way[..1]),
     ];
+
     for (name, set, option, signatures) in settings {
         for signature in signatures {
             let edited = Project::with_methods(&format!("rpc A{signature} {{ option {option}; }}"));
             edited.compile(configure()).unwrap();
+
             let items = format!("service S {{ rpc A{signature}; }}");
             let unedited = Project::new(&[("test.proto", &source(&items))]);
             unedited.compile(set(configure(), "S.A")).unwrap();
@@ -90,6 +94,7 @@ fn a_path_for_everything_converts_all_but_bidirectional_streams() {
              this warning",
         ]
     );
+
     let advised = "quorumcall=.,grpc_service=test.Chat,mixed_service=test.Store,quorumcall=.test.Store";
     assert_eq!(generate(&items, advised), (generated, vec![]));
 }
@@ -103,6 +108,7 @@ fn paths_for_single_methods_leave_the_other_streams_to_grpc() {
         warning.contains("`Watch`, `Sync`; ") && warning.contains("the `rpc` or `quorumcall` setting"),
         "{warning}"
     );
+
     let (generated, _) = generate(STORE, "quorumcall=.test.Store.Get,rpc=.test.Store.Watch");
     assert!(generated.contains("Store.Watch=StreamingRpc"), "{generated}");
 }
@@ -126,6 +132,7 @@ fn the_most_specific_path_wins_in_any_order() {
 fn one_path_cannot_have_two_call_types() {
     let project = Project::with_methods("rpc A(M) returns (M);");
     project.compile(configure().quorumcall("S.A").quorumcall("S.A")).unwrap();
+
     let error = project.compile(configure().quorumcall(".test.S.A").rpc("test.S.A")).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Setting);
     assert!(error.to_string().starts_with("rpc: `quorumcall` also has the path `test.S.A`, "), "{error}");
@@ -139,6 +146,7 @@ fn an_option_wins_over_a_setting() {
       rpc C(M) returns (M) { option (gorums.remotecall) = true; }
       rpc D(M) returns (M) { option (gorums.concurrent) = true; option idempotency_level = IDEMPOTENCY_UNKNOWN; }
     }";
+
     let parameter = "quorumcall=.,multicast=S.A,idempotent=S.D";
     assert_eq!(generate(items, parameter), ("S.A=Rpc S.B=Rpc S.C=Rpc S.D=QuorumCall".to_owned(), vec![]));
     assert!(!request(items, parameter).files()[0].1.contains(".idempotent()"));
@@ -160,8 +168,10 @@ fn a_broad_one_way_setting_skips_the_methods_that_reply_or_stream() {
     {
         assert!(warning.contains(part), "{part} in {warning}");
     }
+
     let (generated, _) = generate(STORE, "quorumcall=.,unicast=.test.Store");
     assert_eq!(generated, ALL_CONVERTED.replace("Drop=QuorumCall", "Drop=Unicast"));
+
     let (generated, warnings) = generate("service S { rpc Watch(M) returns (stream M); }", "unicast=.");
     assert_eq!((generated.as_str(), warnings.len()), ("", 1));
 }
@@ -206,9 +216,11 @@ fn a_mixed_service_has_to_be_named() {
         let (generated, warnings) = generate(STORE, &format!("mixed_service=Store,quorumcall={broad}"));
         assert_eq!(generated, "");
         assert!(warnings[0].contains("set `quorumcall` to `.test.Store`"), "{warnings:?}");
+
         let named = generate(STORE, &format!("mixed_service=Store,quorumcall={broad},rpc=Store.Watch"));
         assert_eq!(named, ("Store.Watch=StreamingRpc".to_owned(), vec![]));
     }
+
     assert_eq!(generate(STORE, "grpc_service=.,mixed_service=Store,quorumcall=.test.Store").0, ALL_CONVERTED);
 }
 
@@ -225,7 +237,8 @@ fn paths_that_match_nothing_are_reported() {
             "idempotent: no method matches `test.Store`",
         ]
     );
-    // The plugin only warns, and does so even if the run then fails for lack of the setting.
+
+    // The plugin only warns about an unmatched path, and does so even if the run then fails as a result.
     let misspelled = request("service S { rpc A(M) returns (stream M); }", "quorumcall=test.S");
     assert!(misspelled.error().contains("set `rpc` or `quorumcall` to `.test.S.A`"));
     assert_eq!(

@@ -7,7 +7,7 @@ use proptest::sample::subsequence;
 use crate::call_types::{call_types_in, generate, request};
 use crate::common::{HEADER, Project};
 
-/// The call types with `quorumcall=.`, and the only warning.
+/// Runs the plugin with `quorumcall=.`, and returns the call types and the single warning.
 fn convert(items: &str) -> (String, String) {
     let (generated, warnings) = generate(items, "quorumcall=.");
     let [warning] = <[_; 1]>::try_from(warnings).expect("one warning");
@@ -20,8 +20,10 @@ fn a_method_stays_an_rpc_or_is_left_out() {
       rpc Close(M) returns (M); rpc Clone(M) returns (M); rpc State(M) returns (M); rpc Take(M) returns (stream M);
       rpc ReadQC(M) returns (M); rpc read_qc(M) returns (M); rpc __(M) returns (M);
     }";
+
     let (generated, warning) = convert(items);
     assert_eq!(generated, "S.Close=Rpc S.State=QuorumCall S.Take=StreamingRpc S.ReadQC=QuorumCall");
+
     let close = "`Close` stays an rpc, because `close` would clash with the method `Configuration::close`; ";
     assert!(
         warning.contains(close) && warning.contains("`Clone` is left to ordinary gRPC, because "),
@@ -33,6 +35,7 @@ fn a_method_stays_an_rpc_or_is_left_out() {
             "{method} in {warning}"
         );
     }
+
     let (renamed, _) =
         generate(items, "quorumcall=.,method_name=test.S.Close=shut,method_name=test.S.Clone=copy");
     assert!(renamed.starts_with("S.Close=QuorumCall S.Clone=QuorumCall "), "{renamed}");
@@ -64,7 +67,7 @@ fn a_service_keeps_its_rpcs_or_is_left_out() {
             "DataNode",
             "DataNode.Get=Rpc Data.Get=QuorumCall",
         ),
-        // Without a setting, only the second service gets code.
+        // Without a setting, only the second service is generated, so it takes priority.
         (
             format!("service S {{ rpc Load(stream M) returns (M); }} service SServer {get}"),
             "S",
@@ -74,6 +77,7 @@ fn a_service_keeps_its_rpcs_or_is_left_out() {
         let (generated, warning) = convert(&items);
         assert_eq!(generated, expected, "{items}");
         assert!(warning.contains(&format!("set `service_name` of `test.{clashing}` ")), "{warning}");
+
         let (renamed, warnings) =
             generate(&items, &format!("quorumcall=.,service_name=test.{clashing}=Other"));
         assert!(!renamed.contains("=Rpc") && renamed.contains(&format!("{clashing}.")), "{renamed}");
@@ -86,9 +90,11 @@ fn what_an_option_asks_for_comes_first_and_is_still_checked() {
     let marked = "(M) returns (M) { option (gorums.rpc) = true; }";
     let (generated, _) = convert(&format!("service S {{ rpc GetAll(M) returns (M); rpc get_all{marked} }}"));
     assert_eq!(generated, "S.get_all=Rpc");
+
     let (generated, _) =
         convert(&format!("service S {{ rpc A(M) returns (M); rpc B{marked} }} message SClient {{}}"));
     assert_eq!(generated, "S.A=Rpc S.B=Rpc");
+
     let error = request(&format!("service S {{ rpc Clone{marked} }}"), "quorumcall=.").error();
     assert!(error.contains("`clone` would clash"), "{error}");
 }
@@ -110,13 +116,15 @@ fn an_imported_service_causes_no_error_and_displaces_no_other() {
          service Log {{ rpc Get(M) returns (M); rpc Clone(M) returns (M); rpc Sync(stream M) returns (stream M); }}"
     );
     let project = Project::new(&[("test.proto", &own), ("other.proto", &other)]);
+
     project.compile(configure().quorumcall(".")).unwrap();
     assert_eq!(call_types_in(&project.output("test.rs")), "Log.Get=QuorumCall S.Own=QuorumCall");
+
     project.compile(configure().quorumcall("Log.Get").rpc("Log.Sync")).unwrap();
     assert_eq!(call_types_in(&project.output("test.rs")), "Log.Get=QuorumCall S.Own=Rpc");
 }
 
-/// The items of a valid file without options, made of names that tend to clash.
+/// Generates the items of a valid file without options, using names that tend to clash.
 fn clashing_items() -> impl Strategy<Value = String> {
     let method = (any::<[bool; 2]>(), prop::sample::select(&["M", "google.protobuf.Empty"][..]));
     let names = subsequence(&["Get", "get", "Close", "Clone", "State", "Stats", "_"][..], 0..3);
@@ -127,6 +135,7 @@ fn clashing_items() -> impl Strategy<Value = String> {
         });
         methods.collect::<Vec<_>>().concat()
     });
+
     let names =
         subsequence(&["A", "a", "ANode", "AClient", "ANodeClient", "AServer", "T"][..], 1..4).prop_shuffle();
     (names, prop::array::uniform3(prop::option::weighted(0.7, methods))).prop_map(|(names, bodies)| {

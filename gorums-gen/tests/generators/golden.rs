@@ -1,4 +1,5 @@
-//! The generated code, as it is checked in. `BLESS=1 cargo test -p gorums-gen` writes it anew.
+//! Compares generated code with checked-in golden files. Run `BLESS=1 cargo test -p gorums-gen` to update
+//! them.
 
 use crate::common::{Project, assert_golden};
 use gorums_gen::{Builder, configure};
@@ -16,7 +17,7 @@ fn every_call_type() {
     assert_golden("storage.rs", &generate(STORAGE, configure(), "storage.rs"));
 }
 
-/// Behind all else, so that the rest is what it is without.
+/// The mock is appended at the end, so enabling it leaves the rest of the output unchanged.
 #[test]
 fn a_mock_of_every_call_type() {
     let code = generate(STORAGE, configure().mocks(true), "storage.rs");

@@ -1,4 +1,4 @@
-//! What the generators make of `.proto` files, through `build.rs` and as a plugin of protoc.
+//! Tests of code generation from `.proto` files, both in `build.rs` and as a protoc plugin.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../common/mod.rs"]

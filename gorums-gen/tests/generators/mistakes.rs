@@ -1,9 +1,9 @@
-//! Every mistake in a `.proto` file, and what is said about it.
+//! Every kind of mistake in a `.proto` file, and the error message for it.
 
 use crate::common::Project;
 use gorums_gen::{ErrorKind, configure};
 
-/// The one mistake of a service `S`, whose methods start on line 6.
+/// Returns the single error for a service `S` with the given methods, which start on line 6.
 fn mistake(methods: &str) -> String {
     only(Project::with_methods(methods).mistakes())
 }
@@ -43,7 +43,7 @@ fn client_streaming() {
     );
 }
 
-/// As Gorums for Go has it: each multicast is a message of a stream.
+/// This follows Gorums for Go, where each multicast is one message in a stream.
 #[test]
 fn a_multicast_may_be_written_as_a_stream_of_requests() {
     let plain = "rpc A(M) returns (google.protobuf.Empty) { option (gorums.multicast) = true; }";
@@ -54,6 +54,7 @@ fn a_multicast_may_be_written_as_a_stream_of_requests() {
     });
     assert!(code[0].contains("codegen::Multicast<M>"));
     assert_eq!(code[0], code[1]);
+
     assert!(
         mistake(&plain.replace("multicast", "unicast").replace("A(M)", "A(stream M)"))
             .contains("cannot take a stream")
@@ -129,6 +130,7 @@ fn another_name_in_rust_is_a_way_out() {
         .method_name("test.S._", "r#match")
         .method_name("test.S.B", "__");
     project.compile(builder).unwrap();
+
     let code = project.output("test.rs");
     assert!(code.contains("fn receive(") && code.contains("RECEIVE: ") && code.contains("\"test.S.Take\""));
     assert!(code.contains("fn __(") && code.contains("const __: ") && code.contains("\"test.S.B\""));
@@ -148,6 +150,7 @@ fn paths_that_match_nothing() {
     let right = configure().concurrent("S.A").concurrent(".test").grpc_service("test.S");
     let project = Project::with_methods("rpc A(M) returns (M);");
     project.compile(right).unwrap();
+
     let wrong = configure().concurrent("test.S.B").concurrent("S").grpc_service("test.S.A").grpc_service("T");
     let error = project.compile(wrong).expect_err("the settings are wrong");
     assert_eq!(error.kind(), ErrorKind::Setting);
@@ -160,6 +163,7 @@ fn paths_that_match_nothing() {
             "grpc_service: no service matches `T`",
         ]
     );
+
     Project::with_methods("").compile(configure().concurrent(".")).unwrap();
 }
 
@@ -219,7 +223,8 @@ fn a_message_with_the_name_of_a_generated_item() {
              or set `service_name` of `test.Storage` to give it another name in Rust only"
         )
     };
-    // There is no quorum call, so nothing generated is called `StorageClient`.
+
+    // The service has no quorum call, so `StorageClient` is not generated.
     assert_eq!(
         project.mistakes(),
         [
@@ -234,6 +239,7 @@ fn a_message_with_the_name_of_a_generated_item() {
 fn a_message_with_the_name_of_a_mock() {
     let project = Project::with_items("service S { rpc A(M) returns (M); } message M {} message SMock {}");
     project.compile(configure()).unwrap();
+
     let error = project.compile(configure().mocks(true)).expect_err("they clash");
     assert_eq!(
         error.to_string(),
@@ -286,6 +292,7 @@ fn another_name_of_a_service_settles_each_clash_and_stays_off_the_wire() {
     {
         let project = Project::with_items(&format!("message M {{}} {others} service {service} {call}"));
         assert!(only(project.mistakes()).contains(&format!("set `service_name` of `test.{service}` ")));
+
         project.compile(configure().service_name(format!("test.{service}"), "Other")).unwrap();
         let code = project.output("test.rs");
         for part in
@@ -294,6 +301,7 @@ fn another_name_of_a_service_settles_each_clash_and_stays_off_the_wire() {
             assert!(code.contains(part), "{part} in\n{code}");
         }
     }
+
     let error = Project::with_methods("").compile(configure().service_name("S", "Other")).unwrap_err();
     assert_eq!(error.messages(), ["service_name: there is no service `S`"]);
 }

@@ -1,4 +1,4 @@
-//! The ways to make a method parallel, and other things of that name.
+//! Marking methods as parallel, and unrelated items that are also named `parallel`.
 
 use gorums_gen::configure;
 
@@ -13,7 +13,7 @@ service S {
   rpc Concurrent(M) returns (M) { option (gorums.concurrent) = true; }
 }";
 
-/// The names of the constants that are parallel.
+/// Returns the names of the method constants that are marked parallel.
 fn parallel_constants(code: &str) -> Vec<&str> {
     let constants = code.split("pub const ").filter_map(|rest| Some(rest.split_once(';')?.0));
     let parallel = constants.filter(|constant| constant.contains(".parallel()"));
@@ -46,6 +46,7 @@ fn a_file_may_have_its_own_option_of_that_name() {
          service S { rpc Parallel(M) returns (M) { option (parallel) = true; } }",
     );
     project.compile(configure()).unwrap();
+
     let code = project.output("test.rs");
     assert!(code.contains("pub const PARALLEL:") && parallel_constants(&code).is_empty(), "{code}");
 }

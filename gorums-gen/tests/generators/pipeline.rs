@@ -1,4 +1,5 @@
-//! The plugin beside those of prost's family. `.ci/prost-plugins` runs the real ones.
+//! Using the plugin together with `protoc-gen-prost` and related plugins. `.ci/prost-plugins` runs the real
+//! ones.
 
 use std::process::Command;
 
@@ -31,6 +32,7 @@ fn the_services_are_included_in_the_file_of_protoc_gen_prost() {
     for (parameter, folder) in [("insert_include", "acme/r#match/"), ("insert_include,flat_output_dir", "")] {
         let files = request(parameter).run().file;
         let [services, insertion] = files.as_slice() else { panic!("{files:?}") };
+
         assert_eq!(services.name(), format!("{folder}acme.match.gorums.rs"));
         assert!(services.content().contains("trait Store:") && !services.content().contains("struct Item"));
         assert_eq!(insertion.name(), format!("{folder}acme.match.rs"));
@@ -53,9 +55,11 @@ fn in_place_of_protoc_gen_prost_every_package_has_a_file_to_insert_into() {
     assert_eq!(names(&nested), ["acme/r#match/acme.match.rs", "gorums/gorums.rs", "ids/ids.rs"]);
     assert_eq!(names(&request("flat_output_dir")), ["acme.match.rs", "gorums.rs", "ids.rs"]);
     assert_eq!(names(&request("")), ["acme.r#match.rs", "ids.rs"]);
+
     for (_, code) in nested.files() {
         assert!(without_insertion_point(&code).ends_with('\n'));
     }
+
     let (_, tree) = request("flat_output_dir=false,include_file=mod.rs").files().pop().unwrap();
     assert!(tree.contains("include!(\"ids/ids.rs\");"), "{tree}");
 }
@@ -78,11 +82,14 @@ fn the_descriptor_set_of_a_package_is_complete_by_itself() {
         DescriptorPool::decode(bytes.collect::<Vec<_>>().as_slice()).unwrap()
     });
     let [shop, ids] = <[_; 2]>::try_from(pools.collect::<Vec<_>>()).unwrap();
+
     let store = shop.get_service_by_name("acme.match.Store").unwrap();
     let options = store.methods().next().unwrap().options();
     assert_eq!(options.extensions().next().unwrap().0.full_name(), "gorums.quorumcall");
+
     let commented = shop.files().filter(|file| file.file_descriptor_proto().source_code_info.is_some());
     assert_eq!(commented.map(|file| file.name().to_owned()).collect::<Vec<_>>(), ["shop.proto"]);
+
     assert_eq!(ids.files().len(), 1);
 }
 

@@ -1,6 +1,7 @@
-//! The plugin, run by a real `protoc`.
+//! Runs the plugin with a real `protoc`.
 //!
-//! `PROTOC` names another one than that of the `PATH`; it may have arguments: `python3 -m grpc_tools.protoc`.
+//! Set `PROTOC` to override the one on the `PATH`. The value may include arguments, as in
+//! `python3 -m grpc_tools.protoc`.
 
 use std::env;
 use std::fs;
@@ -19,7 +20,7 @@ fn protoc() -> Command {
 
 const NO_PROTOC: &str = "there is no protoc: install protobuf-compiler, or set PROTOC";
 
-/// Runs `protoc` with the plugin in the project's folder.
+/// Runs `protoc` with the plugin in the project directory.
 fn run(protoc: &mut Command, project: &Project, arguments: &[&str]) -> Output {
     fs::write(project.path().join("gorums.proto"), gorums_gen::PROTO).unwrap();
     protoc
@@ -63,6 +64,7 @@ fn protoc_passes_parameters_on() {
 fn protoc_tells_the_mistakes() {
     let mut protoc = protoc();
     let project = Project::with_methods("rpc A(M) returns (stream M);\nrpc Latency(M) returns (M);");
+
     let output = run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]);
     assert!(!output.status.success());
     let told = String::from_utf8(output.stderr).unwrap();
@@ -79,6 +81,7 @@ fn descriptor_sets_of_protoc_keep_the_call_types() {
     let arguments =
         ["--include_imports", "--include_source_info", "--descriptor_set_out=set.bin", "test.proto"];
     assert_success(&run(&mut protoc, &project, &arguments));
+
     let set = fs::read(project.path().join("set.bin")).unwrap();
     gorums_gen::configure().out_dir(project.out_dir()).compile_fds(&set).unwrap();
     assert_eq!(project.output("storage.rs"), include_str!("../golden/storage.rs"));
@@ -91,9 +94,11 @@ fn fields_of_proto2_may_share_their_name_in_json() {
     let source = "syntax = \"proto2\"; package test;
 message M { message Inner { optional int32 part_1 = 1; optional int32 part1 = 2; } }";
     let project = Project::new(&[("test.proto", source)]);
+
     assert_success(&run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]));
     let theirs = project.output("test.rs");
     assert!(theirs.contains("pub part_1: ") && theirs.contains("pub part1: "), "{theirs}");
+
     project.compile(gorums_gen::configure()).unwrap();
     assert_eq!(project.output("test.rs"), without_insertion_point(&theirs));
 }
@@ -101,7 +106,7 @@ message M { message Inner { optional int32 part_1 = 1; optional int32 part1 = 2;
 #[test]
 #[ignore = "needs protoc"]
 fn comments_that_are_not_utf8_give_the_same_code_as_in_a_build_script() {
-    // Latin-1 and GBK, in a detached, a leading and a trailing comment.
+    // The source has Latin-1 and GBK text in detached, leading and trailing comments.
     let source = b"syntax = \"proto3\"; package test; import \"gorums.proto\";
 \n// caf\xe9\n\n// Gr\xf6\xdfe\nmessage M {
   int32 a = 1; // \xd6\xd0\xce\xc4
@@ -109,8 +114,10 @@ fn comments_that_are_not_utf8_give_the_same_code_as_in_a_build_script() {
 service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";
     let project = Project::new(&[]);
     fs::write(project.path().join("test.proto"), source).unwrap();
+
     assert_success(&run(&mut protoc(), &project, &["--gorums_out=file_descriptor_set:out", "test.proto"]));
     let theirs = project.output("test.rs");
+
     project.compile(gorums_gen::configure()).unwrap();
     assert!(theirs.starts_with(&project.output("test.rs")), "{theirs}");
     assert!(theirs.contains("xf6") && theirs.contains("trait SClient"), "{theirs}");
@@ -125,6 +132,7 @@ fn a_string_that_is_not_utf8_is_an_error_that_names_the_file() {
         let project = Project::new(&[]);
         let source = [start, option.as_bytes(), b" = \"caf\xe9\"]; }"].concat();
         fs::write(project.path().join("test.proto"), source).unwrap();
+
         let output = run(&mut protoc(), &project, &["--gorums_out=out", "test.proto"]);
         let told = String::from_utf8_lossy(&output.stderr);
         assert!(told.contains("--gorums_out: test.proto: ") && told.contains("are UTF-8"), "{told}");
@@ -140,9 +148,11 @@ option features.field_presence = IMPLICIT;
 message M { string plain = 1; string maybe = 2 [features.field_presence = EXPLICIT]; }
 service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";
     let project = Project::new(&[("test.proto", source)]);
+
     let output = run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]);
     assert_success(&output);
     let theirs = project.output("test.rs");
+
     project.compile(gorums_gen::configure()).unwrap();
     assert_eq!(without_insertion_point(&theirs), project.output("test.rs"));
     assert!(theirs.contains("trait SClient") && theirs.contains("#[prost(string, optional, tag = \"2\")]"));
@@ -158,23 +168,25 @@ message M { string a = 1; }
 enum E { option features.(pb.go).strip_enum_prefix = STRIP_ENUM_PREFIX_STRIP; E_ZERO = 0; }";
     let features = ("google/protobuf/go_features.proto", gorums_gen::GO_FEATURES);
     let project = Project::new(&[("test.proto", source), features]);
+
     let arguments = ["--include_imports", "--descriptor_set_out=set.bin", "--gorums_out=out", "test.proto"];
     let output = run(&mut protoc, &project, &arguments);
     assert_success(&output);
     let theirs = project.output("test.rs");
+
     let set = fs::read(project.path().join("set.bin")).unwrap();
     gorums_gen::configure().out_dir(project.out_dir()).compile_fds(&set).unwrap();
     assert_eq!(project.outputs(), ["test.rs"]);
     assert_eq!(project.output("test.rs"), without_insertion_point(&theirs));
 }
 
-/// Files of editions 2023 and 2024, as Gorums for Go has them, with a copy of the options beside them. Each says what it is
-/// there for.
+/// Uses files in editions 2023 and 2024, written in the style of Gorums for Go, along with a copy of the
+/// options. A comment in each file explains what it tests.
 #[test]
 #[ignore = "needs a protoc that knows editions"]
 fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/editions");
-    // The first has the names of one of the others.
+    // `other_twin.proto` reuses the names in `twin.proto`, so it needs a separate run.
     let runs: [&[&str]; 2] = [
         &["calls/other_twin.proto", "common/common.proto"],
         &[
@@ -187,6 +199,7 @@ fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
             "probes/probes.proto",
         ],
     ];
+
     for files in runs {
         let mut protoc = protoc();
         let project = Project::new(&[]);
@@ -202,6 +215,7 @@ fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
         let theirs: Vec<_> =
             project.outputs().into_iter().map(|name| (project.output(&name), name)).collect();
         assert_eq!(theirs.len(), files.len(), "a file for each package");
+
         gorums_gen::configure()
             .out_dir(project.out_dir())
             .emit_rerun_if_changed(false)
@@ -227,8 +241,10 @@ message M {
 }";
     let importer = "syntax = \"proto3\"; package test; import \"mixed.proto\"; message T {}";
     let project = Project::new(&[("mixed.proto", mixed), ("test.proto", importer)]);
+
     let output = run(&mut protoc, &project, &["--gorums_out=out", "mixed.proto", "test.proto"]);
     assert_success(&output);
+
     let code = project.output("mixed.rs");
     for part in [
         "(int32, tag = \"1\")",

@@ -1,4 +1,4 @@
-//! Slips with which the plugin still succeeds, and what it says about them.
+//! Mistakes that the plugin warns about without failing.
 
 use crate::plugin::Request;
 
@@ -51,6 +51,7 @@ fn a_path_in_the_wrong_form_changes_nothing_and_gets_the_right_one() {
         );
         assert_eq!(request.files(), plain, "{wrong}");
     }
+
     assert_eq!(
         warnings(SHOP, "concurrent=.acme.shop.Store,bytes=.acme.shop.Order,boxed=Order.kind.raw"),
         [""; 0]
@@ -92,6 +93,7 @@ fn a_run_on_a_part_of_a_package() {
           all files in one run (with buf, set `strategy: all` and leave out `--path`)"
         ]
     );
+
     for complete in ["messages=false", "extern_path=.acme.shop.Item=::items::Item"] {
         assert_eq!(warnings(&["shop.proto"], complete), [""; 0], "{complete}");
     }
@@ -109,7 +111,9 @@ fn an_include_file_that_lacks_an_imported_package() {
         );
         assert_eq!(warnings(&["shop.proto", "item.proto", "id.proto"], incomplete), [""; 0]);
     }
+
     assert_eq!(warnings(SHOP, "include_file=mod.rs,extern_path=.ids=::ids"), [""; 0]);
+
     let well_known = warnings(SHOP, "include_file=mod.rs,extern_path=.ids=::ids,compile_well_known_types");
     assert!(well_known[0].contains("does not generate: `google.protobuf`; "), "{well_known:?}");
 }

@@ -1,4 +1,4 @@
-//! Whatever is wrong with the options, the program says what to do.
+//! Invalid options are rejected with a message that explains how to fix them.
 
 use crate::program::refusal;
 
@@ -15,6 +15,7 @@ fn names_that_are_not_there_are_told_with_those_that_are() {
         "no call type matches `quorums`: they are rpc, quorum-first,",
     );
     assert_says(&["run", "--calls", "("], "unclosed group");
+
     let contenders = "there is no contender `grpc`: they are gorums, tonic, tarpc, raw-tcp, or `all` of them";
     assert_says(&["run", "--contenders", "grpc"], contenders);
     assert_says(&["run", "--contenders", "tonic,tonic"], "--contenders names tonic twice");
@@ -57,6 +58,7 @@ fn what_does_not_go_together_is_refused() {
 fn remote_servers_have_to_be_enough_and_of_one_kind() {
     let one = ["run", "--remotes", "127.0.0.1:1"];
     let more = "3 nodes need 2 more --remotes: start them with `gorums-bench serve`";
+
     assert_says(&[&one[..], &["--nodes", "3"]].concat(), more);
     assert_says(&[&one[..], &["--contenders", "all"]].concat(), "servers at --remotes are of one contender");
     assert_says(&["idle", "--remotes", "127.0.0.1:1"], "servers of this process");

@@ -1,18 +1,21 @@
-//! JSON and CSV can be read, and plots are well-formed.
+//! CSV output can be parsed, and plots are well-formed SVG.
 
 use std::fs;
 use std::path::Path;
 
 use crate::program::measure;
 
+/// Checks that `file` is a well-formed plot, and returns its text labels, one per line.
 pub(crate) fn assert_svg(file: &Path) -> String {
     let text = fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     let document =
         roxmltree::Document::parse(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+
     assert_eq!(document.root_element().tag_name().name(), "svg");
     let number = |name| document.root_element().attribute(name).unwrap().parse::<u32>().unwrap();
     assert!(number("width") > 100 && number("height") > 50);
     assert!(!text.contains("NaN") && !text.contains("inf"), "{}", file.display());
+
     let texts = document.descendants().filter(|node| node.tag_name().name() == "text");
     texts.filter_map(|node| node.text()).collect::<Vec<_>>().join("\n")
 }
@@ -22,13 +25,16 @@ pub(crate) fn assert_svg(file: &Path) -> String {
 fn csv_has_a_line_for_each_row() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("rows.csv");
+
     let table = measure(&["run", "--contenders", "all", "--csv", file.to_str().unwrap()]);
     assert!(table.contains("raw-tcp"), "the table is printed as well");
+
     let mut reader = csv::Reader::from_path(&file).unwrap();
     let heads = reader.headers().unwrap().clone();
     let column = |name| heads.iter().position(|head| head == name).unwrap();
     let (contender, rate) = (column("contender"), column("calls_per_s"));
     let rows: Vec<_> = reader.records().map(Result::unwrap).collect();
+
     let contenders: Vec<_> = rows.iter().map(|row| &row[contender]).collect();
     assert_eq!(contenders, ["gorums", "tonic", "tarpc", "raw-tcp"]);
     assert!(rows.iter().all(|row| row[rate].parse::<f64>().unwrap() > 0.0));
@@ -62,6 +68,7 @@ fn plots_of_a_sweep() {
         "--svg",
         at,
     ]);
+
     for name in ["rate", "cpu", "p50", "p99"] {
         let texts = assert_svg(&directory.path().join(name).with_extension("svg"));
         assert!(texts.contains("16 B") && texts.contains("1 KiB") && texts.contains("gorums"), "{texts}");
@@ -73,6 +80,7 @@ fn plots_of_a_sweep() {
 fn a_sweep_of_the_rate_has_one_line_for_each_contender() {
     let directory = tempfile::tempdir().unwrap();
     measure(&["sweep", "--axis", "rate", "--values", "100,200", "--svg", directory.path().to_str().unwrap()]);
+
     let texts = assert_svg(&directory.path().join("rate.svg"));
     assert_eq!(texts.lines().filter(|text| text.trim() == "gorums").count(), 1, "{texts}");
 }

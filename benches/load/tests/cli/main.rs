@@ -1,4 +1,4 @@
-//! The program as its users run it.
+//! End-to-end tests of the `gorums-bench` command line.
 #![allow(clippy::unwrap_used, clippy::float_cmp)]
 
 mod errors;

@@ -1,12 +1,12 @@
-//! Runs the program.
+//! Helpers that run `gorums-bench`.
 
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-/// Figures of so short a time mean nothing, but they are there.
+/// The default measurement duration: too short for meaningful figures, but long enough to produce some.
 const SHORT: &str = "60ms";
-/// The durations of further attempts, on a machine that is too busy for the short one.
+/// The durations to retry with when the machine is too busy for `SHORT`.
 const LONGER: [&str; 2] = ["1s", "10s"];
 
 pub(crate) fn command() -> Command {
@@ -17,7 +17,7 @@ pub(crate) fn output(args: &[&str]) -> Output {
     command().args(args).output().expect("the program starts")
 }
 
-/// What it prints, measuring for a short time.
+/// Runs a short measurement and returns its standard output.
 pub(crate) fn measure(args: &[&str]) -> String {
     measure_for(SHORT, args)
 }
@@ -25,16 +25,17 @@ pub(crate) fn measure(args: &[&str]) -> String {
 fn measure_for(duration: &str, args: &[&str]) -> String {
     let timing = ["--duration", duration, "--warm-up", "20ms", "--rounds", "1"];
     let output = output(&[args, &timing].concat());
+
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{args:?}: {errors}");
     assert_eq!(errors, "", "{args:?}");
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// The rows that it prints as JSON.
+/// Runs a short measurement and returns the rows of its JSON output.
 ///
-/// The program prolongs a measurement until a call has ended, but it does not wait for a one-way message to arrive. If
-/// none has arrived, this measures again for longer.
+/// The program extends a measurement until at least one call has completed, but it does not wait for one-way
+/// messages to arrive. If none arrived, this function retries with a longer duration.
 pub(crate) fn rows(args: &[&str]) -> Vec<Value> {
     let mut rows = rows_for(SHORT, args);
     for duration in LONGER {
@@ -53,11 +54,12 @@ fn is_one_way_without_arrivals(row: &Value) -> bool {
 fn rows_for(duration: &str, args: &[&str]) -> Vec<Value> {
     let text = measure_for(duration, &[args, &["--json"]].concat());
     let document: Value = serde_json::from_str(&text).expect("JSON");
+
     assert!(document["machine"]["cores"].as_u64().is_some_and(|cores| cores > 0));
     document["rows"].as_array().expect("rows").clone()
 }
 
-/// What it says when it refuses to run.
+/// Runs the program, checks that it fails, and returns its standard error.
 pub(crate) fn refusal(args: &[&str]) -> String {
     let output = output(args);
     assert!(!output.status.success(), "{args:?}");

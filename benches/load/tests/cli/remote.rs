@@ -1,11 +1,11 @@
-//! Servers in a process of their own.
+//! Benchmarks against servers that run in a separate process.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 
 use crate::program::{command, measure, rows};
 
-/// Servers, which end with this.
+/// A server process, which is killed on drop.
 struct Servers {
     process: Child,
     addresses: Vec<String>,
@@ -19,6 +19,7 @@ impl Servers {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+
         let lines = BufReader::new(process.stdout.take().unwrap()).lines().take(number);
         let address =
             |line: std::io::Result<String>| line.unwrap().strip_prefix("serving on ").unwrap().to_owned();
@@ -39,6 +40,7 @@ impl Drop for Servers {
 fn servers_tell_what_they_used_and_got() {
     let servers = Servers::start("gorums", 3);
     let remotes = servers.addresses.join(",");
+
     for row in rows(&["run", "--remotes", &remotes, "--calls", "quorum-all|multicast$", "--in-flight", "4"]) {
         let (sample, told) = (&row["sample"], &row["sample"]["servers"]);
         assert_eq!(told["processes"], 1, "{row}");
@@ -46,9 +48,11 @@ fn servers_tell_what_they_used_and_got() {
             told["user_us_per_call"].as_f64().unwrap() + told["system_us_per_call"].as_f64().unwrap() > 0.0
         );
         assert!(told["resident_kib"].as_f64().unwrap() > 0.0);
+
         let calls = sample["calls"].as_u64().unwrap();
         assert!(calls > 0);
-        // Some are open when the time begins, and others when it ends.
+
+        // The counts can differ, because calls are in flight when the measurement starts and ends.
         let requests: Vec<u64> =
             told["requests"].as_array().unwrap().iter().map(|n| n.as_u64().unwrap()).collect();
         assert_eq!(requests.len(), 3);

@@ -1,4 +1,4 @@
-//! The report: tables and plots, which a page takes in.
+//! The `report` command, which inserts tables and plots into a Markdown page.
 
 use std::fs;
 
@@ -14,6 +14,7 @@ fn a_page_gets_its_tables_and_plots() {
     let report = ["report", "--quick", "--only", "latency,workers", "--out", out_name, "--page", page_name];
     let text = "# Speed\n\n<!-- figures: latency -->\n<!-- end -->\n\nMore.\n";
     fs::write(&page, text).unwrap();
+
     let refused = refusal(&[&report[..], &["--redraw"]].concat());
     assert!(refused.contains("has no figures of `latency`: leave --redraw out"), "{refused}");
 
@@ -32,7 +33,7 @@ fn a_page_gets_its_tables_and_plots() {
 
     assert!(!out.join("latency.md").exists(), "it is in the page");
 
-    // What was measured can be drawn again.
+    // `--redraw` rebuilds the same page from the saved measurements.
     fs::write(&page, text).unwrap();
     assert!(output(&[&report[..], &["--redraw"]].concat()).status.success());
     assert_eq!(fs::read_to_string(&page).unwrap(), written);
@@ -48,6 +49,7 @@ fn a_section_of_the_page_has_a_column_for_each_contender() {
     assert!(
         output(&["report", "--quick", "--only", "light-load", "--out", out, "--page", name]).status.success()
     );
+
     let written = fs::read_to_string(&page).unwrap();
     let lines: Vec<_> = written.lines().collect();
     assert_eq!(lines[1..3], ["|  | gorums | tonic | tarpc | raw-tcp |", "|---|--:|--:|--:|--:|"]);
@@ -89,10 +91,12 @@ fn the_cost_of_metrics_is_a_ratio_to_the_same_load_without_them() {
             .status
             .success()
     );
+
     let figures: serde_json::Value =
         serde_json::from_slice(&fs::read(out.join("figures.json")).unwrap()).unwrap();
     let [plain, all, sampled] =
         [0, 1, 2].map(|row| figures[0]["rows"][row]["sample"]["calls_per_s"].as_f64().unwrap());
+
     let table = fs::read_to_string(out.join("metrics.md")).unwrap();
     let expected = [
         format!("| metrics | {:.2} |", all / plain),

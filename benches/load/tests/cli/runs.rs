@@ -1,4 +1,4 @@
-//! Each call type and contender does what it is asked to, and the counts add up.
+//! Every call type and contender runs as requested, and reports consistent counts.
 
 use std::collections::HashSet;
 
@@ -15,6 +15,7 @@ fn assert_measured(row: &Value) {
     assert!(number(row, &["sample", "calls"]) > 0.0, "{row}");
     assert_eq!(number(row, &["sample", "errors"]), 0.0, "{row}");
     assert_eq!(number(row, &["rounds"]), 1.0);
+
     let quantiles = row["sample"]["latency"]["quantiles"].as_array().unwrap();
     assert!(quantiles.is_sorted_by_key(|quantile| quantile["us"].as_f64()), "{quantiles:?}");
     let [p50, p99, max] = ["p50", "p99", "max"].map(|name| number(row, &["sample", "latency", name]));
@@ -63,7 +64,7 @@ fn calls_at_a_rate_are_as_many_as_the_rate_says() {
     let rows = rows(&["run", "--rate", "1000", "--contenders", "gorums,raw-tcp"]);
     for row in &rows {
         assert_measured(row);
-        // 60 ms, and the calls of the 20 ms before them that end late.
+        // The count covers the 60 ms measurement, plus any calls from the 20 ms warm-up that finish late.
         let calls = number(row, &["sample", "calls"]);
         assert!((1.0..=81.0).contains(&calls), "{calls}");
         assert_eq!(number(row, &["setup", "rate"]), 1_000.0);
@@ -93,6 +94,7 @@ fn work_and_distance_show_in_the_latency() {
             assert!(number(&row, &["sample", "latency", "p50"]) >= 29_000.0, "{row}");
         }
     }
+
     let refused = refusal(&["run", "--round-trips", "1ms"]);
     assert!(refused.contains("--round-trips has 1 values: give one for each of 3 nodes"), "{refused}");
 }
@@ -100,7 +102,7 @@ fn work_and_distance_show_in_the_latency() {
 #[test]
 #[ignore = "slow: runs benchmarks"]
 fn every_contender_runs_the_same_handler() {
-    // The contenders that have it, and the microseconds that it takes at least.
+    // Each case lists a handler, how many contenders support it, and its minimum latency in microseconds.
     for (handler, contenders, micros) in [
         ("ordered", 4, 0.0),
         ("concurrent", 4, 0.0),
@@ -135,6 +137,7 @@ fn only_majority_calls_of_gorums_have_styles() {
         assert_eq!(rows.len(), 1, "{style}");
         assert_measured(&rows[0]);
     }
+
     let refused = refusal(&["run", "--style", "each", "--calls", "rpc"]);
     assert!(refused.contains("--style is for quorum-majority, and not for rpc"), "{refused}");
 }
@@ -145,6 +148,7 @@ fn a_node_that_never_reads() {
     let rows = rows(&["black-hole", "--contenders", "all", "--in-flight", "4"]);
     let scenarios: Vec<_> = rows.iter().map(|row| row["setup"]["scenario"].as_str().unwrap()).collect();
     assert_eq!(scenarios, [["calls"; 4], ["black-hole"; 4]].concat());
+
     for row in rows.iter().skip(4) {
         assert_eq!(row["sample"]["seconds"].as_array().unwrap().len(), 1, "{row}");
     }
@@ -169,6 +173,7 @@ fn the_table_says_once_what_is_the_same_in_all_rows() {
     let head = table.lines().nth(2).unwrap();
     assert!(head.trim().starts_with("contender  call "), "{table}");
     assert_eq!(table.lines().count(), 7, "{table}");
+
     let markdown = measure(&[&args[..], &["--markdown"]].concat());
     assert!(markdown.lines().nth(3).unwrap().starts_with("|---|---|--:|--:|"), "{markdown}");
 }
@@ -229,6 +234,7 @@ fn handlers_that_never_await_run_with_and_without_parallel() {
             }
         }
     }
+
     let refused = refusal(&["run", "--parallel", "--calls", "rpc"]);
     assert!(refused.contains("--parallel is for quorum-majority, and not for rpc"), "{refused}");
 }
