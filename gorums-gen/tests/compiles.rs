@@ -56,7 +56,7 @@ pub mod codegen {
 
     /// How a method is called.
     #[derive(Debug, Clone, Copy)]
-    #[allow(missing_docs, reason = "they say it")]
+    #[allow(missing_docs, reason = "the variant names are self-explanatory")]
     pub enum CallType {
         Rpc,
         Unicast,
@@ -182,13 +182,13 @@ pub mod codegen {
 
 /// Generated code for a service that uses every call type.
 pub mod storage {
-    #![allow(missing_docs, reason = "messages have the docs of the .proto")]
+    #![allow(missing_docs, reason = "messages take their docs from the .proto file")]
     include!("golden/storage.rs");
 }
 
 /// Generated code for awkward names. It only has to compile.
 mod names {
-    #![allow(missing_docs, unreachable_pub, dead_code, reason = "messages are prost's business")]
+    #![allow(missing_docs, unreachable_pub, dead_code, reason = "prost generates the messages")]
     include!("golden/names.rs");
 }
 

@@ -38,12 +38,13 @@ fn allocations(packages: usize, parameter: &str) -> usize {
 }
 
 #[test]
-fn the_cost_of_a_descriptor_set_does_not_depend_on_the_other_packages() {
+fn descriptor_set_cost_is_independent_of_other_packages() {
     // The first run also initializes statics.
     allocations(1, "file_descriptor_set");
 
     let per_package =
         |packages| (allocations(packages, "file_descriptor_set") - allocations(packages, "")) / packages;
-    let (few, many) = (per_package(10), per_package(80));
-    assert!(many < 2 * few, "{few} allocations for each of 10 packages, but {many} for each of 80");
+    let few = per_package(10);
+    let many = per_package(80);
+    assert!(many < 2 * few, "{few} allocations per package with 10 packages, but {many} with 80");
 }

@@ -1,5 +1,5 @@
 //! Helpers shared by the build script and plugin tests.
-#![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "each test uses its part")]
+#![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "each test uses only some of the helpers")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,12 +8,12 @@ use gorums_gen::{Builder, Error};
 
 /// A temporary directory of `.proto` files, with a subdirectory for the generated code.
 pub struct Project {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Project {
     pub fn new(files: &[(&str, &str)]) -> Self {
-        let project = Self { folder: tempfile::tempdir().unwrap() };
+        let project = Self { directory: tempfile::tempdir().unwrap() };
         fs::create_dir(project.out_dir()).unwrap();
 
         for (name, source) in files {
@@ -35,7 +35,7 @@ impl Project {
     }
 
     pub fn path(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
     pub fn out_dir(&self) -> PathBuf {
@@ -69,7 +69,7 @@ impl Project {
 
     /// Compiles `test.proto`, which must fail, and returns the error messages.
     pub fn mistakes(&self) -> Vec<String> {
-        let error = self.compile(gorums_gen::configure()).expect_err("there is a mistake");
+        let error = self.compile(gorums_gen::configure()).expect_err("the file is invalid");
         error.messages().to_vec()
     }
 }
@@ -97,7 +97,7 @@ pub fn assert_golden(name: &str, actual: &str) {
     let expected = fs::read_to_string(&path).unwrap_or_default().replace("\r\n", "\n");
     assert!(
         expected == actual,
-        "{} is not what is generated now; look at the difference after `BLESS=1 cargo test`.\n{actual}",
+        "{} does not match the generated code; run `BLESS=1 cargo test` and review the diff.\n{actual}",
         path.display()
     );
 }

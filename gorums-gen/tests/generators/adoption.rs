@@ -40,13 +40,13 @@ fn methods(project: &Project, builder: Builder) -> [String; 2] {
 }
 
 #[test]
-fn ordinary_streams_are_left_to_grpc() {
+fn plain_streaming_methods_are_left_to_grpc() {
     let generated = methods(&Project::with_items(LEASES), configure());
     assert_eq!(generated, ["grant revoke put scan", "grant revoke renew follow fetch"]);
 }
 
 #[test]
-fn a_mixed_service_gives_gorums_only_its_marked_methods() {
+fn mixed_service_generates_only_annotated_methods() {
     let project = Project::with_items(LEASES);
     let generated = methods(&project, configure().mixed_service(".test"));
     assert_eq!(generated, ["grant put", "grant revoke renew follow fetch put scan"]);
@@ -56,7 +56,7 @@ fn a_mixed_service_gives_gorums_only_its_marked_methods() {
 }
 
 #[test]
-fn an_imported_grpc_service_does_not_fail_the_build() {
+fn imported_grpc_service_does_not_fail_build() {
     let own = format!("{HEADER}import \"other.proto\"; service S {{ rpc Own(M) returns (M); }}");
     for (service, name) in [
         ("Events { rpc Tail(M) returns (stream M); }", "tail"),
@@ -78,7 +78,7 @@ fn an_imported_grpc_service_does_not_fail_the_build() {
 }
 
 #[test]
-fn an_imported_gorums_service_is_still_checked() {
+fn imported_gorums_service_is_still_checked() {
     let own = format!("{HEADER}import \"other.proto\";");
     let other = format!(
         "{HEADER}message M {{}} service S {{ rpc Latency(M) returns (M) {{ option (gorums.rpc) = true; }} }}"
@@ -88,7 +88,7 @@ fn an_imported_gorums_service_is_still_checked() {
 }
 
 #[test]
-fn options_of_newer_go_change_nothing() {
+fn newer_go_options_do_not_change_output() {
     let [plain, newer] =
         [("", "rpc"), ("option (gorums.scatter) = true;", "remotecall")].map(|(scatter, rpc)| {
             let project = Project::with_methods(&format!(
@@ -103,7 +103,7 @@ fn options_of_newer_go_change_nothing() {
 }
 
 #[test]
-fn the_option_async_of_older_go_changes_nothing() {
+fn legacy_go_async_option_is_ignored() {
     let [plain, older] = ["", "option (gorums.async) = true;"].map(|option| {
         let project = Project::with_methods(&format!(
             "rpc A(M) returns (M) {{ option (gorums.quorumcall) = true; {option} }}"
@@ -115,16 +115,18 @@ fn the_option_async_of_older_go_changes_nothing() {
 }
 
 #[test]
-fn a_mixed_service_is_an_exception_to_leaving_all_to_grpc() {
-    let (project, all) = (Project::with_items(LEASES), "grant revoke renew follow fetch put scan");
+fn more_specific_of_mixed_service_and_grpc_service_wins() {
+    let project = Project::with_items(LEASES);
+    let all = "grant revoke renew follow fetch put scan";
     assert_eq!(methods(&project, configure().grpc_service(".").mixed_service("Lease")), ["grant", all]);
     assert_eq!(methods(&project, configure().grpc_service("Lease").mixed_service(".")), ["put", all]);
 }
 
 #[test]
-fn a_stream_with_the_option_rpc_belongs_to_gorums() {
+fn streaming_method_with_rpc_option_is_generated_by_gorums() {
     let project = Project::with_methods("rpc Tail(M) returns (stream M) { option (gorums.rpc) = true; }");
     assert_eq!(methods(&project, configure()), ["tail", ""]);
     let code = project.output("test.rs");
-    assert!(code.contains("trait SNodeClient") && !code.contains("trait SClient"), "{code}");
+    assert!(code.contains("trait SNodeClient"), "{code}");
+    assert!(!code.contains("trait SClient"), "{code}");
 }

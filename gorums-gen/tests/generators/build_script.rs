@@ -27,8 +27,9 @@ fn printed(project: impl FnOnce() -> Project, key: &str, script: impl FnOnce()) 
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
-    let (text, start) = (String::from_utf8(output.stdout).unwrap(), format!("cargo:{key}="));
-    text.lines().filter_map(|line| Some(line.split_once(&start)?.1.replace('\\', "/"))).collect()
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    let prefix = format!("cargo:{key}=");
+    stdout.lines().filter_map(|line| Some(line.split_once(&prefix)?.1.replace('\\', "/"))).collect()
 }
 
 fn builder() -> Builder {
@@ -54,13 +55,13 @@ fn cargo_watches_only_paths_that_exist() {
 }
 
 #[test]
-fn without_an_include_folder_it_is_the_current_one() {
+fn include_path_defaults_to_current_directory() {
     let script = || builder().compile_protos(&["proto/item.proto"], &[""; 0]).unwrap();
     assert_eq!(printed(shop, "rerun-if-changed", script), ["proto/item.proto", "./proto/item.proto"]);
 }
 
 #[test]
-fn a_name_may_be_relative_to_a_later_include_folder() {
+fn file_name_may_be_relative_to_any_include_directory() {
     let script = || builder().compile_protos(&["item.proto"], &[".", "proto"]).unwrap();
     assert_eq!(printed(shop, "rerun-if-changed", script), ["proto/item.proto"]);
 }
@@ -69,7 +70,7 @@ const FROM_TONIC: &str =
     "pub struct Id {}\npub struct Old {}\npub mod admin_server {\n    use tonic::codegen::*;\n}\n";
 
 #[test]
-fn overwriting_the_services_of_tonic_is_a_warning() {
+fn warns_when_overwriting_tonic_services() {
     let warnings = printed(shop, "warning", || {
         fs::write("out/admin.rs", FROM_TONIC).unwrap();
         builder().compile_protos(&["shop.proto"], &["proto"]).unwrap();
@@ -81,7 +82,7 @@ fn overwriting_the_services_of_tonic_is_a_warning() {
 }
 
 #[test]
-fn overwriting_the_output_of_an_earlier_build_is_no_warning() {
+fn does_not_warn_when_overwriting_earlier_build_output() {
     let warnings = printed(shop, "warning", || {
         let golden = include_str!("../golden/storage.rs");
         fs::write("out/admin.rs", format!("{FROM_TONIC}{golden}")).unwrap();
@@ -92,7 +93,7 @@ fn overwriting_the_output_of_an_earlier_build_is_no_warning() {
 }
 
 #[test]
-fn a_second_call_for_the_same_package_is_a_warning_if_it_loses_code() {
+fn warns_when_second_call_for_same_package_loses_code() {
     let warnings = printed(shop, "warning", || {
         for file in ["admin.proto", "item.proto", "shop.proto"] {
             builder().compile_protos(&[file], &["proto"]).unwrap();
@@ -108,7 +109,7 @@ fn a_second_call_for_the_same_package_is_a_warning_if_it_loses_code() {
 }
 
 #[test]
-fn a_path_of_messages_in_the_wrong_form_is_a_warning() {
+fn warns_about_malformed_message_path() {
     let script = || builder().bytes("shop.Order").compile_protos(&["shop.proto"], &["proto"]).unwrap();
     assert_eq!(
         printed(shop, "warning", script),
@@ -117,13 +118,13 @@ fn a_path_of_messages_in_the_wrong_form_is_a_warning() {
 }
 
 #[test]
-fn a_byte_order_mark_and_latin_1_are_read_as_by_protoc() {
+fn accepts_byte_order_mark_and_latin_1_like_protoc() {
     for syntax in ["syntax = \"proto2\";", "edition = \"2023\";"] {
         let project = Project::new(&[]);
         let label = if syntax.contains("proto2") { "optional" } else { "" };
         let start = format!("\u{feff}{syntax} package test; message M {{ {label} bytes b = 1 [default = \"");
-        fs::write(project.path().join("test.proto"), [start.as_bytes(), b"\xe9\"]; } // caf\xe9\n"].concat())
-            .unwrap();
+        let source = [start.as_bytes(), b"\xe9\"]; } // caf\xe9\n"].concat();
+        fs::write(project.path().join("test.proto"), source).unwrap();
 
         project.compile(configure()).unwrap();
         let code = project.output("test.rs");
@@ -132,7 +133,7 @@ fn a_byte_order_mark_and_latin_1_are_read_as_by_protoc() {
 }
 
 #[test]
-fn imports_that_protoc_finds() {
+fn resolves_same_imports_as_protoc() {
     let source = HEADER.replace("gorums.proto", "gorums/gorums.proto")
         + "import \"google/protobuf/java_features.proto\"; import \"google/protobuf/cpp_features.proto\";
            message M {} service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";

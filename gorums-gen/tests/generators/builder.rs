@@ -20,7 +20,7 @@ const TWO_PACKAGES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn each_package_is_a_file() {
+fn writes_one_file_per_package() {
     let project = Project::new(TWO_PACKAGES);
     project.compile(configure()).unwrap();
     assert_eq!(project.outputs(), ["acme.storage.v1.rs", "ids.rs"]);
@@ -31,7 +31,7 @@ fn each_package_is_a_file() {
 
 /// The documentation of `include_proto!` promises this file name.
 #[test]
-fn a_keyword_in_a_package_is_raw_in_the_name_of_the_file() {
+fn keyword_in_package_becomes_raw_identifier_in_file_name() {
     let project = Project::new(&[("test.proto", "syntax = \"proto3\"; package game.match; message M {}")]);
     project.compile(configure()).unwrap();
     assert_eq!(project.outputs(), ["game.r#match.rs"]);
@@ -39,26 +39,25 @@ fn a_keyword_in_a_package_is_raw_in_the_name_of_the_file() {
 
 /// The documentation of `include_proto!` promises this file name.
 #[test]
-fn the_name_of_the_file_is_in_snake_case() {
+fn output_file_name_is_snake_case() {
     let project = Project::new(&[("test.proto", "syntax = \"proto3\"; package MyCo.KvStore; message M {}")]);
     project.compile(configure()).unwrap();
     assert_eq!(project.outputs(), ["my_co.kv_store.rs"]);
 }
 
 #[test]
-fn without_a_package_the_file_has_the_name_of_the_proto() {
+fn output_without_package_is_named_after_proto_file() {
     let plain =
         |imports: &str, message: &str| format!("syntax = \"proto3\"; {imports} message {message} {{}}");
-    let (store, imported) = (plain("import \"used.proto\";", "User"), plain("", "Used"));
+    let store = plain("import \"used.proto\";", "User");
+    let imported = plain("", "Used");
     let project = Project::new(&[("store.proto", &store), ("used.proto", &imported)]);
 
     project.compile_files(configure(), &["store.proto"]).unwrap();
     assert_eq!(project.outputs(), ["_.rs", "store.rs"]);
     assert!(project.output("_.rs").ends_with("include!(\"store.rs\");\n"));
-    assert!(
-        project.output("store.rs").contains("struct Used")
-            && project.output("store.rs").contains("struct User")
-    );
+    assert!(project.output("store.rs").contains("struct Used"));
+    assert!(project.output("store.rs").contains("struct User"));
 
     // If a package already uses that name, the code without a package goes to `_.rs` instead.
     let packaged = imported.replace("message", "package store; message");
@@ -68,7 +67,7 @@ fn without_a_package_the_file_has_the_name_of_the_proto() {
 }
 
 #[test]
-fn the_earlier_file_name_does_not_replace_code_of_the_same_build() {
+fn legacy_file_name_does_not_overwrite_code_from_same_build() {
     let project = Project::new(&[("a.proto", "message A {}"), ("b.proto", "message B {}")]);
     project.compile_files(configure().config(prost_build::Config::new()), &["a.proto"]).unwrap();
     project.compile_files(configure(), &["b.proto"]).unwrap();
@@ -82,12 +81,14 @@ service Uploads { rpc Put(stream M) returns (M); rpc Size(M) returns (M); }
 service Admin { rpc Watch(M) returns (stream M); }";
 
 #[test]
-fn ordinary_grpc_services_are_left_out() {
+fn plain_grpc_services_are_skipped() {
     let project = Project::new(&[("test.proto", WITH_GRPC)]);
     project.compile(configure().grpc_service("test.Admin")).unwrap();
     let code = project.output("test.rs");
-    assert!(code.contains("struct M") && code.contains("trait StorageClient"));
-    assert!(!code.contains("Uploads") && !code.contains("Admin"), "{code}");
+    assert!(code.contains("struct M"));
+    assert!(code.contains("trait StorageClient"));
+    assert!(!code.contains("Uploads"), "{code}");
+    assert!(!code.contains("Admin"), "{code}");
 
     // A package may contain only plain gRPC services.
     let only = "syntax = \"proto3\"; package only; import \"google/protobuf/empty.proto\";
@@ -96,7 +97,7 @@ fn ordinary_grpc_services_are_left_out() {
 }
 
 #[test]
-fn ordinary_grpc_services_are_generated_by_another_generator() {
+fn plain_grpc_services_are_passed_to_grpc_generator() {
     struct Names;
     impl ServiceGenerator for Names {
         fn generate(&mut self, service: Service, buf: &mut String) {
@@ -119,11 +120,12 @@ fn ordinary_grpc_services_are_generated_by_another_generator() {
     for item in ["UploadsOfTonic", "AdminOfTonic", "EndOfFile", "EndOfPackage"] {
         assert_eq!(code.matches(&format!("pub struct {item};")).count(), 1, "{item} in\n{code}");
     }
-    assert!(code.contains("trait StorageClient") && !code.contains("StorageOfTonic"));
+    assert!(code.contains("trait StorageClient"));
+    assert!(!code.contains("StorageOfTonic"));
 }
 
 #[test]
-fn files_with_features_for_go() {
+fn accepts_go_features() {
     let source = "edition = \"2023\"; package test;
 import \"google/protobuf/go_features.proto\";
 option features.(pb.go).api_level = API_OPAQUE;
@@ -136,7 +138,7 @@ enum E { option features.(pb.go).strip_enum_prefix = STRIP_ENUM_PREFIX_STRIP; E_
 }
 
 #[test]
-fn messages_are_as_the_settings_say() {
+fn message_settings_are_applied() {
     let project = Project::new(TWO_PACKAGES);
     let builder = configure()
         .bytes("Entry.value")
@@ -170,7 +172,7 @@ fn messages_are_as_the_settings_say() {
 }
 
 #[test]
-fn a_configuration_of_prost_is_a_base_in_any_order() {
+fn builder_settings_override_prost_config_set_later() {
     let project = Project::new(TWO_PACKAGES);
     let mut config = prost_build::Config::new();
     config.retain_enum_prefix().default_package_filename("root").include_file("base.rs");
@@ -200,31 +202,31 @@ fn descriptor_sets_keep_the_call_types() {
 }
 
 #[test]
-fn bytes_that_are_no_descriptor_set() {
+fn rejects_invalid_descriptor_set() {
     let error = configure().compile_fds(b"\xff\xff").expect_err("not a descriptor set");
     assert_eq!(error.kind(), ErrorKind::Proto);
     assert!(error.to_string().starts_with("this is not a descriptor set: "), "{error}");
 }
 
 #[test]
-fn a_file_that_is_missing() {
+fn missing_proto_file_is_an_error() {
     let project = Project::new(&[]);
-    let error = project.compile(configure()).expect_err("there is no file");
+    let error = project.compile(configure()).expect_err("the file is missing");
     assert_eq!(error.kind(), ErrorKind::Proto);
     assert!(error.to_string().contains("test.proto' is not in any include path"), "{error}");
 }
 
 #[test]
-fn a_folder_that_is_missing() {
+fn missing_output_directory_is_an_error() {
     let project = Project::with_methods("");
     fs::remove_dir(project.out_dir()).unwrap();
-    let error = project.compile(configure()).expect_err("there is no folder");
+    let error = project.compile(configure()).expect_err("the output directory is missing");
     assert_eq!(error.kind(), ErrorKind::Output);
     assert!(error.to_string().starts_with("cannot write the code: "), "{error}");
 }
 
 #[test]
-fn one_proto_with_the_defaults() {
+fn compile_protos_requires_out_dir() {
     // `compile_protos` writes to `OUT_DIR`, which cargo sets only for build scripts.
     let project = Project::with_methods("");
     let error = gorums_gen::compile_protos(project.path().join("test.proto")).expect_err("no OUT_DIR");
@@ -233,7 +235,7 @@ fn one_proto_with_the_defaults() {
 
 /// Gorums for Go writes its `.proto` files in editions syntax.
 #[test]
-fn files_of_an_edition_without_presence() {
+fn supports_edition_with_implicit_presence() {
     let source = "// A comment.
 edition = \"2024\";
 package test;
@@ -274,7 +276,7 @@ message M {
 }
 
 #[test]
-fn files_of_an_edition_with_presence() {
+fn supports_edition_with_explicit_presence() {
     let source = "edition = \"2023\"; package test;
 message M {
   string maybe = 1;
@@ -300,7 +302,7 @@ message M {
 }
 
 #[test]
-fn features_in_braces() {
+fn accepts_features_in_braces() {
     let source = "edition = \"2023\"; package test;
 option features = { field_presence: IMPLICIT, repeated_field_encoding: EXPANDED };
 message M {
@@ -338,7 +340,7 @@ message M { map<string, M> inner = 1; }";
 }
 
 #[test]
-fn a_presence_that_does_not_exist() {
+fn rejects_unknown_field_presence() {
     let source = "edition = \"2023\"; message M { string a = 1 [features.field_presence = MAYBE]; }";
     assert_eq!(
         Project::new(&[("test.proto", source)]).mistakes(),
@@ -347,7 +349,7 @@ fn a_presence_that_does_not_exist() {
 }
 
 #[test]
-fn groups_of_editions_need_protoc() {
+fn delimited_encoding_in_editions_requires_protoc() {
     let source = "edition = \"2023\"; message M { M m = 1 [features.message_encoding = DELIMITED]; }";
     assert_eq!(
         Project::new(&[("test.proto", source)]).mistakes(),
@@ -357,7 +359,7 @@ fn groups_of_editions_need_protoc() {
 }
 
 #[test]
-fn methods_get_the_last_codec_that_matches() {
+fn last_matching_codec_wins() {
     let project = Project::with_methods("rpc A(M) returns (M); rpc B(M) returns (google.protobuf.Empty);");
     project.compile(configure().codec(".test.S", "Own").codec("S.B", "Zstd<Own>")).unwrap();
     let code = project.output("test.rs");

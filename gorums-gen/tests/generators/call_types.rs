@@ -79,7 +79,7 @@ fn each_setting_generates_the_same_code_as_its_option() {
 }
 
 #[test]
-fn a_path_for_everything_converts_all_but_bidirectional_streams() {
+fn catch_all_path_converts_everything_except_bidirectional_streams() {
     let items = format!("{STORE} service Chat {{ rpc Talk(stream M) returns (stream M); }}");
     let (generated, warnings) = generate(&items, "quorumcall=.");
     assert_eq!(generated, ALL_CONVERTED);
@@ -100,24 +100,23 @@ fn a_path_for_everything_converts_all_but_bidirectional_streams() {
 }
 
 #[test]
-fn paths_for_single_methods_leave_the_other_streams_to_grpc() {
+fn single_method_path_leaves_other_streams_to_grpc() {
     let (generated, warnings) = generate(STORE, "quorumcall=.test.Store.Get");
     assert_eq!(generated, "Store.Get=QuorumCall Store.Drop=Rpc Store.Load=Upload");
     let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
-    assert!(
-        warning.contains("`Watch`, `Sync`; ") && warning.contains("the `rpc` or `quorumcall` setting"),
-        "{warning}"
-    );
+    assert!(warning.contains("`Watch`, `Sync`; "), "{warning}");
+    assert!(warning.contains("the `rpc` or `quorumcall` setting"), "{warning}");
 
     let (generated, _) = generate(STORE, "quorumcall=.test.Store.Get,rpc=.test.Store.Watch");
     assert!(generated.contains("Store.Watch=StreamingRpc"), "{generated}");
 }
 
 #[test]
-fn the_most_specific_path_wins_in_any_order() {
+fn most_specific_path_wins_in_any_order() {
     let paths = [".", ".test", ".test.Store", "Get", "Store.Get", ".test.Store.Get"];
     for pair in paths.windows(2) {
-        let (broad, specific) = (format!("quorumcall={}", pair[0]), format!("rpc={}", pair[1]));
+        let broad = format!("quorumcall={}", pair[0]);
+        let specific = format!("rpc={}", pair[1]);
         for parameter in [format!("{broad},{specific}"), format!("{specific},{broad}")] {
             assert_eq!(
                 generate("service Store { rpc Get(M) returns (M); }", &parameter).0,
@@ -139,7 +138,7 @@ fn one_path_cannot_have_two_call_types() {
 }
 
 #[test]
-fn an_option_wins_over_a_setting() {
+fn method_option_overrides_setting() {
     let items = "service S {
       rpc A(M) returns (M) { option (gorums.rpc) = true; }
       rpc B(M) returns (M) { option (gorums.quorumcall) = false; }
@@ -159,7 +158,7 @@ fn idempotent_alone_converts_nothing() {
 }
 
 #[test]
-fn a_broad_one_way_setting_skips_the_methods_that_reply_or_stream() {
+fn broad_one_way_setting_skips_methods_that_reply_or_stream() {
     let (generated, warnings) = generate(STORE, "multicast=.");
     assert_eq!(generated, "Store.Get=Rpc Store.Drop=Multicast Store.Load=Upload");
     let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
@@ -173,11 +172,12 @@ fn a_broad_one_way_setting_skips_the_methods_that_reply_or_stream() {
     assert_eq!(generated, ALL_CONVERTED.replace("Drop=QuorumCall", "Drop=Unicast"));
 
     let (generated, warnings) = generate("service S { rpc Watch(M) returns (stream M); }", "unicast=.");
-    assert_eq!((generated.as_str(), warnings.len()), ("", 1));
+    assert_eq!(generated, "");
+    assert_eq!(warnings.len(), 1);
 }
 
 #[test]
-fn naming_a_method_that_the_setting_cannot_apply_to_is_an_error() {
+fn rejects_setting_that_names_incompatible_method() {
     for (parameter, problem) in [
         (
             "quorumcall=.test.Store.Sync",
@@ -198,12 +198,13 @@ fn naming_a_method_that_the_setting_cannot_apply_to_is_an_error() {
         ),
     ] {
         let error = request(STORE, parameter).error();
-        assert!(error.starts_with(&format!("test.proto:{problem}")) && error.lines().count() == 1, "{error}");
+        assert!(error.starts_with(&format!("test.proto:{problem}")), "{error}");
+        assert_eq!(error.lines().count(), 1, "{error}");
     }
 }
 
 #[test]
-fn grpc_service_wins() {
+fn grpc_service_overrides_call_type_settings() {
     assert_eq!(generate(STORE, "quorumcall=.,grpc_service=Store"), (String::new(), vec![]));
     let (generated, warnings) = generate(STORE, "quorumcall=Store.Get,rpc=Store.Sync,grpc_service=.");
     assert_eq!(generated, "");
@@ -211,7 +212,7 @@ fn grpc_service_wins() {
 }
 
 #[test]
-fn a_mixed_service_has_to_be_named() {
+fn broad_paths_do_not_apply_to_mixed_service() {
     for broad in [".", ".test"] {
         let (generated, warnings) = generate(STORE, &format!("mixed_service=Store,quorumcall={broad}"));
         assert_eq!(generated, "");

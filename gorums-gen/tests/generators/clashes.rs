@@ -15,7 +15,7 @@ fn convert(items: &str) -> (String, String) {
 }
 
 #[test]
-fn a_method_stays_an_rpc_or_is_left_out() {
+fn clashing_method_stays_rpc_or_is_skipped() {
     let items = "service S {
       rpc Close(M) returns (M); rpc Clone(M) returns (M); rpc State(M) returns (M); rpc Take(M) returns (stream M);
       rpc ReadQC(M) returns (M); rpc read_qc(M) returns (M); rpc __(M) returns (M);
@@ -25,10 +25,8 @@ fn a_method_stays_an_rpc_or_is_left_out() {
     assert_eq!(generated, "S.Close=Rpc S.State=QuorumCall S.Take=StreamingRpc S.ReadQC=QuorumCall");
 
     let close = "`Close` stays an rpc, because `close` would clash with the method `Configuration::close`; ";
-    assert!(
-        warning.contains(close) && warning.contains("`Clone` is left to ordinary gRPC, because "),
-        "{warning}"
-    );
+    assert!(warning.contains(close), "{warning}");
+    assert!(warning.contains("`Clone` is left to ordinary gRPC, because "), "{warning}");
     for method in ["Close", "Clone", "Take", "read_qc", "__"] {
         assert!(
             warning.contains(&format!("set `method_name` of `test.S.{method}` ")),
@@ -42,7 +40,7 @@ fn a_method_stays_an_rpc_or_is_left_out() {
 }
 
 #[test]
-fn a_method_of_a_mixed_service_stays_with_grpc() {
+fn clashing_method_in_mixed_service_is_left_to_grpc() {
     let items = "service S { rpc Close(M) returns (M); rpc Get(M) returns (M); }";
     let (generated, warnings) = generate(items, "mixed_service=S,quorumcall=.test.S");
     assert_eq!(generated, "S.Get=QuorumCall");
@@ -50,7 +48,7 @@ fn a_method_of_a_mixed_service_stays_with_grpc() {
 }
 
 #[test]
-fn a_service_keeps_its_rpcs_or_is_left_out() {
+fn clashing_service_keeps_rpcs_or_is_skipped() {
     let get = "{ rpc Get(M) returns (M); }";
     for (items, clashing, expected) in [
         (format!("service S {get} message SClient {{}}"), "S", "S.Get=Rpc"),
@@ -80,13 +78,14 @@ fn a_service_keeps_its_rpcs_or_is_left_out() {
 
         let (renamed, warnings) =
             generate(&items, &format!("quorumcall=.,service_name=test.{clashing}=Other"));
-        assert!(!renamed.contains("=Rpc") && renamed.contains(&format!("{clashing}.")), "{renamed}");
+        assert!(!renamed.contains("=Rpc"), "{renamed}");
+        assert!(renamed.contains(&format!("{clashing}.")), "{renamed}");
         assert_eq!(warnings, [""; 0]);
     }
 }
 
 #[test]
-fn what_an_option_asks_for_comes_first_and_is_still_checked() {
+fn annotated_methods_take_priority_and_are_still_checked() {
     let marked = "(M) returns (M) { option (gorums.rpc) = true; }";
     let (generated, _) = convert(&format!("service S {{ rpc GetAll(M) returns (M); rpc get_all{marked} }}"));
     assert_eq!(generated, "S.get_all=Rpc");
@@ -100,7 +99,7 @@ fn what_an_option_asks_for_comes_first_and_is_still_checked() {
 }
 
 #[test]
-fn a_name_that_a_setting_gives_has_to_be_valid() {
+fn rejects_invalid_name_in_rename_setting() {
     for (parameter, name) in [("method_name=test.S.A=fn", "fn"), ("service_name=test.S=a b", "a b")] {
         let error =
             request("service S { rpc A(M) returns (M); }", &format!("quorumcall=.,{parameter}")).error();
@@ -109,7 +108,7 @@ fn a_name_that_a_setting_gives_has_to_be_valid() {
 }
 
 #[test]
-fn an_imported_service_causes_no_error_and_displaces_no_other() {
+fn imported_service_does_not_fail_or_displace_local_service() {
     let own = format!("{HEADER}import \"other.proto\"; service S {{ rpc Own(M) returns (M); }}");
     let other = format!(
         "{HEADER}message M {{}} service SServer {{ rpc Get(M) returns (M); }}
@@ -151,7 +150,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn a_path_for_everything_never_fails_and_loses_no_method(
+    fn catch_all_path_never_fails_or_drops_methods(
         items in clashing_items(),
         setting in prop::sample::select(&["quorumcall", "rpc", "multicast", "unicast"][..]),
     ) {

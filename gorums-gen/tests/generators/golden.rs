@@ -13,13 +13,13 @@ fn generate(source: &str, builder: Builder, output: &str) -> String {
 const STORAGE: &str = include_str!("../golden/storage.proto");
 
 #[test]
-fn every_call_type() {
+fn every_call_type_matches_golden_file() {
     assert_golden("storage.rs", &generate(STORAGE, configure(), "storage.rs"));
 }
 
 /// The mock is appended at the end, so enabling it leaves the rest of the output unchanged.
 #[test]
-fn a_mock_of_every_call_type() {
+fn mock_matches_golden_file() {
     let code = generate(STORAGE, configure().mocks(true), "storage.rs");
     let mock = code.strip_prefix(include_str!("../golden/storage.rs")).unwrap();
     assert_golden("storage_mock.rs", mock);
@@ -27,42 +27,48 @@ fn a_mock_of_every_call_type() {
 }
 
 #[test]
-fn a_mock_without_a_server_is_not_what_a_server_implements() {
+fn mock_without_server_does_not_implement_server_trait() {
     let code = generate(STORAGE, configure().build_server(false).mocks_if("all()"), "storage.rs");
-    assert!(code.contains("#[cfg(all())]") && code.contains("codegen::Service for StorageMock"));
+    assert!(code.contains("#[cfg(all())]"));
+    assert!(code.contains("codegen::Service for StorageMock"));
     assert!(!code.contains("impl Storage for"));
 }
 
 #[test]
-fn names_that_need_care() {
+fn awkward_names_match_golden_file() {
     let source = include_str!("../golden/names.proto");
     assert_golden("names.rs", &generate(source, configure(), "test.rs"));
 }
 
 #[test]
-fn only_the_client() {
+fn build_server_false_generates_only_client() {
     let code = generate(STORAGE, configure().build_server(false), "storage.rs");
-    assert!(!code.contains("trait Storage:") && !code.contains("StorageServer"));
-    assert!(code.contains("trait StorageClient<") && code.contains("trait StorageNodeClient:"));
+    assert!(!code.contains("trait Storage:"));
+    assert!(!code.contains("StorageServer"));
+    assert!(code.contains("trait StorageClient<"));
+    assert!(code.contains("trait StorageNodeClient:"));
     assert!(code.contains("struct StorageMethods"));
 }
 
 #[test]
-fn only_the_server() {
+fn build_client_false_generates_only_server() {
     let code = generate(STORAGE, configure().build_client(false), "storage.rs");
-    assert!(code.contains("trait Storage:") && code.contains("struct StorageServer"));
-    assert!(!code.contains("StorageClient") && !code.contains("StorageNodeClient"));
+    assert!(code.contains("trait Storage:"));
+    assert!(code.contains("struct StorageServer"));
+    assert!(!code.contains("StorageClient"));
+    assert!(!code.contains("StorageNodeClient"));
     assert!(code.contains("struct StorageMethods"));
 }
 
 #[test]
-fn another_path_of_the_runtime() {
+fn gorums_path_replaces_runtime_path() {
     let code = generate(STORAGE, configure().gorums_path("crate::runtime"), "storage.rs");
-    assert!(code.contains("crate::runtime::codegen::Methods") && !code.contains("::gorums::"));
+    assert!(code.contains("crate::runtime::codegen::Methods"));
+    assert!(!code.contains("::gorums::"));
 }
 
 #[test]
-fn comments_can_be_left_out() {
+fn comments_can_be_disabled() {
     let code = generate(STORAGE, configure().disable_comments("Storage.ReadRPC"), "storage.rs");
     assert!(!code.contains("ReadRPC reads the value"));
     assert!(code.contains("Handles `storage.Storage.ReadRPC`, an rpc."));

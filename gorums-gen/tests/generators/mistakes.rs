@@ -14,7 +14,7 @@ fn only(mistakes: Vec<String>) -> String {
 }
 
 #[test]
-fn two_call_types() {
+fn rejects_two_call_types() {
     assert_eq!(
         mistake(
             "rpc A(M) returns (M) { option (gorums.multicast) = true; option (gorums.quorumcall) = true; }"
@@ -25,7 +25,7 @@ fn two_call_types() {
 }
 
 #[test]
-fn an_option_that_is_false_is_none() {
+fn false_option_counts_as_unset() {
     let project = Project::with_methods(
         "rpc A(M) returns (M) { option (gorums.rpc) = false; option (gorums.quorumcall) = true; }",
     );
@@ -34,7 +34,7 @@ fn an_option_that_is_false_is_none() {
 }
 
 #[test]
-fn client_streaming() {
+fn rejects_client_streaming_unicast() {
     assert_eq!(
         mistake("\n  rpc A(stream M) returns (M) { option (gorums.unicast) = true; }"),
         "test.proto:7:3: test.S.A: a unicast cannot take a stream of requests; \
@@ -45,7 +45,7 @@ fn client_streaming() {
 
 /// This follows Gorums for Go, where each multicast is one message in a stream.
 #[test]
-fn a_multicast_may_be_written_as_a_stream_of_requests() {
+fn multicast_may_be_declared_as_client_streaming() {
     let plain = "rpc A(M) returns (google.protobuf.Empty) { option (gorums.multicast) = true; }";
     let code = [plain.to_owned(), plain.replace("A(M)", "A(stream M)")].map(|methods| {
         let project = Project::with_methods(&methods);
@@ -55,14 +55,12 @@ fn a_multicast_may_be_written_as_a_stream_of_requests() {
     assert!(code[0].contains("codegen::Multicast<M>"));
     assert_eq!(code[0], code[1]);
 
-    assert!(
-        mistake(&plain.replace("multicast", "unicast").replace("A(M)", "A(stream M)"))
-            .contains("cannot take a stream")
-    );
+    let unicast = plain.replace("multicast", "unicast").replace("A(M)", "A(stream M)");
+    assert!(mistake(&unicast).contains("cannot take a stream"));
 }
 
 #[test]
-fn server_streaming_without_quorumcall() {
+fn rejects_server_streaming_without_suitable_call_type() {
     assert_eq!(
         mistake("rpc A(M) returns (stream M);"),
         "test.proto:6:1: test.S.A: a method that replies with a stream needs a call type; \
@@ -79,7 +77,7 @@ fn server_streaming_without_quorumcall() {
 }
 
 #[test]
-fn a_method_of_the_configuration() {
+fn rejects_clash_with_configuration_method() {
     assert_eq!(
         mistake("rpc Close(M) returns (M) { option (gorums.quorumcall) = true; }"),
         "test.proto:6:1: test.S.Close: `close` would clash with the method `Configuration::close`; \
@@ -93,7 +91,7 @@ fn a_method_of_the_configuration() {
 }
 
 #[test]
-fn a_method_of_the_node() {
+fn rejects_clash_with_node_method() {
     assert_eq!(
         mistake("rpc Latency(M) returns (M);"),
         "test.proto:6:1: test.S.Latency: `latency` would clash with the method `Node::latency`; \
@@ -102,7 +100,7 @@ fn a_method_of_the_node() {
 }
 
 #[test]
-fn a_method_of_the_prelude() {
+fn rejects_clash_with_prelude_method() {
     assert_eq!(
         mistake("rpc Clone(M) returns (M);"),
         "test.proto:6:1: test.S.Clone: `clone` would clash with the method `Node::clone`; \
@@ -111,7 +109,7 @@ fn a_method_of_the_prelude() {
 }
 
 #[test]
-fn names_are_only_reserved_where_they_are_called() {
+fn reserved_names_depend_on_call_type() {
     let project = Project::with_methods(
         "rpc Close(M) returns (M); \
          rpc Latency(M) returns (M) { option (gorums.quorumcall) = true; }",
@@ -120,7 +118,7 @@ fn names_are_only_reserved_where_they_are_called() {
 }
 
 #[test]
-fn another_name_in_rust_is_a_way_out() {
+fn method_name_setting_resolves_invalid_names() {
     let project = Project::with_methods(
         "rpc Take(M) returns (M) { option (gorums.quorumcall) = true; } rpc _(M) returns (M); \
          rpc B(M) returns (M);",
@@ -132,13 +130,21 @@ fn another_name_in_rust_is_a_way_out() {
     project.compile(builder).unwrap();
 
     let code = project.output("test.rs");
-    assert!(code.contains("fn receive(") && code.contains("RECEIVE: ") && code.contains("\"test.S.Take\""));
-    assert!(code.contains("fn __(") && code.contains("const __: ") && code.contains("\"test.S.B\""));
-    assert!(code.contains("fn r#match(") && code.contains("MATCH: ") && code.contains("\"test.S._\""));
+    assert!(code.contains("fn receive("));
+    assert!(code.contains("RECEIVE: "));
+    assert!(code.contains("\"test.S.Take\""));
+
+    assert!(code.contains("fn __("));
+    assert!(code.contains("const __: "));
+    assert!(code.contains("\"test.S.B\""));
+
+    assert!(code.contains("fn r#match("));
+    assert!(code.contains("MATCH: "));
+    assert!(code.contains("\"test.S._\""));
 }
 
 #[test]
-fn another_name_for_no_method() {
+fn rejects_method_name_for_unknown_method() {
     let error = Project::with_methods("rpc A(M) returns (M);")
         .compile(configure().method_name("S.A", "a").method_name("test.S.A", "a b"))
         .expect_err("the setting is wrong");
@@ -146,7 +152,7 @@ fn another_name_for_no_method() {
 }
 
 #[test]
-fn paths_that_match_nothing() {
+fn rejects_paths_that_match_nothing() {
     let right = configure().concurrent("S.A").concurrent(".test").grpc_service("test.S");
     let project = Project::with_methods("rpc A(M) returns (M);");
     project.compile(right).unwrap();
@@ -168,7 +174,7 @@ fn paths_that_match_nothing() {
 }
 
 #[test]
-fn another_name_that_is_none() {
+fn rejects_keyword_as_method_name() {
     let error = Project::with_methods("rpc A(M) returns (M);")
         .compile(configure().method_name("test.S.A", "fn"))
         .expect_err("the setting is wrong");
@@ -180,7 +186,7 @@ fn another_name_that_is_none() {
 }
 
 #[test]
-fn two_methods_with_one_name_in_rust() {
+fn rejects_methods_with_same_rust_name() {
     assert_eq!(
         mistake("rpc ReadQC(M) returns (M);\nrpc read_qc(M) returns (M);"),
         "test.proto:7:1: test.S.read_qc: `ReadQC` and `read_qc` would both become `READ_QC` in Rust; \
@@ -189,7 +195,7 @@ fn two_methods_with_one_name_in_rust() {
 }
 
 #[test]
-fn a_method_without_a_name_in_rust() {
+fn rejects_method_with_empty_rust_name() {
     assert_eq!(
         mistake("rpc __(M) returns (M);"),
         "test.proto:6:1: test.S.__: its name in Rust would be ``, which is not a name; rename it, \
@@ -198,7 +204,7 @@ fn a_method_without_a_name_in_rust() {
 }
 
 #[test]
-fn a_service_without_a_name_in_rust() {
+fn rejects_service_with_empty_rust_name() {
     assert_eq!(
         only(Project::with_items("service _ {}").mistakes()),
         "test.proto:5:1: test._: its name in Rust would be ``, which is not a name; rename it, \
@@ -207,7 +213,7 @@ fn a_service_without_a_name_in_rust() {
 }
 
 #[test]
-fn a_message_with_the_name_of_a_generated_item() {
+fn rejects_message_that_clashes_with_generated_item() {
     let project = Project::with_items(
         "service Storage { rpc Read(M) returns (M); }
          message M {}
@@ -236,11 +242,11 @@ fn a_message_with_the_name_of_a_generated_item() {
 }
 
 #[test]
-fn a_message_with_the_name_of_a_mock() {
+fn rejects_message_that_clashes_with_mock() {
     let project = Project::with_items("service S { rpc A(M) returns (M); } message M {} message SMock {}");
     project.compile(configure()).unwrap();
 
-    let error = project.compile(configure().mocks(true)).expect_err("they clash");
+    let error = project.compile(configure().mocks(true)).expect_err("the names clash");
     assert_eq!(
         error.to_string(),
         "test.proto:5:1: test.S: the generated item `SMock` would clash with the message `test.SMock`; rename one \
@@ -250,7 +256,7 @@ fn a_message_with_the_name_of_a_mock() {
 }
 
 #[test]
-fn a_message_with_the_name_of_the_service() {
+fn rejects_message_that_clashes_with_service_trait() {
     let project = Project::new(&[
         ("test.proto", "syntax = \"proto3\"; package p; import \"other.proto\"; service storage {}"),
         ("other.proto", "syntax = \"proto3\"; package p; message Storage {}"),
@@ -264,7 +270,7 @@ fn a_message_with_the_name_of_the_service() {
 }
 
 #[test]
-fn two_services_with_the_name_of_one_item() {
+fn rejects_services_whose_generated_items_clash() {
     let items = "service Storage { rpc Read(M) returns (M); } message M {}
 service StorageNode { rpc Read(M) returns (M) { option (gorums.quorumcall) = true; } }";
     assert_eq!(
@@ -276,7 +282,7 @@ service StorageNode { rpc Read(M) returns (M) { option (gorums.quorumcall) = tru
 }
 
 #[test]
-fn a_service_named_like_the_type_parameter() {
+fn rejects_service_named_like_type_parameter() {
     assert_eq!(
         only(Project::with_items("service T {}").mistakes()),
         "test.proto:5:1: test.T: the generated code needs the name `T` for itself; rename the service, \
@@ -285,7 +291,7 @@ fn a_service_named_like_the_type_parameter() {
 }
 
 #[test]
-fn another_name_of_a_service_settles_each_clash_and_stays_off_the_wire() {
+fn service_name_setting_resolves_clashes_and_keeps_wire_name() {
     let call = "{ rpc Get(M) returns (M) { option (gorums.quorumcall) = true; } }";
     for (others, service) in
         [("message RaftServer {}", "Raft"), (&format!("service Data {call}"), "DataNode"), ("", "T")]
@@ -307,7 +313,7 @@ fn another_name_of_a_service_settles_each_clash_and_stays_off_the_wire() {
 }
 
 #[test]
-fn all_mistakes_at_once() {
+fn reports_all_errors_together() {
     let project = Project::with_methods(
         "rpc Take(stream M) returns (stream M) { option (gorums.quorumcall) = true; }
          rpc B(M) returns (stream M) { option (gorums.multicast) = true; }
@@ -318,28 +324,28 @@ fn all_mistakes_at_once() {
 }
 
 #[test]
-fn the_error_says_everything_in_debug_as_well() {
+fn debug_output_lists_all_errors() {
     let error = Project::with_methods("rpc A(M) returns (stream M);\nrpc Latency(M) returns (M);")
         .compile(configure())
-        .expect_err("there are mistakes");
+        .expect_err("the file is invalid");
     assert_eq!(error.kind(), ErrorKind::Service);
     assert_eq!(format!("{error:?}"), error.messages().join("\n"));
 }
 
 #[test]
-fn a_syntax_error_has_its_place() {
+fn syntax_error_includes_location() {
     let mistake = only(Project::with_items("service {").mistakes());
     assert!(mistake.contains("test.proto:5:9: expected an identifier"), "{mistake}");
 }
 
 #[test]
-fn an_unknown_type_has_its_place() {
+fn unknown_type_error_includes_location() {
     let mistake = mistake("rpc A(Missing) returns (M);");
     assert!(mistake.contains("test.proto:6:7: name 'Missing' is not defined"), "{mistake}");
 }
 
 #[test]
-fn the_options_have_one_name() {
+fn rejects_wrong_import_path_for_options() {
     let source = "syntax = \"proto3\"; import \"gorums/gorums.proto\";";
     assert_eq!(
         only(Project::new(&[("test.proto", source)]).mistakes()),
@@ -348,7 +354,7 @@ fn the_options_have_one_name() {
 }
 
 #[test]
-fn an_attribute_that_is_not_rust() {
+fn rejects_attribute_that_is_not_valid_rust() {
     let error = Project::with_methods("")
         .compile(configure().type_attribute(".", "#[derive("))
         .expect_err("the attribute is wrong");
@@ -357,7 +363,7 @@ fn an_attribute_that_is_not_rust() {
 }
 
 #[test]
-fn an_extern_path_that_is_not_rust() {
+fn rejects_extern_path_that_is_not_valid_rust() {
     let error = Project::with_methods("rpc A(M) returns (M);")
         .compile(configure().extern_path(".test.M", "a b"))
         .expect_err("the path is wrong");
@@ -368,7 +374,7 @@ fn an_extern_path_that_is_not_rust() {
 }
 
 #[test]
-fn what_prost_refuses() {
+fn forwards_prost_errors() {
     let error = Project::with_methods("")
         .compile(configure().extern_path("test.M", "::m"))
         .expect_err("the path is wrong");

@@ -21,7 +21,7 @@ fn parallel_constants(code: &str) -> Vec<&str> {
 }
 
 #[test]
-fn an_option_or_a_setting_makes_a_method_parallel() {
+fn option_or_setting_makes_method_parallel() {
     let project = Project::with_items(SERVICE);
     project.compile(configure().parallel("S.Named")).unwrap();
     assert_eq!(parallel_constants(&project.output("test.rs")), ["MARKED", "NAMED"]);
@@ -32,13 +32,13 @@ fn an_option_or_a_setting_makes_a_method_parallel() {
 }
 
 #[test]
-fn a_path_that_matches_no_method_is_an_error() {
+fn rejects_path_that_matches_no_method() {
     let error = Project::with_items(SERVICE).compile(configure().parallel("S")).unwrap_err();
     assert_eq!(error.messages(), ["parallel: no method matches `S`"]);
 }
 
 #[test]
-fn a_file_may_have_its_own_option_of_that_name() {
+fn unrelated_option_named_parallel_is_ignored() {
     let project = Project::with_items(
         "import \"google/protobuf/descriptor.proto\";
          extend google.protobuf.MethodOptions { bool parallel = 50105; }
@@ -48,5 +48,6 @@ fn a_file_may_have_its_own_option_of_that_name() {
     project.compile(configure()).unwrap();
 
     let code = project.output("test.rs");
-    assert!(code.contains("pub const PARALLEL:") && parallel_constants(&code).is_empty(), "{code}");
+    assert!(code.contains("pub const PARALLEL:"), "{code}");
+    assert!(parallel_constants(&code).is_empty(), "{code}");
 }

@@ -28,21 +28,25 @@ fn names(request: &Request) -> Vec<String> {
 }
 
 #[test]
-fn the_services_are_included_in_the_file_of_protoc_gen_prost() {
-    for (parameter, folder) in [("insert_include", "acme/r#match/"), ("insert_include,flat_output_dir", "")] {
+fn insert_include_adds_services_to_protoc_gen_prost_output() {
+    for (parameter, directory) in
+        [("insert_include", "acme/r#match/"), ("insert_include,flat_output_dir", "")]
+    {
         let files = request(parameter).run().file;
         let [services, insertion] = files.as_slice() else { panic!("{files:?}") };
 
-        assert_eq!(services.name(), format!("{folder}acme.match.gorums.rs"));
-        assert!(services.content().contains("trait Store:") && !services.content().contains("struct Item"));
-        assert_eq!(insertion.name(), format!("{folder}acme.match.rs"));
+        assert_eq!(services.name(), format!("{directory}acme.match.gorums.rs"));
+        assert!(services.content().contains("trait Store:"));
+        assert!(!services.content().contains("struct Item"));
+
+        assert_eq!(insertion.name(), format!("{directory}acme.match.rs"));
         assert_eq!(insertion.insertion_point(), "module");
         assert_eq!(insertion.content(), "include!(\"acme.match.gorums.rs\");\n");
     }
 }
 
 #[test]
-fn a_file_without_a_package_has_the_name_that_protoc_gen_prost_gives_it() {
+fn file_without_package_follows_protoc_gen_prost_naming() {
     let files = [("a.proto", "syntax = \"proto3\"; service S {}")];
     let names = |parameter| names(&Request::new(&files, &["a.proto"], parameter));
     assert_eq!(names("insert_include"), ["_.gorums.rs", "_"]);
@@ -50,7 +54,7 @@ fn a_file_without_a_package_has_the_name_that_protoc_gen_prost_gives_it() {
 }
 
 #[test]
-fn in_place_of_protoc_gen_prost_every_package_has_a_file_to_insert_into() {
+fn every_package_gets_insertion_point_when_replacing_protoc_gen_prost() {
     let nested = request("flat_output_dir=false");
     assert_eq!(names(&nested), ["acme/r#match/acme.match.rs", "gorums/gorums.rs", "ids/ids.rs"]);
     assert_eq!(names(&request("flat_output_dir")), ["acme.match.rs", "gorums.rs", "ids.rs"]);
@@ -65,7 +69,7 @@ fn in_place_of_protoc_gen_prost_every_package_has_a_file_to_insert_into() {
 }
 
 #[test]
-fn type_names_and_debug_are_as_the_options_say() {
+fn applies_enable_type_names_and_skip_debug() {
     let code = |parameter| request(parameter).files().remove(0).1;
     let parts =
         ["impl ::prost::Name for Item", "#[prost(skip_debug)]\npub struct Secret", "#[prost(skip_debug)]"];
@@ -75,7 +79,7 @@ fn type_names_and_debug_are_as_the_options_say() {
 }
 
 #[test]
-fn the_descriptor_set_of_a_package_is_complete_by_itself() {
+fn package_descriptor_set_is_self_contained() {
     let pools = request("file_descriptor_set").files().into_iter().map(|(_, code)| {
         let (_, numbers) = code.split_once("pub const FILE_DESCRIPTOR_SET: &[u8] = &[").unwrap();
         let bytes = numbers.split("0x").skip(1).map(|number| u8::from_str_radix(&number[..2], 16).unwrap());
@@ -94,7 +98,7 @@ fn the_descriptor_set_of_a_package_is_complete_by_itself() {
 }
 
 #[test]
-fn the_help_shows_the_form_whose_values_may_be_rust_paths() {
+fn help_mentions_gorums_opt() {
     let help = Command::new(env!("CARGO_BIN_EXE_protoc-gen-gorums")).arg("--help").output().unwrap();
     assert!(String::from_utf8(help.stdout).unwrap().contains(" --gorums_opt="));
 }

@@ -22,7 +22,7 @@ pub(crate) struct Request {
 
 /// A `FileDescriptorSet` whose files stay encoded.
 #[derive(Clone, PartialEq, Message)]
-struct Set {
+struct DescriptorSet {
     #[prost(bytes = "vec", repeated, tag = "1")]
     file: Vec<Vec<u8>>,
 }
@@ -40,7 +40,7 @@ impl Request {
         Self {
             file_to_generate: wanted.iter().map(ToString::to_string).collect(),
             parameter: (!parameter.is_empty()).then(|| parameter.to_owned()),
-            proto_file: Set::decode(std::fs::read(set).unwrap().as_slice()).unwrap().file,
+            proto_file: DescriptorSet::decode(std::fs::read(set).unwrap().as_slice()).unwrap().file,
         }
     }
 
@@ -62,7 +62,7 @@ impl Request {
 
     pub(crate) fn error(&self) -> String {
         let response = self.run();
-        assert!(response.file.is_empty(), "either files or an error");
+        assert!(response.file.is_empty(), "a failed run must not return files");
         response.error.expect("an error")
     }
 }
@@ -74,7 +74,7 @@ fn storage(parameter: &str) -> Request {
 }
 
 #[test]
-fn the_code_is_that_of_the_builder() {
+fn plugin_output_matches_builder_output() {
     let files = storage("").files();
     let [(name, code)] = files.as_slice() else { panic!("one file") };
     assert_eq!(name, "storage.rs");
@@ -82,7 +82,7 @@ fn the_code_is_that_of_the_builder() {
 }
 
 #[test]
-fn only_services() {
+fn messages_false_generates_only_services() {
     let files = storage("messages=false").files();
     let [(name, code)] = files.as_slice() else { panic!("one file") };
     assert_eq!(name, "storage.gorums.rs");
@@ -92,14 +92,15 @@ fn only_services() {
 }
 
 #[test]
-fn parameters_are_heeded() {
+fn parameters_are_applied() {
     let parameter = r"client=false,bytes=.,out_dir=a/b,include_file=mod.rs,type_attribute=.=#[derive(X\, Y)]";
     let files = storage(parameter).files();
     let names: Vec<_> = files.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["a/b/storage.rs", "a/b/mod.rs"]);
 
     let code = &files[0].1;
-    assert!(code.contains("#[derive(X, Y)]") && code.contains("::prost::bytes::Bytes"));
+    assert!(code.contains("#[derive(X, Y)]"));
+    assert!(code.contains("::prost::bytes::Bytes"));
     assert!(!code.contains("StorageClient"));
 
     assert_eq!(
@@ -110,7 +111,7 @@ fn parameters_are_heeded() {
 }
 
 #[test]
-fn files_are_named_as_by_the_builder() {
+fn file_names_match_builder() {
     let source = "syntax = \"proto3\"; message M {} service S { rpc A(M) returns (M); }";
     let files = Request::new(&[("some/store.proto", source)], &["some/store.proto"], "").files();
     assert_eq!(files[0].0, "store.rs");
@@ -124,15 +125,16 @@ fn files_are_named_as_by_the_builder() {
 }
 
 #[test]
-fn ordinary_services_can_be_named() {
+fn grpc_service_parameter_skips_service() {
     let source = "syntax = \"proto3\"; package test; message M {}
         service S { rpc A(M) returns (M); } service Admin { rpc Stop(M) returns (M); }";
     let files = Request::new(&[("test.proto", source)], &["test.proto"], "grpc_service=test.Admin").files();
-    assert!(files[0].1.contains("trait S:") && !files[0].1.contains("Admin"));
+    assert!(files[0].1.contains("trait S:"));
+    assert!(!files[0].1.contains("Admin"));
 }
 
 #[test]
-fn what_is_taken_for_an_ordinary_service_is_a_warning() {
+fn warns_when_service_is_assumed_to_be_plain_grpc() {
     let source =
         "syntax = \"proto3\"; package test; message M {}\nservice Uploads { rpc Put(stream M) returns (M); }";
     let warnings = |parameter| {
@@ -152,7 +154,7 @@ fn what_is_taken_for_an_ordinary_service_is_a_warning() {
 }
 
 #[test]
-fn streams_of_requests_become_uploads() {
+fn client_streaming_methods_become_uploads() {
     let source = "syntax = \"proto3\"; package test; import \"gorums.proto\"; message M {} service Files {
         rpc One(stream M) returns (M) { option (gorums.rpc) = true; }
         rpc Many(stream M) returns (M) { option (gorums.quorumcall) = true; } }";
@@ -164,11 +166,12 @@ fn streams_of_requests_become_uploads() {
 }
 
 #[test]
-fn mocks_can_be_had() {
+fn mocks_are_generated_on_request() {
     assert!(!storage("").files()[0].1.contains("Mock"));
 
     let files = storage("mocks=true").files();
-    assert!(files[0].1.contains("#[cfg(test)]") && files[0].1.contains("pub struct StorageMock"));
+    assert!(files[0].1.contains("#[cfg(test)]"));
+    assert!(files[0].1.contains("pub struct StorageMock"));
 
     let files = storage(r#"mocks_if=any(test\, feature = "mocks")"#).files();
     assert!(files[0].1.contains("#[cfg(any(test, feature = \"mocks\"))]"), "{}", files[0].1);
@@ -181,7 +184,7 @@ fn mocks_can_be_had() {
 }
 
 #[test]
-fn parameters_that_are_wrong() {
+fn rejects_invalid_parameters() {
     assert_eq!(
         storage("messages=perhaps,out_dir=/etc").error(),
         "parameter `messages=perhaps`: the value must be `true` or `false`\n\
@@ -191,7 +194,7 @@ fn parameters_that_are_wrong() {
 }
 
 #[test]
-fn mistakes_are_in_the_answer() {
+fn response_lists_all_errors() {
     let source = "syntax = \"proto3\"; import \"gorums.proto\"; message M {}
         service S {
           rpc A(stream M) returns (stream M) { option (gorums.unicast) = true; }
@@ -202,11 +205,11 @@ fn mistakes_are_in_the_answer() {
 }
 
 #[test]
-fn replies_that_are_never_sent_are_a_warning() {
+fn warns_about_reply_type_on_unicast() {
     let source = "syntax = \"proto3\"; import \"gorums.proto\"; message M {}
 service S { rpc A(M) returns (M) { option (gorums.unicast) = true; } }";
     let request = Request::new(&[("test.proto", source)], &["test.proto"], "");
-    assert_eq!(request.files().len(), 2, "test.rs, and _.rs, which includes it");
+    assert_eq!(request.files().len(), 2, "expected test.rs and the _.rs that includes it");
     assert_eq!(
         plugin::run(&request.encode_to_vec()).warnings,
         ["test.proto:2:13: S.A: a unicast has no reply, so `M` is never sent; \
@@ -216,7 +219,7 @@ service S { rpc A(M) returns (M) { option (gorums.unicast) = true; } }";
 
 /// `buf` sends one request per directory, containing that directory's files and their imports.
 #[test]
-fn only_the_wanted_files_of_a_request() {
+fn generates_only_requested_files() {
     let files = [
         (
             "a/a.proto",
@@ -231,8 +234,10 @@ fn only_the_wanted_files_of_a_request() {
 
     let a = Request::new(&files, &["a/a.proto"], "include_file=mod.rs").files();
     assert_eq!(a[0].0, "acme.a.rs");
-    assert!(a[0].1.contains("super::b::B") && a[0].1.contains("trait InA"));
-    assert!(!a[0].1.contains("struct B") && !a[0].1.contains("InB"));
+    assert!(a[0].1.contains("super::b::B"));
+    assert!(a[0].1.contains("trait InA"));
+    assert!(!a[0].1.contains("struct B"));
+    assert!(!a[0].1.contains("InB"));
     assert_eq!(
         a[1].1,
         "// This file is @generated by protoc-gen-gorums.\n\
@@ -240,29 +245,32 @@ fn only_the_wanted_files_of_a_request() {
     );
 
     let b = Request::new(&files, &["b/b.proto", "b/c.proto"], "include_file=mod.rs").files();
-    assert_eq!((b.len(), b[0].0.as_str()), (2, "acme.b.rs"));
-    assert!(b[0].1.contains("trait InB") && b[0].1.contains("trait InC"));
+    assert_eq!(b.len(), 2);
+    assert_eq!(b[0].0, "acme.b.rs");
+    assert!(b[0].1.contains("trait InB"));
+    assert!(b[0].1.contains("trait InC"));
 
     // Request only one of the package's two files.
     let c = Request::new(&files, &["b/c.proto"], "messages=false").files();
-    assert!(c[0].1.contains("trait InC") && !c[0].1.contains("InB"));
+    assert!(c[0].1.contains("trait InC"));
+    assert!(!c[0].1.contains("InB"));
 }
 
 /// `buf` passes the same options for every directory.
 #[test]
-fn options_may_name_what_is_in_another_request() {
+fn parameters_may_name_items_from_other_requests() {
     let elsewhere = "grpc_service=acme.Admin,concurrent=acme.Admin.Stop,method_name=acme.Admin.Stop=halt";
     assert_eq!(storage(elsewhere).files(), storage("").files());
 }
 
 #[test]
-fn a_file_that_is_not_in_the_request() {
+fn rejects_file_missing_from_request() {
     let request = Request::new(&[STORAGE], &["other.proto"], "");
     assert_eq!(request.error(), "`other.proto` is not in the request");
 }
 
 #[test]
-fn imports_that_are_not_in_the_request() {
+fn rejects_request_with_missing_imports() {
     let mut request = storage("");
     request.proto_file.retain(|file| file.windows(13).any(|name| name == b"storage.proto"));
     let error = request.error();
@@ -270,15 +278,16 @@ fn imports_that_are_not_in_the_request() {
 }
 
 #[test]
-fn it_supports_optional_fields_and_editions() {
+fn advertises_support_for_optional_fields_and_editions() {
     let response = plugin::run(&[]).response;
     let response = CodeGeneratorResponse::decode(response.as_slice()).unwrap();
     assert_eq!(response.supported_features, Some(3));
-    assert_eq!((response.error, response.file.len()), (None, 0), "an empty request is valid");
+    assert_eq!(response.error, None, "an empty request is valid");
+    assert_eq!(response.file.len(), 0);
 }
 
 #[test]
-fn what_prost_panics_about_is_an_error() {
+fn prost_panic_becomes_error() {
     // This map entry has no key field, which a real compiler would never produce.
     let descriptor = prost_types::FileDescriptorProto {
         name: Some("test.proto".to_owned()),
@@ -304,7 +313,7 @@ fn what_prost_panics_about_is_an_error() {
 }
 
 #[test]
-fn a_syntax_that_nobody_knows_is_an_error() {
+fn rejects_unknown_syntax() {
     for syntax in ["proto4", "\0roto3", ""] {
         let descriptor = prost_types::FileDescriptorProto {
             name: Some("test.proto".to_owned()),
@@ -324,7 +333,7 @@ fn a_syntax_that_nobody_knows_is_an_error() {
 }
 
 #[test]
-fn the_program_answers_on_standard_output() {
+fn binary_writes_response_to_stdout() {
     let mut child = Command::new(env!("CARGO_BIN_EXE_protoc-gen-gorums"))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -339,7 +348,7 @@ fn the_program_answers_on_standard_output() {
 }
 
 #[test]
-fn the_program_explains_itself() {
+fn binary_handles_command_line_flags() {
     let run = |argument: &str| {
         Command::new(env!("CARGO_BIN_EXE_protoc-gen-gorums")).arg(argument).output().unwrap()
     };
@@ -360,12 +369,12 @@ fn the_program_explains_itself() {
 
 proptest! {
     #[test]
-    fn any_bytes_get_an_answer(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_produce_valid_response(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         CodeGeneratorResponse::decode(plugin::run(&bytes).response.as_slice()).unwrap();
     }
 
     #[test]
-    fn any_parameter_gets_an_answer(parameter in "[a-z_.,=#\\\\\\[\\](){}:é -]{0,40}", key in 0..19usize) {
+    fn arbitrary_parameter_produces_valid_response(parameter in "[a-z_.,=#\\\\\\[\\](){}:é -]{0,40}", key in 0..19usize) {
         let keys = ["", "messages=", "bytes=", "boxed=", "btree_map=.", "extern_path=.=", "gorums_path=",
             "prost_path=", "type_attribute=.=", "field_attribute=.=", "out_dir=", "include_file=",
             "disable_comments=", "client=", "server=", "enum_attribute=.=", "message_attribute=.=",
@@ -376,7 +385,7 @@ proptest! {
     }
 
     #[test]
-    fn any_damage_gets_an_answer(
+    fn corrupted_request_produces_valid_response(
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         cut in any::<prop::sample::Index>(),
         whole in any::<bool>(),
@@ -396,7 +405,7 @@ proptest! {
 static STORAGE_REQUEST: std::sync::LazyLock<Request> = std::sync::LazyLock::new(|| storage(""));
 
 #[test]
-fn streams_that_are_left_to_grpc_are_a_warning_unless_the_service_is_mixed() {
+fn warns_about_streams_left_to_grpc_unless_service_is_mixed() {
     let source = "syntax = \"proto3\"; import \"gorums.proto\"; message M {}
         service S { rpc A(M) returns (M) { option (gorums.rpc) = true; } rpc B(stream M) returns (stream M); }";
     let warnings = |parameter| {
@@ -410,12 +419,12 @@ fn streams_that_are_left_to_grpc_are_a_warning_unless_the_service_is_mixed() {
 }
 
 #[test]
-fn a_service_that_is_both_mixed_and_left_to_grpc_is_a_warning() {
+fn warns_when_service_matches_both_mixed_service_and_grpc_service() {
     let source = "syntax = \"proto3\"; import \"gorums.proto\"; message M {}
 service S { rpc A(M) returns (M) { option (gorums.rpc) = true; } }";
     let warnings = |parameter| {
-        plugin::run(&Request::new(&[("test.proto", source)], &["test.proto"], parameter).encode_to_vec())
-            .warnings
+        let request = Request::new(&[("test.proto", source)], &["test.proto"], parameter);
+        plugin::run(&request.encode_to_vec()).warnings
     };
 
     for both in ["grpc_service=S,mixed_service=S", "grpc_service=.,mixed_service=."] {

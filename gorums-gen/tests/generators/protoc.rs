@@ -11,14 +11,14 @@ use std::process::{Command, Output};
 use crate::common::{Project, without_insertion_point};
 
 fn protoc() -> Command {
-    let named = env::var("PROTOC").unwrap_or_else(|_| "protoc".to_owned());
-    let mut words = named.split_whitespace();
+    let command_line = env::var("PROTOC").unwrap_or_else(|_| "protoc".to_owned());
+    let mut words = command_line.split_whitespace();
     let mut command = Command::new(words.next().unwrap_or("protoc"));
     command.args(words);
     command
 }
 
-const NO_PROTOC: &str = "there is no protoc: install protobuf-compiler, or set PROTOC";
+const NO_PROTOC: &str = "protoc not found: install protobuf-compiler, or set PROTOC";
 
 /// Runs `protoc` with the plugin in the project directory.
 fn run(protoc: &mut Command, project: &Project, arguments: &[&str]) -> Output {
@@ -40,7 +40,7 @@ const STORAGE: &str = include_str!("../golden/storage.proto");
 
 #[test]
 #[ignore = "needs protoc"]
-fn protoc_gives_the_code_of_the_builder() {
+fn protoc_output_matches_builder_output() {
     let mut protoc = protoc();
     let project = Project::new(&[("test.proto", STORAGE)]);
     assert_success(&run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]));
@@ -50,7 +50,7 @@ fn protoc_gives_the_code_of_the_builder() {
 
 #[test]
 #[ignore = "needs protoc"]
-fn protoc_passes_parameters_on() {
+fn protoc_forwards_parameters() {
     let mut protoc = protoc();
     let project = Project::new(&[("test.proto", STORAGE)]);
     let arguments = ["--gorums_out=messages=false,server=false:out", "test.proto"];
@@ -61,21 +61,21 @@ fn protoc_passes_parameters_on() {
 
 #[test]
 #[ignore = "needs protoc"]
-fn protoc_tells_the_mistakes() {
+fn protoc_reports_plugin_errors() {
     let mut protoc = protoc();
     let project = Project::with_methods("rpc A(M) returns (stream M);\nrpc Latency(M) returns (M);");
 
     let output = run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]);
     assert!(!output.status.success());
-    let told = String::from_utf8(output.stderr).unwrap();
-    assert!(told.contains("test.S.A: a method that replies with a stream needs a call type; "), "{told}");
-    assert!(told.contains("test.S.Latency: `latency` would clash with "), "{told}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("test.S.A: a method that replies with a stream needs a call type; "), "{stderr}");
+    assert!(stderr.contains("test.S.Latency: `latency` would clash with "), "{stderr}");
     assert_eq!(project.outputs(), [""; 0]);
 }
 
 #[test]
 #[ignore = "needs protoc"]
-fn descriptor_sets_of_protoc_keep_the_call_types() {
+fn protoc_descriptor_sets_keep_call_types() {
     let mut protoc = protoc();
     let project = Project::new(&[("test.proto", STORAGE)]);
     let arguments =
@@ -89,23 +89,24 @@ fn descriptor_sets_of_protoc_keep_the_call_types() {
 
 #[test]
 #[ignore = "needs protoc"]
-fn fields_of_proto2_may_share_their_name_in_json() {
+fn proto2_fields_may_share_json_name() {
     let mut protoc = protoc();
     let source = "syntax = \"proto2\"; package test;
 message M { message Inner { optional int32 part_1 = 1; optional int32 part1 = 2; } }";
     let project = Project::new(&[("test.proto", source)]);
 
     assert_success(&run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]));
-    let theirs = project.output("test.rs");
-    assert!(theirs.contains("pub part_1: ") && theirs.contains("pub part1: "), "{theirs}");
+    let from_protoc = project.output("test.rs");
+    assert!(from_protoc.contains("pub part_1: "), "{from_protoc}");
+    assert!(from_protoc.contains("pub part1: "), "{from_protoc}");
 
     project.compile(gorums_gen::configure()).unwrap();
-    assert_eq!(project.output("test.rs"), without_insertion_point(&theirs));
+    assert_eq!(project.output("test.rs"), without_insertion_point(&from_protoc));
 }
 
 #[test]
 #[ignore = "needs protoc"]
-fn comments_that_are_not_utf8_give_the_same_code_as_in_a_build_script() {
+fn non_utf8_comments_match_build_script_output() {
     // The source has Latin-1 and GBK text in detached, leading and trailing comments.
     let source = b"syntax = \"proto3\"; package test; import \"gorums.proto\";
 \n// caf\xe9\n\n// Gr\xf6\xdfe\nmessage M {
@@ -116,16 +117,17 @@ service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";
     fs::write(project.path().join("test.proto"), source).unwrap();
 
     assert_success(&run(&mut protoc(), &project, &["--gorums_out=file_descriptor_set:out", "test.proto"]));
-    let theirs = project.output("test.rs");
+    let from_protoc = project.output("test.rs");
 
     project.compile(gorums_gen::configure()).unwrap();
-    assert!(theirs.starts_with(&project.output("test.rs")), "{theirs}");
-    assert!(theirs.contains("xf6") && theirs.contains("trait SClient"), "{theirs}");
+    assert!(from_protoc.starts_with(&project.output("test.rs")), "{from_protoc}");
+    assert!(from_protoc.contains("xf6"), "{from_protoc}");
+    assert!(from_protoc.contains("trait SClient"), "{from_protoc}");
 }
 
 #[test]
 #[ignore = "needs protoc"]
-fn a_string_that_is_not_utf8_is_an_error_that_names_the_file() {
+fn non_utf8_string_error_names_file() {
     let start = b"syntax = \"proto2\"; import \"google/protobuf/descriptor.proto\";
         extend google.protobuf.FieldOptions { optional string note = 50000; } message M { optional string a = 1 [";
     for option in ["default", "(note)"] {
@@ -134,14 +136,15 @@ fn a_string_that_is_not_utf8_is_an_error_that_names_the_file() {
         fs::write(project.path().join("test.proto"), source).unwrap();
 
         let output = run(&mut protoc(), &project, &["--gorums_out=out", "test.proto"]);
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert!(told.contains("--gorums_out: test.proto: ") && told.contains("are UTF-8"), "{told}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr.contains("--gorums_out: test.proto: "), "{stderr}");
+        assert!(stderr.contains("are UTF-8"), "{stderr}");
     }
 }
 
 #[test]
-#[ignore = "needs a protoc that knows editions"]
-fn protoc_passes_editions_on() {
+#[ignore = "needs a protoc that supports editions"]
+fn plugin_supports_editions() {
     let mut protoc = protoc();
     let source = "edition = \"2023\"; package test; import \"gorums.proto\";
 option features.field_presence = IMPLICIT;
@@ -151,16 +154,17 @@ service S { rpc A(M) returns (M) { option (gorums.quorumcall) = true; } }";
 
     let output = run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]);
     assert_success(&output);
-    let theirs = project.output("test.rs");
+    let from_protoc = project.output("test.rs");
 
     project.compile(gorums_gen::configure()).unwrap();
-    assert_eq!(without_insertion_point(&theirs), project.output("test.rs"));
-    assert!(theirs.contains("trait SClient") && theirs.contains("#[prost(string, optional, tag = \"2\")]"));
+    assert_eq!(without_insertion_point(&from_protoc), project.output("test.rs"));
+    assert!(from_protoc.contains("trait SClient"));
+    assert!(from_protoc.contains("#[prost(string, optional, tag = \"2\")]"));
 }
 
 #[test]
-#[ignore = "needs a protoc that knows editions"]
-fn protoc_reads_features_for_go() {
+#[ignore = "needs a protoc that supports editions"]
+fn protoc_accepts_go_features() {
     let mut protoc = protoc();
     let source = "edition = \"2023\"; package test; import \"google/protobuf/go_features.proto\";
 option features.(pb.go).api_level = API_OPAQUE;
@@ -172,20 +176,20 @@ enum E { option features.(pb.go).strip_enum_prefix = STRIP_ENUM_PREFIX_STRIP; E_
     let arguments = ["--include_imports", "--descriptor_set_out=set.bin", "--gorums_out=out", "test.proto"];
     let output = run(&mut protoc, &project, &arguments);
     assert_success(&output);
-    let theirs = project.output("test.rs");
+    let from_protoc = project.output("test.rs");
 
     let set = fs::read(project.path().join("set.bin")).unwrap();
     gorums_gen::configure().out_dir(project.out_dir()).compile_fds(&set).unwrap();
     assert_eq!(project.outputs(), ["test.rs"]);
-    assert_eq!(project.output("test.rs"), without_insertion_point(&theirs));
+    assert_eq!(project.output("test.rs"), without_insertion_point(&from_protoc));
 }
 
 /// Uses files in editions 2023 and 2024, written in the style of Gorums for Go, along with a copy of the
 /// options. A comment in each file explains what it tests.
 #[test]
-#[ignore = "needs a protoc that knows editions"]
-fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/editions");
+#[ignore = "needs a protoc that supports editions"]
+fn editions_output_is_identical_for_protoc_and_build_script() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/editions");
     // `other_twin.proto` reuses the names in `twin.proto`, so it needs a separate run.
     let runs: [&[&str]; 2] = [
         &["calls/other_twin.proto", "common/common.proto"],
@@ -204,7 +208,7 @@ fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
         let mut protoc = protoc();
         let project = Project::new(&[]);
         let output = protoc
-            .current_dir(&folder)
+            .current_dir(&directory)
             .arg(concat!("--plugin=protoc-gen-gorums=", env!("CARGO_BIN_EXE_protoc-gen-gorums")))
             .args(["-I", "."])
             .arg(format!("--gorums_out={}", project.out_dir().display()))
@@ -212,24 +216,24 @@ fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
             .output()
             .expect(NO_PROTOC);
         assert_success(&output);
-        let theirs: Vec<_> =
+        let from_protoc: Vec<_> =
             project.outputs().into_iter().map(|name| (project.output(&name), name)).collect();
-        assert_eq!(theirs.len(), files.len(), "a file for each package");
+        assert_eq!(from_protoc.len(), files.len(), "expected one file per package");
 
         gorums_gen::configure()
             .out_dir(project.out_dir())
             .emit_rerun_if_changed(false)
-            .compile_protos(&files.iter().map(|file| folder.join(file)).collect::<Vec<_>>(), &[&folder])
+            .compile_protos(&files.iter().map(|file| directory.join(file)).collect::<Vec<_>>(), &[&directory])
             .unwrap();
-        for (code, name) in theirs {
+        for (code, name) in from_protoc {
             assert_eq!(without_insertion_point(&code), project.output(&name), "{name}");
         }
     }
 }
 
 #[test]
-#[ignore = "needs a protoc that knows editions"]
-fn protoc_passes_every_mix_of_features_on() {
+#[ignore = "needs a protoc that supports editions"]
+fn plugin_supports_mixed_field_features() {
     let mut protoc = protoc();
     let mixed = "edition = \"2023\"; package mixed;
 enum E { option features.enum_type = CLOSED; ONE = 1; }

@@ -25,7 +25,7 @@ fn warnings(wanted: &[&str], parameter: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_path_in_the_wrong_form_changes_nothing_and_gets_the_right_one() {
+fn malformed_path_is_ignored_and_warning_suggests_fix() {
     let plain = Request::new(FILES, SHOP, "").files();
     for (setting, wrong, right, value) in [
         ("concurrent", "acme.shop.Store", ".acme.shop.Store", ""),
@@ -59,7 +59,7 @@ fn a_path_in_the_wrong_form_changes_nothing_and_gets_the_right_one() {
 }
 
 #[test]
-fn a_name_that_a_generated_package_lacks() {
+fn warns_about_unknown_name_in_generated_package() {
     assert_eq!(
         warnings(SHOP, "concurrent=acme.shop.Store.Put"),
         [
@@ -70,14 +70,14 @@ fn a_name_that_a_generated_package_lacks() {
 }
 
 #[test]
-fn names_of_other_packages_are_left_to_their_runs() {
+fn does_not_warn_about_names_in_other_packages() {
     let others =
         "concurrent=ids.Ids,concurrent=.acme.shop.admin.Admin,grpc_service=acme.bank.Store,bytes=.other";
     assert_eq!(warnings(SHOP, others), [""; 0]);
 }
 
 #[test]
-fn a_setting_for_messages_in_a_run_without_them() {
+fn warns_about_message_setting_when_no_messages_are_generated() {
     assert_eq!(
         warnings(SHOP, "insert_include,bytes=.,extern_path=.ids=::ids"),
         ["bytes: `.` has no effect, because this run generates no messages; give it to the plugin that does"]
@@ -85,7 +85,7 @@ fn a_setting_for_messages_in_a_run_without_them() {
 }
 
 #[test]
-fn a_run_on_a_part_of_a_package() {
+fn warns_when_only_part_of_package_is_generated() {
     assert_eq!(
         warnings(&["shop.proto"], ""),
         [
@@ -100,15 +100,13 @@ fn a_run_on_a_part_of_a_package() {
 }
 
 #[test]
-fn an_include_file_that_lacks_an_imported_package() {
+fn warns_when_include_file_lacks_imported_package() {
     for incomplete in
         ["include_file=mod.rs", "include_file=mod.rs,messages=false,extern_path=.ids=crate::ids"]
     {
         let [warning] = <[_; 1]>::try_from(warnings(SHOP, incomplete)).expect(incomplete);
-        assert!(
-            warning.contains("does not generate: `ids`; ") && warning.contains("`strategy: all`"),
-            "{warning}"
-        );
+        assert!(warning.contains("does not generate: `ids`; "), "{warning}");
+        assert!(warning.contains("`strategy: all`"), "{warning}");
         assert_eq!(warnings(&["shop.proto", "item.proto", "id.proto"], incomplete), [""; 0]);
     }
 

@@ -13,8 +13,10 @@ pub(crate) fn assert_svg(file: &Path) -> String {
 
     assert_eq!(document.root_element().tag_name().name(), "svg");
     let number = |name| document.root_element().attribute(name).unwrap().parse::<u32>().unwrap();
-    assert!(number("width") > 100 && number("height") > 50);
-    assert!(!text.contains("NaN") && !text.contains("inf"), "{}", file.display());
+    assert!(number("width") > 100);
+    assert!(number("height") > 50);
+    assert!(!text.contains("NaN"), "{}", file.display());
+    assert!(!text.contains("inf"), "{}", file.display());
 
     let texts = document.descendants().filter(|node| node.tag_name().name() == "text");
     texts.filter_map(|node| node.text()).collect::<Vec<_>>().join("\n")
@@ -22,7 +24,7 @@ pub(crate) fn assert_svg(file: &Path) -> String {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn csv_has_a_line_for_each_row() {
+fn csv_has_one_record_per_row() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("rows.csv");
 
@@ -30,9 +32,10 @@ fn csv_has_a_line_for_each_row() {
     assert!(table.contains("raw-tcp"), "the table is printed as well");
 
     let mut reader = csv::Reader::from_path(&file).unwrap();
-    let heads = reader.headers().unwrap().clone();
-    let column = |name| heads.iter().position(|head| head == name).unwrap();
-    let (contender, rate) = (column("contender"), column("calls_per_s"));
+    let headers = reader.headers().unwrap().clone();
+    let column = |name| headers.iter().position(|title| title == name).unwrap();
+    let contender = column("contender");
+    let rate = column("calls_per_s");
     let rows: Vec<_> = reader.records().map(Result::unwrap).collect();
 
     let contenders: Vec<_> = rows.iter().map(|row| &row[contender]).collect();
@@ -42,21 +45,24 @@ fn csv_has_a_line_for_each_row() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn plots_of_a_run() {
+fn run_writes_comparison_and_latency_plots() {
     let directory = tempfile::tempdir().unwrap();
-    let at = directory.path().join("new");
-    measure(&["run", "--contenders", "all", "--calls", "rpc|all", "--svg", at.to_str().unwrap()]);
-    let texts = assert_svg(&at.join("comparison.svg"));
-    assert!(texts.contains("tonic") && texts.contains("quorum-all"), "{texts}");
-    let texts = assert_svg(&at.join("latency.svg"));
+    let plots = directory.path().join("new");
+    measure(&["run", "--contenders", "all", "--calls", "rpc|all", "--svg", plots.to_str().unwrap()]);
+
+    let texts = assert_svg(&plots.join("comparison.svg"));
+    assert!(texts.contains("tonic"), "{texts}");
+    assert!(texts.contains("quorum-all"), "{texts}");
+
+    let texts = assert_svg(&plots.join("latency.svg"));
     assert!(texts.contains("90 %"), "{texts}");
 }
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn plots_of_a_sweep() {
+fn sweep_writes_one_plot_per_metric() {
     let directory = tempfile::tempdir().unwrap();
-    let at = directory.path().to_str().unwrap();
+    let plots = directory.path().to_str().unwrap();
     measure(&[
         "sweep",
         "--axis",
@@ -66,18 +72,20 @@ fn plots_of_a_sweep() {
         "--contenders",
         "gorums,raw-tcp",
         "--svg",
-        at,
+        plots,
     ]);
 
     for name in ["rate", "cpu", "p50", "p99"] {
         let texts = assert_svg(&directory.path().join(name).with_extension("svg"));
-        assert!(texts.contains("16 B") && texts.contains("1 KiB") && texts.contains("gorums"), "{texts}");
+        assert!(texts.contains("16 B"), "{texts}");
+        assert!(texts.contains("1 KiB"), "{texts}");
+        assert!(texts.contains("gorums"), "{texts}");
     }
 }
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn a_sweep_of_the_rate_has_one_line_for_each_contender() {
+fn rate_sweep_plots_one_line_per_contender() {
     let directory = tempfile::tempdir().unwrap();
     measure(&["sweep", "--axis", "rate", "--values", "100,200", "--svg", directory.path().to_str().unwrap()]);
 

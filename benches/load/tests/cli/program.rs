@@ -29,7 +29,7 @@ fn measure_for(duration: &str, args: &[&str]) -> String {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{args:?}: {errors}");
     assert_eq!(errors, "", "{args:?}");
-    String::from_utf8(output.stdout).expect("text")
+    String::from_utf8(output.stdout).expect("the output is UTF-8")
 }
 
 /// Runs a short measurement and returns the rows of its JSON output.
@@ -60,9 +60,9 @@ fn rows_for(duration: &str, args: &[&str]) -> Vec<Value> {
 }
 
 /// Runs the program, checks that it fails, and returns its standard error.
-pub(crate) fn refusal(args: &[&str]) -> String {
+pub(crate) fn expect_failure(args: &[&str]) -> String {
     let output = output(args);
     assert!(!output.status.success(), "{args:?}");
     assert!(output.stdout.is_empty(), "{args:?}");
-    String::from_utf8(output.stderr).expect("text")
+    String::from_utf8(output.stderr).expect("the output is UTF-8")
 }

@@ -3,27 +3,27 @@
 use std::fs;
 
 use crate::files::assert_svg;
-use crate::program::{output, refusal};
+use crate::program::{expect_failure, output};
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn a_page_gets_its_tables_and_plots() {
+fn report_inserts_tables_and_plots_into_page() {
     let directory = tempfile::tempdir().unwrap();
-    let (out, page) = (directory.path().join("figures"), directory.path().join("page.md"));
-    let (out_name, page_name) = (out.to_str().unwrap(), page.to_str().unwrap());
+    let out = directory.path().join("figures");
+    let page = directory.path().join("page.md");
+    let out_name = out.to_str().unwrap();
+    let page_name = page.to_str().unwrap();
     let report = ["report", "--quick", "--only", "latency,workers", "--out", out_name, "--page", page_name];
     let text = "# Speed\n\n<!-- figures: latency -->\n<!-- end -->\n\nMore.\n";
     fs::write(&page, text).unwrap();
 
-    let refused = refusal(&[&report[..], &["--redraw"]].concat());
-    assert!(refused.contains("has no figures of `latency`: leave --redraw out"), "{refused}");
+    let stderr = expect_failure(&[&report[..], &["--redraw"]].concat());
+    assert!(stderr.contains("has no figures of `latency`: leave --redraw out"), "{stderr}");
 
     assert!(output(&report).status.success());
     let written = fs::read_to_string(&page).unwrap();
-    assert!(
-        written.starts_with("# Speed\n\n<!-- figures: latency -->\n")
-            && written.ends_with("<!-- end -->\n\nMore.\n")
-    );
+    assert!(written.starts_with("# Speed\n\n<!-- figures: latency -->\n"));
+    assert!(written.ends_with("<!-- end -->\n\nMore.\n"));
     assert!(written.contains("| contender | calls/s |"), "{written}");
     assert!(written.contains("](figures/latency-distribution.svg)"), "{written}");
     assert!(written.contains("\nrun --contenders all --rate 5000 --duration 150ms"), "{written}");
@@ -31,7 +31,7 @@ fn a_page_gets_its_tables_and_plots() {
         assert!(out.join(file).exists(), "{file}");
     }
 
-    assert!(!out.join("latency.md").exists(), "it is in the page");
+    assert!(!out.join("latency.md").exists(), "a section in the page needs no separate file");
 
     // `--redraw` rebuilds the same page from the saved measurements.
     fs::write(&page, text).unwrap();
@@ -41,19 +41,22 @@ fn a_page_gets_its_tables_and_plots() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn a_section_of_the_page_has_a_column_for_each_contender() {
+fn page_section_has_one_column_per_contender() {
     let directory = tempfile::tempdir().unwrap();
     let page = directory.path().join("page.md");
     fs::write(&page, "<!-- figures: light-load -->\n<!-- end -->\n").unwrap();
-    let (out, name) = (directory.path().to_str().unwrap(), page.to_str().unwrap());
-    assert!(
-        output(&["report", "--quick", "--only", "light-load", "--out", out, "--page", name]).status.success()
-    );
+    let out_name = directory.path().to_str().unwrap();
+    let page_name = page.to_str().unwrap();
+
+    let report =
+        output(&["report", "--quick", "--only", "light-load", "--out", out_name, "--page", page_name]);
+    assert!(report.status.success());
 
     let written = fs::read_to_string(&page).unwrap();
     let lines: Vec<_> = written.lines().collect();
     assert_eq!(lines[1..3], ["|  | gorums | tonic | tarpc | raw-tcp |", "|---|--:|--:|--:|--:|"]);
-    assert!(lines[3].starts_with("| median, µs | ") && lines[4].starts_with("| p99, µs | "), "{written}");
+    assert!(lines[3].starts_with("| median, µs | "), "{written}");
+    assert!(lines[4].starts_with("| p99, µs | "), "{written}");
 }
 
 #[test]
@@ -82,15 +85,15 @@ fn read_scaling_has_a_row_per_cluster_size_and_a_line_per_contender() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn the_cost_of_metrics_is_a_ratio_to_the_same_load_without_them() {
+fn metrics_overhead_is_reported_relative_to_baseline() {
     let directory = tempfile::tempdir().unwrap();
-    let (out, page) = (directory.path(), directory.path().join("no-page.md"));
-    let (out_name, page_name) = (out.to_str().unwrap(), page.to_str().unwrap());
-    assert!(
-        output(&["report", "--quick", "--only", "metrics", "--out", out_name, "--page", page_name])
-            .status
-            .success()
-    );
+    let out = directory.path();
+    let page = out.join("no-page.md");
+    let out_name = out.to_str().unwrap();
+    let page_name = page.to_str().unwrap();
+
+    let report = output(&["report", "--quick", "--only", "metrics", "--out", out_name, "--page", page_name]);
+    assert!(report.status.success());
 
     let figures: serde_json::Value =
         serde_json::from_slice(&fs::read(out.join("figures.json")).unwrap()).unwrap();
@@ -107,10 +110,10 @@ fn the_cost_of_metrics_is_a_ratio_to_the_same_load_without_them() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn a_section_that_is_not_there_is_told_with_those_that_are() {
-    let refused = refusal(&["report", "--only", "speed"]);
+fn unknown_section_error_lists_valid_sections() {
+    let stderr = expect_failure(&["report", "--only", "speed"]);
     assert!(
-        refused.contains("there is no section `speed`: they are handlers, calls, light-load,"),
-        "{refused}"
+        stderr.contains("there is no section `speed`: they are handlers, calls, light-load,"),
+        "{stderr}"
     );
 }

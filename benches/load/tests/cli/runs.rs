@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use crate::program::{measure, output, refusal, rows};
+use crate::program::{expect_failure, measure, output, rows};
 
 fn number(row: &Value, path: &[&str]) -> f64 {
     let value = path.iter().fold(row, |value, name| &value[name]);
@@ -19,24 +19,27 @@ fn assert_measured(row: &Value) {
     let quantiles = row["sample"]["latency"]["quantiles"].as_array().unwrap();
     assert!(quantiles.is_sorted_by_key(|quantile| quantile["us"].as_f64()), "{quantiles:?}");
     let [p50, p99, max] = ["p50", "p99", "max"].map(|name| number(row, &["sample", "latency", name]));
-    assert!(0.0 < p50 && p50 <= p99 && p99 <= max * 1.01, "{p50} {p99} {max}");
+    assert!(0.0 < p50, "{p50} {p99} {max}");
+    assert!(p50 <= p99, "{p50} {p99} {max}");
+    assert!(p99 <= max * 1.01, "{p50} {p99} {max}");
 }
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn every_call_type_of_gorums() {
+fn measures_every_gorums_call_type() {
     let rows = rows(&["run", "--calls", "", "--in-flight", "4", "--payload", "100", "--reply", "200"]);
     let calls: HashSet<_> = rows.iter().map(|row| row["setup"]["call"].as_str().unwrap()).collect();
-    assert_eq!((rows.len(), calls.len()), (13, 13));
+    assert_eq!(rows.len(), 13);
+    assert_eq!(calls.len(), 13);
     rows.iter().for_each(assert_measured);
 }
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn every_contender_and_what_it_can_do() {
+fn each_contender_runs_only_supported_call_types() {
     let rows = rows(&["run", "--contenders", "all", "--calls", "rpc|quorum|queued", "--in-flight", "4"]);
-    let of = |name| rows.iter().filter(|row| row["setup"]["contender"] == name).count();
-    assert_eq!(["gorums", "tonic", "tarpc", "raw-tcp"].map(of), [7, 5, 5, 7]);
+    let row_count = |name| rows.iter().filter(|row| row["setup"]["contender"] == name).count();
+    assert_eq!(["gorums", "tonic", "tarpc", "raw-tcp"].map(row_count), [7, 5, 5, 7]);
     rows.iter().for_each(assert_measured);
 }
 
@@ -51,7 +54,7 @@ fn short_queues_lose_no_calls() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn runtimes_clients_and_local_nodes() {
+fn local_node_works_with_different_worker_and_client_counts() {
     for options in [["--workers", "0", "--clients", "1"], ["--workers", "1", "--clients", "3"]] {
         let rows = rows(&[&["run", "--local-node", "--calls", "quorum-all"][..], &options].concat());
         rows.iter().for_each(assert_measured);
@@ -60,7 +63,7 @@ fn runtimes_clients_and_local_nodes() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn calls_at_a_rate_are_as_many_as_the_rate_says() {
+fn rate_option_limits_number_of_calls() {
     let rows = rows(&["run", "--rate", "1000", "--contenders", "gorums,raw-tcp"]);
     for row in &rows {
         assert_measured(row);
@@ -73,7 +76,7 @@ fn calls_at_a_rate_are_as_many_as_the_rate_says() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn nodes_in_processes_with_tls_and_metrics() {
+fn nodes_run_in_separate_processes_with_tls_and_metrics() {
     let rows = rows(&["run", "--contenders", "all", "--processes", "--tls", "--metrics", "--in-flight", "4"]);
     let contenders: Vec<_> = rows.iter().map(|row| row["setup"]["contender"].as_str().unwrap()).collect();
     assert_eq!(contenders, ["gorums", "tonic"]);
@@ -85,18 +88,17 @@ fn nodes_in_processes_with_tls_and_metrics() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn work_and_distance_show_in_the_latency() {
+fn latency_includes_simulated_work_and_round_trips() {
     for condition in [["--work", "30ms"], ["--round-trips", "0ms,30ms,90ms"]] {
-        for row in
-            rows(&[&["run", "--contenders", "gorums,tonic", "--in-flight", "2"][..], &condition].concat())
-        {
+        let command = ["run", "--contenders", "gorums,tonic", "--in-flight", "2"];
+        for row in rows(&[&command[..], &condition].concat()) {
             assert_measured(&row);
             assert!(number(&row, &["sample", "latency", "p50"]) >= 29_000.0, "{row}");
         }
     }
 
-    let refused = refusal(&["run", "--round-trips", "1ms"]);
-    assert!(refused.contains("--round-trips has 1 values: give one for each of 3 nodes"), "{refused}");
+    let stderr = expect_failure(&["run", "--round-trips", "1ms"]);
+    assert!(stderr.contains("--round-trips has 1 values: give one for each of 3 nodes"), "{stderr}");
 }
 
 #[test]
@@ -121,7 +123,7 @@ fn every_contender_runs_the_same_handler() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn only_majority_calls_of_gorums_have_styles() {
+fn style_option_applies_only_to_gorums_majority_calls() {
     for style in ["each", "middleware"] {
         let rows = rows(&[
             "run",
@@ -138,13 +140,13 @@ fn only_majority_calls_of_gorums_have_styles() {
         assert_measured(&rows[0]);
     }
 
-    let refused = refusal(&["run", "--style", "each", "--calls", "rpc"]);
-    assert!(refused.contains("--style is for quorum-majority, and not for rpc"), "{refused}");
+    let stderr = expect_failure(&["run", "--style", "each", "--calls", "rpc"]);
+    assert!(stderr.contains("--style is for quorum-majority, and not for rpc"), "{stderr}");
 }
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn a_node_that_never_reads() {
+fn black_hole_scenario_measures_every_contender() {
     let rows = rows(&["black-hole", "--contenders", "all", "--in-flight", "4"]);
     let scenarios: Vec<_> = rows.iter().map(|row| row["setup"]["scenario"].as_str().unwrap()).collect();
     assert_eq!(scenarios, [["calls"; 4], ["black-hole"; 4]].concat());
@@ -157,7 +159,7 @@ fn a_node_that_never_reads() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn idle_connections_and_new_ones() {
+fn idle_and_connect_scenarios_measure_every_contender() {
     for row in rows(&["idle", "--contenders", "all", "--nodes", "20"]) {
         assert!(number(&row, &["sample", "kib_per_node"]) > 0.0, "{row}");
     }
@@ -166,12 +168,12 @@ fn idle_connections_and_new_ones() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn the_table_says_once_what_is_the_same_in_all_rows() {
+fn table_prints_shared_settings_once() {
     let args = ["run", "--contenders", "gorums,raw-tcp", "--calls", "majority|all"];
     let table = measure(&args);
     assert!(table.starts_with("nodes 3, payload 16 B, in flight 64, workers "), "{table}");
-    let head = table.lines().nth(2).unwrap();
-    assert!(head.trim().starts_with("contender  call "), "{table}");
+    let header = table.lines().nth(2).unwrap();
+    assert!(header.trim().starts_with("contender  call "), "{table}");
     assert_eq!(table.lines().count(), 7, "{table}");
 
     let markdown = measure(&[&args[..], &["--markdown"]].concat());
@@ -180,7 +182,7 @@ fn the_table_says_once_what_is_the_same_in_all_rows() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn the_list_names_everything() {
+fn list_prints_every_call_type() {
     let output = output(&["list"]);
     let list = String::from_utf8(output.stdout).unwrap();
     assert_eq!(list.lines().count(), 13);
@@ -191,7 +193,7 @@ fn the_list_names_everything() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn the_stronger_ways_to_use_tonic() {
+fn measures_tuned_tonic_contenders() {
     for conditions in
         [&[][..], &["--handler", "ordered"], &["--handler", "concurrent", "--tls", "--processes"]]
     {
@@ -204,7 +206,7 @@ fn the_stronger_ways_to_use_tonic() {
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
-fn contenders_that_choose_a_node_make_only_quorum_first_calls() {
+fn load_balancing_contenders_support_only_quorum_first() {
     let names = "gorums-balanced,gorums-adaptive,tonic-p2c";
     for conditions in [&[][..], &["--tls", "--processes"]] {
         let rows = rows(&[&["run", "--contenders", names, "--calls", "quorum"], conditions].concat());
@@ -217,8 +219,8 @@ fn contenders_that_choose_a_node_make_only_quorum_first_calls() {
         }
     }
 
-    let refused = refusal(&["run", "--contenders", names]);
-    assert!(refused.contains("need --calls quorum-first"), "{refused}");
+    let stderr = expect_failure(&["run", "--contenders", names]);
+    assert!(stderr.contains("need --calls quorum-first"), "{stderr}");
 }
 
 #[test]
@@ -235,6 +237,6 @@ fn handlers_that_never_await_run_with_and_without_parallel() {
         }
     }
 
-    let refused = refusal(&["run", "--parallel", "--calls", "rpc"]);
-    assert!(refused.contains("--parallel is for quorum-majority, and not for rpc"), "{refused}");
+    let stderr = expect_failure(&["run", "--parallel", "--calls", "rpc"]);
+    assert!(stderr.contains("--parallel is for quorum-majority, and not for rpc"), "{stderr}");
 }
