@@ -1,5 +1,5 @@
-//! The auto traits that the public futures and streams have had in a release. If one is lost, its line does not compile: mend the
-//! library, not the line. The package `gorums` has the same test.
+//! Checks that the public futures and streams keep the auto traits they were released with. If a trait is
+//! lost, its line stops compiling: fix the library, not the line. The `gorums` package has the same test.
 #![cfg(feature = "serde")]
 
 use std::future::{pending, ready};
@@ -27,7 +27,7 @@ openraft::declare_raft_types!(Types);
 type Group = GroupTransport<Types, Bytes>;
 type Peer = Client<Types, Group>;
 
-/// Stands for any value of a type.
+/// A placeholder for a value of any type.
 fn any<T>() -> T {
     unreachable!("the lines are only compiled")
 }

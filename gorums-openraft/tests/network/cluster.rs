@@ -1,4 +1,4 @@
-//! Three nodes on a network in memory.
+//! A three-node cluster on an in-memory network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) fn member(id: u64) -> BasicNode {
     BasicNode::new(format!("node{id}:1"))
 }
 
-/// Bytes in which a missing or misplaced chunk shows.
+/// Returns `size` bytes in a pattern that reveals a missing or misplaced chunk.
 pub(crate) fn pattern(size: usize) -> Bytes {
     let period: Vec<u8> = (0..251).collect();
     Bytes::from(period.repeat(size / period.len() + 1)).slice(..size)
@@ -57,13 +57,14 @@ impl Replica {
         Self { raft, store }
     }
 
+    /// Initializes the group with `members`, and waits until this replica is the leader.
     pub(crate) async fn lead(&self, members: impl IntoIterator<Item = (u64, BasicNode)>) {
         self.raft.initialize(BTreeMap::from_iter(members)).await.unwrap();
         self.raft.wait(Some(60 * SECOND)).state(ServerState::Leader, "elected").await.unwrap();
         self.applied(1).await;
     }
 
-    /// Leads alone, with no log left, so that the next member needs a snapshot.
+    /// Becomes the only member and purges the log, so that the next member to join needs a snapshot.
     pub(crate) async fn lead_compacted(&self, own: BasicNode) {
         self.lead([(*self.raft.node_id(), own)]).await;
         self.raft.trigger().snapshot().await.unwrap();
@@ -71,16 +72,17 @@ impl Replica {
         wait.metrics(|metrics| metrics.purged.is_some(), "purged").await.unwrap();
     }
 
-    /// Returns the index of the write.
+    /// Writes `value` and returns its log index.
     pub(crate) async fn write(&self, value: impl Into<String>) -> u64 {
         self.raft.client_write(Command(value.into(), None)).await.unwrap().log_id.index
     }
 
+    /// Waits until this replica has applied the entry at `index`.
     pub(crate) async fn applied(&self, index: u64) {
         self.raft.wait(Some(60 * SECOND)).applied_index_at_least(Some(index), "applied").await.unwrap();
     }
 
-    /// Waits until this leader knows that a peer has an entry.
+    /// Waits until this leader knows that `peer` has the entry at `index`.
     pub(crate) async fn replicated(&self, peer: u64, index: u64) {
         let wait = self.raft.wait(Some(60 * SECOND));
         let matched = |metrics: &openraft::RaftMetrics<Types>| {
@@ -104,7 +106,7 @@ impl Cluster {
         Self::with(|_, server| server, |_, builder| builder)
     }
 
-    /// With options for the server and for the connections of each node.
+    /// Creates a cluster with custom server and connection options for each node.
     pub(crate) fn with(
         server: impl Fn(u64, ServerBuilder) -> ServerBuilder,
         options: impl Fn(u64, ConfigurationBuilder) -> ConfigurationBuilder + Clone + Send + Sync + 'static,
@@ -116,6 +118,7 @@ impl Cluster {
                 |node| node.addr.clone(),
                 move |builder| options(id, builder.connector(connector.clone()).jitter_seed(id)),
             );
+
             let server = server(id, Server::builder()).add_service(groups.service());
             let server = server.with_incoming(network.listen(member(id).addr));
             let handle = server.handle();
@@ -141,12 +144,13 @@ impl Cluster {
         Replica::start(self.groups(id), group, id, config(), store).await
     }
 
-    /// A group on all nodes.
+    /// Starts a group on all three nodes, with `leader` as its leader.
     pub(crate) async fn group(&self, group: GroupId, leader: u64, config: Config) -> Vec<Replica> {
         let mut replicas = Vec::new();
         for id in 1..=3 {
             replicas.push(Replica::start(self.groups(id), group, id, config.clone(), Store::default()).await);
         }
+
         replicas[leader as usize - 1].lead((1..=3).map(|id| (id, member(id)))).await;
         for replica in &replicas {
             replica.applied(1).await;

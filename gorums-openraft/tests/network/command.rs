@@ -1,4 +1,5 @@
-//! The command of the tests: a text, which may bring along a value that postcard cannot read back.
+//! The command type for these tests: a string, optionally followed by a value that postcard cannot
+//! deserialize.
 
 use std::fmt;
 
@@ -13,7 +14,8 @@ pub(crate) const UNSENDABLE: &str = "unsendable";
 /// The text of a command that is followed by a [`Shape`].
 pub(crate) const SHAPE: &str = "shape";
 
-/// In postcard, a plain text has the bytes of a `String`. One that starts with `{` is followed by the JSON that it spells.
+/// In postcard, a plain command is encoded exactly like a `String`. If the text starts with `{`, it is
+/// followed by the JSON value that it parses to.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Command(pub(crate) String, pub(crate) Option<Shape>);
 

@@ -1,4 +1,5 @@
-//! Every entry that is in the leader's log reaches the followers: whatever its type and size, the limits, and the link.
+//! Every entry in the leader's log reaches the followers, regardless of its type and size, the message size
+//! limits, and the link speed.
 
 use futures_util::future::join_all;
 use gorums::Server;
@@ -23,6 +24,7 @@ fn json(size: usize) -> String {
 async fn any_command_commits_and_so_does_the_next() {
     let cluster = Cluster::new();
     let replicas = cluster.group(0, 1, config()).await;
+
     for value in [json(1), "x".repeat(5 << 20), json(3 << 20), "small".to_owned()] {
         let index = timeout(SECOND, replicas[0].write(&value)).await.unwrap();
         for replica in &replicas {
@@ -38,14 +40,16 @@ async fn a_command_without_an_encoding_fails_and_the_next_commits() {
         let cluster = Cluster::new();
         let replicas = cluster.group(0, 1, Config { enable_pre_vote: Some(pre_vote), ..config() }).await;
         let other_group = cluster.group(1, 1, config()).await;
-        // In four rounds, some node leads for a second time.
+
+        // With three nodes, four rounds ensure that some node becomes leader a second time.
         for round in 0..4 {
             let leader = || replicas.iter().find(|replica| replica.raft.is_leader()).unwrap();
             let long = "x".repeat(round << 19);
             let writes = [UNSENDABLE, &long].map(|text| leader().raft.client_write(text.into()));
             let results = timeout(60 * SECOND, join_all(writes)).await.expect("an answer");
             assert!(results.iter().all(Result::is_err));
-            // The new leader takes writes once a quorum has answered it.
+
+            // The new leader accepts writes only after a quorum has replied to it.
             sleep(SECOND).await;
             let index = leader().write(round.to_string()).await;
             for replica in &replicas {
@@ -53,6 +57,7 @@ async fn a_command_without_an_encoding_fails_and_the_next_commits() {
                 assert_eq!(replica.store.value(), round.to_string());
             }
         }
+
         assert_eq!(other_group[0].term(), 1);
     }
 }
@@ -64,10 +69,12 @@ async fn a_snapshot_takes_a_learner_past_a_committed_command_without_an_encoding
         (cluster.replica(0, 1, Store::default()).await, cluster.replica(0, 2, Store::default()).await);
     leader.lead([(1, member(1))]).await;
     leader.raft.add_learner(2, member(2), true).await.unwrap();
+
     leader.write(UNSENDABLE).await;
     sleep(SECOND).await;
     leader.raft.trigger().snapshot().await.unwrap();
     sleep(10 * SECOND).await;
+
     learner.applied(leader.write("next").await).await;
 }
 
@@ -76,11 +83,13 @@ async fn a_burst_of_mixed_commands_keeps_its_order() {
     let cluster = Cluster::with(|_, server| server.max_message_size(4 << 10), |_, builder| builder);
     let replicas = cluster.group(0, 1, Config { max_payload_entries: 3, ..config() }).await;
     cluster.link(1, 2).set_link(10 * MS, 100_000_000);
+
     let values = (0..60).map(|number| match number % 3 {
         0 => json(number),
         1 => "x".repeat(number * 200),
         _ => number.to_string(),
     });
+
     let last = join_all(values.map(|value| replicas[0].write(value))).await[59];
     for replica in &replicas {
         replica.applied(last).await;
@@ -99,12 +108,14 @@ async fn batches_and_chunks_follow_the_limit_of_either_end() {
             );
             let leader = cluster.replica(0, 1, Store::with_value(pattern(300 << 10))).await;
             let learner = cluster.replica(0, 2, Store::default()).await;
+
             if by_snapshot {
                 leader.lead_compacted(member(1)).await;
             } else {
                 leader.lead([(1, member(1))]).await;
                 join_all((0..40).map(|_| leader.write("x".repeat(8 << 10)))).await;
             }
+
             let begun = Instant::now();
             learner.applied(leader.raft.add_learner(2, member(2), false).await.unwrap().log_id.index).await;
             assert!(learner.store.value() == leader.store.value());
@@ -123,6 +134,7 @@ async fn many_groups_catch_up_in_about_the_time_of_their_bytes() {
         join_all((0..4).map(|_| leader.write("x".repeat(50 << 10)))).await;
         pairs.push((leader, cluster.replica(group, 2, Store::default()).await));
     }
+
     cluster.link(1, 2).set_link(40 * MS, 1_000_000);
     let begun = Instant::now();
     join_all(pairs.iter().map(async |(leader, learner)| {
@@ -141,6 +153,7 @@ async fn one_append_may_take_longer_than_the_timeout() {
     leader.lead([(1, member(1))]).await;
     leader.raft.add_learner(2, member(2), true).await.unwrap();
     sleep(SECOND).await;
+
     cluster.link(1, 2).set_link(40 * MS, 1_000_000);
     let (begun, index) = (Instant::now(), leader.write("x".repeat(2 << 20)).await);
     leader.replicated(2, index).await;
@@ -153,6 +166,7 @@ async fn an_append_that_makes_no_progress_times_out() {
     let cluster = Cluster::new();
     let stalled = cluster.replica(0, 2, Store::default()).await;
     stalled.store.stall(true);
+
     let mut client = cluster.groups(1).network(0).append_timeout(3 * SECOND).new_client(2, &member(2)).await;
     let (begun, mut request) = (Instant::now(), append(0, 1));
     (request.prev_log_id, request.entries[0].log_id.index) = (None, 0);
@@ -168,15 +182,19 @@ async fn a_node_of_da4abf2_follows_until_an_entry_needs_its_upgrade() {
     let new = Groups::with_connections(|node| node.addr.clone(), move |b| b.connector(connector.clone()));
     let old = Groups::new(|node| node.addr.clone());
     let (_, relay) = serve_as_release(&network, 2, &old);
+
     let leader = Replica::start(&new, 0, 1, config(), Store::default()).await;
     let learner = Replica::start(&old, 0, 2, config(), Store::default()).await;
+
     leader.lead([(1, member(1))]).await;
     leader.raft.add_learner(2, member(2), true).await.unwrap();
     learner.applied(leader.write("plain").await).await;
+
     let index = leader.write(json(1)).await;
     sleep(5 * SECOND).await;
     assert_eq!(learner.store.value(), "plain");
 
+    // Upgrade the node by replacing the relay with the full service.
     relay.abort().await;
     tokio::spawn(
         Server::builder().add_service(old.service()).serve_with_incoming(network.listen(member(2).addr)),

@@ -1,4 +1,4 @@
-//! Groups replicate and elect, and do not disturb one another.
+//! Groups replicate entries and elect leaders without interfering with one another.
 
 use futures_util::future::join_all;
 use gorums::testing::Traffic;
@@ -13,15 +13,18 @@ use crate::{MS, SECOND};
 async fn groups_share_one_connection_to_each_peer() {
     let cluster = Cluster::new();
     let groups = join_all((0..21).map(|group| cluster.group(group, 1 + group % 3, config()))).await;
+
     for (group, replicas) in groups.iter().enumerate() {
         replicas[group % 3].write(format!("of {group}")).await;
     }
+
     for (group, replicas) in groups.iter().enumerate() {
         for replica in replicas {
             replica.applied(2).await;
             assert_eq!((replica.store.value(), replica.term()), (format!("of {group}").into(), 1));
         }
     }
+
     for id in 1..=3 {
         let stats = cluster.server(id).stats();
         assert_eq!((stats.connections, stats.streams), (2, 4), "two peers, two lanes each");
@@ -36,12 +39,14 @@ async fn a_connection_is_closed_once_no_group_has_used_it_for_a_minute() {
     leader.lead([(1, member(1))]).await;
     leader.raft.add_learner(2, member(2), true).await.unwrap();
     sleep(SECOND).await;
+
     cluster.groups(1).remove(0).unwrap().shutdown().await.unwrap();
     let (other, _learner) =
         (cluster.replica(1, 1, Store::default()).await, cluster.replica(1, 3, Store::default()).await);
     other.lead([(1, member(1))]).await;
     sleep(61 * SECOND).await;
     assert_eq!(cluster.server(2).stats().connections, 1);
+
     other.raft.add_learner(3, member(3), true).await.unwrap();
     sleep(5 * SECOND).await;
     assert_eq!([2, 3].map(|id| cluster.server(id).stats().connections), [0, 1]);
@@ -55,6 +60,7 @@ async fn eight_appends_share_a_round_trip() {
         cluster.link(1, follower).set_both(Traffic::Delay(50 * MS));
     }
     sleep(SECOND).await;
+
     let begun = Instant::now();
     join_all((0..64).map(|value| replicas[0].write(value.to_string()))).await;
     assert!((800 * MS..1000 * MS).contains(&begun.elapsed()), "{:?}", begun.elapsed());
@@ -69,6 +75,7 @@ async fn a_follower_catches_up_on_more_than_fits_in_a_message() {
     for letter in 'a'..='z' {
         leader.write(letter.to_string().repeat(400 << 10)).await;
     }
+
     let added = leader.raft.add_learner(2, member(2), false).await.unwrap();
     learner.applied(added.log_id.index).await;
     assert!(learner.store.value() == "z".repeat(400 << 10));
@@ -79,18 +86,22 @@ async fn a_stalled_disk_delays_no_other_group() {
     let cluster = Cluster::new();
     let (stalled, other) = (cluster.group(0, 1, config()).await, cluster.group(1, 1, config()).await);
     stalled[1].store.stall(true);
+
     let mut last = 0;
     for round in 0..60 {
         last = stalled[0].write(format!("stalled {round}")).await;
         let begun = Instant::now();
         other[1].applied(other[0].write(format!("other {round}")).await).await;
         assert!(begun.elapsed() < 10 * MS, "{:?}", begun.elapsed());
+
         sleep(500 * MS).await;
         let handlers = cluster.server(2).stats().handlers;
         assert!(handlers <= 9, "{handlers} handlers for eight appends and a heartbeat");
     }
+
     assert_eq!(other.iter().map(Replica::term).collect::<Vec<_>>(), [1, 1, 1]);
     assert_eq!(stalled[1].store.value(), "");
+
     stalled[1].store.stall(false);
     stalled[1].applied(last).await;
     assert_eq!(stalled[1].store.value(), "stalled 59");
@@ -100,17 +111,21 @@ async fn a_stalled_disk_delays_no_other_group() {
 async fn leadership_is_transferred_and_then_lost() {
     let cluster = Cluster::new();
     let replicas = cluster.group(0, 1, Config { enable_pre_vote: Some(true), ..config() }).await;
+
     replicas[0].raft.trigger().transfer_leader(2).await.unwrap();
     replicas[1].raft.wait(Some(100 * MS)).state(ServerState::Leader, "transferred").await.unwrap();
-    // A new leader takes writes once its blank entry is committed.
+
+    // A new leader accepts writes once its blank entry is committed.
     replicas[1].applied(2).await;
     let index = replicas[1].write("from 2").await;
-    // Only node 3 may be elected next, so that the term is certain.
+
+    // Allow only node 3 to be elected next, so that the term is predictable.
     replicas[0].raft.runtime_config().elect(false);
     replicas[2].applied(index).await;
     cluster.groups(2).remove(0).unwrap().shutdown().await.unwrap();
     replicas[2].raft.wait(Some(30 * SECOND)).state(ServerState::Leader, "elected").await.unwrap();
     replicas[2].applied(index + 1).await;
+
     replicas[0].applied(replicas[2].write("from 3").await).await;
     assert_eq!((replicas[0].store.value(), replicas[0].term()), ("from 3".into(), 3));
 }

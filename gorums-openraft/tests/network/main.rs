@@ -1,4 +1,4 @@
-//! Real Raft groups on this network, and its parts against scripted peers.
+//! Tests the network adapter with real Raft groups, and its components against scripted peers.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 mod cluster;

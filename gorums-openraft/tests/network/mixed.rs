@@ -1,4 +1,5 @@
-//! Nodes with openraft's alpha and with its stable release form one group. No program can link both, so each is a process.
+//! Nodes that use openraft's alpha and stable releases can form one group. A single binary cannot link both
+//! versions, so each node runs in its own process.
 
 use std::env;
 use std::io::{self, Read};
@@ -11,7 +12,7 @@ use crate::SECOND;
 use crate::cluster::{Groups, Replica, config};
 use crate::store::Store;
 
-/// The id of a node, in the environment of its process.
+/// The environment variable that passes a node's id to its process.
 const NODE: &str = "GORUMS_OPENRAFT_NODE";
 
 #[cfg(stable_openraft)]
@@ -30,7 +31,9 @@ mod driver {
         let alpha =
             env::var_os("GORUMS_ALPHA_TESTS").expect("GORUMS_ALPHA_TESTS has to name the program").into();
         let stable = env::current_exe().unwrap();
-        // Node 1 is alone of its kind, so it gets every vote and acknowledgement from the other kind.
+
+        // Node 1 is the only node on its version, so all its votes and acknowledgements come from the other
+        // version.
         for programs in [[&alpha, &stable, &stable], [&stable, &alpha, &alpha]] {
             let (mut processes, addresses): (Vec<_>, Vec<_>) =
                 (1..).zip(programs).map(|(id, program)| spawn(id, program)).unzip();
@@ -41,22 +44,26 @@ mod driver {
                 .await
                 .unwrap();
             let node = |id: u64| &nodes.nodes()[id as usize - 1];
+
             node(1).found(addresses.clone()).await.unwrap();
             let mut leader = 1;
             for next in [2, 3, 1, 2] {
                 replicate(node(leader), [1, 2, 3].map(node)).await;
-                // Elections are off and leases are renewed, so only a transfer that the voters honour makes a leader.
+                // Elections are disabled and leases are renewed, so the leader changes only if the voters
+                // honour the transfer.
                 node(leader).hand_over(next).await.unwrap();
                 node(next).leads(()).await.unwrap();
                 leader = next;
             }
             replicate(node(2), [1, 2, 3].map(node)).await;
+
             processes[1].kill().unwrap();
             node(1).campaign(()).await.unwrap();
             node(1).leads(()).await.unwrap();
             replicate(node(1), [1, 3].map(node)).await;
+
             for mut process in processes {
-                // This closes its input.
+                // `wait` closes the child's stdin, which makes it exit.
                 process.wait().unwrap();
             }
         }
@@ -70,11 +77,12 @@ mod driver {
         }
     }
 
-    /// Returns the process of a node, which ends when its input does, and its address.
+    /// Spawns a node and returns its process and address. The process exits when its stdin is closed.
     fn spawn(id: u64, program: &Path) -> (Child, String) {
         let mut command = Command::new(program);
         command.args(["--exact", "mixed::node", "--ignored", "--nocapture"]).env(NODE, id.to_string());
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+
         let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
         let address = lines.find_map(|line| Some(line.ok()?.split_once("listening on ")?.1.to_owned()));
         (child, address.unwrap())
@@ -89,23 +97,25 @@ async fn node() {
     let groups = Groups::new(|node| node.addr.clone());
     let config = Config { enable_elect: false, enable_pre_vote: Some(true), ..config() };
     let replica = Replica::start(&groups, 0, id.parse().unwrap(), config, Store::default()).await;
+
     let server = Server::builder().add_service(groups.service()).add_service(MemberServer::new(replica));
     let server = server.bind("127.0.0.1:0").await.unwrap();
     println!("listening on {}", server.local_addr());
+
     tokio::spawn(server.serve());
     tokio::task::spawn_blocking(|| io::stdin().read_to_end(&mut Vec::new())).await.unwrap().unwrap();
 }
 
 #[gorums::service(codec = "postcard")]
 trait Member {
-    /// Founds the group, and adds the other two as voters. They start from a snapshot.
+    /// Initializes the group and adds the other two nodes as voters, which catch up from a snapshot.
     async fn found(&self, addresses: Vec<String>) -> Result<(), Status>;
-    /// Returns the index of the write.
+    /// Writes `value` and returns its log index.
     async fn write(&self, value: String) -> Result<u64, Status>;
     async fn value_at(&self, index: u64) -> Result<String, Status>;
     async fn hand_over(&self, to: u64) -> Result<(), Status>;
     async fn campaign(&self, request: ()) -> Result<(), Status>;
-    /// Waits until this node leads, and has committed an entry of its term.
+    /// Waits until this node is the leader and has committed an entry in its term.
     async fn leads(&self, request: ()) -> Result<(), Status>;
 }
 

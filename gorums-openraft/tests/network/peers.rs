@@ -1,4 +1,5 @@
-//! Whom a group dials: addresses that change, certificates that name nodes, and pinned keys.
+//! How a group finds and authenticates its peers: address changes, certificates that name nodes, and pinned
+//! keys.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::SECOND;
 use crate::cluster::{Cluster, Replica, config, member};
 use crate::store::Store;
 
-/// Mutual TLS, with certificates that name the nodes.
+/// Creates a cluster that uses mutual TLS, with certificates that name the nodes.
 fn certified() -> Cluster {
     let ca = Ca::new("ca");
     let clients = [1, 2, 3].map(|id| ca.client_named(&[&format!("node{id}"), &node_uri(id)]));
@@ -47,6 +48,7 @@ async fn a_node_takes_part_only_while_its_key_is_pinned() {
         move |id, builder| builder.tls(ClientTls::pinned(&key(id), &client_keys)),
     );
     let replicas = cluster.group(0, 2, Config { enable_pre_vote: Some(true), ..config() }).await;
+
     replicas[2].applied(replicas[1].write("pinned").await).await;
 
     keys.replace(pins(9)).unwrap();
@@ -65,6 +67,7 @@ async fn a_wrong_address_in_one_group_does_not_keep_another_from_its_node() {
     let (wrong, right) =
         (cluster.replica(0, 1, Store::default()).await, cluster.replica(1, 1, Store::default()).await);
     let impostor = Replica::start(cluster.groups(3), 0, 2, config(), Store::default()).await;
+
     wrong.lead([(1, member(1))]).await;
     wrong.raft.add_learner(2, member(3), false).await.unwrap();
     sleep(5 * SECOND).await;
@@ -91,11 +94,13 @@ async fn raft_ids_need_not_be_those_of_the_server() {
 async fn a_group_follows_a_changed_address() {
     let cluster = Cluster::new();
     let replicas = cluster.group(0, 1, config()).await;
+
     cluster.server(2).shutdown().await;
     set_address(&replicas[0], 2, BasicNode::new("typo:1")).await;
     let moved = Server::builder().add_service(cluster.groups(2).service());
     tokio::spawn(moved.serve_with_incoming(cluster.network.listen("moved:1")));
     set_address(&replicas[0], 2, BasicNode::new("moved:1")).await;
+
     replicas[1].applied(replicas[0].write("moved").await).await;
     sleep(10 * SECOND).await;
     assert_eq!(replicas[1].term(), 1, "the heartbeats follow, too");

@@ -1,4 +1,4 @@
-//! What openraft is told of the replies of a scripted peer.
+//! How replies from a scripted peer are reported to openraft.
 
 use std::sync::{Arc, Mutex};
 
@@ -28,7 +28,7 @@ pub(crate) fn log_id(index: u64) -> LogId {
     LogId::new(*openraft::vote::RaftVote::leader_id(&Vote::new(1, 1)), index)
 }
 
-/// An append of the entries after `previous`, up to `last`.
+/// Builds an append request for the entries after `previous`, up to and including `last`.
 pub(crate) fn append(previous: u64, last: u64) -> AppendEntriesRequest<Types> {
     AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
@@ -38,12 +38,11 @@ pub(crate) fn append(previous: u64, last: u64) -> AppendEntriesRequest<Types> {
     }
 }
 
-/// Gives its replies in order, and then none.
+/// A transport that returns its scripted replies in order, and then stops replying.
 #[derive(Clone, Default)]
 struct Script {
     replies: Vec<AppendEntriesResponse<Types>>,
     entry_size: usize,
-    /// The previous index, the number of entries, and the call of each append.
     sent: Arc<Mutex<Vec<(u64, usize, Call)>>>,
 }
 
@@ -53,11 +52,12 @@ impl Script {
         Network::new(move |_, _| Ok(script.clone()))
     }
 
-    /// What openraft learns within a second.
+    /// Streams `appends`, and returns the results that openraft receives, waiting up to a second for each.
     async fn results(&self, appends: Vec<AppendEntriesRequest<Types>>) -> Vec<String> {
         let mut client = self.network().new_client(2, &BasicNode::default()).await;
         let mut replies =
             client.stream_append(stream::iter(appends), RPCOption::new(100 * MS)).await.unwrap();
+
         let mut results = Vec::new();
         while let Ok(Some(result)) = timeout(SECOND, replies.next()).await {
             #[cfg(stable_openraft)]
@@ -87,6 +87,7 @@ impl Transport<Types> for Script {
             request.entries.len(),
             call,
         ));
+
         // Later replies arrive first.
         sleep(100 * MS / (number as u32 + 1)).await;
         match self.replies.get(number) {
@@ -133,6 +134,7 @@ async fn results_come_in_order_and_end_with_the_first_failure() {
         let script = Script { replies, ..Script::default() };
         assert_eq!(script.results(vec![append(0, 2), append(2, 4), append(4, 6)]).await, expected);
     }
+
     let script = Script { replies: vec![Conflict], ..Script::default() };
     assert_eq!(
         script.results(vec![AppendEntriesRequest { prev_log_id: None, ..append(0, 0) }]).await,
@@ -142,10 +144,11 @@ async fn results_come_in_order_and_end_with_the_first_failure() {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_peer_is_sent_two_mebibytes_in_parts() {
-    // With stable openraft, the peer falls silent after a probe without entries.
+    // With stable openraft, the peer first answers an empty probe, and then goes silent.
     let probes = usize::from(cfg!(stable_openraft));
     let script = Script { entry_size: 400 << 10, replies: vec![Success; probes], ..Script::default() };
     assert_eq!(script.results(vec![append(0, 100)]).await, [""; 0]);
+
     let sent: Vec<_> = script.sent.lock().unwrap().iter().map(|sent| (sent.0, sent.1)).collect();
     assert_eq!(sent, [vec![(0, 0); probes], vec![(0, 2), (2, 2), (4, 2)]].concat());
 }
@@ -154,9 +157,11 @@ async fn a_silent_peer_is_sent_two_mebibytes_in_parts() {
 async fn heartbeats_have_their_own_lane_and_timeout() {
     let script = Script { replies: vec![Success, Success], ..Script::default() };
     let (mut network, node) = (script.network().append_timeout(7 * SECOND), BasicNode::default());
+
     for mut client in [network.new_heartbeat_client(2, &node).await, network.new_client(2, &node).await] {
         _ = client.append_entries(append(0, 0), RPCOption::new(100 * MS)).await.unwrap();
     }
+
     let calls: Vec<_> =
         script.sent.lock().unwrap().iter().map(|sent| (sent.2.lane, sent.2.timeout)).collect();
     assert_eq!(calls, [(Lane::Control, 75 * MS), (Lane::Log, 7 * SECOND)]);

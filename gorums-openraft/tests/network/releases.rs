@@ -1,4 +1,4 @@
-//! Today's client and server exchange the messages of each release, as recorded in `tests/releases`.
+//! The current client and server exchange the same bytes as each release, as recorded in `tests/releases`.
 //!
 //! To add a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test record -- --ignored`.
 
@@ -46,7 +46,8 @@ async fn record() {
     std::io::Write::write_all(&mut file, conversation().await.as_bytes()).unwrap();
 }
 
-/// Sends each kind of request, provokes each kind of reply, and returns their bytes. Do not change it.
+/// Sends each kind of request, triggers each kind of reply, and returns a transcript of the bytes. Do not
+/// change the exchange, because the recordings depend on it.
 async fn conversation() -> String {
     let network = Network::new();
     let serving = Groups::new(|node| node.addr.clone());
@@ -70,6 +71,7 @@ async fn conversation() -> String {
         EntryPayload::Normal("grüße".into()),
     ];
     let entries = (0..).zip(payloads).map(|(index, payload)| Entry { log_id: log_id(index), payload });
+
     assert!(client.append_entries(append(None, entries.collect()), option()).await.unwrap().is_success());
     replica.applied(2).await;
     assert_eq!(replica.store.value(), "grüße");
@@ -84,16 +86,18 @@ async fn conversation() -> String {
     let transfer = TransferLeaderRequest::new(leader, 3, Some(log_id(300)));
     client.transfer_leader(transfer, option()).await.unwrap().unwrap();
     tokio::time::sleep(9 * SECOND).await;
+
     let vote = |last| VoteRequest::new(Vote::new(3, 3), Some(log_id(last)));
     assert!(client.pre_vote(vote(300), option()).await.unwrap().vote_granted);
     assert!(!client.vote(vote(5), option()).await.unwrap().vote_granted);
     assert!(client.vote(vote(300), option()).await.unwrap().vote_granted);
     assert!(!client.append_entries(append(None, vec![]), option()).await.unwrap().is_success());
+
     std::mem::take(&mut transcript.lock().unwrap())
 }
 
-/// Serves `groups` at the address of member `id`, with only the methods of 0.1.2. Returns the messages that pass,
-/// and the server.
+/// Serves `groups` at the address of member `id` through a relay that has only the methods of release 0.1.2.
+/// Returns the relay's message transcript and server handle.
 pub(crate) fn serve_as_release(
     network: &Network,
     id: u64,
@@ -101,9 +105,11 @@ pub(crate) fn serve_as_release(
 ) -> (Arc<Mutex<String>>, ServerHandle) {
     let inner = format!("inner{id}:1");
     tokio::spawn(Server::builder().add_service(groups.service()).serve_with_incoming(network.listen(&inner)));
+
     let behind = Configuration::builder().nodes([inner]).connector(network.clone()).connect_lazy().unwrap();
     let transcript = Arc::<Mutex<String>>::default();
     let relay = Relay { node: behind.nodes()[0].clone(), transcript: transcript.clone() };
+
     let server = Server::builder().add_service(relay).with_incoming(network.listen(member(id).addr));
     let handle = server.handle();
     tokio::spawn(server.serve());
@@ -119,13 +125,14 @@ static RPCS: [Method<Raw, Raw>; 4] = [
 static SNAPSHOT: UploadMethod<Raw, Raw> =
     UploadMethod::with_codecs("openraft.Raft.Snapshot", CallType::Upload, postcard(), postcard());
 
-/// Passes messages on to a node without decoding them.
+/// Forwards messages to a node without decoding them.
 struct Relay {
     node: Node,
     transcript: Arc<Mutex<String>>,
 }
 
 impl Relay {
+    /// Appends `message` to the transcript in hex, and returns it unchanged.
     fn note(&self, what: &str, message: Raw) -> Raw {
         let mut transcript = self.transcript.lock().unwrap();
         write!(transcript, "{what} ").unwrap();
@@ -154,7 +161,8 @@ impl Service for Relay {
     }
 }
 
-/// A whole message. postcard writes a tuple without its length, so these are exactly the bytes on the wire.
+/// An undecoded message. postcard writes a tuple without a length prefix, so these are exactly the bytes on
+/// the wire.
 #[derive(Clone)]
 struct Raw(Vec<u8>);
 

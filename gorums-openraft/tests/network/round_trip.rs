@@ -1,4 +1,4 @@
-//! Followers get the command that the leader has, or `check_command` refuses it.
+//! Followers receive exactly the command that the leader has, unless `check_command` rejects it.
 
 use gorums_openraft::check_command;
 use openraft::{EntryPayload, RaftLogReader};
@@ -17,7 +17,8 @@ async fn a_command_of_any_shape_arrives_equal_or_is_refused() {
         (cluster.replica(0, 1, Store::default()).await, cluster.replica(0, 2, Store::default()).await);
     leader.lead([(1, member(1))]).await;
     leader.raft.add_learner(2, member(2), true).await.unwrap();
-    // The last seed draws `skip_serializing` beside `Some(None)`, which is rare.
+
+    // Seed 5137 produces a rare combination: `skip_serializing` next to `Some(None)`.
     for seed in seeds(1000).chain([5137]) {
         let sample = Sample::draw(seed);
         let command = Command(SHAPE.to_owned(), Some(sample.sent.clone()));
@@ -26,9 +27,11 @@ async fn a_command_of_any_shape_arrives_equal_or_is_refused() {
                 .extend(sample.survives_json().then(|| format!("seed {seed}: {:?}: {error}", sample.sent)));
             continue;
         }
+
         let index = leader.raft.client_write(command).await.unwrap().log_id.index;
         learner.applied(index).await;
-        // Every 5,000 entries, a snapshot purges the log.
+
+        // The entry may be gone, because a snapshot purges the log every 5,000 entries.
         let Some(entry) = learner.store.try_get_log_entries(index..).await.unwrap().pop() else { continue };
         let EntryPayload::Normal(Command(_, Some(arrived))) = entry.payload else { panic!("{entry}") };
         if !sample.may_arrive_as(&arrived) {
@@ -46,6 +49,7 @@ fn a_variant_that_an_earlier_one_shadows_is_refused() {
         Leave { id: u8 },
         Join { id: u8, weight: u8 },
     }
+
     check_command(&Change::Leave { id: 1 }).unwrap();
     let error = check_command(&vec![Change::Leave { id: 1 }, Change::Join { id: 1, weight: 2 }]).unwrap_err();
     assert!(error.to_string().contains("another variant"), "{error}");

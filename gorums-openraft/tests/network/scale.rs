@@ -1,4 +1,5 @@
-//! Many groups on three processes over TCP, with default options. It prints the figures of the README.
+//! Runs many groups in three processes over TCP with default options, and prints the figures quoted in the
+//! README.
 #![cfg(target_os = "linux")]
 #![allow(clippy::print_stdout, clippy::cast_precision_loss, reason = "it reports figures")]
 
@@ -18,7 +19,7 @@ use crate::cluster::{Groups, Replica, config, pattern};
 use crate::store::Store;
 use crate::{MS, SECOND};
 
-/// The id of a node, in the environment of its process.
+/// The environment variable that passes a node's id to its process.
 const NODE: &str = "GORUMS_OPENRAFT_NODE";
 const SNAPSHOT: usize = 256 << 20;
 
@@ -30,17 +31,21 @@ async fn a_thousand_groups_hold_no_election() {
         let addresses: Vec<_> = processes.0.iter().map(|process| process.1.clone()).collect();
         let nodes = Configuration::builder().nodes(&addresses).timeout(120 * SECOND).connect().await.unwrap();
         let empty = processes.sum(resident_kib);
+
         nodes.all().start(groups).await.unwrap();
         nodes.all().lead(addresses.clone()).await.unwrap();
         sleep(5 * SECOND).await;
+
         let (before, ticks, begun) = (terms(&nodes).await, processes.sum(cpu_ticks), Instant::now());
         sleep(quiet).await;
+
         let replicas = 3.0 * groups as f64;
-        // A tick is 10 ms, so ticks a second are percent of a core.
+        // A tick is 10 ms, so ticks per second equal the percentage of one core.
         let cpu = (processes.sum(cpu_ticks) - ticks) as f64 / begun.elapsed().as_secs_f64() / replicas;
         let memory = (processes.sum(resident_kib) - empty) as f64 / replicas;
         println!("{groups} groups, for each replica: {memory:.0} KiB, {cpu:.4} % of a core");
         assert!(terms(&nodes).await == before, "an election in {quiet:?} of quiet");
+
         if groups == 1000 {
             send_snapshots(&nodes, &addresses).await;
             assert!(terms(&nodes).await == before, "an election beside the snapshots");
@@ -52,9 +57,10 @@ async fn terms(nodes: &Configuration) -> Vec<Vec<u64>> {
     join_all(nodes.iter().map(|node| node.terms(()))).await.into_iter().map(Result::unwrap).collect()
 }
 
-/// One snapshot takes less than an election timeout, so they follow each other for 15 s.
+/// Sends snapshots back to back for 15 s, because a single one takes less than an election timeout.
 async fn send_snapshots(nodes: &Configuration, addresses: &[String]) {
     let [sender, receiver, _]: &[Node; 3] = nodes.nodes().try_into().unwrap();
+
     let (begun, mut times, mut slowest_write) = (Instant::now(), Vec::new(), Duration::ZERO);
     while begun.elapsed() < 15 * SECOND {
         let group = 10_000 + times.len() as u64;
@@ -64,6 +70,7 @@ async fn send_snapshots(nodes: &Configuration, addresses: &[String]) {
         times.push(time);
         slowest_write = slowest_write.max(write);
     }
+
     times.sort();
     let (count, median) = (times.len(), times[times.len() / 2]);
     println!(
@@ -71,7 +78,7 @@ async fn send_snapshots(nodes: &Configuration, addresses: &[String]) {
     );
 }
 
-/// The processes of the nodes, with their addresses. Each ends when its input does.
+/// The node processes and their addresses. Each process exits when its stdin is closed.
 struct Processes(Vec<(Child, String)>);
 
 impl Processes {
@@ -80,6 +87,7 @@ impl Processes {
             let mut command = Command::new(env::current_exe().unwrap());
             command.args(["--exact", "scale::node", "--ignored", "--nocapture"]).env(NODE, id.to_string());
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+
             let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
             let address = lines.find_map(|line| Some(line.ok()?.split_once("listening on ")?.1.to_owned()));
             (child, address.unwrap())
@@ -106,7 +114,7 @@ fn resident_kib(process: u32) -> u64 {
     status.split_once("VmRSS:").unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
 }
 
-/// In user and kernel mode.
+/// Returns the CPU time that a process has used in user and kernel mode, in clock ticks.
 fn cpu_ticks(process: u32) -> u64 {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     let fields = stat.rsplit_once(')').unwrap().1.split_whitespace();
@@ -122,6 +130,7 @@ async fn node() {
     let process =
         Process { id: id.parse().unwrap(), groups, replicas: Mutex::default(), learner: Mutex::default() };
     let server = server.add_service(ControlServer::new(process)).bind("127.0.0.1:0").await.unwrap();
+
     println!("listening on {}", server.local_addr());
     tokio::spawn(server.serve());
     tokio::task::spawn_blocking(|| io::stdin().read_to_end(&mut Vec::new())).await.unwrap().unwrap();
@@ -136,7 +145,8 @@ trait Control {
     async fn lead(&self, ctx: &ServerContext, addresses: Vec<String>) -> Result<(), Status>;
     async fn terms(&self, ctx: &ServerContext, request: ()) -> Result<Vec<u64>, Status>;
     async fn expect_snapshot(&self, ctx: &ServerContext, group: GroupId) -> Result<(), Status>;
-    /// Returns how long it took, and the longest time that a write of another group took to the same peer.
+    /// Sends a snapshot, and returns its duration and the latency of the slowest concurrent write from
+    /// another group to the same peer.
     async fn send_snapshot(
         &self,
         ctx: &ServerContext,
@@ -181,7 +191,7 @@ impl Control for Process {
 
     async fn terms(&self, _: &ServerContext, (): ()) -> Result<Vec<u64>, Status> {
         let replicas = self.replicas();
-        // A replica that has stopped would keep its term, too.
+        // A stopped replica would also keep its term, so check that every replica is still running.
         join_all(
             replicas.iter().map(|replica| async { assert!(replica.raft.is_initialized().await.unwrap()) }),
         )
@@ -204,6 +214,7 @@ impl Control for Process {
         let (leader, other) =
             (self.replica(group, Store::with_value(value)).await, self.replicas()[0].clone());
         leader.lead_compacted(BasicNode::new(&addresses[0])).await;
+
         let (begun, mut slowest) = (Instant::now(), Duration::ZERO);
         let added = leader.raft.add_learner(2, BasicNode::new(&addresses[1]), false).await.unwrap();
         let writes = async {
@@ -219,6 +230,7 @@ impl Control for Process {
             () = writes => {}
         }
         let took = begun.elapsed();
+
         self.groups.remove(group).unwrap().shutdown().await.unwrap();
         Ok((took, slowest))
     }

@@ -1,4 +1,4 @@
-//! Single calls of the service: their errors, their bytes, their order, and overload.
+//! Individual calls to the Raft service: errors, wire format, ordering and overload.
 
 use std::sync::{Arc, Mutex};
 
@@ -25,6 +25,7 @@ async fn errors_say_what_is_wrong_and_make_openraft_back_off() {
     cluster.replica(6, 2, Store::default()).await.raft.shutdown().await.unwrap();
     let gap = AppendEntriesRequest { prev_log_id: None, ..append(4, 5) };
     let unelected = AppendEntriesRequest { vote: Vote::new(1, 1), ..append(0, 0) };
+
     for (group, target, node, request, expected) in [
         (8, 2, member(2), append(0, 0), "this process has no group 8: add it with `Groups::insert`"),
         (7, 3, member(2), append(0, 0), "this is node 2 of group 7, not node 3"),
@@ -38,10 +39,11 @@ async fn errors_say_what_is_wrong_and_make_openraft_back_off() {
         let error = client.append_entries(request, RPCOption::new(SECOND)).await.unwrap_err();
         assert!(matches!(error, RPCError::Unreachable(_)) && error.to_string().contains(expected), "{error}");
     }
+
     assert_eq!(replica.term(), 0, "none of them reached it");
 }
 
-/// The groups of node 1, and a replica of group 7 on node 2, behind this interceptor.
+/// Returns the `Groups` for node 1, and a replica of group 7 that node 2 serves behind `interceptor`.
 async fn pair(interceptor: impl gorums::Interceptor) -> (Groups, Replica) {
     let network = Network::new();
     let serving = Groups::new(|node| node.addr.clone());
@@ -54,7 +56,8 @@ async fn pair(interceptor: impl gorums::Interceptor) -> (Groups, Replica) {
     (calling, Replica::start(&serving, 7, 2, config(), Store::default()).await)
 }
 
-/// A new version of openraft must not change them unnoticed: nodes of two releases have to work together.
+/// An openraft upgrade must not silently change the encoding, because nodes from different releases have to
+/// interoperate.
 #[tokio::test(start_paused = true)]
 async fn requests_keep_their_bytes() {
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -65,12 +68,14 @@ async fn requests_keep_their_bytes() {
     })
     .await;
     let (mut client, option) = (groups.network(7).new_client(2, &member(2)).await, RPCOption::new(SECOND));
+
     let vote = VoteRequest::new(Vote::new(3, 1), Some(log_id(5)));
     assert!(client.pre_vote(vote.clone(), option.clone()).await.unwrap().vote_granted);
     assert!(client.vote(vote, option.clone()).await.unwrap().vote_granted);
     _ = client.append_entries(append(4, 5), option.clone()).await.unwrap();
     let transfer = TransferLeaderRequest::new(Vote::new_committed(1, 1), 3, None);
     client.transfer_leader(transfer, option).await.unwrap().unwrap();
+
     let expected = [
         ("openraft.Raft.PreVote", vec![7, 2, 3, 1, 0, 1, 1, 1, 5, 0]),
         ("openraft.Raft.Vote", vec![7, 2, 3, 1, 0, 1, 1, 1, 5, 0]),
@@ -86,6 +91,7 @@ async fn a_deposed_leader_does_not_send_its_whole_snapshot() {
     let replica = cluster.replica(7, 2, Store::default()).await;
     replica.raft.vote(VoteRequest::new(Vote::new(5, 3), None)).await.unwrap();
     cluster.link(1, 2).set_both(gorums::testing::Traffic::Limit(1 << 20));
+
     let mut client = cluster.groups(1).network(7).new_snapshot_client(2, &member(2)).await;
     let snapshot = Snapshot { meta: openraft::SnapshotMeta::default(), snapshot: vec![0; 64 << 20].into() };
     let (begun, vote) = (Instant::now(), Vote::new_committed(1, 1));
@@ -96,12 +102,13 @@ async fn a_deposed_leader_does_not_send_its_whole_snapshot() {
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_are_not_refused_under_overload() {
-    // The server answers a hundred a second, and gets twice as many.
+    // The server handles 100 requests per second, but receives 200.
     let (groups, _replica) = pair(|call: ServerCall, next: Next| async {
         sleep(10 * MS).await;
         next.run(call).await
     })
     .await;
+
     let groups = &groups;
     let errors = join_all((0..1000).map(|number| async move {
         sleep(5 * MS * number).await;
@@ -114,6 +121,7 @@ async fn heartbeats_are_not_refused_under_overload() {
             .map(|error| (begun.elapsed(), error))
     }));
     let errors: Vec<_> = errors.await.into_iter().flatten().collect();
+
     assert!(errors.len() > 100, "only {} were late", errors.len());
     for (waited, error) in errors {
         assert!(waited > 700 * MS, "refused after {waited:?}: {error}");
@@ -125,7 +133,7 @@ trait Numbers {
     async fn push(&self, ctx: &ServerContext, number: u32) -> Result<(), Status>;
 }
 
-/// Like openraft, it passes requests on through a channel of Tokio, and answers later.
+/// A service that, like openraft, forwards requests through a Tokio channel and replies later.
 struct Queue(mpsc::Sender<u32>);
 
 impl Numbers for Queue {
@@ -146,10 +154,12 @@ async fn a_burst_starts_in_order() {
     tokio::spawn(server.serve_with_incoming(network.listen("node:1")));
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(network).connect().await.unwrap();
+
     let begun = Instant::now();
     let calls: Vec<_> = (0..1000).map(|number| configuration.nodes()[0].push(number).send()).collect();
     assert!(join_all(calls).await.iter().all(Result::is_ok));
     assert!(begun.elapsed() < SECOND + 100 * MS, "none waits for another: {:?}", begun.elapsed());
+
     let mut order = Vec::new();
     received.recv_many(&mut order, 1000).await;
     assert_eq!(order, (0..1000).collect::<Vec<_>>());

@@ -1,4 +1,5 @@
-//! A register on one group is linearizable under all faults of hosts and links. For the alpha, `examples/raft` shows that.
+//! A register backed by one group is linearizable under all host and link faults. `examples/raft` tests the
+//! same for the alpha.
 
 use std::error::Error;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use crate::command::Command;
 use crate::store::Store;
 use crate::{MS, SECOND};
 
-/// Writes a number, or reads.
+/// An operation: `Some` writes a number, and `None` reads.
 type Op = Option<u64>;
 
 #[test]
@@ -22,6 +23,7 @@ fn a_register_is_linearizable() {
     let methods = ["Append", "PreVote", "Vote", "TransferLeader", "TransferVote"];
     let states =
         methods.map(|method| format!("openraft.Raft.{method}")).into_iter().chain([INSTALLED.to_owned()]);
+
     Simulation::new().must_reach(states).run(async |sim| {
         for id in 1..=3 {
             let store = Store::default();
@@ -44,7 +46,8 @@ async fn node(host: Host, store: Store) -> sim::Result {
         |node| node.addr.clone(),
         move |builder| builder.connector(connector.clone()),
     );
-    // The seed draws the timeout, which leaves nothing to openraft's own generator.
+
+    // Draw the timeout from the simulation's seed, so that openraft's own random generator has no effect.
     let election_timeout_min = random(300..600);
     let config = Config {
         heartbeat_interval: 100,
@@ -55,10 +58,12 @@ async fn node(host: Host, store: Store) -> sim::Result {
         ..config()
     };
     let replica = Replica::start(&groups, 0, host.id().get().into(), config, store).await;
+
     let members =
         host.nodes().into_iter().map(|(id, address)| (u64::from(id.get()), BasicNode::new(address)));
-    // This fails after a restart.
+    // Initialization fails after a restart, which is expected.
     _ = replica.raft.initialize(members.collect::<std::collections::BTreeMap<_, _>>()).await;
+
     let raft = replica.raft.clone();
     host.spawn(async move {
         loop {
@@ -66,6 +71,7 @@ async fn node(host: Host, store: Store) -> sim::Result {
             raft.trigger().transfer_leader(random(1..=3)).await.expect("openraft has stopped");
         }
     });
+
     let server = Server::builder().interceptor(|call: ServerCall, next: Next| {
         reached(if call.method().ends_with("Snapshot") { INSTALLED } else { call.method() });
         next.run(call)
@@ -73,6 +79,7 @@ async fn node(host: Host, store: Store) -> sim::Result {
     host.serve(server.add_service(groups.service()).add_service(RegisterServer::new(replica))).await
 }
 
+/// Tries `op` on random nodes until the leader executes it.
 async fn at_leader(nodes: &Configuration, op: Op) -> Result<String, Box<dyn Error>> {
     loop {
         match nodes.nodes()[random(0..3) as usize].execute(op).await {
@@ -87,7 +94,7 @@ async fn at_leader(nodes: &Configuration, op: Op) -> Result<String, Box<dyn Erro
 
 #[gorums::service(codec = "postcard")]
 trait Register {
-    /// Returns `None` if the node does not lead, and so has done nothing.
+    /// Executes `op` on the leader. Any other node does nothing and returns `None`.
     #[rpc(concurrent)]
     async fn execute(&self, op: Option<u64>) -> Result<Option<String>, Status>;
 }
@@ -97,10 +104,12 @@ impl Register for Replica {
         if !self.raft.metrics().borrow_watched().state.is_leader() {
             return Ok(None);
         }
+
         let Some(number) = op else {
             let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.ok();
             return Ok(confirmed.map(|_| String::from_utf8(self.store.value().to_vec()).unwrap()));
         };
+
         let written = self.raft.client_write(Command(number.to_string(), None)).await;
         written.map(|_| Some(number.to_string())).map_err(|error| Status::unknown(error.to_string()))
     }

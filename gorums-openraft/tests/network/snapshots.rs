@@ -1,4 +1,4 @@
-//! Snapshots arrive whole, beside other traffic.
+//! Snapshots arrive intact and share the link with other traffic.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::{MS, SECOND};
 
 const SIZE: usize = (12 << 20) + 7;
 
-/// Starts to send a snapshot from node 1 to node 2 at 1 MiB/s, and returns the receiver.
+/// Starts sending a snapshot from node 1 to node 2 at 1 MiB/s, and returns the receiver.
 async fn send_slowly(cluster: &Cluster) -> Replica {
     let leader = cluster.replica(9, 1, Store::with_value(pattern(SIZE))).await;
     let learner = cluster.replica(9, 2, Store::default()).await;
@@ -26,6 +26,7 @@ async fn a_long_snapshot_shares_the_link_with_other_groups() {
     let cluster = Cluster::new();
     let other = cluster.group(0, 1, config()).await;
     let learner = send_slowly(&cluster).await;
+
     let (begun, mut slowest) = (Instant::now(), Duration::ZERO);
     while learner.store.value().is_empty() {
         assert!(begun.elapsed() < 14 * SECOND, "it takes 12 s unless it starts over");
@@ -34,6 +35,7 @@ async fn a_long_snapshot_shares_the_link_with_other_groups() {
         slowest = slowest.max(written.elapsed());
         sleep(100 * MS).await;
     }
+
     assert!(begun.elapsed() > 11 * SECOND, "{:?}", begun.elapsed());
     assert!(learner.store.value() == pattern(SIZE));
     assert!(slowest < 400 * MS, "{slowest:?}");
@@ -46,9 +48,11 @@ async fn a_broken_snapshot_is_sent_again() {
     let cluster = Cluster::new();
     let learner = send_slowly(&cluster).await;
     sleep(3 * SECOND).await;
+
     cluster.link(1, 2).reset();
     sleep(SECOND).await;
     assert_eq!(learner.store.value().len(), 0, "a part is not installed");
+
     learner.applied(1).await;
     assert!(learner.store.value() == pattern(SIZE));
 }

@@ -1,4 +1,4 @@
-//! What only stable openraft has, and the alpha's forms of replies, in which the other tests are written.
+//! Tests specific to stable openraft, and shims for the alpha's reply types, which the other tests use.
 
 use std::sync::{Arc, Mutex};
 
@@ -54,13 +54,16 @@ impl Outcome for AppendReply<Types> {
     }
 }
 
-/// Whether node 2, within the lease of node 1 in term 5, votes for a candidate of `term` that has the consent of `leader`.
+/// Returns whether node 2 votes for a candidate in `term` while node 1 holds its lease for term 5. The
+/// request claims a leadership transfer from `leader`, if given.
 async fn grants(groups: &Groups, term: u64, leader: Option<Vote>) -> bool {
     let (mut client, option) = (groups.network(7).new_client(2, &member(2)).await, RPCOption::new(SECOND));
+
     let heartbeat =
         AppendEntriesRequest { vote: Vote::new_committed(5, 1), prev_log_id: None, ..append(0, 0) };
     assert!(client.append_entries(heartbeat, option.clone()).await.unwrap().is_success());
     tokio::time::sleep(10 * MS).await;
+
     let request =
         VoteRequest { leadership_transfer_from: leader, ..VoteRequest::new(Vote::new(term, 3), None) };
     client.vote(request, option).await.unwrap().vote_granted
@@ -80,9 +83,11 @@ async fn only_the_consent_of_the_current_leader_overrides_its_lease() {
         |_, builder| builder,
     );
     let _voter = cluster.replica(7, 2, Store::default()).await;
+
     assert!(!grants(cluster.groups(1), 6, None).await);
     assert!(!grants(cluster.groups(1), 6, Some(Vote::new_committed(4, 1))).await);
     assert!(grants(cluster.groups(1), 6, Some(Vote::new_committed(5, 1))).await);
+
     methods.lock().unwrap().retain(|method| method.ends_with("Vote"));
     assert_eq!(
         *methods.lock().unwrap(),
@@ -93,16 +98,18 @@ async fn only_the_consent_of_the_current_leader_overrides_its_lease() {
 #[tokio::test(start_paused = true)]
 async fn the_flag_of_the_alpha_overrides_a_lease_only_in_the_next_term() {
     let (network, serving) = (gorums::testing::Network::new(), Groups::new(|node| node.addr.clone()));
-    // It has only the methods of the alpha, so the caller falls back to the flag.
+    // The relay has only the alpha's methods, so the caller falls back to the alpha's transfer flag.
     let _relay = serve_as_release(&network, 2, &serving);
     let _voter = Replica::start(&serving, 7, 2, config(), Store::default()).await;
     let calling = Groups::with_connections(|node| node.addr.clone(), move |b| b.connector(network.clone()));
+
     assert!(!grants(&calling, 6, None).await);
     assert!(!grants(&calling, 5, Some(Vote::new_committed(4, 1))).await);
     assert!(grants(&calling, 6, Some(Vote::new_committed(5, 1))).await);
 }
 
-/// openraft no longer drops these streams. It sends no further heartbeat until the last one has ended.
+/// Stable openraft does not drop these streams, and sends no further heartbeat until the previous one has
+/// ended.
 #[tokio::test(start_paused = true)]
 async fn streams_to_a_silent_peer_end_by_themselves() {
     let cluster = Cluster::new();
@@ -111,8 +118,10 @@ async fn streams_to_a_silent_peer_end_by_themselves() {
         (cluster.groups(1).network(7).append_timeout(2 * SECOND), RPCOption::new(SECOND));
     let (mut heartbeats, log) =
         (network.new_heartbeat_client(2, &member(2)).await, network.new_client(2, &member(2)).await);
+
     _ = heartbeats.append_entries(append(0, 0), option.clone()).await.unwrap();
     cluster.link(1, 2).set_both(Traffic::Delay(600 * SECOND));
+
     for (mut client, limit) in [(heartbeats, option.soft_ttl()), (log, 2 * SECOND)] {
         let begun = Instant::now();
         let results = client.stream_append(stream::iter([append(0, 0)]), option.clone()).await.unwrap();

@@ -1,4 +1,4 @@
-//! A log and a state machine in memory. The state is the last value that was written.
+//! An in-memory log and state machine. The state is the last value written.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -49,7 +49,7 @@ impl Store {
         self.state.lock().unwrap().value.clone()
     }
 
-    /// Makes appends hang, and with them the whole replica.
+    /// Sets whether appends hang, which stalls the whole replica.
     pub(crate) fn stall(&self, is_stalled: bool) {
         self.is_stalled.send_replace(is_stalled);
     }
