@@ -29,7 +29,7 @@ type Peer = Client<Types, Group>;
 
 /// A placeholder for a value of any type.
 fn any<T>() -> T {
-    unreachable!("the lines are only compiled")
+    unreachable!("the checks are compiled but never run")
 }
 
 fn chunks() -> impl Stream<Item = io::Result<Bytes>> {

@@ -65,8 +65,8 @@ impl Replica {
     }
 
     /// Becomes the only member and purges the log, so that the next member to join needs a snapshot.
-    pub(crate) async fn lead_compacted(&self, own: BasicNode) {
-        self.lead([(*self.raft.node_id(), own)]).await;
+    pub(crate) async fn lead_compacted(&self, local_node: BasicNode) {
+        self.lead([(*self.raft.node_id(), local_node)]).await;
         self.raft.trigger().snapshot().await.unwrap();
         let wait = self.raft.wait(Some(60 * SECOND));
         wait.metrics(|metrics| metrics.purged.is_some(), "purged").await.unwrap();
@@ -113,7 +113,8 @@ impl Cluster {
     ) -> Self {
         let network = Network::new();
         let nodes = (1..=3).map(|id| {
-            let (connector, options) = (network.from(&member(id).addr), options.clone());
+            let connector = network.from(&member(id).addr);
+            let options = options.clone();
             let groups = Groups::with_connections(
                 |node| node.addr.clone(),
                 move |builder| options(id, builder.connector(connector.clone()).jitter_seed(id)),

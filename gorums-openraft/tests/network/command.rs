@@ -40,7 +40,7 @@ impl fmt::Display for Command {
 impl Serialize for Command {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.0 == UNSENDABLE {
-            return Err(serde::ser::Error::custom("it cannot be written"));
+            return Err(serde::ser::Error::custom("this command cannot be serialized"));
         }
         match self.json() {
             Some(json) => (&self.0, json).serialize(serializer),

@@ -21,7 +21,7 @@ fn json(size: usize) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_command_commits_and_so_does_the_next() {
+async fn commands_of_any_type_and_size_commit() {
     let cluster = Cluster::new();
     let replicas = cluster.group(0, 1, config()).await;
 
@@ -29,13 +29,14 @@ async fn any_command_commits_and_so_does_the_next() {
         let index = timeout(SECOND, replicas[0].write(&value)).await.unwrap();
         for replica in &replicas {
             replica.applied(index).await;
-            assert!(replica.store.value() == value && replica.term() == 1);
+            assert!(replica.store.value() == value);
+            assert_eq!(replica.term(), 1);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_without_an_encoding_fails_and_the_next_commits() {
+async fn unserializable_command_fails_and_next_command_commits() {
     for pre_vote in [false, true] {
         let cluster = Cluster::new();
         let replicas = cluster.group(0, 1, Config { enable_pre_vote: Some(pre_vote), ..config() }).await;
@@ -46,7 +47,7 @@ async fn a_command_without_an_encoding_fails_and_the_next_commits() {
             let leader = || replicas.iter().find(|replica| replica.raft.is_leader()).unwrap();
             let long = "x".repeat(round << 19);
             let writes = [UNSENDABLE, &long].map(|text| leader().raft.client_write(text.into()));
-            let results = timeout(60 * SECOND, join_all(writes)).await.expect("an answer");
+            let results = timeout(60 * SECOND, join_all(writes)).await.expect("the writes finish in time");
             assert!(results.iter().all(Result::is_err));
 
             // The new leader accepts writes only after a quorum has replied to it.
@@ -63,10 +64,10 @@ async fn a_command_without_an_encoding_fails_and_the_next_commits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_takes_a_learner_past_a_committed_command_without_an_encoding() {
+async fn snapshot_moves_learner_past_committed_unserializable_command() {
     let cluster = Cluster::new();
-    let (leader, learner) =
-        (cluster.replica(0, 1, Store::default()).await, cluster.replica(0, 2, Store::default()).await);
+    let leader = cluster.replica(0, 1, Store::default()).await;
+    let learner = cluster.replica(0, 2, Store::default()).await;
     leader.lead([(1, member(1))]).await;
     leader.raft.add_learner(2, member(2), true).await.unwrap();
 
@@ -75,11 +76,12 @@ async fn a_snapshot_takes_a_learner_past_a_committed_command_without_an_encoding
     leader.raft.trigger().snapshot().await.unwrap();
     sleep(10 * SECOND).await;
 
-    learner.applied(leader.write("next").await).await;
+    let index = leader.write("next").await;
+    learner.applied(index).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_of_mixed_commands_keeps_its_order() {
+async fn burst_of_mixed_commands_stays_in_order() {
     let cluster = Cluster::with(|_, server| server.max_message_size(4 << 10), |_, builder| builder);
     let replicas = cluster.group(0, 1, Config { max_payload_entries: 3, ..config() }).await;
     cluster.link(1, 2).set_link(10 * MS, 100_000_000);
@@ -98,7 +100,7 @@ async fn a_burst_of_mixed_commands_keeps_its_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batches_and_chunks_follow_the_limit_of_either_end() {
+async fn batches_and_chunks_respect_size_limit_of_both_ends() {
     const LIMIT: usize = 40 << 10;
     for (server, client) in [(LIMIT, LIMIT), (LIMIT, 4 << 20), (4 << 20, LIMIT)] {
         for by_snapshot in [false, true] {
@@ -117,7 +119,8 @@ async fn batches_and_chunks_follow_the_limit_of_either_end() {
             }
 
             let begun = Instant::now();
-            learner.applied(leader.raft.add_learner(2, member(2), false).await.unwrap().log_id.index).await;
+            let added = leader.raft.add_learner(2, member(2), false).await.unwrap();
+            learner.applied(added.log_id.index).await;
             assert!(learner.store.value() == leader.store.value());
             assert!(begun.elapsed() < 2 * SECOND, "{server} {client} {by_snapshot}: {:?}", begun.elapsed());
         }
@@ -125,9 +128,10 @@ async fn batches_and_chunks_follow_the_limit_of_either_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_groups_catch_up_in_about_the_time_of_their_bytes() {
-    // Each group alone would be in time. 2.4 MiB take 20 s.
-    let (cluster, mut pairs) = (Cluster::new(), Vec::new());
+async fn many_groups_catch_up_at_close_to_link_speed() {
+    // A single group would catch up within the timeout, but all 12 together need 20 s to send their 2.4 MiB.
+    let cluster = Cluster::new();
+    let mut pairs = Vec::new();
     for group in 0..12 {
         let leader = cluster.replica(group, 1, Store::default()).await;
         leader.lead([(1, member(1))]).await;
@@ -138,7 +142,8 @@ async fn many_groups_catch_up_in_about_the_time_of_their_bytes() {
     cluster.link(1, 2).set_link(40 * MS, 1_000_000);
     let begun = Instant::now();
     join_all(pairs.iter().map(async |(leader, learner)| {
-        leader.replicated(2, leader.raft.add_learner(2, member(2), false).await.unwrap().log_id.index).await;
+        let added = leader.raft.add_learner(2, member(2), false).await.unwrap();
+        leader.replicated(2, added.log_id.index).await;
         learner.applied(5).await;
     }))
     .await;
@@ -146,37 +151,41 @@ async fn many_groups_catch_up_in_about_the_time_of_their_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_append_may_take_longer_than_the_timeout() {
+async fn append_that_makes_progress_may_outlast_timeout() {
     let cluster = Cluster::new();
-    let (leader, learner) =
-        (cluster.replica(0, 1, Store::default()).await, cluster.replica(0, 2, Store::default()).await);
+    let leader = cluster.replica(0, 1, Store::default()).await;
+    let learner = cluster.replica(0, 2, Store::default()).await;
     leader.lead([(1, member(1))]).await;
     leader.raft.add_learner(2, member(2), true).await.unwrap();
     sleep(SECOND).await;
 
     cluster.link(1, 2).set_link(40 * MS, 1_000_000);
-    let (begun, index) = (Instant::now(), leader.write("x".repeat(2 << 20)).await);
+    let begun = Instant::now();
+    let index = leader.write("x".repeat(2 << 20)).await;
     leader.replicated(2, index).await;
     learner.applied(index).await;
     assert!(begun.elapsed() < 20 * SECOND, "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_append_that_makes_no_progress_times_out() {
+async fn stalled_append_times_out() {
     let cluster = Cluster::new();
     let stalled = cluster.replica(0, 2, Store::default()).await;
     stalled.store.stall(true);
 
     let mut client = cluster.groups(1).network(0).append_timeout(3 * SECOND).new_client(2, &member(2)).await;
-    let (begun, mut request) = (Instant::now(), append(0, 1));
-    (request.prev_log_id, request.entries[0].log_id.index) = (None, 0);
+    let mut request = append(0, 1);
+    request.prev_log_id = None;
+    request.entries[0].log_id.index = 0;
+
+    let begun = Instant::now();
     let error = client.append_entries(request, RPCOption::new(SECOND)).await.unwrap_err();
     assert!(error.to_string().contains("made no progress for 3s"), "{error}");
     assert!((3 * SECOND..4 * SECOND).contains(&begun.elapsed()), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_of_da4abf2_follows_until_an_entry_needs_its_upgrade() {
+async fn old_release_node_replicates_until_entry_requires_upgrade() {
     let network = Network::new();
     let connector = network.clone();
     let new = Groups::with_connections(|node| node.addr.clone(), move |b| b.connector(connector.clone()));

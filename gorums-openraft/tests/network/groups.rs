@@ -21,28 +21,30 @@ async fn groups_share_one_connection_to_each_peer() {
     for (group, replicas) in groups.iter().enumerate() {
         for replica in replicas {
             replica.applied(2).await;
-            assert_eq!((replica.store.value(), replica.term()), (format!("of {group}").into(), 1));
+            assert_eq!(replica.store.value(), format!("of {group}"));
+            assert_eq!(replica.term(), 1);
         }
     }
 
     for id in 1..=3 {
         let stats = cluster.server(id).stats();
-        assert_eq!((stats.connections, stats.streams), (2, 4), "two peers, two lanes each");
+        assert_eq!(stats.connections, 2, "one connection per peer");
+        assert_eq!(stats.streams, 4, "two lanes per peer");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_is_closed_once_no_group_has_used_it_for_a_minute() {
+async fn connection_closes_after_a_minute_unused_by_any_group() {
     let cluster = Cluster::new();
-    let (leader, _learner) =
-        (cluster.replica(0, 1, Store::default()).await, cluster.replica(0, 2, Store::default()).await);
+    let leader = cluster.replica(0, 1, Store::default()).await;
+    let _learner = cluster.replica(0, 2, Store::default()).await;
     leader.lead([(1, member(1))]).await;
     leader.raft.add_learner(2, member(2), true).await.unwrap();
     sleep(SECOND).await;
 
     cluster.groups(1).remove(0).unwrap().shutdown().await.unwrap();
-    let (other, _learner) =
-        (cluster.replica(1, 1, Store::default()).await, cluster.replica(1, 3, Store::default()).await);
+    let other = cluster.replica(1, 1, Store::default()).await;
+    let _learner = cluster.replica(1, 3, Store::default()).await;
     other.lead([(1, member(1))]).await;
     sleep(61 * SECOND).await;
     assert_eq!(cluster.server(2).stats().connections, 1);
@@ -53,7 +55,7 @@ async fn a_connection_is_closed_once_no_group_has_used_it_for_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn eight_appends_share_a_round_trip() {
+async fn eight_appends_are_pipelined_per_round_trip() {
     let cluster = Cluster::new();
     let replicas = cluster.group(0, 1, Config { max_payload_entries: 1, ..config() }).await;
     for follower in [2, 3] {
@@ -67,10 +69,10 @@ async fn eight_appends_share_a_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_catches_up_on_more_than_fits_in_a_message() {
+async fn follower_catches_up_on_log_larger_than_message_limit() {
     let cluster = Cluster::new();
-    let (leader, learner) =
-        (cluster.replica(0, 1, Store::default()).await, cluster.replica(0, 2, Store::default()).await);
+    let leader = cluster.replica(0, 1, Store::default()).await;
+    let learner = cluster.replica(0, 2, Store::default()).await;
     leader.lead([(1, member(1))]).await;
     for letter in 'a'..='z' {
         leader.write(letter.to_string().repeat(400 << 10)).await;
@@ -82,16 +84,18 @@ async fn a_follower_catches_up_on_more_than_fits_in_a_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stalled_disk_delays_no_other_group() {
+async fn stalled_disk_does_not_delay_other_groups() {
     let cluster = Cluster::new();
-    let (stalled, other) = (cluster.group(0, 1, config()).await, cluster.group(1, 1, config()).await);
+    let stalled = cluster.group(0, 1, config()).await;
+    let other = cluster.group(1, 1, config()).await;
     stalled[1].store.stall(true);
 
     let mut last = 0;
     for round in 0..60 {
         last = stalled[0].write(format!("stalled {round}")).await;
         let begun = Instant::now();
-        other[1].applied(other[0].write(format!("other {round}")).await).await;
+        let index = other[0].write(format!("other {round}")).await;
+        other[1].applied(index).await;
         assert!(begun.elapsed() < 10 * MS, "{:?}", begun.elapsed());
 
         sleep(500 * MS).await;
@@ -108,7 +112,7 @@ async fn a_stalled_disk_delays_no_other_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_is_transferred_and_then_lost() {
+async fn group_survives_leader_transfer_and_leader_failure() {
     let cluster = Cluster::new();
     let replicas = cluster.group(0, 1, Config { enable_pre_vote: Some(true), ..config() }).await;
 
@@ -126,6 +130,8 @@ async fn leadership_is_transferred_and_then_lost() {
     replicas[2].raft.wait(Some(30 * SECOND)).state(ServerState::Leader, "elected").await.unwrap();
     replicas[2].applied(index + 1).await;
 
-    replicas[0].applied(replicas[2].write("from 3").await).await;
-    assert_eq!((replicas[0].store.value(), replicas[0].term()), ("from 3".into(), 3));
+    let index = replicas[2].write("from 3").await;
+    replicas[0].applied(index).await;
+    assert_eq!(replicas[0].store.value(), "from 3");
+    assert_eq!(replicas[0].term(), 3);
 }

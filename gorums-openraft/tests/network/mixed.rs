@@ -26,10 +26,10 @@ mod driver {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs the same tests, built for the alpha: run `.ci/openraft-stable`"]
+    #[ignore = "needs these tests built against the alpha: run `.ci/openraft-stable`"]
     async fn both_kinds_of_node_form_one_group() {
         let alpha =
-            env::var_os("GORUMS_ALPHA_TESTS").expect("GORUMS_ALPHA_TESTS has to name the program").into();
+            env::var_os("GORUMS_ALPHA_TESTS").expect("GORUMS_ALPHA_TESTS must name the test binary").into();
         let stable = env::current_exe().unwrap();
 
         // Node 1 is the only node on its version, so all its votes and acknowledgements come from the other
@@ -45,21 +45,21 @@ mod driver {
                 .unwrap();
             let node = |id: u64| &nodes.nodes()[id as usize - 1];
 
-            node(1).found(addresses.clone()).await.unwrap();
+            node(1).bootstrap(addresses.clone()).await.unwrap();
             let mut leader = 1;
             for next in [2, 3, 1, 2] {
                 replicate(node(leader), [1, 2, 3].map(node)).await;
                 // Elections are disabled and leases are renewed, so the leader changes only if the voters
                 // honour the transfer.
-                node(leader).hand_over(next).await.unwrap();
-                node(next).leads(()).await.unwrap();
+                node(leader).transfer_leadership(next).await.unwrap();
+                node(next).wait_until_leader(()).await.unwrap();
                 leader = next;
             }
             replicate(node(2), [1, 2, 3].map(node)).await;
 
             processes[1].kill().unwrap();
             node(1).campaign(()).await.unwrap();
-            node(1).leads(()).await.unwrap();
+            node(1).wait_until_leader(()).await.unwrap();
             replicate(node(1), [1, 3].map(node)).await;
 
             for mut process in processes {
@@ -90,8 +90,8 @@ mod driver {
 }
 
 #[tokio::test]
-#[ignore = "a process of the test above"]
-#[allow(clippy::print_stdout, reason = "it tells its address")]
+#[ignore = "runs as a child process of the test above"]
+#[allow(clippy::print_stdout, reason = "the parent process reads the address from stdout")]
 async fn node() {
     let Ok(id) = env::var(NODE) else { return };
     let groups = Groups::new(|node| node.addr.clone());
@@ -109,18 +109,18 @@ async fn node() {
 #[gorums::service(codec = "postcard")]
 trait Member {
     /// Initializes the group and adds the other two nodes as voters, which catch up from a snapshot.
-    async fn found(&self, addresses: Vec<String>) -> Result<(), Status>;
+    async fn bootstrap(&self, addresses: Vec<String>) -> Result<(), Status>;
     /// Writes `value` and returns its log index.
     async fn write(&self, value: String) -> Result<u64, Status>;
     async fn value_at(&self, index: u64) -> Result<String, Status>;
-    async fn hand_over(&self, to: u64) -> Result<(), Status>;
+    async fn transfer_leadership(&self, to: u64) -> Result<(), Status>;
     async fn campaign(&self, request: ()) -> Result<(), Status>;
     /// Waits until this node is the leader and has committed an entry in its term.
-    async fn leads(&self, request: ()) -> Result<(), Status>;
+    async fn wait_until_leader(&self, request: ()) -> Result<(), Status>;
 }
 
 impl Member for Replica {
-    async fn found(&self, addresses: Vec<String>) -> Result<(), Status> {
+    async fn bootstrap(&self, addresses: Vec<String>) -> Result<(), Status> {
         self.lead_compacted(BasicNode::new(&addresses[0])).await;
         for (id, address) in (2..).zip(&addresses[1..]) {
             self.raft.add_learner(id, BasicNode::new(address), true).await.unwrap();
@@ -138,7 +138,7 @@ impl Member for Replica {
         Ok(String::from_utf8(self.store.value().to_vec()).unwrap())
     }
 
-    async fn hand_over(&self, to: u64) -> Result<(), Status> {
+    async fn transfer_leadership(&self, to: u64) -> Result<(), Status> {
         self.raft.trigger().transfer_leader(to).await.unwrap();
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Member for Replica {
         Ok(())
     }
 
-    async fn leads(&self, (): ()) -> Result<(), Status> {
+    async fn wait_until_leader(&self, (): ()) -> Result<(), Status> {
         self.raft.wait(Some(60 * SECOND)).state(ServerState::Leader, "elected").await.unwrap();
         let last = self.raft.metrics().borrow_watched().last_log_index;
         self.applied(last.unwrap()).await;

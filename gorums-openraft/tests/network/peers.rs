@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, Replica, config, member};
 use crate::store::Store;
 
 /// Creates a cluster that uses mutual TLS, with certificates that name the nodes.
-fn certified() -> Cluster {
+fn mutual_tls_cluster() -> Cluster {
     let ca = Ca::new("ca");
     let clients = [1, 2, 3].map(|id| ca.client_named(&[&format!("node{id}"), &node_uri(id)]));
 
@@ -28,8 +28,8 @@ async fn set_address(leader: &Replica, id: u64, node: BasicNode) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn certificates_may_name_the_nodes() {
-    let cluster = certified();
+async fn replicates_with_certificates_that_name_nodes() {
+    let cluster = mutual_tls_cluster();
     let replicas = cluster.group(0, 2, config()).await;
     let index = replicas[1].write("value").await;
     for replica in &replicas {
@@ -38,7 +38,7 @@ async fn certificates_may_name_the_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_takes_part_only_while_its_key_is_pinned() {
+async fn node_participates_only_while_its_key_is_pinned() {
     let key = |id: u64| PrivateKey::ed25519([id as u8; 32]);
     let pins = |third| [(1_u32, 1), (2, 2), (3, third)].map(|(id, seed)| (id, key(seed).public_key()));
     let keys = PinnedKeys::new(pins(3)).unwrap();
@@ -49,7 +49,8 @@ async fn a_node_takes_part_only_while_its_key_is_pinned() {
     );
     let replicas = cluster.group(0, 2, Config { enable_pre_vote: Some(true), ..config() }).await;
 
-    replicas[2].applied(replicas[1].write("pinned").await).await;
+    let index = replicas[1].write("pinned").await;
+    replicas[2].applied(index).await;
 
     keys.replace(pins(9)).unwrap();
     let index = replicas[1].write("removed").await;
@@ -62,36 +63,38 @@ async fn a_node_takes_part_only_while_its_key_is_pinned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_address_in_one_group_does_not_keep_another_from_its_node() {
-    let cluster = certified();
-    let (wrong, right) =
-        (cluster.replica(0, 1, Store::default()).await, cluster.replica(1, 1, Store::default()).await);
+async fn wrong_address_in_one_group_does_not_affect_other_groups() {
+    let cluster = mutual_tls_cluster();
+    let wrong = cluster.replica(0, 1, Store::default()).await;
+    let right = cluster.replica(1, 1, Store::default()).await;
     let impostor = Replica::start(cluster.groups(3), 0, 2, config(), Store::default()).await;
 
     wrong.lead([(1, member(1))]).await;
     wrong.raft.add_learner(2, member(3), false).await.unwrap();
     sleep(5 * SECOND).await;
-    assert_eq!(impostor.term(), 0, "its certificate names node 3");
+    assert_eq!(impostor.term(), 0, "the impostor's certificate names node 3");
 
     let learner = cluster.replica(1, 3, Store::default()).await;
     right.lead([(1, member(1))]).await;
-    learner.applied(right.raft.add_learner(3, member(3), false).await.unwrap().log_id.index).await;
+    let added = right.raft.add_learner(3, member(3), false).await.unwrap();
+    learner.applied(added.log_id.index).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn raft_ids_need_not_be_those_of_the_server() {
+async fn raft_ids_may_differ_from_server_node_id() {
     let cluster = Cluster::with(|_, server| server.node_id(NodeId::new(77).unwrap()), |_, builder| builder);
     for (group, id) in [(0, 0), (1, 5), (2, u64::MAX), (3, u32::MAX.into())] {
         let leader = cluster.replica(group, 1, Store::default()).await;
         let learner = Replica::start(cluster.groups(2), group, id, config(), Store::default()).await;
         leader.lead([(1, member(1))]).await;
-        learner.applied(leader.raft.add_learner(id, member(2), false).await.unwrap().log_id.index).await;
+        let added = leader.raft.add_learner(id, member(2), false).await.unwrap();
+        learner.applied(added.log_id.index).await;
     }
     assert_eq!(cluster.server(2).stats().connections, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_follows_a_changed_address() {
+async fn group_follows_address_change() {
     let cluster = Cluster::new();
     let replicas = cluster.group(0, 1, config()).await;
 
@@ -101,7 +104,8 @@ async fn a_group_follows_a_changed_address() {
     tokio::spawn(moved.serve_with_incoming(cluster.network.listen("moved:1")));
     set_address(&replicas[0], 2, BasicNode::new("moved:1")).await;
 
-    replicas[1].applied(replicas[0].write("moved").await).await;
+    let index = replicas[0].write("moved").await;
+    replicas[1].applied(index).await;
     sleep(10 * SECOND).await;
-    assert_eq!(replicas[1].term(), 1, "the heartbeats follow, too");
+    assert_eq!(replicas[1].term(), 1, "heartbeats must reach the new address too");
 }

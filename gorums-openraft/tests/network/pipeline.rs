@@ -43,7 +43,14 @@ pub(crate) fn append(previous: u64, last: u64) -> AppendEntriesRequest<Types> {
 struct Script {
     replies: Vec<AppendEntriesResponse<Types>>,
     entry_size: usize,
-    sent: Arc<Mutex<Vec<(u64, usize, Call)>>>,
+    sent: Arc<Mutex<Vec<SentAppend>>>,
+}
+
+/// An append that a [`Script`] received.
+struct SentAppend {
+    previous_index: u64,
+    entry_count: usize,
+    call: Call,
 }
 
 impl Script {
@@ -82,11 +89,11 @@ impl Transport<Types> for Script {
 
     async fn append(&self, request: AppendEntriesRequest<Types>, call: Call) -> Reply<AppendReply<Types>> {
         let number = self.sent.lock().unwrap().len();
-        self.sent.lock().unwrap().push((
-            request.prev_log_id.map_or(0, |id| id.index),
-            request.entries.len(),
+        self.sent.lock().unwrap().push(SentAppend {
+            previous_index: request.prev_log_id.map_or(0, |id| id.index),
+            entry_count: request.entries.len(),
             call,
-        ));
+        });
 
         // Later replies arrive first.
         sleep(100 * MS / (number as u32 + 1)).await;
@@ -121,7 +128,7 @@ impl Transport<Types> for Script {
 }
 
 #[tokio::test(start_paused = true)]
-async fn results_come_in_order_and_end_with_the_first_failure() {
+async fn results_arrive_in_order_and_stop_at_first_failure() {
     let cases: [(Vec<_>, &[&str]); 6] = [
         (vec![Success, Success, Success], &["has 2", "has 4", "has 6"]),
         (vec![Conflict, Conflict, Conflict], &["lacks 0"]),
@@ -143,26 +150,28 @@ async fn results_come_in_order_and_end_with_the_first_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_peer_is_sent_two_mebibytes_in_parts() {
+async fn silent_peer_receives_two_mebibytes_in_batches() {
     // With stable openraft, the peer first answers an empty probe, and then goes silent.
     let probes = usize::from(cfg!(stable_openraft));
     let script = Script { entry_size: 400 << 10, replies: vec![Success; probes], ..Script::default() };
     assert_eq!(script.results(vec![append(0, 100)]).await, [""; 0]);
 
-    let sent: Vec<_> = script.sent.lock().unwrap().iter().map(|sent| (sent.0, sent.1)).collect();
+    let sent: Vec<_> =
+        script.sent.lock().unwrap().iter().map(|sent| (sent.previous_index, sent.entry_count)).collect();
     assert_eq!(sent, [vec![(0, 0); probes], vec![(0, 2), (2, 2), (4, 2)]].concat());
 }
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_have_their_own_lane_and_timeout() {
     let script = Script { replies: vec![Success, Success], ..Script::default() };
-    let (mut network, node) = (script.network().append_timeout(7 * SECOND), BasicNode::default());
+    let mut network = script.network().append_timeout(7 * SECOND);
+    let node = BasicNode::default();
 
     for mut client in [network.new_heartbeat_client(2, &node).await, network.new_client(2, &node).await] {
         _ = client.append_entries(append(0, 0), RPCOption::new(100 * MS)).await.unwrap();
     }
 
     let calls: Vec<_> =
-        script.sent.lock().unwrap().iter().map(|sent| (sent.2.lane, sent.2.timeout)).collect();
+        script.sent.lock().unwrap().iter().map(|sent| (sent.call.lane, sent.call.timeout)).collect();
     assert_eq!(calls, [(Lane::Control, 75 * MS), (Lane::Log, 7 * SECOND)]);
 }

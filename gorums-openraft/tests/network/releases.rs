@@ -30,7 +30,7 @@ use crate::store::{Entry, Snapshot, Store, Vote};
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../gorums-openraft/tests/releases");
 
 #[tokio::test(start_paused = true)]
-async fn requests_and_replies_have_the_bytes_of_each_release() {
+async fn wire_format_matches_every_release() {
     let files: Vec<_> = fs::read_dir(RECORDED).unwrap().map(|file| file.unwrap().path()).collect();
     assert!(!files.is_empty());
     for file in files {
@@ -41,7 +41,7 @@ async fn requests_and_replies_have_the_bytes_of_each_release() {
 #[tokio::test(start_paused = true)]
 #[ignore = "writes the recording of a new release"]
 async fn record() {
-    let release = std::env::var("GORUMS_RELEASE").expect("GORUMS_RELEASE has to name the release");
+    let release = std::env::var("GORUMS_RELEASE").expect("GORUMS_RELEASE must name the release");
     let mut file = fs::File::create_new(format!("{RECORDED}/{release}.txt")).unwrap();
     std::io::Write::write_all(&mut file, conversation().await.as_bytes()).unwrap();
 }
@@ -54,10 +54,11 @@ async fn conversation() -> String {
     let (transcript, _) = serve_as_release(&network, 2, &serving);
     let replica = Replica::start(&serving, 7, 2, config(), Store::default()).await;
     let calling = Groups::with_connections(|node| node.addr.clone(), move |b| b.connector(network.clone()));
-    let (mut client, option) =
-        (calling.network(7).new_client(2, &member(2)).await, || RPCOption::new(SECOND));
+    let mut client = calling.network(7).new_client(2, &member(2)).await;
+    let option = || RPCOption::new(SECOND);
 
-    let (leader, nodes) = (Vote::new_committed(1, 1), BTreeMap::from([1, 2].map(|id| (id, member(id)))));
+    let leader = Vote::new_committed(1, 1);
+    let nodes = BTreeMap::from([1, 2].map(|id| (id, member(id))));
     let members = Membership::new(vec![BTreeSet::from([1])], nodes).unwrap();
     let append = |prev_log_id, entries| AppendEntriesRequest {
         vote: leader,
@@ -106,9 +107,9 @@ pub(crate) fn serve_as_release(
     let inner = format!("inner{id}:1");
     tokio::spawn(Server::builder().add_service(groups.service()).serve_with_incoming(network.listen(&inner)));
 
-    let behind = Configuration::builder().nodes([inner]).connector(network.clone()).connect_lazy().unwrap();
+    let backend = Configuration::builder().nodes([inner]).connector(network.clone()).connect_lazy().unwrap();
     let transcript = Arc::<Mutex<String>>::default();
-    let relay = Relay { node: behind.nodes()[0].clone(), transcript: transcript.clone() };
+    let relay = Relay { node: backend.nodes()[0].clone(), transcript: transcript.clone() };
 
     let server = Server::builder().add_service(relay).with_incoming(network.listen(member(id).addr));
     let handle = server.handle();
@@ -133,9 +134,9 @@ struct Relay {
 
 impl Relay {
     /// Appends `message` to the transcript in hex, and returns it unchanged.
-    fn note(&self, what: &str, message: Raw) -> Raw {
+    fn note(&self, label: &str, message: Raw) -> Raw {
         let mut transcript = self.transcript.lock().unwrap();
-        write!(transcript, "{what} ").unwrap();
+        write!(transcript, "{label} ").unwrap();
         message.0.iter().for_each(|byte| write!(transcript, "{byte:02x}").unwrap());
         transcript.push('\n');
         message

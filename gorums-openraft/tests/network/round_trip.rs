@@ -11,20 +11,22 @@ use crate::shapes::{Sample, assert_none};
 use crate::store::Store;
 
 #[tokio::test(start_paused = true)]
-async fn a_command_of_any_shape_arrives_equal_or_is_refused() {
-    let (cluster, mut violations) = (Cluster::new(), Vec::new());
-    let (leader, mut learner) =
-        (cluster.replica(0, 1, Store::default()).await, cluster.replica(0, 2, Store::default()).await);
+async fn any_command_round_trips_or_is_rejected() {
+    let cluster = Cluster::new();
+    let leader = cluster.replica(0, 1, Store::default()).await;
+    let mut learner = cluster.replica(0, 2, Store::default()).await;
     leader.lead([(1, member(1))]).await;
     leader.raft.add_learner(2, member(2), true).await.unwrap();
 
+    let mut violations = Vec::new();
     // Seed 5137 produces a rare combination: `skip_serializing` next to `Some(None)`.
     for seed in seeds(1000).chain([5137]) {
         let sample = Sample::draw(seed);
         let command = Command(SHAPE.to_owned(), Some(sample.sent.clone()));
         if let Err(error) = check_command(&command) {
-            violations
-                .extend(sample.survives_json().then(|| format!("seed {seed}: {:?}: {error}", sample.sent)));
+            if sample.survives_json() {
+                violations.push(format!("seed {seed}: {:?}: {error}", sample.sent));
+            }
             continue;
         }
 
@@ -42,7 +44,7 @@ async fn a_command_of_any_shape_arrives_equal_or_is_refused() {
 }
 
 #[test]
-fn a_variant_that_an_earlier_one_shadows_is_refused() {
+fn rejects_untagged_variant_shadowed_by_earlier_one() {
     #[derive(Serialize, Deserialize)]
     #[serde(untagged)]
     enum Change {

@@ -1,7 +1,7 @@
 //! Runs many groups in three processes over TCP with default options, and prints the figures quoted in the
 //! README.
 #![cfg(target_os = "linux")]
-#![allow(clippy::print_stdout, clippy::cast_precision_loss, reason = "it reports figures")]
+#![allow(clippy::print_stdout, clippy::cast_precision_loss, reason = "the test prints measurements")]
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -21,34 +21,37 @@ use crate::{MS, SECOND};
 
 /// The environment variable that passes a node's id to its process.
 const NODE: &str = "GORUMS_OPENRAFT_NODE";
-const SNAPSHOT: usize = 256 << 20;
+const SNAPSHOT_SIZE: usize = 256 << 20;
 
 #[tokio::test]
-#[ignore = "slow: three minutes, on an idle machine"]
-async fn a_thousand_groups_hold_no_election() {
+#[ignore = "slow: takes three minutes and needs an idle machine"]
+async fn thousand_groups_run_without_elections() {
     for (groups, quiet) in [(100, 20 * SECOND), (1000, 120 * SECOND)] {
         let processes = Processes::spawn();
-        let addresses: Vec<_> = processes.0.iter().map(|process| process.1.clone()).collect();
+        let addresses: Vec<_> = processes.0.iter().map(|(_, address)| address.clone()).collect();
         let nodes = Configuration::builder().nodes(&addresses).timeout(120 * SECOND).connect().await.unwrap();
-        let empty = processes.sum(resident_kib);
+        let baseline_kib = processes.sum(resident_kib);
 
         nodes.all().start(groups).await.unwrap();
         nodes.all().lead(addresses.clone()).await.unwrap();
         sleep(5 * SECOND).await;
 
-        let (before, ticks, begun) = (terms(&nodes).await, processes.sum(cpu_ticks), Instant::now());
+        let before = terms(&nodes).await;
+        let ticks = processes.sum(cpu_ticks);
+        let begun = Instant::now();
         sleep(quiet).await;
 
         let replicas = 3.0 * groups as f64;
         // A tick is 10 ms, so ticks per second equal the percentage of one core.
         let cpu = (processes.sum(cpu_ticks) - ticks) as f64 / begun.elapsed().as_secs_f64() / replicas;
-        let memory = (processes.sum(resident_kib) - empty) as f64 / replicas;
-        println!("{groups} groups, for each replica: {memory:.0} KiB, {cpu:.4} % of a core");
-        assert!(terms(&nodes).await == before, "an election in {quiet:?} of quiet");
+        let memory = (processes.sum(resident_kib) - baseline_kib) as f64 / replicas;
+        println!("{groups} groups, per replica: {memory:.0} KiB, {cpu:.4} % of a core");
+
+        assert!(terms(&nodes).await == before, "an election occurred during {quiet:?} of idle time");
 
         if groups == 1000 {
             send_snapshots(&nodes, &addresses).await;
-            assert!(terms(&nodes).await == before, "an election beside the snapshots");
+            assert!(terms(&nodes).await == before, "an election occurred during the snapshots");
         }
     }
 }
@@ -61,7 +64,9 @@ async fn terms(nodes: &Configuration) -> Vec<Vec<u64>> {
 async fn send_snapshots(nodes: &Configuration, addresses: &[String]) {
     let [sender, receiver, _]: &[Node; 3] = nodes.nodes().try_into().unwrap();
 
-    let (begun, mut times, mut slowest_write) = (Instant::now(), Vec::new(), Duration::ZERO);
+    let begun = Instant::now();
+    let mut times = Vec::new();
+    let mut slowest_write = Duration::ZERO;
     while begun.elapsed() < 15 * SECOND {
         let group = 10_000 + times.len() as u64;
         receiver.expect_snapshot(group).await.unwrap();
@@ -72,9 +77,10 @@ async fn send_snapshots(nodes: &Configuration, addresses: &[String]) {
     }
 
     times.sort();
-    let (count, median) = (times.len(), times[times.len() / 2]);
+    let count = times.len();
+    let median = times[count / 2];
     println!(
-        "{count} snapshots of 256 MiB, median {median:.2?}; slowest write beside them {slowest_write:.1?}"
+        "{count} snapshots of 256 MiB, median {median:.2?}; slowest concurrent write {slowest_write:.1?}"
     );
 }
 
@@ -95,8 +101,8 @@ impl Processes {
         Self((1..=3).map(spawn).collect())
     }
 
-    fn sum(&self, figure: fn(u32) -> u64) -> u64 {
-        self.0.iter().map(|process| figure(process.0.id())).sum()
+    fn sum(&self, measure: fn(u32) -> u64) -> u64 {
+        self.0.iter().map(|(child, _)| measure(child.id())).sum()
     }
 }
 
@@ -122,7 +128,7 @@ fn cpu_ticks(process: u32) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a process of the test above"]
+#[ignore = "runs as a child process of the test above"]
 async fn node() {
     let Ok(id) = env::var(NODE) else { return };
     let groups = Groups::new(|node| node.addr.clone());
@@ -182,10 +188,8 @@ impl Control for Process {
     async fn lead(&self, _: &ServerContext, addresses: Vec<String>) -> Result<(), Status> {
         let members = || (1..).zip(addresses.iter().map(BasicNode::new));
         let replicas = self.replicas();
-        join_all(
-            replicas.iter().skip(self.id as usize - 1).step_by(3).map(|replica| replica.lead(members())),
-        )
-        .await;
+        let to_lead = replicas.iter().skip(self.id as usize - 1).step_by(3);
+        join_all(to_lead.map(|replica| replica.lead(members()))).await;
         Ok(())
     }
 
@@ -210,17 +214,19 @@ impl Control for Process {
         _: &ServerContext,
         (group, addresses): (GroupId, Vec<String>),
     ) -> Result<(Duration, Duration), Status> {
-        let value = tokio::task::spawn_blocking(|| pattern(SNAPSHOT)).await.unwrap();
-        let (leader, other) =
-            (self.replica(group, Store::with_value(value)).await, self.replicas()[0].clone());
+        let value = tokio::task::spawn_blocking(|| pattern(SNAPSHOT_SIZE)).await.unwrap();
+        let leader = self.replica(group, Store::with_value(value)).await;
+        let other = self.replicas()[0].clone();
         leader.lead_compacted(BasicNode::new(&addresses[0])).await;
 
-        let (begun, mut slowest) = (Instant::now(), Duration::ZERO);
+        let begun = Instant::now();
+        let mut slowest = Duration::ZERO;
         let added = leader.raft.add_learner(2, BasicNode::new(&addresses[1]), false).await.unwrap();
         let writes = async {
             loop {
                 let written = Instant::now();
-                other.replicated(2, other.write("beside").await).await;
+                let index = other.write("beside").await;
+                other.replicated(2, index).await;
                 slowest = slowest.max(written.elapsed());
                 sleep(10 * MS).await;
             }
@@ -238,6 +244,6 @@ impl Control for Process {
     async fn has_snapshot(&self, _: &ServerContext, group: GroupId) -> Result<bool, Status> {
         self.groups.remove(group).unwrap().shutdown().await.unwrap();
         let store = std::mem::take(&mut *self.learner.lock().unwrap());
-        Ok(tokio::task::spawn_blocking(move || store.value() == pattern(SNAPSHOT)).await.unwrap())
+        Ok(tokio::task::spawn_blocking(move || store.value() == pattern(SNAPSHOT_SIZE)).await.unwrap())
     }
 }

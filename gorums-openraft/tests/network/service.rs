@@ -19,7 +19,7 @@ use crate::store::{Snapshot, Store, Vote};
 use crate::{MS, SECOND};
 
 #[tokio::test(start_paused = true)]
-async fn errors_say_what_is_wrong_and_make_openraft_back_off() {
+async fn errors_are_descriptive_and_make_openraft_back_off() {
     let cluster = Cluster::new();
     let replica = cluster.replica(7, 2, Store::default()).await;
     cluster.replica(6, 2, Store::default()).await.raft.shutdown().await.unwrap();
@@ -37,10 +37,11 @@ async fn errors_say_what_is_wrong_and_make_openraft_back_off() {
     ] {
         let mut client = cluster.groups(1).network(group).new_client(target, &node).await;
         let error = client.append_entries(request, RPCOption::new(SECOND)).await.unwrap_err();
-        assert!(matches!(error, RPCError::Unreachable(_)) && error.to_string().contains(expected), "{error}");
+        assert!(matches!(error, RPCError::Unreachable(_)), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
 
-    assert_eq!(replica.term(), 0, "none of them reached it");
+    assert_eq!(replica.term(), 0, "no request should have reached the replica");
 }
 
 /// Returns the `Groups` for node 1, and a replica of group 7 that node 2 serves behind `interceptor`.
@@ -59,7 +60,7 @@ async fn pair(interceptor: impl gorums::Interceptor) -> (Groups, Replica) {
 /// An openraft upgrade must not silently change the encoding, because nodes from different releases have to
 /// interoperate.
 #[tokio::test(start_paused = true)]
-async fn requests_keep_their_bytes() {
+async fn request_encoding_is_stable() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let log = seen.clone();
     let (groups, _replica) = pair(move |call: ServerCall, next: Next| {
@@ -67,7 +68,8 @@ async fn requests_keep_their_bytes() {
         next.run(call)
     })
     .await;
-    let (mut client, option) = (groups.network(7).new_client(2, &member(2)).await, RPCOption::new(SECOND));
+    let mut client = groups.network(7).new_client(2, &member(2)).await;
+    let option = RPCOption::new(SECOND);
 
     let vote = VoteRequest::new(Vote::new(3, 1), Some(log_id(5)));
     assert!(client.pre_vote(vote.clone(), option.clone()).await.unwrap().vote_granted);
@@ -86,7 +88,7 @@ async fn requests_keep_their_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deposed_leader_does_not_send_its_whole_snapshot() {
+async fn deposed_leader_stops_sending_snapshot_early() {
     let cluster = Cluster::new();
     let replica = cluster.replica(7, 2, Store::default()).await;
     replica.raft.vote(VoteRequest::new(Vote::new(5, 3), None)).await.unwrap();
@@ -94,14 +96,16 @@ async fn a_deposed_leader_does_not_send_its_whole_snapshot() {
 
     let mut client = cluster.groups(1).network(7).new_snapshot_client(2, &member(2)).await;
     let snapshot = Snapshot { meta: openraft::SnapshotMeta::default(), snapshot: vec![0; 64 << 20].into() };
-    let (begun, vote) = (Instant::now(), Vote::new_committed(1, 1));
+    let vote = Vote::new_committed(1, 1);
+
+    let begun = Instant::now();
     let response = client.full_snapshot(vote, snapshot, std::future::pending(), RPCOption::new(SECOND)).await;
     assert_eq!(response.unwrap().vote, Vote::new(5, 3));
     assert!(begun.elapsed() < SECOND, "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn heartbeats_are_not_refused_under_overload() {
+async fn heartbeats_are_not_shed_under_overload() {
     // The server handles 100 requests per second, but receives 200.
     let (groups, _replica) = pair(|call: ServerCall, next: Next| async {
         sleep(10 * MS).await;
@@ -114,17 +118,14 @@ async fn heartbeats_are_not_refused_under_overload() {
         sleep(5 * MS * number).await;
         let mut client = groups.network(7).new_heartbeat_client(2, &member(2)).await;
         let begun = Instant::now();
-        client
-            .append_entries(append(0, 0), RPCOption::new(SECOND))
-            .await
-            .err()
-            .map(|error| (begun.elapsed(), error))
+        let result = client.append_entries(append(0, 0), RPCOption::new(SECOND)).await;
+        result.err().map(|error| (begun.elapsed(), error))
     }));
     let errors: Vec<_> = errors.await.into_iter().flatten().collect();
 
     assert!(errors.len() > 100, "only {} were late", errors.len());
     for (waited, error) in errors {
-        assert!(waited > 700 * MS, "refused after {waited:?}: {error}");
+        assert!(waited > 700 * MS, "rejected after {waited:?}: {error}");
     }
 }
 
@@ -148,8 +149,9 @@ impl Numbers for Queue {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_starts_in_order() {
-    let (network, (numbers, mut received)) = (Network::new(), mpsc::channel(1000));
+async fn in_turn_starts_burst_in_order() {
+    let network = Network::new();
+    let (numbers, mut received) = mpsc::channel(1000);
     let server = Server::builder().add_service(NumbersServer::new(Queue(numbers)));
     tokio::spawn(server.serve_with_incoming(network.listen("node:1")));
     let configuration =
@@ -158,7 +160,7 @@ async fn a_burst_starts_in_order() {
     let begun = Instant::now();
     let calls: Vec<_> = (0..1000).map(|number| configuration.nodes()[0].push(number).send()).collect();
     assert!(join_all(calls).await.iter().all(Result::is_ok));
-    assert!(begun.elapsed() < SECOND + 100 * MS, "none waits for another: {:?}", begun.elapsed());
+    assert!(begun.elapsed() < SECOND + 100 * MS, "the calls should overlap: {:?}", begun.elapsed());
 
     let mut order = Vec::new();
     received.recv_many(&mut order, 1000).await;

@@ -19,7 +19,7 @@ use crate::{MS, SECOND};
 type Op = Option<u64>;
 
 #[test]
-fn a_register_is_linearizable() {
+fn register_is_linearizable() {
     let methods = ["Append", "PreVote", "Vote", "TransferLeader", "TransferVote"];
     let states =
         methods.map(|method| format!("openraft.Raft.{method}")).into_iter().chain([INSTALLED.to_owned()]);

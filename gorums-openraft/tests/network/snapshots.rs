@@ -22,16 +22,18 @@ async fn send_slowly(cluster: &Cluster) -> Replica {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_snapshot_shares_the_link_with_other_groups() {
+async fn long_snapshot_shares_link_with_other_groups() {
     let cluster = Cluster::new();
     let other = cluster.group(0, 1, config()).await;
     let learner = send_slowly(&cluster).await;
 
-    let (begun, mut slowest) = (Instant::now(), Duration::ZERO);
+    let begun = Instant::now();
+    let mut slowest = Duration::ZERO;
     while learner.store.value().is_empty() {
-        assert!(begun.elapsed() < 14 * SECOND, "it takes 12 s unless it starts over");
+        assert!(begun.elapsed() < 14 * SECOND, "the transfer takes 12 s unless it restarts");
         let written = Instant::now();
-        other[0].replicated(2, other[0].write("beside").await).await;
+        let index = other[0].write("beside").await;
+        other[0].replicated(2, index).await;
         slowest = slowest.max(written.elapsed());
         sleep(100 * MS).await;
     }
@@ -40,18 +42,18 @@ async fn a_long_snapshot_shares_the_link_with_other_groups() {
     assert!(learner.store.value() == pattern(SIZE));
     assert!(slowest < 400 * MS, "{slowest:?}");
     assert_eq!(other.iter().map(Replica::term).collect::<Vec<_>>(), [1, 1, 1]);
-    assert_eq!(cluster.server(2).stats().streams, 3, "a stream for each lane");
+    assert_eq!(cluster.server(2).stats().streams, 3, "one stream per lane");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_snapshot_is_sent_again() {
+async fn interrupted_snapshot_is_resent() {
     let cluster = Cluster::new();
     let learner = send_slowly(&cluster).await;
     sleep(3 * SECOND).await;
 
     cluster.link(1, 2).reset();
     sleep(SECOND).await;
-    assert_eq!(learner.store.value().len(), 0, "a part is not installed");
+    assert_eq!(learner.store.value().len(), 0, "a partial snapshot must not be installed");
 
     learner.applied(1).await;
     assert!(learner.store.value() == pattern(SIZE));

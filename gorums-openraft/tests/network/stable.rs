@@ -57,7 +57,8 @@ impl Outcome for AppendReply<Types> {
 /// Returns whether node 2 votes for a candidate in `term` while node 1 holds its lease for term 5. The
 /// request claims a leadership transfer from `leader`, if given.
 async fn grants(groups: &Groups, term: u64, leader: Option<Vote>) -> bool {
-    let (mut client, option) = (groups.network(7).new_client(2, &member(2)).await, RPCOption::new(SECOND));
+    let mut client = groups.network(7).new_client(2, &member(2)).await;
+    let option = RPCOption::new(SECOND);
 
     let heartbeat =
         AppendEntriesRequest { vote: Vote::new_committed(5, 1), prev_log_id: None, ..append(0, 0) };
@@ -70,7 +71,7 @@ async fn grants(groups: &Groups, term: u64, leader: Option<Vote>) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_consent_of_the_current_leader_overrides_its_lease() {
+async fn only_transfer_from_current_leader_overrides_lease() {
     let methods = Arc::new(Mutex::new(Vec::new()));
     let cluster = Cluster::with(
         |_, server| {
@@ -96,8 +97,9 @@ async fn only_the_consent_of_the_current_leader_overrides_its_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_flag_of_the_alpha_overrides_a_lease_only_in_the_next_term() {
-    let (network, serving) = (gorums::testing::Network::new(), Groups::new(|node| node.addr.clone()));
+async fn alpha_transfer_flag_overrides_lease_only_in_next_term() {
+    let network = gorums::testing::Network::new();
+    let serving = Groups::new(|node| node.addr.clone());
     // The relay has only the alpha's methods, so the caller falls back to the alpha's transfer flag.
     let _relay = serve_as_release(&network, 2, &serving);
     let _voter = Replica::start(&serving, 7, 2, config(), Store::default()).await;
@@ -111,13 +113,13 @@ async fn the_flag_of_the_alpha_overrides_a_lease_only_in_the_next_term() {
 /// Stable openraft does not drop these streams, and sends no further heartbeat until the previous one has
 /// ended.
 #[tokio::test(start_paused = true)]
-async fn streams_to_a_silent_peer_end_by_themselves() {
+async fn streams_to_silent_peer_time_out() {
     let cluster = Cluster::new();
     let _peer = cluster.replica(7, 2, Store::default()).await;
-    let (mut network, option) =
-        (cluster.groups(1).network(7).append_timeout(2 * SECOND), RPCOption::new(SECOND));
-    let (mut heartbeats, log) =
-        (network.new_heartbeat_client(2, &member(2)).await, network.new_client(2, &member(2)).await);
+    let mut network = cluster.groups(1).network(7).append_timeout(2 * SECOND);
+    let option = RPCOption::new(SECOND);
+    let mut heartbeats = network.new_heartbeat_client(2, &member(2)).await;
+    let log = network.new_client(2, &member(2)).await;
 
     _ = heartbeats.append_entries(append(0, 0), option.clone()).await.unwrap();
     cluster.link(1, 2).set_both(Traffic::Delay(600 * SECOND));

@@ -148,7 +148,8 @@ impl RaftStateMachine<Types> for Store {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, data: Bytes) -> io::Result<()> {
         let mut state = self.state.lock().unwrap();
-        (state.applied, state.value) = (meta.clone(), data);
+        state.applied = meta.clone();
+        state.value = data;
         Ok(())
     }
 
