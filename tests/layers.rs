@@ -1,16 +1,16 @@
-//! The top-level modules of each crate form layers: they import one another in one direction only. So do the modules in each
-//! folder of [`LAYERED`].
+//! The top-level modules of each crate form layers, meaning that their imports have no cycles. The same holds
+//! for the modules in each directory under [`LAYERED`].
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of `gorums-core` within which every folder has layers, too.
+/// The `gorums-core` modules in which every directory must be layered as well.
 const LAYERED: [&str; 3] = ["link", "server", "util"];
 
-/// The modules within those whose types span several files. The files in such a module's folder may import from the module itself,
-/// but still form layers among themselves.
+/// The modules under [`LAYERED`] whose types span several files. The files in one of these directories may
+/// import from their parent module, but must still form layers among themselves.
 const SPLIT_MODULES: [&str; 8] = [
     "link::calls::entry",
     "link::calls::pending",
@@ -22,17 +22,17 @@ const SPLIT_MODULES: [&str; 8] = [
     "link::uploads",
 ];
 
-/// The imports that may close a loop within those: from, to, and why.
+/// The imports under [`LAYERED`] that are allowed to form a cycle, as `(from, to, reason)`.
 const LOOPS: [(&str, &str, &str); 1] = [(
     "server::handler::interceptor::chain",
     "server::handler::interceptor",
     "an `Interceptor` gets the `Next` of the chain, which calls the next `Interceptor`",
 )];
 
-/// What a module imports of others: the module, and a file that does so.
+/// Maps each module to the modules it imports, each with one file that contains such an import.
 type Imports = BTreeMap<String, BTreeMap<String, PathBuf>>;
 
-/// The Rust files in a folder, without tests.
+/// Lists the Rust files under `directory`, excluding tests.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let is_test = |path: &Path| path.file_stem().is_some_and(|name| name == "tests" || name == "models");
@@ -42,14 +42,15 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     files.chain(folders.iter().flat_map(|folder| self::files(folder))).collect()
 }
 
-/// The code of a file, without comments and tests.
+/// Returns the code in `file`, without comments and tests.
 fn code(file: &Path) -> String {
     let text = fs::read_to_string(file).unwrap();
     let text = text.split("\nmod tests {").next().unwrap();
     text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
 
-/// The names that follow `crate::`, but not `$crate::`, which is another crate to whoever uses the macro.
+/// Returns the names that follow `crate::`. Ignores `$crate::`, which only takes effect where the macro is
+/// used.
 fn names_of_crate(code: &str) -> impl Iterator<Item = &str> {
     let paths = code.match_indices("crate::").filter(|(at, _)| !code[..*at].ends_with('$'));
     paths.map(|(at, start)| {
@@ -58,7 +59,7 @@ fn names_of_crate(code: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// In which module the names of the crate's root are defined.
+/// Maps each name that the crate root imports or re-exports to the module that defines it.
 fn exports(root: &str) -> BTreeMap<&str, &str> {
     let uses = root.split("use ").skip(1).filter_map(|rest| rest.split(';').next());
     let words =
@@ -77,6 +78,7 @@ fn imports(source: &Path) -> Imports {
     let (roots, files): (Vec<_>, Vec<_>) = files(source).into_iter().partition(|file| is_root(file));
     let roots: String = roots.iter().map(|root| code(root)).collect();
     let exports = exports(&roots);
+
     let mut imports = Imports::new();
     for file in files {
         let place = file.strip_prefix(source).unwrap().with_extension("");
@@ -92,7 +94,8 @@ fn imports(source: &Path) -> Imports {
     imports
 }
 
-/// The modules that are left when those were taken away that import none of the others: there is a loop among them.
+/// Repeatedly removes the modules that import none of the remaining ones. If any modules are left, they
+/// contain a cycle.
 fn loops(imports: &Imports) -> BTreeSet<&str> {
     let mut left: BTreeSet<&str> = imports.keys().map(String::as_str).collect();
     loop {
@@ -105,7 +108,7 @@ fn loops(imports: &Imports) -> BTreeSet<&str> {
     }
 }
 
-/// The `src` folders of all crates.
+/// Finds the `src` directories of all crates.
 fn sources(folder: &Path) -> Vec<PathBuf> {
     let folders =
         fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir());
@@ -126,12 +129,14 @@ fn assert_no_loop(imports: &Imports) {
     assert!(closing.is_empty(), "a loop of modules:\n{}", closing.join("\n"));
 }
 
-/// The paths in `code` that start in its own crate, from the root on. A list in braces gives one path for each entry.
+/// Returns the crate-local paths in `code`, resolved relative to the crate root. A braced list yields one
+/// path per entry.
 fn paths(code: &str, module: &str) -> Vec<String> {
     let is_of_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let starts = ["crate::", "self::", "super::"].iter().flat_map(|start| code.match_indices(start));
     let is_start = |before: &str| !before.ends_with(is_of_path) && !before.ends_with("pub(in ");
     let starts = starts.map(|(at, _)| at).filter(|at| is_start(&code[..*at]));
+
     let mut paths = Vec::new();
     for text in starts.map(|at| &code[at..]) {
         let (path, rest) = text.split_at(text.find(|c| !is_of_path(c)).unwrap());
@@ -152,7 +157,7 @@ fn paths(code: &str, module: &str) -> Vec<String> {
     paths
 }
 
-/// The code of each module of a crate, by its path.
+/// The file and code of each module in a crate, keyed by module path.
 struct Modules(BTreeMap<String, (PathBuf, String)>);
 
 impl Modules {
@@ -165,27 +170,30 @@ impl Modules {
         Self(files(source).into_iter().map(|file| (name(&file), (file.clone(), code(&file)))).collect())
     }
 
-    /// The re-exports of a module, and the rest of its code.
+    /// Splits a module's code into its re-exports and everything else.
     fn split(&self, module: &str) -> (String, String) {
         let is_export = |statement: &&str| statement.contains("pub use ") || statement.contains(") use ");
         self.0[module].1.split_inclusive(';').partition(is_export)
     }
 
-    /// The module that defines what a path names.
+    /// Returns the module that defines the item at `path`, following re-exports.
     fn home(&self, path: &str) -> String {
         if self.0.contains_key(path) {
             return path.to_owned();
         }
+
         let (parent, name) = path.rsplit_once("::").unwrap_or(("", path));
         if !self.0.contains_key(parent) {
             return self.home(parent);
         }
+
         let exports = paths(&self.split(parent).0, parent);
         let export = exports.iter().find(|export| export.rsplit("::").next() == Some(name));
         export.map_or_else(|| parent.to_owned(), |export| self.home(export))
     }
 
-    /// The modules that a module imports. A re-export counts only if the module uses the name itself.
+    /// Returns the modules that `module` imports. A re-export counts only if the module also uses the name
+    /// itself.
     fn imported_by(&self, module: &str) -> BTreeSet<String> {
         let (exports, code) = self.split(module);
         let words: BTreeSet<_> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
@@ -195,7 +203,8 @@ impl Modules {
     }
 }
 
-/// The part of `folder` to which a module belongs: the folder's own file, or one of its modules with all that is inside.
+/// Returns the layer of `directory` that contains `module`: either the directory's own module, or one of its
+/// direct children. Returns `None` if `module` is outside `directory`.
 fn part_of(folder: &str, module: &str) -> Option<String> {
     let Some(inner) = module.strip_prefix(folder)?.strip_prefix("::") else {
         return (module == folder).then(|| folder.to_owned());
@@ -222,9 +231,11 @@ fn modules_within_folders_import_one_another_in_one_direction() {
         .filter(is_layered)
         .map(|module| (module.as_str(), modules.imported_by(module)))
         .collect();
+
     for (from, to, why) in LOOPS {
         assert!(imported.get_mut(from).unwrap().remove(to), "remove this from `LOOPS`: {why}");
     }
+
     for folder in imported.keys() {
         let mut imports = Imports::new();
         for (module, others) in &imported {

@@ -1,5 +1,5 @@
-//! The generators refuse methods whose names would hide, or be hidden by, a method of the types that they are
-//! called on. Their lists are compared here with the runtime's sources.
+//! The generators reject method names that would shadow, or be shadowed by, a method of the type they are
+//! called on. These tests compare the lists of reserved names with the runtime's source.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use gorums_gen::validate::reserved::{CONFIGURATION, NODE};
 use syn::{ImplItem, Item, TraitItem, Type, Visibility};
 
-/// The Rust files of a folder.
+/// Lists the files under `directory`, recursively.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).expect("a folder of gorums-core");
     let paths = entries.map(|entry| entry.expect("an entry").path());
@@ -16,15 +16,16 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     files.into_iter().chain(folders.iter().flat_map(|folder| self::files(folder))).collect()
 }
 
-/// The public methods of inherent implementations of `types` and the methods of traits with those names.
+/// Collects the public methods of the types and traits named in `types`.
 fn methods(types: &[&str]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for file in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("gorums-core/src")) {
         let source = fs::read_to_string(file).expect("a source of gorums-core");
-        // Parsing all sources would take seconds.
+        // Skip irrelevant files, because parsing all of them would take seconds.
         if !types.iter().any(|name| source.contains(name)) {
             continue;
         }
+
         for item in syn::parse_file(&source).expect("valid Rust").items {
             collect(&item, types, &mut found);
         }
@@ -40,6 +41,7 @@ fn collect(item: &Item, types: &[&str], found: &mut BTreeSet<String>) {
             if !path.path.segments.last().is_some_and(|segment| is_one_of(&segment.ident)) {
                 return;
             }
+
             for item in &block.items {
                 if let ImplItem::Fn(method) = item
                     && matches!(method.vis, Visibility::Public(_))

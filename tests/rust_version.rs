@@ -1,4 +1,4 @@
-//! The oldest Rust that the README names is new enough for the dependencies in `Cargo.lock`.
+//! The minimum Rust versions stated in the README are new enough for the dependencies in `Cargo.lock`.
 #![allow(clippy::unwrap_used)]
 
 use std::process::Command;
@@ -11,23 +11,26 @@ fn cargo(arguments: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The highest `rust-version` in the output of `cargo tree` with these arguments, and a package that states it.
+/// Returns the highest `rust-version` among the packages that `cargo tree {selection}` lists, and one package
+/// that requires it.
 fn needed(selection: &str) -> (String, String) {
     let version = cargo("-vV");
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
     let metadata = cargo(&format!("metadata --locked --format-version 1 --filter-platform {host}"));
     let metadata: Value = serde_json::from_str(&metadata).unwrap();
     let tree = cargo(&format!("tree --locked --prefix none {selection}"));
+
     let stated = metadata["packages"].as_array().unwrap().iter().filter_map(|package| {
         let name = format!("{} v{}", package["name"].as_str()?, package["version"].as_str()?);
         let minor: u32 = package["rust_version"].as_str()?.split('.').nth(1)?.parse().unwrap();
         tree.lines().any(|line| line.starts_with(&name)).then_some((minor, name))
     });
+
     let (minor, name) = stated.max().unwrap();
     (format!("1.{minor}"), name)
 }
 
-/// The version numbers that follow the word "Rust" on a page.
+/// Returns the version numbers that follow the word "Rust" in `page`.
 fn rust_versions(page: &str) -> Vec<&str> {
     let next_words = page.split("Rust").skip(1).filter_map(|rest| rest.split_whitespace().next());
     next_words

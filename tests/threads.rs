@@ -1,7 +1,8 @@
-//! Calls, streams, uploads and reconnects over TCP, with a thread for each node, for the connections, and for each caller.
+//! Calls, streams, uploads and reconnects over TCP, with separate threads for each node, each caller, and the
+//! client connections.
 //!
-//! `.ci/shipped` also runs this without the feature `testing`, so it uses no feature of gorums, and only those of Tokio that
-//! gorums turns on.
+//! `.ci/shipped` also runs this test without the `testing` feature, so it must not use any gorums features,
+//! or any Tokio features that gorums does not enable.
 #![allow(clippy::unwrap_used)]
 
 use std::net::SocketAddr;
@@ -14,10 +15,10 @@ use gorums::{CallOptions, Configuration, Requests, Server, ServerHandle, Status,
 
 const NODES: usize = 3;
 const CALLERS: u64 = 4;
-/// Together more than a stream's window, so that senders have to wait for their readers.
+/// The chunks add up to more than a stream's window, so senders have to wait for their readers.
 const CHUNKS: u64 = 200;
 const CHUNK_SIZE: usize = 64 << 10;
-/// This only turns a hang into a failure.
+/// A generous timeout, whose only purpose is to turn a hang into a failure.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[gorums::service]
@@ -82,31 +83,34 @@ impl Node {
             started.send(Self { address: server.local_addr(), handle: server.handle(), numbers }).unwrap();
             server.serve().await.unwrap();
         };
+
         thread::spawn(|| block_on(serve));
         node.recv().unwrap()
     }
 
-    /// The numbers of one caller, in the order in which they were handled.
+    /// Returns the numbers sent by `caller`, in the order in which they were handled.
     fn numbers_of(&self, caller: u64) -> Vec<u64> {
         self.numbers.0.lock().unwrap().iter().copied().filter(|number| number % CALLERS == caller).collect()
     }
 }
 
-/// Runs a test with new nodes. The tasks of its configuration run on the test's thread.
+/// Runs `test` against new nodes. The configuration's tasks run on the test thread.
 fn with_cluster(test: impl AsyncFnOnce(&mut Vec<Node>, &Configuration)) {
     let start = |_| Node::start(([127, 0, 0, 1], 0).into(), Numbers::default());
     let mut nodes: Vec<_> = (0..NODES).map(start).collect();
+
     block_on(async {
         let builder = Configuration::builder().nodes(nodes.iter().map(|node| node.address));
         let configuration = builder.connect().await.unwrap();
         test(&mut nodes, &configuration.with_options(CallOptions::new().timeout(PATIENCE))).await;
+
         for node in nodes {
             node.handle.shutdown().await;
         }
     });
 }
 
-/// Runs each caller on its own thread. All have started when this returns.
+/// Runs each caller on its own thread. All callers have been spawned by the time this function returns.
 fn spawn_callers(
     configuration: &Configuration,
     caller: impl AsyncFnOnce(Configuration, u64) + Copy + Send + 'static,
@@ -136,6 +140,7 @@ fn calls_get_their_own_replies_and_are_handled_in_order() {
             }
         };
         spawn_callers(configuration, caller).await;
+
         for caller in 0..CALLERS {
             assert!(nodes.iter().all(|node| node.numbers_of(caller).into_iter().eq(numbers_of(caller))));
         }
@@ -152,6 +157,7 @@ fn streams_and_uploads_arrive_whole() {
                 assert_eq!(configuration.upload(chunks).all().await.unwrap(), CHUNKS);
                 return;
             }
+
             let (mut replies, mut counts) = (configuration.download(CHUNKS).send(), [0; NODES]);
             while let Some(reply) = replies.next().await {
                 let index = configuration.node_ids().position(|id| id == reply.node).unwrap();
@@ -180,10 +186,13 @@ fn a_majority_answers_while_a_node_restarts_and_then_all_do() {
             node.handle.abort().await;
             *node = Node::start(node.address, node.numbers.clone());
             callers.await;
+
+            // Wait until every node replies again.
             while configuration.download(1).send().any(async |reply| reply.result.is_err()).await {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
+
         assert!(configuration.iter().all(|node| node.stats().connections == 2));
         for caller in 0..CALLERS {
             assert!(nodes.iter().all(|node| node.numbers_of(caller).is_sorted_by(|a, b| a < b)));

@@ -1,4 +1,4 @@
-//! Calls, and their replies.
+//! Calls and their replies.
 
 use std::future::{Ready, ready};
 
@@ -33,7 +33,7 @@ trait Store {
     async fn upload(&self, requests: Requests<M>) -> Result<M, Status>;
 }
 
-// What generated clients return.
+// The values that generated clients return.
 has_traits! {
     any::<Node>().rpc(any()) => Send + Sync + Unpin;
     any::<Node>().unicast(any()) => Send + Sync + Unpin;
@@ -48,7 +48,7 @@ has_traits! {
     gorums::call::scatter::<M>(empty::<Vec<M>>()) => Send + Sync + Unpin;
 }
 
-// Calls of one node, and calls without replies.
+// Single-node calls and one-way calls.
 has_traits! {
     any::<Rpc<M, M>>() => Send + Sync + Unpin;
     Rpc::<M, M>::failover_with(any(), any(), |_| None) => Send + Sync + Unpin;
@@ -81,7 +81,7 @@ fn write<T>(_: T) -> Ready<Result<(), QuorumError>> {
     ready(Ok(()))
 }
 
-// Quorum calls. A future holds its rule, so each kind of rule has a line.
+// Quorum calls. A future holds its rule, so each kind of rule is checked separately.
 has_traits! {
     any::<QuorumCall<M, M>>() => Send + Sync + Unpin;
     any::<QuorumCall<M, M, Decided>>() => Send + Sync + Unpin;
@@ -102,7 +102,7 @@ has_traits! {
     Newest::<M>::write_back(any(), write) => Send + Sync;
 }
 
-// Replies, one by one.
+// Streams of replies.
 has_traits! {
     any::<Replies<M>>() => Send + Sync + Unpin;
     Replies::<M>::detach(any()) => Send + Sync;
@@ -115,7 +115,7 @@ has_traits! {
     Correctable::<M>::wait_for(any(), 1) => Send + Sync;
 }
 
-// A function for each node.
+// Calls that run a function per node.
 has_traits! {
     any::<EachFuture<M>>() => Send + Unpin;
     EachFuture::<M>::with_stragglers(any()) => Send;
@@ -126,7 +126,7 @@ has_traits! {
 type MakeCall = fn(&Configuration) -> QuorumCall<M, M>;
 type MakeEach = fn(&Configuration) -> Each<'static, M, Status>;
 
-// Calls of members that change.
+// Calls with dynamic membership.
 has_traits! {
     MembersCall::<MakeCall>::decide(any(), |_| quorum::majority()) => Send;
     MembersCall::<MakeCall>::decide_with_stragglers(any(), |_| quorum::majority()) => Send;

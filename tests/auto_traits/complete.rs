@@ -1,4 +1,5 @@
-//! Each public future and stream in the source of `gorums-core` has a line. This reads the source as rustfmt lays it out.
+//! Checks that every public future and stream in `gorums-core` has a `has_traits!` line. The source scanner
+//! relies on rustfmt's layout.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -45,10 +46,12 @@ pub trait Hook {
 }
 pub async fn free() {}
 ";
+
     assert_eq!(
         items(source),
         ["Public::waits", "Public::wrapped", "Public", "Public::into_future", "Hook::call", "free"]
     );
+
     assert!(is_about("Public::<Vec<M>>::waits(any()) => Send;", "Public::waits"));
     assert!(is_about("any::<gorums::Public<M>>() => Send;", "Public"));
     assert!(!is_about("Public::<M>::waits(any()) => Send;", "Public"));
@@ -63,19 +66,24 @@ fn files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// The public futures and streams: `Type`, `Type::method`, or only a name for free functions and for methods in macros.
+/// Finds the public futures and streams in `source`. Each is listed as `Type` or `Type::method`, or by its
+/// bare name if it is a free function or a method inside a macro.
 fn items(source: &str) -> Vec<String> {
     let (mut items, mut owner, mut is_in_trait) = (Vec::new(), String::new(), false);
     let mut offset = 0;
+
     for line in source.split_inclusive('\n') {
-        // A signature may go on in the next lines.
+        // A signature may continue on the following lines.
         let from_here = &source[offset..];
         let head = || from_here.split(['{', ';']).next().unwrap();
         offset += line.len();
+
+        // A line at the top level ends the previous trait or impl block.
         if line.starts_with(['}', '#']) || line.starts_with(char::is_alphabetic) && !line.starts_with("where")
         {
             (owner, is_in_trait) = (String::new(), false);
         }
+
         if let Some(rest) = line.strip_prefix("pub trait ") {
             (owner, is_in_trait) = (format!("{}::", first_word(rest)), true);
         } else if line.starts_with("impl") {
@@ -98,12 +106,13 @@ fn items(source: &str) -> Vec<String> {
 }
 
 fn returns_future_or_stream(signature: &str) -> bool {
-    // The parameters end where the first parenthesis closes.
+    // The parameter list ends at the parenthesis that matches the first opening one.
     let mut depth = 0;
     let end = signature.find(|c| {
         depth += i32::from(c == '(') - i32::from(c == ')');
         c == ')' && depth == 0
     });
+
     let mut opaque_types = signature[end.unwrap_or(0)..].split("impl ").skip(1);
     opaque_types.any(|bounds| is_future_or_stream(bounds.split(['<', ' ']).next().unwrap()))
 }
@@ -118,6 +127,7 @@ fn is_public(source: &str, ty: &str) -> bool {
         .any(|start| source.split(start).skip(1).any(|rest| first_word(rest) == ty))
 }
 
+/// Returns whether `line` is the `has_traits!` check for `item`.
 fn is_about(line: &str, item: &str) -> bool {
     let Some((value, _)) = line.trim().split_once(" => ") else { return false };
     let ty = value.strip_prefix("any::<").and_then(|rest| rest.strip_suffix(">()"));

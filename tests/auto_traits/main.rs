@@ -1,11 +1,13 @@
-//! The auto traits of all public futures, streams and handles.
+//! Checks the auto traits of all public futures, streams and handles.
 //!
-//! The compiler derives them from what a value holds, so a new field or an edit of a function's body can take one away and break a user's program.
-//! Each line names those that an item has had in a release. If one is lost, that line does not compile: mend the library, not the line.
+//! The compiler derives auto traits from what a value holds, so adding a field or editing a function body can
+//! remove one and break user code. Each line lists the traits that an item was released with. If a trait is
+//! lost, that line stops compiling: fix the library, not the line.
 //!
-//! `.ci/shipped` also runs this without any feature, because features change what futures hold.
+//! `.ci/shipped` also runs this test with no features enabled, because features change what futures hold.
 
-/// Compiles only if the value on the left of each line has the traits on its right. `Sized` stands for no auto trait. Nothing is run.
+/// Compiles only if the value on the left of each line has the traits on its right. `Sized` is a placeholder
+/// for values without auto traits. Nothing is run.
 macro_rules! has_traits {
     ($($value:expr => $first:ident $(+ $other:ident)*;)*) => {$(
         const _: fn() = || {
@@ -22,10 +24,10 @@ mod nodes;
 #[cfg(feature = "testing")]
 mod testing;
 
-/// A message. It has all auto traits, so only gorums can take one away.
+/// A message type that has every auto trait, so that any missing trait is due to gorums.
 type M = String;
 
-/// Stands for any value of a type.
+/// A placeholder for a value of any type.
 fn any<T>() -> T {
     unreachable!("the lines are only compiled")
 }

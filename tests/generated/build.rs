@@ -1,4 +1,5 @@
-//! Generates the code of the files of this crate, and of the files of editions in `gorums-gen`: as they are, and as proto3.
+//! Generates code for this crate's `.proto` files, and for the editions files in `gorums-gen`, both unchanged
+//! and converted to proto3.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use std::{env, fs};
 use gorums_gen::{Builder, configure};
 
 const EDITIONS: &str = "../../gorums-gen/tests/editions";
-/// Its package and service are those of another file as well.
+/// This file has the same package and service as `twin.proto`, so it must be compiled separately.
 const ALONE: &str = "other_twin.proto";
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -38,11 +39,11 @@ fn main() -> Result<(), Box<dyn Error>> {
             .grpc_generator(tonic_prost_build::configure().build_transport(false).service_generator())
     })?;
 
-    // The one has the names of the other.
     let (alone, files) =
         files(Path::new(EDITIONS))?.into_iter().partition::<Vec<_>, _>(|file| file.ends_with(ALONE));
     compile(Path::new(EDITIONS), &alone, &out.join("alone"), |builder| builder)?;
     compile(Path::new(EDITIONS), &files, &out.join("editions"), |builder| builder)?;
+
     let proto3 = out.join("proto3");
     for file in &files {
         let target = proto3.join(file);
@@ -50,10 +51,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         fs::write(target, as_proto3(&fs::read_to_string(Path::new(EDITIONS).join(file))?))?;
     }
     compile(&proto3, &files, &out.join("classic"), |builder| builder.emit_rerun_if_changed(false))?;
+
     Ok(())
 }
 
-/// All in one tree of modules, `all.rs`.
+/// Compiles `files` into `out`, with a single module tree in `all.rs`.
 fn compile(
     from: &Path,
     files: &[PathBuf],
@@ -62,12 +64,13 @@ fn compile(
 ) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(out)?;
     let files: Vec<_> = files.iter().map(|file| from.join(file)).collect();
-    // The warnings are about replies that are never sent, and about methods that are left to gRPC.
+
+    // Silence the expected warnings about replies that are never sent and methods that are left to gRPC.
     let builder = options(configure()).out_dir(out).include_file("all.rs").emit_warnings(false);
     Ok(builder.compile_protos(&files, &[from])?)
 }
 
-/// The files in a folder, but for the options of gorums.
+/// Lists the `.proto` files under `root`, except `gorums.proto`.
 fn files(folder: &Path) -> Result<Vec<PathBuf>, Box<dyn Error>> {
     let (mut found, mut folders) = (Vec::new(), vec![folder.to_owned()]);
     while let Some(next) = folders.pop() {
@@ -80,12 +83,13 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>, Box<dyn Error>> {
             }
         }
     }
+
     found.retain(|file| file != Path::new("gorums.proto"));
     found.sort();
     Ok(found)
 }
 
-/// A file of an edition without presence, as one would have written it before there were editions.
+/// Converts an editions file with implicit presence to the equivalent proto3.
 fn as_proto3(source: &str) -> String {
     let lines = source.lines().filter(|line| !line.starts_with("option features."));
     let lines = lines.map(|line| if line.starts_with("edition") { "syntax = \"proto3\";" } else { line });

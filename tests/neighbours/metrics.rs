@@ -1,4 +1,5 @@
-//! The newest Prometheus exporter shows the metrics of gorums beside the program's own. `.ci/newest` builds and runs this.
+//! Checks that the latest Prometheus exporter shows gorums metrics alongside the application's own.
+//! `.ci/newest` builds and runs this program.
 
 use std::time::Duration;
 
@@ -46,6 +47,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             tokio::time::sleep(every).await;
         }
     };
+
     let waited = tokio::time::timeout(Duration::from_secs(30), published).await;
     assert!(waited.is_ok(), "each of {expected:?} should be 1:\n{}", exporter.render());
     assert!(exporter.render().contains("# HELP gorums_client_calls_total Calls that have ended"));

@@ -1,5 +1,5 @@
-//! Three nodes with the newest openraft replicate a write over TCP. `.ci/newest` builds and runs this, with the store of the
-//! adapter's tests.
+//! Three nodes on the latest openraft replicate a write over TCP. `.ci/newest` builds and runs this program,
+//! using the store from the adapter's tests.
 
 mod store;
 
@@ -27,19 +27,22 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (mut members, mut replicas) = (BTreeMap::new(), Vec::new());
     for id in 1..=3 {
         let (groups, store) = (Groups::new(|node: &BasicNode| node.addr.clone()), Store::default());
-        // Only node 1 stands for election, however busy the machine is.
+        // Let only node 1 stand for election, so that it wins even on a busy machine.
         let config = openraft::Config { enable_elect: id == 1, ..openraft::Config::default() };
         let raft = Raft::new(id, config.into(), groups.network(0), store.clone(), store.clone()).await?;
         groups.insert(0, raft.clone());
+
         let server = gorums::Server::builder().add_service(groups.service()).bind("127.0.0.1:0").await?;
         members.insert(id, BasicNode::new(server.local_addr()));
         tokio::spawn(server.serve());
         replicas.push((raft, store));
     }
+
     let (leader, limit) = (&replicas[0].0, Some(Duration::from_secs(30)));
     leader.initialize(members).await?;
     leader.wait(limit).state(ServerState::Leader, "elected").await?;
     leader.wait(limit).applied_index_at_least(Some(1), "confirmed").await?;
+
     let index = leader.client_write(command::Command("hello".to_owned())).await?.log_id.index;
     for (raft, store) in &replicas {
         raft.wait(limit).applied_index_at_least(Some(index), "applied").await?;

@@ -1,4 +1,5 @@
-//! A program that uses rustls with its default provider also uses TLS in gorums. `.ci/newest` builds and runs this.
+//! Checks that gorums TLS works in an application that uses rustls with its default provider. `.ci/newest`
+//! builds and runs this program.
 
 use gorums::{
     ClientTls, Configuration, PinnedKeys, PrivateKey, Server, ServerBuilder, ServerContext, ServerTls, Status,
@@ -21,9 +22,9 @@ impl Door for () {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    // gorums comes first, so it has to find the provider by itself.
+    // Use gorums before rustls has installed a provider, so that gorums has to find one itself.
     let mut keys = vec![PrivateKey::ed25519([1; 32])];
-    // This panics if rustls has two providers.
+    // This call panics if rustls was built with two providers.
     #[allow(deprecated, reason = "many programs still call it")]
     rustls::ClientConfig::builder();
 
@@ -35,12 +36,14 @@ async fn main() -> Result<()> {
     ] {
         keys.push(PrivateKey::from_bytes(KeyPair::generate_for(kind)?.serialize_pem())?);
     }
+
     let pins = PinnedKeys::new((1_u32..).zip(keys.iter().map(PrivateKey::public_key)))?;
     for (id, key) in (1..).zip(&keys) {
         let client = ClientTls::pinned(&keys[id as usize % keys.len()], &pins);
         let server = || Server::builder().tls(ServerTls::pinned(key, &pins));
         for address in [serve(server()).await?, mount(server(), key)?] {
             call(id, &address, client.clone()).await?;
+
             let stranger = ClientTls::pinned(&PrivateKey::ed25519([9; 32]), &pins);
             assert!(call(id, &address, stranger).await.is_err(), "a client whose key is not pinned");
             assert!(
@@ -60,7 +63,7 @@ async fn main() -> Result<()> {
     call(1, &serve(Server::builder().tls(server)).await?, client).await
 }
 
-/// Returns the address of the server.
+/// Starts the server and returns its address.
 async fn serve(server: ServerBuilder) -> Result<String> {
     let server = server.add_service(DoorServer::new(())).bind("127.0.0.1:0").await?;
     let address = server.local_addr().to_string();
@@ -68,7 +71,7 @@ async fn serve(server: ServerBuilder) -> Result<String> {
     Ok(address)
 }
 
-/// The same inside a server of tonic.
+/// Mounts the server in a tonic server and returns its address.
 fn mount(server: ServerBuilder, key: &PrivateKey) -> Result<String> {
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?;
     let address = incoming.local_addr()?.to_string();

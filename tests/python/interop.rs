@@ -1,4 +1,5 @@
-//! grpcio's ordinary stubs, and grpcurl, call a gorums service over plain gRPC. `interop.proto` describes it.
+//! Standard grpcio stubs and grpcurl call a gorums service over plain gRPC. `interop.proto` describes the
+//! service.
 
 use std::fmt;
 use std::path::Path;
@@ -13,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{python, scripts};
 
-/// Only a test that hangs takes this long.
+/// A generous timeout, whose only purpose is to turn a hang into a failure.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[derive(Clone, prost::Message)]
@@ -116,12 +117,13 @@ trait Tests {
 
 impl Tests for () {}
 
-/// Checks the compression of a request, and echoes its metadata.
+/// Checks that the request is compressed if expected, and echoes its metadata.
 fn receive(ctx: &ServerContext, payload: &Payload) -> Result<(), Status> {
     let grpc = ctx.grpc().unwrap();
     if payload.expect_compressed && !grpc.is_request_compressed() {
         return Err(Status::invalid_argument("the request is not compressed"));
     }
+
     let only = |wanted: &str| {
         let entries = ctx.metadata().as_ref().iter().filter(|(key, _)| *key == wanted);
         MetadataMap::from_headers(entries.map(|(key, value)| (key.clone(), value.clone())).collect())
@@ -140,6 +142,7 @@ async fn serve(folder: &Path, is_like_tonic: bool) -> (String, ServerHandle) {
     let server = Server::builder().add_service(TestsServer::new(()));
     let server = if is_like_tonic { server.plain_grpc_like_tonic() } else { server.plain_grpc(true) };
     let server = server.reflection(&[&descriptors]).unwrap().bind("127.0.0.1:0").await.unwrap();
+
     let (address, handle) = (server.local_addr().to_string(), server.handle());
     tokio::spawn(server.serve());
     (address, handle)
@@ -151,11 +154,13 @@ async fn the_interop_cases_hold_with_the_stubs_of_grpcio() {
     let folder = scripts("python-interop").await;
     for is_like_tonic in [false, true] {
         let (address, server) = serve(&folder, is_like_tonic).await;
+
         let mut command = Command::new(python());
         command.arg(folder.join("interop.py")).args([address, is_like_tonic.to_string()]);
         let calling = command.kill_on_drop(true).output();
         let called = timeout(PATIENCE, calling).await.unwrap().unwrap();
         assert!(called.status.success(), "{}", String::from_utf8_lossy(&called.stderr));
+
         let idle = async {
             while server.stats() != gorums::ServerStats::default() {
                 sleep(Duration::from_millis(10)).await;
@@ -170,6 +175,7 @@ async fn the_interop_cases_hold_with_the_stubs_of_grpcio() {
 async fn grpcurl_calls_every_kind_of_method_through_reflection() {
     let folder = scripts("grpcurl").await;
     let (address, _server) = serve(&folder, true).await;
+
     for (method, requests, expected) in [
         ("Unary", r#"{"replies": [{"size": 3}]}"#, r#"{"body":"AAAA"}"#),
         (
@@ -184,6 +190,7 @@ async fn grpcurl_calls_every_kind_of_method_through_reflection() {
         let arguments = ["-plaintext", "-d", requests, &address, &format!("interop.Tests/{method}")];
         let output = Command::new("grpcurl").args(arguments).output().await.expect("install grpcurl");
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+
         assert!(printed.replace(char::is_whitespace, "").contains(expected), "{method}: {printed}");
         assert_eq!(output.status.success(), method != "Fail", "{method}: {printed}");
     }

@@ -1,6 +1,8 @@
-//! A Python client on grpcio, a gRPC stack that shares nothing with this one, calls nodes and is called back.
+//! A Python client calls nodes and receives callbacks. It uses grpcio, a gRPC stack that shares no code with
+//! ours.
 //!
-//! Needs `pip install -r tests/python/requirements.txt`. `PYTHON` is the interpreter, `python3` if it is not set.
+//! Requires `pip install -r tests/python/requirements.txt`. Set `PYTHON` to choose the interpreter; the
+//! default is `python3`.
 #![allow(clippy::unwrap_used)]
 
 mod interop;
@@ -15,18 +17,18 @@ use std::sync::Mutex;
 use gorums::{Health, Server, ServerContext, ServerHandle, ServerTls, Status};
 use tokio::process::Command;
 
-/// What to read.
+/// The key to read.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Key {
-    /// Its name.
+    /// The key's name.
     #[prost(string, tag = "1")]
     pub key: String,
 }
 
-/// What is kept.
+/// A stored key and value.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Entry {
-    /// Its name.
+    /// The key's name.
     #[prost(string, tag = "1")]
     pub key: String,
     /// The newest value.
@@ -34,14 +36,14 @@ pub struct Entry {
     pub value: String,
 }
 
-/// What Python calls.
+/// The service that the Python client calls.
 #[gorums::service(package = "example")]
 pub trait Register {
     /// Reads from one node.
     async fn read(&self, ctx: &ServerContext, key: Key) -> Result<Entry, Status>;
     /// Writes to one node.
     async fn write(&self, ctx: &ServerContext, entry: Entry) -> Result<Key, Status>;
-    /// Writes to one node, which does not answer.
+    /// Writes to one node without waiting for a reply.
     #[unicast]
     async fn put(&self, ctx: &ServerContext, entry: Entry);
     /// Reads from a quorum.
@@ -50,13 +52,13 @@ pub trait Register {
     /// Writes to a quorum.
     #[quorumcall]
     async fn write_qc(&self, ctx: &ServerContext, entry: Entry) -> Result<Key, Status>;
-    /// What the metadata says of who calls.
+    /// Returns the `who` entry from the call's metadata.
     async fn who(&self, ctx: &ServerContext, key: Key) -> Result<Entry, Status>;
-    /// What the caller answers when it is asked.
+    /// Calls the client back with `entry`, and returns its reply.
     async fn ask_back(&self, ctx: &ServerContext, entry: Entry) -> Result<Entry, Status>;
 }
 
-/// What Python serves.
+/// The service that the Python client serves.
 #[gorums::service(package = "example")]
 pub trait Listener {
     /// Confirms an entry.
@@ -107,7 +109,8 @@ fn python() -> OsString {
     if Path::new(&python).is_file() { std::path::absolute(python).unwrap().into() } else { python }
 }
 
-/// Where the scripts are, next to what `grpc_tools` makes of the `.proto`.
+/// Copies the scripts into a temporary directory called `name`, generates their stubs there with
+/// `grpc_tools`, and returns the directory.
 async fn scripts(folder: &str) -> PathBuf {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/python");
     let scripts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(folder);
@@ -115,6 +118,7 @@ async fn scripts(folder: &str) -> PathBuf {
     for name in ["node.py", "client.py", "interop.py", "secure.py"] {
         std::fs::copy(sources.join(name), scripts.join(name)).unwrap();
     }
+
     let compiled = Command::new(python())
         .args(["-m", "grpc_tools.protoc", "register.proto", "interop.proto", "-I.", "--include_imports"])
         .arg(format!("--descriptor_set_out={}", scripts.join("descriptors.bin").display()))
@@ -136,6 +140,7 @@ async fn serve() -> (String, ServerHandle) {
     health.set_not_serving("example.Shard");
     let server = server.health(&health).reflection(&[]).unwrap();
     let server = server.bind("127.0.0.1:0").await.unwrap();
+
     let (address, handle) = (server.local_addr().to_string(), server.handle());
     tokio::spawn(server.serve());
     (address, handle)
@@ -146,6 +151,7 @@ async fn serve() -> (String, ServerHandle) {
 async fn a_python_client_makes_every_kind_of_call() {
     let scripts = scripts("python").await;
     let nodes = [serve().await, serve().await, serve().await];
+
     let called = Command::new(python())
         .arg(scripts.join("client.py"))
         .args(nodes.iter().map(|(address, _)| address))
@@ -154,6 +160,7 @@ async fn a_python_client_makes_every_kind_of_call() {
         .await
         .unwrap();
     assert!(called.status.success(), "{}", String::from_utf8_lossy(&called.stderr));
+
     for (_, handle) in &nodes {
         handle.shutdown().await;
         assert_eq!(handle.stats().calls, 0);
@@ -175,6 +182,7 @@ async fn grpcio_accepts_the_certificates_of_the_guide() {
     let server = server.add_service(RegisterServer::new(Node::default())).bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
     tokio::spawn(server.serve());
+
     let mut client = Command::new(python());
     let called =
         client.args(["secure.py", &address]).current_dir(folder).kill_on_drop(true).output().await.unwrap();

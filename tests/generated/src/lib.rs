@@ -1,7 +1,8 @@
-//! Code that the generators make of many kinds of files. That it compiles is a test; [the others](../tests) run it.
+//! Code generated from many kinds of `.proto` files. Compiling this crate is a test in itself; [the other
+//! tests](../tests) run the code.
 #![allow(missing_docs, clippy::pedantic, reason = "messages have the docs of their files")]
 
-/// The files of this crate.
+/// Code generated from this crate's own `.proto` files.
 pub mod own {
     include!(concat!(env!("OUT_DIR"), "/own/all.rs"));
 }
@@ -30,17 +31,17 @@ pub mod converted {
     include!(concat!(env!("OUT_DIR"), "/unedited/all.rs"));
 }
 
-/// Files of editions 2023 and 2024.
+/// Code generated from files in editions 2023 and 2024.
 pub mod editions {
     include!(concat!(env!("OUT_DIR"), "/editions/all.rs"));
 }
 
-/// The one of them that cannot be with the others.
+/// The one editions file that cannot be compiled together with the others.
 pub mod alone {
     include!(concat!(env!("OUT_DIR"), "/alone/all.rs"));
 }
 
-/// The same files as proto3.
+/// The editions files, converted to proto3.
 pub mod classic {
     include!(concat!(env!("OUT_DIR"), "/classic/all.rs"));
 }

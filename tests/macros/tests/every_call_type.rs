@@ -1,7 +1,7 @@
-//! The service of the documentation, implemented, served and called.
+//! Implements, serves and calls the example service from the documentation.
 #![deny(warnings, missing_docs, unreachable_pub, clippy::pedantic)]
 
-/// The trait has its types from imports that nothing else uses.
+/// The service. Its types come from imports that only the trait uses.
 pub mod service {
     use crate::message::{ReadRequest, ReadResponse, WriteRequest};
     use gorums::{ServerContext, Status, Updates};
@@ -35,7 +35,7 @@ pub mod service {
     }
 }
 
-/// Messages without a `.proto`.
+/// Messages defined without a `.proto` file.
 pub mod message {
     /// A key.
     #[derive(Clone, PartialEq, prost::Message)]
@@ -94,13 +94,15 @@ impl Storage for Memory {
     }
 }
 
-/// Nothing is called: that this compiles is the test.
+/// This function is never run. The test only checks that it compiles.
 async fn calls(configuration: &Configuration) {
     let read = ReadRequest { key: "k".to_owned() };
     let write = WriteRequest { key: "k".to_owned(), value: "v".to_owned() };
+
     let _ = configuration.read_qc(read.clone()).majority().await;
     let _ = configuration.write_multicast(write.clone()).majority().await;
     let _ = configuration.watch(read.clone()).send();
+
     for node in configuration.nodes() {
         let _ = node.read_rpc(read.clone()).await;
         let _ = node.read_qc(read.clone()).await;

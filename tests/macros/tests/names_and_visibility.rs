@@ -1,5 +1,5 @@
-//! Keywords, deprecation, a private trait, names of the prelude's traits where they do not clash,
-//! the crate under another name, and types that a `macro_rules!` passes on.
+//! Edge cases for the service macro: keywords, deprecation, a private trait, prelude method names that do not
+//! clash, a renamed crate, and types passed through `macro_rules!`.
 #![deny(warnings)]
 
 use gorums as other;
@@ -73,7 +73,7 @@ fn compiles() {
     let _ = (KeptServer::new(Implementation), PassedServer::new(Implementation));
 }
 
-/// Rust's own attributes.
+/// Built-in Rust attributes on services and methods.
 mod attributes {
     use gorums::{CallType, ServerContext, Status};
 
@@ -114,7 +114,7 @@ mod attributes {
     }
 }
 
-/// A method's only argument keeps its name, even one that the generated code uses itself.
+/// A method's only argument keeps its name, even if the generated code uses that name itself.
 #[deny(non_snake_case)]
 mod only_arguments {
     use gorums::{Configuration, ServerContext, Status, Updates};
@@ -135,6 +135,7 @@ mod only_arguments {
         for method in [&mock.a, &mock.b, &mock.c, &mock.d] {
             method.answers(|number| Ok(number + 1));
         }
+
         let nodes = Configuration::builder().local_node(1, NamesServer::new(mock)).connect_lazy().unwrap();
         let node = &nodes.nodes()[0];
         for call in [node.a(1), node.b(1), node.c(1), node.d(1)] {

@@ -1,4 +1,5 @@
-//! Messages of plain serde types: those that prost cannot have, from elsewhere, and mocks of them.
+//! Services and mocks whose messages are plain serde types, including foreign types and types that prost does
+//! not support.
 #![deny(warnings, missing_docs, unreachable_pub, clippy::pedantic)]
 
 use std::collections::BTreeMap;
@@ -18,18 +19,18 @@ pub enum Command {
 /// Keeps values.
 #[gorums::service(package = "storage", codec = "postcard", mock(all()))]
 pub trait Storage {
-    /// Does something.
+    /// Runs a command.
     #[quorumcall(idempotent)]
     async fn run(&self, ctx: &ServerContext, command: Command) -> Result<Option<Command>, Status>;
 
-    /// Tuples and arrays are messages as well.
+    /// Takes and returns tuples and arrays, which are valid messages too.
     async fn sum(&self, ctx: &ServerContext, request: (u64, [i8; 2])) -> Result<(bool, char), Status>;
 
-    /// Nothing comes back.
+    /// Sends a one-way message.
     #[multicast]
     async fn note(&self, ctx: &ServerContext, request: BTreeMap<u8, std::borrow::Cow<'static, str>>);
 
-    /// Many replies.
+    /// Streams multiple replies.
     #[quorumcall(stream)]
     async fn watch(
         &self,

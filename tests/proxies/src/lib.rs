@@ -1,4 +1,4 @@
-//! Runs real proxies on the loopback address, with the settings of the guide.
+//! Runs real proxies on the loopback address, using the configurations from the guide.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "only tests use this")]
 
@@ -12,23 +12,23 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::sleep;
 
 const GUIDE: &str = include_str!("../../../docs/guide/src/proxies.md");
-/// The addresses in the guide.
+/// The addresses that the guide's configurations use.
 const FRONT: &str = "10.0.0.1:9000";
 const BACK: &str = "127.0.0.1:8080";
 
-/// Only turns a hang into a failure.
+/// A generous timeout, whose only purpose is to turn a hang into a failure.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Which proxy.
+/// The proxy software to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Has a connection to the node for each stream.
+    /// nginx, which opens one connection to the node per stream.
     Nginx,
-    /// Has one for each client.
+    /// haproxy, which opens one connection to the node per client.
     Haproxy,
-    /// Has one for all clients, with `http-reuse always`.
+    /// haproxy with `http-reuse always`, which shares one connection among all clients.
     PoolingHaproxy,
-    /// Has one for all clients.
+    /// Traefik, which shares one connection among all clients.
     Traefik,
 }
 
@@ -36,13 +36,14 @@ impl Kind {
     /// Every kind.
     pub const ALL: [Self; 4] = [Self::Nginx, Self::Haproxy, Self::PoolingHaproxy, Self::Traefik];
 
-    /// Where it is installed. Panics if it is not.
+    /// Returns the path of the proxy's executable. Panics if it is not installed.
     fn program(self) -> PathBuf {
         let name = match self {
             Self::Nginx => "nginx",
             Self::Haproxy | Self::PoolingHaproxy => "haproxy",
             Self::Traefik => "traefik",
         };
+
         let path = env::var_os("PATH").unwrap_or_default();
         let folders = env::split_paths(&path).chain(["/usr/sbin".into()]);
         let found = folders.map(|folder| folder.join(name)).find(|file| file.is_file());
@@ -50,12 +51,13 @@ impl Kind {
     }
 }
 
-/// A port that the system gives to nobody else. It refuses connections until a server listens on it.
+/// A reserved port that the OS will not assign to anyone else. It refuses connections until a server listens
+/// on it.
 #[derive(Debug)]
 pub struct Port(TcpSocket);
 
 impl Port {
-    /// Reserves a free one.
+    /// Reserves a free port.
     pub fn reserve() -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
@@ -63,18 +65,18 @@ impl Port {
         Self(socket)
     }
 
-    /// As `host:port`.
+    /// Returns the address as `host:port`.
     pub fn address(&self) -> String {
         self.0.local_addr().unwrap().to_string()
     }
 }
 
-/// A proxy for one node. It ends when this is dropped.
+/// A proxy in front of one node. The process is stopped on drop.
 #[derive(Debug)]
 pub struct Proxy {
-    /// Where the proxy listens.
+    /// The port that the proxy listens on.
     pub front: Port,
-    /// Where the node has to listen.
+    /// The port that the node must listen on.
     pub back: Port,
     kind: Kind,
     folder: tempfile::TempDir,
@@ -83,7 +85,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Returns when it is ready.
+    /// Starts a proxy and waits until it is ready.
     pub async fn start(kind: Kind) -> Self {
         let (front, back) = (Port::reserve(), Port::reserve());
         let folder = tempfile::tempdir().unwrap();
@@ -93,11 +95,13 @@ impl Proxy {
         command.args(proxy.configure().split(' ')).current_dir(proxy.folder.path());
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         proxy.process = Some(command.spawn().unwrap());
+
         proxy.loaded().await;
         proxy
     }
 
-    /// Returns when the new configuration is in use. Traefik keeps its connections; the others start new workers.
+    /// Reloads the proxy and waits until the new configuration is in use. Traefik keeps its connections; the
+    /// others start new workers.
     pub async fn reload(&mut self) {
         self.reloads += 1;
         match self.kind {
@@ -108,19 +112,22 @@ impl Proxy {
         self.loaded().await;
     }
 
-    /// Waits until the workers from before all reloads have ended, as they do when their last stream has.
+    /// Waits until all workers from before the last reload have exited, which they do when their last stream
+    /// ends.
     pub async fn drained(&self) {
         let is_drained =
             async || self.kind == Kind::Traefik || self.logged("exited with code 0") >= self.reloads;
         self.wait_until("old workers end", is_drained).await;
     }
 
-    /// Writes the files, and returns the arguments. What is added to the guide keeps the proxy small and in its folder.
+    /// Writes the configuration files, and returns the command-line arguments. The settings added to the
+    /// guide's only limit the proxy's resources and keep its files in its own directory.
     fn configure(&self) -> &'static str {
         let write = |name: &str, text: String| {
             fs::write(self.folder.path().join("new"), text).unwrap();
             fs::rename(self.folder.path().join("new"), self.folder.path().join(name)).unwrap();
         };
+
         match self.kind {
             Kind::Nginx => {
                 let [server] = self.settings("nginx");
@@ -134,7 +141,7 @@ impl Proxy {
             Kind::Haproxy | Kind::PoolingHaproxy => {
                 let [listen] = self.settings("haproxy");
                 let reuse = if self.kind == Kind::Haproxy { "" } else { " http-reuse always\n" };
-                // haproxy reserves two files for each connection, and macOS allows 256.
+                // haproxy reserves two file descriptors per connection, and macOS allows only 256.
                 write("haproxy.cfg", format!("global\n maxconn 100\n nbthread 1\n{listen}{reuse}"));
                 "-W -db -f haproxy.cfg"
             }
@@ -152,13 +159,14 @@ impl Proxy {
         }
     }
 
-    /// The blocks of the guide in this language, with the addresses of this proxy.
+    /// Returns the guide's code blocks in `language`, with this proxy's addresses substituted.
     fn settings<const N: usize>(&self, language: &str) -> [String; N] {
         let blocks: Vec<_> = GUIDE.split("```").filter_map(|block| block.strip_prefix(language)).collect();
         assert!(
             [FRONT, BACK].iter().all(|address| blocks.concat().contains(address)),
             "the guide has other addresses"
         );
+
         let blocks: [&str; N] = blocks.try_into().unwrap();
         blocks.map(|block| block.replace(BACK, &self.back.address()).replace(FRONT, &self.front.address()))
     }
@@ -179,8 +187,11 @@ impl Proxy {
         self.wait_until("the configuration is loaded", is_loaded).await;
     }
 
-    /// For a moment after it has loaded its configuration, haproxy still ignores the signal to reload.
+    /// Returns whether haproxy handles the reload signal yet. It ignores the signal for a moment after
+    /// loading its configuration.
     fn catches_usr2(&self) -> bool {
+        /// The bit for `SIGUSR2` (signal 12) in the mask of caught signals.
+
         let status =
             fs::read_to_string(format!("/proc/{}/status", self.process.as_ref().unwrap().id())).unwrap();
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
@@ -190,6 +201,7 @@ impl Proxy {
     async fn probe(&self) -> std::io::Result<String> {
         let (mut stream, mut response) = (TcpStream::connect(self.front.address()).await?, String::new());
         stream.write_all(format!("GET /configuration/{} HTTP/1.0\r\n\r\n", self.reloads).as_bytes()).await?;
+
         stream.read_to_string(&mut response).await?;
         Ok(response)
     }
@@ -221,7 +233,9 @@ impl Drop for Proxy {
         if std::thread::panicking() {
             eprintln!("the log of {:?}:\n{}", self.kind, self.log());
         }
-        // A master has to end its workers, and may miss a signal while it loads its configuration.
+
+        // The master process must stop its own workers, and may miss a signal while it loads its
+        // configuration, so keep signalling until it exits.
         while self.process.as_mut().is_some_and(|process| matches!(process.try_wait(), Ok(None))) {
             self.signal(if self.kind == Kind::Traefik { "KILL" } else { "TERM" });
             std::thread::sleep(Duration::from_millis(50));
@@ -229,7 +243,7 @@ impl Drop for Proxy {
     }
 }
 
-/// Reloads all these proxies every 10 s, for two minutes.
+/// Reloads all of `proxies` every 10 s for two minutes.
 pub async fn keep_reloading(proxies: &mut [Proxy]) {
     for _ in 0..12 {
         let round = sleep(Duration::from_secs(10));
@@ -238,6 +252,7 @@ pub async fn keep_reloading(proxies: &mut [Proxy]) {
         }
         round.await;
     }
+
     for proxy in proxies {
         proxy.drained().await;
     }

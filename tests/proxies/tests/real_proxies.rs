@@ -49,9 +49,9 @@ mod sustained {
 trait Probe {
     async fn echo(&self, ctx: &ServerContext, bytes: Vec<u8>) -> Result<Vec<u8>, Status>;
     async fn name(&self, ctx: &ServerContext, request: ()) -> Result<u32, Status>;
-    /// Who the caller is: by its id, by its answer to a call back, and by its metadata.
+    /// Identifies the caller by its peer id, its reply to a callback, and its metadata.
     async fn who(&self, ctx: &ServerContext, request: ()) -> Result<String, Status>;
-    /// Notes the number, and returns it when the gate is open.
+    /// Records the number, and returns it once the gate is open.
     async fn pass(&self, ctx: &ServerContext, number: u32) -> Result<u32, Status>;
 }
 
@@ -108,7 +108,7 @@ impl Internal for Handlers {
     }
 }
 
-/// Starts node 1 of three, which refuses the tenant `stranger`.
+/// Starts node 1 of a three-node membership. It rejects the tenant `stranger`.
 async fn serve(proxy: &Proxy) -> (Handlers, ServerHandle) {
     let handlers = Handlers { id: 1, ..Handlers::default() };
     let server = Server::builder().membership(1, [1, 2, 3]).unwrap().drain_timeout(PATIENCE);
@@ -118,6 +118,7 @@ async fn serve(proxy: &Proxy) -> (Handlers, ServerHandle) {
         let is_stranger = client.metadata().get("tenant").is_none_or(|tenant| tenant == "stranger");
         if is_stranger { Err(Status::permission_denied("no strangers")) } else { Ok(()) }
     });
+
     let server = server.bind(proxy.back.address()).await.unwrap();
     let handle = server.handle();
     tokio::spawn(server.serve());
@@ -140,12 +141,14 @@ async fn member(id: u32, listen: &str, nodes: impl IntoIterator<Item = (u32, Str
     system.bind().await.unwrap().add_service(ProbeServer::new(Handlers { id, ..Handlers::default() })).serve()
 }
 
+/// The messages exceed the flow-control windows and the proxies' body size limits.
 async fn each_order_key_carries_more_than_windows_and_body_limits(kind: Kind) {
     let proxy = Proxy::start(kind).await;
     serve(&proxy).await;
     let nodes = client(&proxy, "a");
     let node = nodes.node(1).unwrap();
     assert_eq!(node.name(()).order_key(2).await.unwrap(), 1);
+
     let calls = (0..9).map(|call| node.echo(vec![call; 2 << 20]).order_key(call % 3).send());
     for (reply, call) in join_all(calls).await.into_iter().zip(0..) {
         assert!(reply.unwrap() == vec![call; 2 << 20]);
@@ -162,9 +165,11 @@ async fn members_call_one_another_and_call_back(kind: Kind) {
                 .await,
         );
     }
+
     for member in &members {
         timeout(PATIENCE, member.wait_for_peers(|peers| peers.len() == 3)).await.unwrap().unwrap();
     }
+
     for member in &members {
         let id = member.id();
         let (dialled, accepted) = (member.configuration().without([id]), member.peers().without([id]));
@@ -185,6 +190,7 @@ async fn each_stream_has_the_identity_of_its_own_client(kind: Kind) {
     let (members, plain) = ([member(2).await, member(3).await], client(&proxy, "plain"));
     let [second, third] = members.each_ref().map(System::configuration);
     second.wait_connected().await.unwrap();
+
     for key in [1, 0, 2] {
         for (nodes, who, secret) in [
             (&plain, "0 0 plain", Err(Some(Code::PermissionDenied))),
@@ -207,6 +213,7 @@ async fn a_refused_client_runs_nothing_with_any_order_key(kind: Kind) {
     let (handlers, _) = serve(&proxy).await;
     let admitted = client(&proxy, "a");
     admitted.nodes()[0].pass(1).await.unwrap();
+
     for key in [1, 0].repeat(5) {
         let error = client(&proxy, "stranger").nodes()[0].pass(0).order_key(key).await.unwrap_err();
         assert!(
@@ -214,6 +221,7 @@ async fn a_refused_client_runs_nothing_with_any_order_key(kind: Kind) {
             "key {key}: {error:#}"
         );
     }
+
     admitted.nodes()[0].pass(2).order_key(1).await.unwrap();
     assert_eq!(*handlers.noted.borrow(), [1, 2]);
 }
@@ -224,16 +232,21 @@ async fn a_reload_loses_no_call_and_new_order_keys_work(kind: Kind) {
     let nodes = client(&proxy, "a");
     let node = nodes.node(1).unwrap();
     let pass = |number: u32| node.pass(number).order_key((number % 2) as u8).send();
+
     for new_key in [2, 3] {
         handlers.is_shut.send_replace(true);
         let mut calls: Vec<_> = (0..10).map(pass).collect();
         handlers.has_noted(2).await;
+
         proxy.reload().await;
         calls.extend((10..20).map(pass));
         assert_eq!(node.name(()).order_key(new_key).await.unwrap(), 1);
         calls.extend((20..30).map(pass));
+
         handlers.is_shut.send_replace(false);
         assert!(join_all(calls).await.into_iter().map(Result::unwrap).eq(0..30));
+
+        // The calls on each order key were handled in order.
         let mut noted = handlers.noted.send_replace(Vec::new());
         noted.sort_by_key(|number| number % 2);
         assert_eq!(noted, (0..30).step_by(2).chain((1..30).step_by(2)).collect::<Vec<_>>());
@@ -245,11 +258,13 @@ async fn a_graceful_shutdown_delivers_the_replies_of_each_order_key(kind: Kind) 
     let proxy = Proxy::start(kind).await;
     let (handlers, server) = serve(&proxy).await;
     let nodes = client(&proxy, "a");
+
     handlers.is_shut.send_replace(true);
     let calls = [1, 2].map(|key| nodes.nodes()[0].pass(key.into()).order_key(key).send());
     handlers.has_noted(2).await;
+
     let finish = async {
-        // The stream of key 0 has nothing to wait for, and may end meanwhile.
+        // The stream for key 0 has no calls in flight, so it may close during this delay.
         sleep(Duration::from_millis(200)).await;
         handlers.is_shut.send_replace(false);
         assert!(join_all(calls).await.into_iter().map(Result::unwrap).eq([1, 2]));
@@ -265,6 +280,7 @@ async fn a_node_is_connected_only_once_it_is_behind_its_proxy(kind: Kind) {
     let proxy = Proxy::start(kind).await;
     let nodes = Configuration::builder().node(1, proxy.front.address());
     nodes.connect().await.unwrap_err();
+
     let nodes = client(&proxy, "a");
     let node = nodes.node(1).unwrap();
     for error in join_all([0, 1].map(|key| node.pass(0).order_key(key).send()))
@@ -274,6 +290,7 @@ async fn a_node_is_connected_only_once_it_is_behind_its_proxy(kind: Kind) {
     {
         assert!(matches!(error.kind(), NodeErrorKind::Unavailable) && !node.is_connected(), "{error:#}");
     }
+
     let (handlers, _) = serve(&proxy).await;
     assert_eq!(node.pass(1).order_key(1).wait_for_ready(true).await.unwrap(), 1);
     assert_eq!(*handlers.noted.borrow(), [1]);
@@ -283,6 +300,7 @@ async fn a_silent_stream_outlasts_the_default_timeouts(kind: Kind) {
     let proxy = Proxy::start(kind).await;
     let (handlers, _) = serve(&proxy).await;
     let nodes = client(&proxy, "a");
+
     handlers.is_shut.send_replace(true);
     let call = nodes.nodes()[0].pass(1).timeout(4 * PATIENCE).send();
     sleep(Duration::from_secs(70)).await;

@@ -1,26 +1,29 @@
-//! The kinds of calls.
+//! The kinds of calls that the scenarios measure.
 
 use futures_util::stream;
 use gorums::{Configuration, Node, NodeError, QuorumError, Retry, Stage};
 
 use crate::nodes::{FAULTY, FOLLOWER, StoreClient, StoreNodeClient};
 
+/// The `needs_leader` argument for a request that any node can handle.
+
+/// A kind of call. The variant names are part of the scenario names.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Call {
     Majority,
-    /// A majority, of a method whose handlers run in order.
+    /// A majority call to a method whose handlers run in order.
     Ordered,
-    /// A majority, over a stream of its own.
+    /// A majority call with an order key, which uses a separate stream.
     OrderKey,
     All,
-    /// All, with retries.
+    /// A call to all nodes, with retries.
     Retried,
     Staged,
     Each,
     StagedEach,
-    /// To a faulty node.
+    /// An RPC to a faulty node.
     Rpc,
-    /// To a faulty node.
+    /// An RPC to a faulty node, with `wait_for_ready`.
     WaitForReady,
     /// A write that starts at the follower.
     Failover,
@@ -36,7 +39,7 @@ pub(crate) enum Call {
     RetriedFailover,
     /// A staged read, and then a [`Failover`](Self::Failover). Both choose their nodes by latency.
     StagedAndFailover,
-    /// To a faulty node.
+    /// A unicast to a faulty node.
     Unicast,
     Multicast,
     /// A stream of replies, read as a correctable.
@@ -77,6 +80,7 @@ impl Call {
         let [follower, faulty] = [FOLLOWER, FAULTY[0]].map(|id| &nodes.nodes()[id as usize - 1]);
         let staged_read = || nodes.read(false).staged(Stage::adaptive()).majority();
         let each = || nodes.each(|node: Node| StoreNodeClient::write(&node, false));
+
         match self {
             Self::Majority => _ = nodes.write(false).majority().await?,
             Self::Ordered => _ = nodes.append().majority().await?,

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use crate::costs::{Cost, Costs};
 
-/// Returns a line for each cost in `new` that is beyond its margin, unless a line of `accepted` covers it. A line of `accepted` that
-/// covers nothing is a finding, too.
+/// Returns one finding for each cost in `new` that exceeds its margin, unless a line of `accepted` covers it.
+/// A line of `accepted` that covers nothing is also reported.
 ///
-/// `old` and `new` are the output of `twin measure`. Each line of `accepted` has a cost, the highest value that is accepted, and words
-/// that the name of a scenario has to contain.
+/// `old` and `new` are the output of `twin measure`. Each line of `accepted` consists of a cost, its highest
+/// accepted value, and the words that a scenario's name must contain.
 pub(crate) fn findings(old: &str, new: &str, accepted: &str) -> Result<Vec<String>, String> {
     let (old, new) = (parse(old)?, parse(new)?);
     if old.is_empty() || !old.keys().eq(new.keys()) {
         return Err("both versions have to run the same scenarios, and at least one".into());
     }
+
     let is_entry = |line: &&str| !line.is_empty() && !line.starts_with('#');
     let mut accepted: Vec<_> = accepted.lines().filter(is_entry).map(|line| (line, false)).collect();
     let mut findings = Vec::new();
@@ -29,6 +30,7 @@ pub(crate) fn findings(old: &str, new: &str, accepted: &str) -> Result<Vec<Strin
             }
         }
     }
+
     let unused = accepted.iter().filter(|(_, is_used)| !is_used);
     findings.extend(unused.map(|(line, _)| format!("STALE, no longer needs to be accepted: {line}")));
     Ok(findings)

@@ -1,24 +1,24 @@
-//! What a scenario has cost, and by how much that may grow from one release to the next.
+//! The costs of a scenario, and how much they may grow from one release to the next.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// A cost may grow by this many percent, and by its [slack](Cost::slack).
+/// A cost may grow by this percentage, plus its [slack](Cost::slack).
 const MARGIN_PERCENT: u64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Cost {
-    /// Calls that have failed.
+    /// The number of failed calls.
     Failed,
-    /// Those of them that may have taken effect.
+    /// The number of failed calls that may have taken effect.
     Ambiguous,
-    /// The longest call, in milliseconds.
+    /// The duration of the longest call, in milliseconds.
     Longest,
-    /// The time of all calls together, in seconds. Unlike the longest call, it shows a delay that comes again and again.
+    /// The total duration of all calls, in seconds. Unlike `Longest`, this reveals a recurring delay.
     Waited,
-    /// Attempts to connect.
+    /// The number of connection attempts.
     Dials,
-    /// Requests that have reached a handler.
+    /// The number of requests that reached a handler.
     Requests,
 }
 
@@ -26,12 +26,13 @@ impl Cost {
     pub(crate) const ALL: [Self; 6] =
         [Self::Failed, Self::Ambiguous, Self::Longest, Self::Waited, Self::Dials, Self::Requests];
 
-    /// The highest cost that is not worse than `old`.
+    /// Returns the highest value that does not count as a regression from `old`.
     pub(crate) fn limit(self, old: u64) -> u64 {
         old + old * MARGIN_PERCENT / 100 + self.slack()
     }
 
-    /// What chance can add to a small cost, such as one call more that is under way when the fault begins.
+    /// Returns the allowance for noise in a small cost, such as one extra call in flight when the fault
+    /// begins.
     fn slack(self) -> u64 {
         match self {
             Self::Failed | Self::Ambiguous | Self::Waited => 2,

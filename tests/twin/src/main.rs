@@ -1,5 +1,5 @@
-//! Counts what faults that never end cost each kind of call. `.ci/twin` builds this program against two versions of gorums, so it
-//! may use only the public API of the last release.
+//! Measures what permanent faults cost each kind of call. `.ci/twin` builds this program against two versions
+//! of gorums, so it may use only the public API of the last release.
 //!
 //! ```text
 //! twin measure [FILTER]              prints the costs of each scenario whose name contains FILTER
@@ -41,7 +41,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the scenarios on all cores, and prints a line for each.
+/// Runs the scenarios on all cores, and prints one line per scenario.
 fn measure(filter: &str) {
     let scenarios = Mutex::new(Scenario::all().filter(|scenario| scenario.to_string().contains(filter)));
     let next = || scenarios.lock().expect("no thread panics while it takes a scenario").next();

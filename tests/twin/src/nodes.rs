@@ -1,4 +1,4 @@
-//! The nodes, and their faults.
+//! The nodes and their faults.
 
 use std::future::{pending, ready};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,9 +11,10 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 pub(crate) const CLIENT: &str = "client";
-/// The node that refuses writes for the leader, so that a failover has to ask another.
+/// The node that rejects requests meant for the leader, which forces a failover to try another node.
 pub(crate) const FOLLOWER: u32 = 1;
-/// The nodes that get the faults. They are the nearest, so calls prefer them until then.
+/// The nodes that suffer the faults. They have the lowest latency, so calls prefer them until the faults
+/// begin.
 pub(crate) const FAULTY: [u32; 2] = [2, 3];
 pub(crate) const NODES: u32 = 5;
 
@@ -21,22 +22,23 @@ const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(10);
 const BITS_PER_SECOND: u64 = 1_000_000_000;
 const HEALTHY_WORK: Duration = Duration::from_millis(5);
-/// A slow node takes this long for each request. So does an overloaded one, but for one request at a time, which is less than it gets.
+/// The time that a slow node takes per request. An overloaded node takes just as long, but handles one
+/// request at a time, which is less than the offered load.
 const SLOW_WORK: Duration = Duration::from_millis(600);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
-    /// It refuses connections.
+    /// The node refuses connections.
     Down,
-    /// Nothing arrives, in either direction.
+    /// All traffic is dropped in both directions.
     CutOff,
     Slow,
     Overloaded,
-    /// It refuses each stream, whatever its token is.
+    /// The node rejects every stream, regardless of its token.
     RefusesTokens,
-    /// It answers pings, but its handlers wait until they are cancelled.
+    /// The node answers pings, but its handlers hang until they are cancelled.
     Hangs,
-    /// The same, but it still answers reads.
+    /// Like `Hangs`, except that the node still answers reads.
     DiskHangs,
 }
 
@@ -58,7 +60,7 @@ pub(crate) trait Store {
     async fn read(&self, ctx: &ServerContext, needs_leader: bool) -> Result<u64, Status>;
     #[quorumcall(concurrent)]
     async fn write(&self, ctx: &ServerContext, needs_leader: bool) -> Result<u64, Status>;
-    /// A write that keeps its turn.
+    /// Writes without releasing the turn, so that handlers run in order.
     #[quorumcall]
     async fn append(&self, ctx: &ServerContext) -> Result<u64, Status>;
     #[multicast]
@@ -81,7 +83,7 @@ struct State {
     is_follower: bool,
     fault: OnceLock<Fault>,
     requests: AtomicU64,
-    /// An overloaded node holds this while it works.
+    /// An overloaded node holds this lock while it handles a request.
     worker: Mutex<()>,
 }
 
@@ -97,22 +99,24 @@ impl Replica {
             let refuses = checked.fault.get() == Some(&Fault::RefusesTokens);
             ready(if refuses { Err(Status::unauthenticated("unknown issuer")) } else { Ok(()) })
         };
+
         let builder =
             Server::builder().add_service(StoreServer::from_arc(state.clone())).on_connect(check_token);
         let bound = builder.with_incoming(network.listen(address(id)));
         let (server, link) = (bound.handle(), network.between(CLIENT, &address(id)));
         link.set_link(if FAULTY.contains(&id) { NEAR_ROUND_TRIP } else { FAR_ROUND_TRIP }, BITS_PER_SECOND);
+
         tokio::spawn(bound.serve());
         Self { state, server, link }
     }
 
-    /// Begins a fault, which never ends.
+    /// Injects a permanent fault.
     pub(crate) async fn fail(&self, fault: Fault) {
         self.state.fault.set(fault).expect("a node gets one fault");
         match fault {
             Fault::Down => self.server.abort().await,
             Fault::CutOff => self.link.set_both(Traffic::Drop),
-            // An open stream would outlive its token.
+            // Reset the link, because a stream that is already open would not have its token checked again.
             Fault::RefusesTokens => self.link.reset(),
             Fault::Slow | Fault::Overloaded | Fault::Hangs | Fault::DiskHangs => {}
         }
@@ -135,12 +139,15 @@ impl State {
         if needs_leader && self.is_follower {
             return Err(Status::failed_precondition("not the leader"));
         }
+
         if self.fault.get() == Some(&Fault::Overloaded) {
-            // It also works on requests whose callers have gone, so only admission control keeps its queue short.
+            // An overloaded node keeps working on abandoned requests, so only admission control keeps its
+            // queue short.
             let _worker = self.worker.lock().await;
             sleep(SLOW_WORK).await;
             return Ok(0);
         }
+
         let work = async {
             match self.fault.get() {
                 Some(Fault::Hangs) => pending().await,

@@ -1,4 +1,4 @@
-//! One kind of call beside up to two faults, for ten minutes of virtual time.
+//! A scenario runs one kind of call under up to two faults, for ten minutes of virtual time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -17,21 +17,22 @@ use crate::calls::{Call, Failure};
 use crate::costs::{Cost, Costs};
 use crate::nodes::{CLIENT, FAULTY, Fault, NODES, Replica, address};
 
-/// Calls start at this pace, whether or not earlier ones have ended.
+/// The interval at which calls start, whether or not earlier ones have finished.
 const PAUSE_BETWEEN_CALLS: Duration = Duration::from_millis(250);
-/// Ten minutes of calls.
+/// The number of calls in ten minutes.
 const CALLS: u32 = 2_400;
-/// The calls before the faults begin, in which the client connects and measures its nodes.
+/// The number of warm-up calls before the faults begin, during which the client connects and measures node
+/// latencies.
 const HEALTHY_CALLS: u32 = 8;
 
 pub(crate) struct Scenario {
     call: Call,
-    /// The fault of each [faulty](FAULTY) node, as far as it has one.
+    /// The faults, assigned in order to the [faulty](FAULTY) nodes.
     faults: Vec<Fault>,
 }
 
 impl Scenario {
-    /// Each kind of call without a fault, beside each fault, and beside each pair of faults.
+    /// Returns every kind of call combined with no fault, with each fault, and with each pair of faults.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         let mut mixes = vec![Vec::new()];
         for (index, first) in Fault::ALL.into_iter().enumerate() {
@@ -57,24 +58,28 @@ impl Scenario {
             .jitter_seed(1)
             .connect_lazy()
             .expect("the addresses are valid");
+
         for _ in 0..HEALTHY_CALLS {
             assert!(self.call.make(&nodes).await.is_ok(), "{self}: a call has failed before the faults");
             sleep(PAUSE_BETWEEN_CALLS).await;
         }
+
         for (id, fault) in FAULTY.into_iter().zip(&self.faults) {
             replicas[id as usize - 1].fail(*fault).await;
         }
+
         let timed_call = async |number: u32| {
             sleep(number * PAUSE_BETWEEN_CALLS).await;
             let start = Instant::now();
             let result = self.call.make(&nodes).await;
             if self.faults.contains(&Fault::RefusesTokens) {
-                // The client logs in again, in vain.
+                // The client fetches a new token, which will be rejected too.
                 tokens.send_replace(token(number + 1));
             }
             (start.elapsed(), result.err())
         };
         let calls: Vec<_> = (0..CALLS).map(timed_call).collect::<FuturesUnordered<_>>().collect().await;
+
         let mut costs = costs_of(&calls);
         costs.set(Cost::Dials, dials.load(Relaxed));
         costs.set(Cost::Requests, replicas.iter().map(Replica::requests).sum());
@@ -93,6 +98,7 @@ impl fmt::Display for Scenario {
 fn costs_of(calls: &[(Duration, Option<Failure>)]) -> Costs {
     let times = || calls.iter().map(|(time, _)| *time);
     let failures = || calls.iter().filter_map(|(_, failure)| failure.as_ref());
+
     let mut costs = Costs::default();
     costs.set(Cost::Failed, failures().count() as u64);
     costs.set(Cost::Ambiguous, failures().filter(|failure| failure.is_ambiguous).count() as u64);
@@ -107,7 +113,7 @@ fn token(number: u32) -> MetadataMap {
     metadata
 }
 
-/// Counts the attempts to connect.
+/// A connector that counts connection attempts.
 struct Counting<C> {
     inner: C,
     dials: Arc<AtomicU64>,

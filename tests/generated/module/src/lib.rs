@@ -1,4 +1,5 @@
-//! Names something from each generator. `.ci/prost-plugins` makes the crate, with a feature for each way to generate it.
+//! Uses an item from each generator. `.ci/prost-plugins` creates this crate, with one feature for each way of
+//! generating the code.
 
 pub mod generated {
     include!("generated/mod.rs");

@@ -1,4 +1,5 @@
-//! A file of an edition behaves as its proto3 or proto2 form: the same presence, the same bytes, both ways.
+//! An editions file behaves like its proto3 or proto2 equivalent: it has the same field presence and the same
+//! encoding.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -9,7 +10,7 @@ use gorums::testing::Cluster;
 use gorums::{Server, ServerContext, Status};
 use prost::Message;
 
-/// Both are the same on the wire, and each understands the other.
+/// Checks that `a` and `b` encode to the same bytes, and that both decode from those bytes.
 fn same<A, B>(a: &A, b: &B)
 where
     A: Message + Default + PartialEq + Debug,
@@ -21,14 +22,14 @@ where
     assert_eq!(&A::decode(bytes.as_slice()).unwrap(), a);
 }
 
-/// The same message of both forms, from one text.
+/// Builds sample message number `$n` in the given form, so that both forms share one definition.
 macro_rules! both {
     ($form:ident, $all:ident, $n:expr) => {{
         use forms::$form::{Color, all, $all};
         let inner = |deep| all::Inner { deep };
         match $n {
             0 => $all::default(),
-            // What is there although it is the default.
+            // Fields that are present but set to their default values.
             1 => $all {
                 maybe: Some(0),
                 maybe_text: Some(String::new()),
@@ -65,10 +66,12 @@ fn an_edition_without_presence_is_as_proto3() {
     for n in 0..3 {
         same(&both!(modern, All, n), &both!(classic, All, n));
     }
+
     assert_eq!(both!(modern, All, 0).encode_to_vec(), [0; 0]);
-    // Two varints, a string and an enum of no length or value, a message and a choice.
+    // The five present fields: a zero varint, an empty string, an empty message, a zero enum and a oneof.
     let there = [0x10, 0, 0x22, 0, 0x32, 0, 0x60, 0, 0x78, 0];
     assert_eq!(both!(modern, All, 1).encode_to_vec(), there);
+
     let whole = both!(modern, All, 2).encode_to_vec();
     let has = |part: &[u8]| whole.windows(part.len()).any(|window| window == part);
     assert!(has(&[0x3a, 4, 1, 2, 0xac, 2]), "packed");
@@ -80,6 +83,7 @@ fn an_edition_with_presence_is_as_proto2() {
     let (explicit, proto2) = (forms::explicit::All::default(), forms::proto2::All::default());
     same(&explicit, &proto2);
     assert_eq!(explicit.encode_to_vec(), [0x12, 0], "what is required is there");
+
     let explicit = forms::explicit::All {
         maybe: Some(0),
         must: "m".to_owned(),
@@ -94,6 +98,7 @@ fn an_edition_with_presence_is_as_proto2() {
         packed: vec![1, 2],
         expanded: vec![1, 2],
     };
+
     same(&explicit, &proto2);
     assert_eq!(explicit.encode_to_vec()[..2], [8, 0]);
 }
@@ -110,6 +115,7 @@ fn the_messages_of_all_editions_are_as_in_proto3() {
             );
         )*};
     }
+
     pairs! {
         library::FindRequest { title: "t".to_owned() };
         library::Book { title: "t".to_owned(), isbn: 9, printed: time };
@@ -118,6 +124,7 @@ fn the_messages_of_all_editions_are_as_in_proto3() {
         probes::Disk { reads: 1, writes: 2 };
         counter::CountReply { by: "n".to_owned(), next: 3 };
     }
+
     let report = |reads| editions::probes::Report {
         load: 0.5,
         disks: vec![editions::probes::Disk { reads, writes: 0 }],
@@ -152,7 +159,7 @@ impl classic::counter::Counter for Proto3 {
     }
 }
 
-/// Client and server of the two forms, which have one name on the wire.
+/// The client and server are generated from different forms, but use the same method name on the wire.
 #[tokio::test(start_paused = true)]
 async fn the_forms_call_each_other() {
     use editions::counter::CounterClient;
@@ -165,10 +172,11 @@ async fn the_forms_call_each_other() {
     let configuration = cluster.configuration();
     let reply = configuration.count(editions::counter::CountRequest { from: 4 }).all().await.unwrap();
     assert_eq!(reply, editions::counter::CountReply { by: "proto3".to_owned(), next: 5 });
+
     drop(configuration);
     cluster.finish().await;
 
-    // The package is another one here: the method is given by hand.
+    // These two forms are in different packages, so the method is declared by hand.
     let server = |_| Server::builder().add_service(forms::classic::FormsServer::new(Classic));
     let mut cluster = Cluster::in_memory(3, server).await;
     let configuration = cluster.configuration();
@@ -180,6 +188,7 @@ async fn the_forms_call_each_other() {
         );
         assert_eq!(call.all().await.unwrap(), both!(modern, All, n));
     }
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -190,11 +199,13 @@ fn each_field_has_its_own_presence() {
     let empty = All { plain: 0, text: None, must: 0, next: None, ..All::default() };
     assert_eq!((empty.text(), empty.kind()), ("}; \"x", Kind::B));
     assert_eq!(empty.encode_to_vec(), [3 << 3, 0]);
+
     let set = All { plain: 1, text: Some(String::new()), ..empty };
     assert_eq!(set.encode_to_vec(), [1 << 3, 1, 2 << 3 | 2, 0, 3 << 3, 0]);
 }
 
-/// A service whose stream stays with tonic, and whose other method both offer.
+/// A service whose streaming method is served only by tonic, and whose unary method is served by both tonic
+/// and gorums.
 mod adopted {
     use generated::own::adopted::{LeaseClient, LeaseMock, Term, lease_client, lease_server};
     use gorums::{Configuration, Server, Status};
@@ -220,6 +231,7 @@ mod adopted {
         let (asked, granted) = (Term { seconds: 9 }, Term { seconds: 5 });
         let mock = LeaseMock::default();
         mock.grant.replies(granted);
+
         let server =
             Server::builder().add_service(mock).add_grpc_service(lease_server::LeaseServer::new(Echo));
         let server = server.bind("127.0.0.1:0").await.unwrap();

@@ -1,4 +1,4 @@
-//! A service from a trait, with messages of plain serde types, and its mocks.
+//! A service defined as a trait with plain serde messages, and its mocks.
 
 use futures_util::StreamExt;
 use gorums::testing::Cluster;
@@ -48,6 +48,7 @@ impl Store for Echo {
 async fn messages_of_plain_serde_types() {
     let mut cluster = Cluster::in_memory(3, |_| Server::builder().add_service(StoreServer::new(Echo))).await;
     let configuration = cluster.configuration();
+
     for command in [Command::Nothing, Command::Set { key: "k".to_owned(), value: Some(0) }] {
         assert_eq!(configuration.run(command.clone()).all().await.unwrap(), (1, command));
     }
@@ -55,6 +56,7 @@ async fn messages_of_plain_serde_types() {
     configuration.note(vec!["a".to_owned()]).all().await.unwrap();
     let updates: Vec<_> = configuration.watch(2).send().map(|reply| reply.result.unwrap()).collect().await;
     assert_eq!(updates.iter().copied().map(u32::from).sum::<u32>(), 9);
+
     drop(configuration);
     cluster.finish().await;
 }
@@ -66,16 +68,20 @@ async fn mocks_of_plain_serde_types() {
     nodes[0].run.replies((7, Command::Nothing));
     nodes[1].run.in_turn([Err(Status::aborted("no"))]);
     let held = nodes[2].run.hold();
+
     let mut replies = configuration.run(Command::Nothing).send();
     let mut first = [replies.next().await.unwrap(), replies.next().await.unwrap()];
     first.sort_by_key(|reply| reply.node);
     assert_eq!(first[0].result.as_ref().unwrap(), &(7, Command::Nothing));
     assert_eq!(first[1].result.as_ref().unwrap_err().status().unwrap().code(), Code::Aborted);
+
     held.release(Ok((9, Command::Nothing)));
     assert_eq!(replies.next().await.unwrap().result.unwrap().0, 9);
+
     nodes.stop(3).await;
     let error = configuration.nodes()[2].one(Command::Nothing).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
+
     nodes[1].watch.replies([1, 2]);
     configuration.note(vec!["x".to_owned()]).all().await.unwrap_err();
     nodes[0].note.received(1).await;

@@ -1,4 +1,5 @@
-//! Generated stubs and mocks, in use. They share one test program, because each further one takes seconds to link.
+//! Tests that use the generated stubs and mocks. They share one test binary, because each additional binary
+//! takes seconds to link.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "only tests use this")]
 
 mod forms;

@@ -1,4 +1,4 @@
-//! The mocks that are generated of a `.proto` file, for every call type.
+//! Mocks generated from a `.proto` file, for every call type.
 
 use futures_util::StreamExt;
 use generated::own::acme::AdminMock;
@@ -25,13 +25,16 @@ async fn every_call_type_of_a_fake_node() {
     }
     nodes[0].read.answers(|id| Ok(entry(id.number)));
     nodes[0].touch.fails(Status::aborted("no"));
+
     configuration.read_all(Id { number: 1 }).all().await.unwrap();
     assert_eq!(configuration.parts(entry(1)).send().count().await, 3);
     configuration.tell_all(Any::default()).all().await.unwrap();
+
     let node = &configuration.nodes()[0];
     assert_eq!(node.read(Id { number: 7 }).await.unwrap(), entry(7));
     assert!(node.touch(Timestamp::default()).await.is_err());
     node.tell(Part { data: vec![2] }).await.unwrap();
+
     nodes[0].tell.received(1).await;
     assert_eq!(nodes[0].tell.requests(), [Part { data: vec![2] }]);
     for mock in &nodes {
@@ -39,6 +42,7 @@ async fn every_call_type_of_a_fake_node() {
         assert_eq!(mock.read_all.requests(), [Id { number: 1 }]);
         assert_eq!(mock.parts.requests(), [entry(1)]);
     }
+
     nodes.stop(2).await;
     let error = configuration.read_all(Id { number: 1 }).all().await.unwrap_err();
     assert!(error.nodes().iter().any(|error| matches!(error.kind(), NodeErrorKind::Unavailable)), "{error}");
@@ -51,10 +55,11 @@ async fn the_quorum_of_a_configuration_applies_to_every_way_of_waiting() {
     for mock in &mocks {
         mock.read_all.replies(entry(1));
     }
+
     let quorums = [(nodes.all(), 5), (nodes.majority(), 3), (nodes.threshold(2), 2), (nodes.first(), 1)];
     for up in (1..=5_u32).rev() {
         for (nodes, needed) in &quorums {
-            // The first call finds out who is down.
+            // A first call discovers which nodes are down.
             let _ = nodes.read_all(Id::default()).send().count().await;
             let results = [
                 nodes.read_all(Id::default()).await.map(drop),
@@ -69,7 +74,8 @@ async fn the_quorum_of_a_configuration_applies_to_every_way_of_waiting() {
                 [expected; 5],
                 "{up} up"
             );
-            // A terminal replaces the quorum.
+
+            // An explicit terminal overrides the configuration's quorum.
             nodes.read_all(Id::default()).first().await.unwrap();
             nodes.tell_all(Any::default()).first().await.unwrap();
         }
@@ -103,6 +109,7 @@ async fn newest_waits_for_the_quorum_of_the_configuration() {
     mocks[2].latest.hangs();
     assert_eq!(nodes.latest(0).newest().await.unwrap(), Version(2));
     assert_eq!(nodes.all().latest(0).newest().await.unwrap_err().needed(), 3);
+
     mocks[2].latest.replies(Version(3));
     assert_eq!(nodes.all().latest(0).newest().await.unwrap(), Version(3));
 }
@@ -118,6 +125,7 @@ async fn a_mock_that_waits_in_vain_shows_its_requests() {
 #[tokio::test(start_paused = true)]
 async fn a_replica_set_that_hangs_does_not_take_the_results_of_the_others() {
     use gorums::quorum::{agreement, per_set};
+
     let mocks = VersionsMock::nodes(5);
     let nodes = mocks.configuration();
     for id in 1..=3 {
@@ -125,6 +133,7 @@ async fn a_replica_set_that_hangs_does_not_take_the_results_of_the_others() {
     }
     mocks.node(4).latest.hangs();
     mocks.node(5).latest.hangs();
+
     let sets = [[1, 2, 4], [3, 4, 5]].map(|ids| nodes.select(ids).unwrap());
     let (stage, retry) = (gorums::Stage::adaptive(), gorums::Retry::up_to(2));
     for call in [nodes.latest(0), nodes.latest(0).staged(stage), nodes.latest(0).retry(retry)] {
@@ -133,28 +142,35 @@ async fn a_replica_set_that_hangs_does_not_take_the_results_of_the_others() {
         assert!(matches!(&results[..], [Ok(agreed), Err(_)] if agreed.value == Version(7)), "{results:?}");
         assert_eq!(nodes.pending(), 0);
     }
+
     let error = nodes.select([1, 13, 14]).unwrap_err();
     assert!(matches!(error, gorums::ConfigError::UnknownNodes(ids) if ids == [13, 14]));
 }
 
-/// A mock is also what a server implements, for code that takes that; and one service among others.
+/// A mock implements the server trait, so it can be passed to code that expects that trait. It can also be
+/// served alongside other services.
 #[tokio::test(start_paused = true)]
 async fn a_mock_in_a_real_server() {
     fn served(service: impl Storage) -> gorums::ServerBuilder {
         Server::builder().add_service(StorageServer::new(service))
     }
+
     let (mock, admin) = (StorageMock::default(), AdminMock::default());
     mock.read_all.replies(entry(1));
     mock.parts.replies([Part::default()]);
+
     let (served_mock, served_admin) = (mock.clone(), admin.clone());
     let mut cluster =
         Cluster::in_memory(1, move |_| served(served_mock.clone()).add_service(served_admin.clone())).await;
+
     let configuration = cluster.configuration();
     configuration.read_all(Id::default()).all().await.unwrap();
     assert_eq!(configuration.parts(entry(1)).send().count().await, 1);
     configuration.nodes()[0].tell(Part::default()).await.unwrap();
+
     mock.tell.received(1).await;
     assert_eq!((mock.read_all.calls(), admin.find.calls()), (1, 0));
+
     drop(configuration);
     cluster.finish().await;
 }

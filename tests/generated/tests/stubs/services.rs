@@ -1,4 +1,5 @@
-//! Services of many files and packages, with messages of each other and of Google, on one server.
+//! One server hosts services from several files and packages, which use each other's messages and Google's
+//! well-known types.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -16,6 +17,7 @@ use gorums::{NodeId, Server, ServerContext, Status, Updates};
 use prost_types::value::Kind as ValueKind;
 use prost_types::{Any, Duration, Struct, Timestamp, Value};
 
+/// Returns an entry with every field set.
 fn whole(number: u64) -> Entry {
     let part = |byte| Part { data: vec![byte] };
     let value = Value { kind: Some(ValueKind::NumberValue(0.5)) };
@@ -111,6 +113,7 @@ async fn four_services_on_one_server() {
     };
     let mut cluster = Cluster::in_memory(3, server).await;
     let configuration = cluster.configuration();
+
     let id = Id { number: 5 };
     assert_eq!(configuration.read_all(id).all().await.unwrap(), whole(5));
     assert_eq!(configuration.read_all(id).newest().await.unwrap(), whole(5));
@@ -118,6 +121,7 @@ async fn four_services_on_one_server() {
     assert_eq!(configuration.find(id).all().await.unwrap(), whole(50));
     assert_eq!(AuditClient::read(&configuration, id).all().await.unwrap(), Id { number: 6 });
     assert_eq!(configuration.wrapped(0).all().await.unwrap(), "0");
+
     let structure = whole(1).structure.unwrap();
     let value = configuration.structured(structure).all().await.unwrap();
     assert_eq!(value.kind, Some(ValueKind::NumberValue(0.5)));
@@ -131,16 +135,20 @@ async fn four_services_on_one_server() {
         assert_eq!(node.read(id).await.unwrap(), whole(5));
         assert_eq!(node.storage(Part { data: vec![0; 4] }).await.unwrap(), Id { number: 4 });
         node.tell(Part { data: vec![9] }).await.unwrap();
-        // What is meant for configurations.
+
+        // Methods meant for configurations can also be called on a single node.
         assert_eq!(node.read_all(id).await.unwrap(), whole(5));
         assert_eq!(node.parts(whole(1)).send().count().await, 2);
         node.tell_all(any("one")).await.unwrap();
-        // In order: what was told before has come.
+
+        // Requests are handled in order, so this reply shows that the earlier one-way messages have arrived.
         node.touch(Timestamp { seconds: 3, nanos: 0 }).await.unwrap();
     }
+
     for all in &all {
         assert_eq!(*all.told.lock().unwrap(), ["\"every\"", "[9]", "\"one\"", "3"]);
     }
+
     drop(configuration);
     cluster.finish().await;
 }

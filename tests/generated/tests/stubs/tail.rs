@@ -1,4 +1,4 @@
-//! A streaming rpc from a `.proto` file, which fails with a message of that file.
+//! A streaming RPC from a `.proto` file that fails with a typed error defined in the same file.
 
 use generated::own::tail::{Compacted, Journal, JournalNodeClient, JournalServer, Position};
 use gorums::testing::Cluster;
@@ -23,6 +23,7 @@ async fn one_node_streams_its_replies_and_fails_typed() {
     let mut cluster =
         Cluster::in_memory(1, |_| Server::builder().add_service(JournalServer::new(Short))).await;
     let nodes = cluster.configuration();
+
     let mut replies = nodes.nodes()[0].tail(Position { index: 3 }).send();
     assert_eq!(replies.next().await.unwrap().result.unwrap().index, 3);
     let error = replies.next().await.unwrap().result.unwrap_err();

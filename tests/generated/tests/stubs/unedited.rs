@@ -1,4 +1,5 @@
-//! A file without gorums options, generated with `quorumcall(".")`. Quorum calls and tonic's clients reach the same servers.
+//! A file without gorums options, generated with `quorumcall(".")`. Quorum calls and tonic clients reach the
+//! same servers.
 
 use std::sync::{Arc, Mutex};
 
@@ -17,7 +18,7 @@ use tonic::{Request, Response, Streaming};
 struct Ledger(Mutex<Vec<Amount>>);
 
 impl Ledger {
-    /// Returns the new balance.
+    /// Records the deposits and returns the new balance.
     fn add(&self, amounts: impl IntoIterator<Item = Amount>) -> Amount {
         let mut deposits = self.0.lock().unwrap();
         deposits.extend(amounts);
@@ -88,7 +89,8 @@ fn units(units: u64) -> Amount {
     Amount { units }
 }
 
-/// Starts three nodes, and calls each converted method with gorums and with tonic. Returns a tonic client of one node.
+/// Starts three nodes, and calls each converted method with both gorums and tonic. Returns a tonic client for
+/// one node.
 async fn call_both_ways(
     serve_grpc: impl Fn(ServerBuilder, Arc<Ledger>) -> ServerBuilder,
 ) -> account_client::AccountClient<Channel> {
@@ -100,6 +102,7 @@ async fn call_both_ways(
         addresses.push(server.local_addr().to_string());
         tokio::spawn(server.serve());
     }
+
     let client = |address| {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         account_client::AccountClient::new(endpoint.connect_lazy())
@@ -109,15 +112,18 @@ async fn call_both_ways(
 
     assert_eq!(nodes.deposit(units(1)).no_timeout().all().await.unwrap(), units(1));
     assert_eq!(nodes.deposit_all(stream::iter([units(2)])).no_timeout().all().await.unwrap(), units(3));
+
     for client in &mut clients {
         assert_eq!(client.deposit(units(4)).await.unwrap().into_inner(), units(7));
         assert_eq!(client.deposit_all(stream::iter([units(8)])).await.unwrap().into_inner(), units(15));
         let history = client.history(units(0)).await.unwrap().into_inner();
         assert_eq!(history.try_collect::<Vec<_>>().await.unwrap(), [1, 2, 4, 8].map(units));
     }
+
     let updates = nodes.history(units(0)).no_timeout().send();
     let history: Vec<_> = updates.map(|reply| reply.result.unwrap().units).collect().await;
     assert_eq!((history.len(), history.iter().sum::<u64>()), (3 * 4, 3 * 15));
+
     assert_eq!(nodes.deposit(units(16)).no_timeout().majority().await.unwrap(), units(31));
     assert_eq!(nodes.nodes()[0].close(units(0)).no_timeout().await.unwrap(), units(31));
     clients.remove(0)

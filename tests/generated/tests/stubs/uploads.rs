@@ -1,4 +1,4 @@
-//! Streams of requests, from a `.proto` file and from a trait, with their mocks.
+//! Uploads (client-streaming calls) and their mocks, defined in a `.proto` file and in a trait.
 
 use futures_util::stream::iter;
 use generated::own::uploads::{Chunk, FilesClient, FilesMock, FilesNodeClient};
@@ -26,8 +26,10 @@ async fn uploads_of_a_file() {
             .answers(|chunks| Ok(Chunk { data: chunks.into_iter().flat_map(|chunk| chunk.data).collect() }));
     }
     let (nodes, chunks) = (mocks.configuration(), || iter(["a", "b"].map(chunk)));
+
     assert_eq!(nodes.put_all(chunks()).all().await.unwrap(), chunk("ab"));
     assert_eq!(nodes.majority().put_all(chunks()).await.unwrap(), chunk("ab"));
+
     let node = &nodes.nodes()[0];
     assert_eq!(node.put_all(chunks()).await.unwrap(), chunk("ab"));
     node.put(iter([Ok(chunk("a")), Err("broken")])).await.unwrap_err();
@@ -41,6 +43,7 @@ async fn uploads_of_a_trait() {
     mock.total.answers(|numbers| Ok(numbers.iter().sum()));
     mock.pairs.answers(|pairs| Ok(pairs.len()));
     let nodes = Configuration::builder().local_node(1, SumsServer::new(mock)).connect_lazy().unwrap();
+
     assert_eq!(nodes.nodes()[0].total(iter(1..=100)).await.unwrap(), 5050);
     assert_eq!(nodes.pairs(iter([(1, true), (2, false)])).majority().await.unwrap(), 2);
 }
@@ -53,6 +56,7 @@ async fn a_quorum_chosen_on_the_configuration_goes_on_to_its_stragglers() {
         mock.pairs.replies(1);
     }
     let nodes = mocks.configuration();
+
     for (quorum, late) in [(nodes.first(), 2), (nodes.majority(), 1), (nodes.all(), 0)] {
         let call = quorum.count(()).with_stragglers().await.unwrap();
         let upload = quorum.pairs(iter([(1, true)])).with_stragglers().await.unwrap();

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster;
 
-/// Tests each call type, and the mock, with an argument of this name.
+/// Tests each call type and the mock with an argument called `$name`.
 macro_rules! test_argument_named {
     ($name:ident) => {
         #[gorums::service(mock)]
@@ -66,7 +66,7 @@ macro_rules! test_argument_named {
     };
 }
 
-/// Runs those tests in a module that declares the given items.
+/// Runs the `test_argument_named!` tests in a module that declares the given items.
 macro_rules! with_items {
     ($module:ident, $name:ident: $($item:item)+) => {
         #[allow(dead_code, unused_imports, reason = "the items only have to be in scope")]
@@ -78,7 +78,7 @@ macro_rules! with_items {
     };
 }
 
-// With the argument's own type, the pattern would match the constant instead of causing a type error.
+// The constant has the argument's type, so a pattern would silently match it instead of causing a type error.
 with_items!(constant, key: const key: u64 = 1;);
 with_items!(static_item, key: static key: u64 = 1;);
 with_items!(unit_struct, key: struct key;);

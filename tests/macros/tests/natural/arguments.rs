@@ -1,4 +1,4 @@
-//! Several arguments or none, and a context only where it is wanted.
+//! Methods with multiple arguments or none, with and without a context parameter.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -18,7 +18,7 @@ struct Entry {
     key: String,
 }
 
-/// The message that a `.proto` file would have for the arguments of `all_kinds`.
+/// The message that a `.proto` file would declare for the arguments of `all_kinds`.
 #[derive(Clone, PartialEq, Message)]
 struct AllKinds {
     #[prost(uint64, tag = "1")]
@@ -77,7 +77,7 @@ trait Fields {
 
 impl Fields for () {}
 
-/// Sends bytes as they are.
+/// A codec that passes bytes through unchanged.
 struct Raw;
 
 impl Codec<Vec<u8>> for Raw {
@@ -92,7 +92,7 @@ impl Codec<Vec<u8>> for Raw {
     }
 }
 
-/// Answers `Fields.AllKinds` with the bytes of its request.
+/// Fails every `Fields.AllKinds` call, returning the request's bytes in the status details.
 struct Mirror;
 
 impl gorums::Service for Mirror {
@@ -137,12 +137,15 @@ async fn send(nodes: &Configuration, sent: AllKinds) -> Result<AllKinds, gorums:
 #[tokio::test(start_paused = true)]
 async fn with_prost_arguments_have_the_bytes_of_a_message() {
     static AS_MESSAGE: Method<AllKinds, AllKinds> = Method::prost("Fields.AllKinds", CallType::Rpc);
+
     let (mut mirrors, mut servers) = (cluster(|| Mirror).await, cluster(|| FieldsServer::new(())).await);
     let (mirrors, servers) = (mirrors.configuration(), servers.configuration());
     let own = Configuration::builder().local_node(1, FieldsServer::new(())).connect_lazy().unwrap();
+
     for sent in samples() {
         let mirrored = send(&mirrors, sent.clone()).await.unwrap_err();
         assert_eq!(mirrored.status().unwrap().details(), sent.encode_to_vec());
+
         for nodes in [&servers, &own] {
             assert_eq!(send(nodes, sent.clone()).await.unwrap(), sent);
             assert_eq!(NodeTarget::rpc(&nodes.nodes()[0], &AS_MESSAGE, sent.clone()).await.unwrap(), sent);
@@ -155,20 +158,23 @@ async fn with_prost_arguments_can_be_added_and_bad_ones_are_refused() {
     static NONE: Method<(), String> = Method::prost("Fields.Pair", CallType::Rpc);
     static ONE: Method<u64, String> = Method::prost("Fields.Pair", CallType::Rpc);
     static BYTES: Method<Vec<u8>, Vec<u8>> = Method::with_codec::<Raw>("Fields.Pair", CallType::Rpc);
+
     let mut cluster = cluster(|| FieldsServer::new(())).await;
     let nodes = cluster.configuration();
     let node = &nodes.nodes()[0];
+
     assert_eq!(NodeTarget::rpc(node, &NONE, ()).await.unwrap(), "0 ");
     assert_eq!(NodeTarget::rpc(node, &ONE, 7).await.unwrap(), "7 ");
     let with_third = NodeTarget::rpc(node, &BYTES, b"\x08\x07\x12\x01a\x18\x01".to_vec()).await.unwrap();
     assert_eq!(String::decode(&*with_third).unwrap(), "7 a");
+
     for bad in [&b"\x0a\x01a"[..], b"\x12\x01\xff", b"\x12\x05a", b"\x00"] {
         let error = NodeTarget::rpc(node, &BYTES, bad.to_vec()).await.unwrap_err();
         assert_eq!(error.status().unwrap().code(), gorums::Code::InvalidArgument, "{bad:?}");
     }
 }
 
-/// A codec around another one, as `Zstd` is.
+/// A codec that wraps another codec, like `Zstd`.
 struct Reversed<C>(C);
 
 impl<T, C: Codec<T>> Codec<T> for Reversed<C> {
@@ -255,6 +261,7 @@ impl Queue for Mutex<Vec<u64>> {
 async fn a_handler_without_a_context_keeps_its_turn() {
     let mut cluster = cluster(|| QueueServer::new(Mutex::default())).await;
     let nodes = cluster.configuration();
+
     let (slow, fast) = (nodes.nodes()[0].push(1, 100).send(), nodes.nodes()[0].push(2, 0).send());
     assert_eq!((slow.await.unwrap(), fast.await.unwrap()), (vec![1], vec![1, 2]));
 }
@@ -264,6 +271,7 @@ async fn with_serde_arguments_have_the_bytes_of_their_tuple() {
     static AS_BYTES: Method<Vec<u8>, Vec<u8>> = Method::with_codec::<Raw>("Queue.Push", CallType::Rpc);
     let mut cluster = cluster(|| QueueServer::new(Mutex::default())).await;
     let request = Cbor::encode(&(7_u64, 0_u64)).unwrap();
+
     let reply = NodeTarget::rpc(&cluster.configuration().nodes()[0], &AS_BYTES, request).await.unwrap();
     assert_eq!(<Cbor as Codec<Vec<u64>>>::decode(&reply).unwrap(), [7]);
 }

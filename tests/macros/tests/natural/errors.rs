@@ -1,4 +1,4 @@
-//! Error types of the user.
+//! User-defined error types.
 
 use std::fmt;
 
@@ -44,7 +44,7 @@ impl ServiceError for Refusal {
     }
 }
 
-/// Says nothing of its code or its ambiguity.
+/// An error that uses the default code and ambiguity.
 #[derive(PartialEq, prost::Message)]
 struct Silent {}
 
@@ -73,7 +73,7 @@ trait Log {
     async fn restore(&self, entries: Requests<u64>) -> Result<(), Refusal>;
 }
 
-/// Passes entries on to another node, if it has one.
+/// Forwards entries to another node, if one is given.
 struct Follower(Option<Node>);
 
 impl Log for Follower {
@@ -99,6 +99,7 @@ async fn an_error_is_the_failure_of_its_node_and_arrives_typed() {
     mocks[0].append.replies(1);
     mocks[1].append.fails(Refusal::NotLeader(4).to_status());
     mocks[2].append.fails(Refusal::NotLeader(5).to_status());
+
     let error = mocks.configuration().majority().append(7).await.unwrap_err();
     let refusals: Vec<_> = error.service_errors::<Refusal>().collect();
     let [two, three] = [2, 3].map(|id| NodeId::new(id).unwrap());
@@ -114,6 +115,7 @@ async fn every_kind_of_handler_sends_its_error() {
     let mut cluster = cluster(|| LogServer::new(Follower(None))).await;
     let nodes = cluster.configuration();
     let node = &nodes.nodes()[0];
+
     let mut replies = node.tail().send();
     assert_eq!(replies.next().await.unwrap().result.unwrap(), 1);
     let errors = [
@@ -121,6 +123,7 @@ async fn every_kind_of_handler_sends_its_error() {
         replies.next().await.unwrap().result.unwrap_err(),
         node.restore(futures_util::stream::iter([7])).await.unwrap_err(),
     ];
+
     assert!(!errors[0].is_ambiguous());
     for (leader, error) in (1..).zip(errors) {
         assert!(matches!(error.service_error(), Some(Refusal::NotLeader(id)) if id == leader), "{error}");
@@ -138,6 +141,7 @@ async fn by_default_an_error_is_neither_retried_nor_certain() {
     mocks[0].compact.fails(Silent {}.to_status());
     let nodes = mocks.configuration();
     let compact = || nodes.nodes()[0].compact().retry(Retry::up_to(3));
+
     let error = compact().await.unwrap_err();
     assert_eq!((error.service_error(), error.is_ambiguous()), (Some(Silent {}), true));
     assert_eq!(mocks[0].compact.calls(), 1);
@@ -154,6 +158,7 @@ async fn a_nested_call_keeps_its_doubt() {
     let follower = LogServer::new(Follower(Some(leader.configuration().nodes()[0].clone())));
     let mut cluster = cluster(move || follower.clone()).await;
     let nodes = cluster.configuration();
+
     let crash = async {
         held.request().await;
         leader.stop(1).await;
@@ -170,6 +175,7 @@ async fn a_mock_that_is_called_through_its_trait_fails_typed() {
     let mock = LogMock::default();
     mock.append.fails(Refusal::NotLeader(4).to_status());
     assert!(matches!(Log::append(&mock, 7).await, Err(Refusal::NotLeader(4))));
+
     let own = Configuration::builder().local_node(1, LogServer::new(mock)).connect_lazy().unwrap();
     let error = own.all().append(8).await.unwrap_err();
     assert_eq!(error.service_errors::<Refusal>().count(), 1);

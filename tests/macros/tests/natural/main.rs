@@ -1,4 +1,5 @@
-//! Traits as they are usually written: with several arguments, errors of their own, type parameters and default bodies.
+//! Services written as idiomatic Rust traits, with multiple arguments, custom error types, type parameters
+//! and default bodies.
 #![allow(clippy::unwrap_used, clippy::unused_async, missing_docs, reason = "only tests use this")]
 
 mod argument_names;
@@ -10,7 +11,7 @@ mod traits;
 use gorums::testing::Cluster;
 use gorums::{Server, Service};
 
-/// Three nodes, each with the service that `service` makes.
+/// Starts three nodes, each serving the service that `service` returns.
 async fn cluster<S: Service>(service: impl Fn() -> S + Send + Sync + 'static) -> Cluster {
     Cluster::in_memory(3, move |_| Server::builder().add_service(service())).await
 }

@@ -1,4 +1,4 @@
-//! The word `parallel`, as an option and as a name.
+//! `parallel` used as an option, a method name and an argument name.
 
 use gorums::Status;
 

@@ -1,4 +1,4 @@
-//! Type parameters, supertraits, default bodies and aliases; and handlers that a test calls directly.
+//! Type parameters, supertraits, default bodies, type aliases, and calling handlers directly from a test.
 
 use std::fmt::{self, Debug};
 use std::sync::Mutex;
@@ -59,13 +59,14 @@ impl<V: Value> Acceptor<V> for Slot<V> {
 async fn a_generic_acceptor() {
     let mut cluster = cluster(|| AcceptorServer::new(Slot::<String>(Mutex::default()))).await;
     let (configuration, value) = (cluster.configuration(), "a".to_owned());
+
     configuration.all().accept(7, value).await.unwrap();
     let error = configuration.all().accept(6, "b".to_owned()).await.unwrap_err();
     assert_eq!(error.service_errors::<Refusal>().map(|(_, refusal)| refusal.0).max(), Some(7));
     assert_eq!(configuration.all().accepted::<String>().await.unwrap().unwrap(), "a");
 }
 
-/// Bundles types, and is neither `Clone` nor `Debug` itself.
+/// A bundle of associated types. The bundle itself is neither `Clone` nor `Debug`.
 trait Config: 'static {
     type Entry: prost::Message + Clone + Default;
 }
@@ -125,6 +126,7 @@ impl Store<u64> for Keys {
 async fn a_call_names_only_the_type_parameters_that_it_needs() {
     let mut cluster = cluster(|| StoreServer::new(Keys)).await;
     let nodes = cluster.configuration();
+
     assert_eq!(nodes.all().put::<u64, Texts>(1, "a".into()).await.unwrap(), b"1 a");
     assert_eq!(nodes.all().echo(2_u64).await.unwrap(), 2);
     assert!(nodes.all().echo(0_u64).await.is_err());
@@ -138,6 +140,7 @@ async fn a_mock_needs_no_supertraits_and_overrides_default_bodies() {
     mocks[0].put.answers(|(key, entry)| Ok(format!("{entry} {key}").into()));
     mocks[0].size.replies("small".into());
     let nodes = mocks.configuration();
+
     assert_eq!(nodes.all().put::<u64, Texts>(1, "a".into()).await.unwrap(), b"a 1");
     assert_eq!(nodes.all().size().await.unwrap(), "small");
 }
@@ -148,9 +151,11 @@ async fn a_test_calls_a_handler_directly() {
     assert!(!context.is_released());
     assert_eq!(Keys.echo(&context, 3).await.unwrap(), 3);
     assert!(context.is_released());
+
     assert_eq!((context.peer_id(), context.deadline(), context.metadata().len()), (None, None, 0));
     assert!(context.peers().is_empty());
     assert_eq!(context.detach(Duration::from_secs(1), async { 4 }).await, Some(4));
+
     assert!(timeout(Duration::from_secs(60), context.cancelled()).await.is_err());
     context.cancel();
     timeout(Duration::ZERO, context.cancelled()).await.unwrap();
@@ -166,9 +171,11 @@ async fn a_test_chooses_what_the_context_says() {
     let (start, limit) = (Instant::now(), Duration::from_secs(2));
     let context = TestContext::new().with_peer(2).with_timeout(limit);
     let context = context.with_metadata(metadata("ada")).with_connection_metadata(metadata("bob"));
+
     assert_eq!(context.peer_id().unwrap().get(), 2);
     assert_eq!(context.metadata().get("user").unwrap(), "ada");
     assert_eq!(context.connection_metadata().get("user").unwrap(), "bob");
+
     context.cancelled().await;
     assert_eq!(start.elapsed(), limit);
 }
