@@ -23,7 +23,7 @@ const SPLIT_MODULES: [&str; 8] = [
 ];
 
 /// The imports under [`LAYERED`] that are allowed to form a cycle, as `(from, to, reason)`.
-const LOOPS: [(&str, &str, &str); 1] = [(
+const ALLOWED_CYCLES: [(&str, &str, &str); 1] = [(
     "server::handler::interceptor::chain",
     "server::handler::interceptor",
     "an `Interceptor` gets the `Next` of the chain, which calls the next `Interceptor`",
@@ -33,13 +33,13 @@ const LOOPS: [(&str, &str, &str); 1] = [(
 type Imports = BTreeMap<String, BTreeMap<String, PathBuf>>;
 
 /// Lists the Rust files under `directory`, excluding tests.
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let is_test = |path: &Path| path.file_stem().is_some_and(|name| name == "tests" || name == "models");
-    let (folders, files): (Vec<_>, Vec<_>) =
+    let (subdirectories, files): (Vec<_>, Vec<_>) =
         entries.filter(|path| !is_test(path)).partition(|path| path.is_dir());
     let files = files.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "rs"));
-    files.chain(folders.iter().flat_map(|folder| self::files(folder))).collect()
+    files.chain(subdirectories.iter().flat_map(|directory| self::files(directory))).collect()
 }
 
 /// Returns the code in `file`, without comments and tests.
@@ -51,7 +51,7 @@ fn code(file: &Path) -> String {
 
 /// Returns the names that follow `crate::`. Ignores `$crate::`, which only takes effect where the macro is
 /// used.
-fn names_of_crate(code: &str) -> impl Iterator<Item = &str> {
+fn crate_level_names(code: &str) -> impl Iterator<Item = &str> {
     let paths = code.match_indices("crate::").filter(|(at, _)| !code[..*at].ends_with('$'));
     paths.map(|(at, start)| {
         let name = &code[at + start.len()..];
@@ -81,10 +81,10 @@ fn imports(source: &Path) -> Imports {
 
     let mut imports = Imports::new();
     for file in files {
-        let place = file.strip_prefix(source).unwrap().with_extension("");
-        let module = place.iter().next().unwrap().to_str().unwrap().to_owned();
+        let relative = file.strip_prefix(source).unwrap().with_extension("");
+        let module = relative.iter().next().unwrap().to_str().unwrap().to_owned();
         let others = imports.entry(module.clone()).or_default();
-        for name in names_of_crate(&code(&file)) {
+        for name in crate_level_names(&code(&file)) {
             let other = exports.get(name).copied().unwrap_or(name);
             if other != module {
                 others.entry(other.to_owned()).or_insert_with(|| file.clone());
@@ -96,37 +96,39 @@ fn imports(source: &Path) -> Imports {
 
 /// Repeatedly removes the modules that import none of the remaining ones. If any modules are left, they
 /// contain a cycle.
-fn loops(imports: &Imports) -> BTreeSet<&str> {
-    let mut left: BTreeSet<&str> = imports.keys().map(String::as_str).collect();
+fn modules_in_cycles(imports: &Imports) -> BTreeSet<&str> {
+    let mut remaining: BTreeSet<&str> = imports.keys().map(String::as_str).collect();
     loop {
-        let is_free = |module: &&str| !imports[*module].keys().any(|other| left.contains(other.as_str()));
-        let free: Vec<_> = left.iter().copied().filter(is_free).collect();
-        if free.is_empty() {
-            return left;
+        let is_leaf =
+            |module: &&str| !imports[*module].keys().any(|other| remaining.contains(other.as_str()));
+        let leaves: Vec<_> = remaining.iter().copied().filter(is_leaf).collect();
+        if leaves.is_empty() {
+            return remaining;
         }
-        left.retain(|module| !free.contains(module));
+        remaining.retain(|module| !leaves.contains(module));
     }
 }
 
 /// Finds the `src` directories of all crates.
-fn sources(folder: &Path) -> Vec<PathBuf> {
-    let folders =
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir());
+fn sources(directory: &Path) -> Vec<PathBuf> {
+    let subdirectories =
+        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir());
     let is_ours =
         |path: &PathBuf| !["target", ".git", "fuzz", "tests"].iter().any(|other| path.ends_with(other));
-    let (sources, others): (Vec<_>, Vec<_>) = folders.filter(is_ours).partition(|path| path.ends_with("src"));
-    sources.into_iter().chain(others.iter().flat_map(|folder| self::sources(folder))).collect()
+    let (sources, others): (Vec<_>, Vec<_>) =
+        subdirectories.filter(is_ours).partition(|path| path.ends_with("src"));
+    sources.into_iter().chain(others.iter().flat_map(|directory| self::sources(directory))).collect()
 }
 
-fn assert_no_loop(imports: &Imports) {
-    let left = loops(imports);
-    let closing: Vec<_> = left
+fn assert_no_cycle(imports: &Imports) {
+    let remaining = modules_in_cycles(imports);
+    let edges: Vec<_> = remaining
         .iter()
         .flat_map(|module| imports[*module].iter().map(move |(other, file)| (module, other, file)))
-        .filter(|(_, other, _)| left.contains(other.as_str()))
+        .filter(|(_, other, _)| remaining.contains(other.as_str()))
         .map(|(module, other, file)| format!("{module} imports {other}, in {}", file.display()))
         .collect();
-    assert!(closing.is_empty(), "a loop of modules:\n{}", closing.join("\n"));
+    assert!(edges.is_empty(), "import cycle:\n{}", edges.join("\n"));
 }
 
 /// Returns the crate-local paths in `code`, resolved relative to the crate root. A braced list yields one
@@ -163,8 +165,8 @@ struct Modules(BTreeMap<String, (PathBuf, String)>);
 impl Modules {
     fn read(source: &Path) -> Self {
         let name = |file: &Path| {
-            let place = file.strip_prefix(source).unwrap().with_extension("");
-            let words: Vec<_> = place.iter().map(|word| word.to_str().unwrap()).collect();
+            let relative = file.strip_prefix(source).unwrap().with_extension("");
+            let words: Vec<_> = relative.iter().map(|word| word.to_str().unwrap()).collect();
             if words == ["lib"] { String::new() } else { words.join("::") }
         };
         Self(files(source).into_iter().map(|file| (name(&file), (file.clone(), code(&file)))).collect())
@@ -177,19 +179,19 @@ impl Modules {
     }
 
     /// Returns the module that defines the item at `path`, following re-exports.
-    fn home(&self, path: &str) -> String {
+    fn defining_module(&self, path: &str) -> String {
         if self.0.contains_key(path) {
             return path.to_owned();
         }
 
         let (parent, name) = path.rsplit_once("::").unwrap_or(("", path));
         if !self.0.contains_key(parent) {
-            return self.home(parent);
+            return self.defining_module(parent);
         }
 
         let exports = paths(&self.split(parent).0, parent);
         let export = exports.iter().find(|export| export.rsplit("::").next() == Some(name));
-        export.map_or_else(|| parent.to_owned(), |export| self.home(export))
+        export.map_or_else(|| parent.to_owned(), |export| self.defining_module(export))
     }
 
     /// Returns the modules that `module` imports. A re-export counts only if the module also uses the name
@@ -199,30 +201,30 @@ impl Modules {
         let words: BTreeSet<_> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
         let mut used = paths(&exports, module);
         used.retain(|path| words.contains(path.rsplit("::").next().unwrap()));
-        used.iter().chain(&paths(&code, module)).map(|path| self.home(path)).collect()
+        used.iter().chain(&paths(&code, module)).map(|path| self.defining_module(path)).collect()
     }
 }
 
 /// Returns the layer of `directory` that contains `module`: either the directory's own module, or one of its
 /// direct children. Returns `None` if `module` is outside `directory`.
-fn part_of(folder: &str, module: &str) -> Option<String> {
-    let Some(inner) = module.strip_prefix(folder)?.strip_prefix("::") else {
-        return (module == folder).then(|| folder.to_owned());
+fn part_of(directory: &str, module: &str) -> Option<String> {
+    let Some(inner) = module.strip_prefix(directory)?.strip_prefix("::") else {
+        return (module == directory).then(|| directory.to_owned());
     };
-    Some(format!("{folder}::{}", inner.split("::").next()?))
+    Some(format!("{directory}::{}", inner.split("::").next()?))
 }
 
 #[test]
-fn modules_import_one_another_in_one_direction() {
+fn top_level_modules_have_no_import_cycles() {
     let sources = sources(Path::new(env!("CARGO_MANIFEST_DIR")));
     assert!(sources.len() > 8, "{sources:?}");
     for source in sources {
-        assert_no_loop(&imports(&source));
+        assert_no_cycle(&imports(&source));
     }
 }
 
 #[test]
-fn modules_within_folders_import_one_another_in_one_direction() {
+fn nested_modules_have_no_import_cycles() {
     let modules = Modules::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("gorums-core/src"));
     let is_layered = |module: &&String| LAYERED.iter().any(|top| part_of(top, module).is_some());
     let mut imported: BTreeMap<_, _> = modules
@@ -232,21 +234,23 @@ fn modules_within_folders_import_one_another_in_one_direction() {
         .map(|module| (module.as_str(), modules.imported_by(module)))
         .collect();
 
-    for (from, to, why) in LOOPS {
-        assert!(imported.get_mut(from).unwrap().remove(to), "remove this from `LOOPS`: {why}");
+    for (from, to, why) in ALLOWED_CYCLES {
+        assert!(imported.get_mut(from).unwrap().remove(to), "remove this from `ALLOWED_CYCLES`: {why}");
     }
 
-    for folder in imported.keys() {
+    for directory in imported.keys() {
         let mut imports = Imports::new();
         for (module, others) in &imported {
-            let Some(part) = part_of(folder, module) else { continue };
+            let Some(part) = part_of(directory, module) else { continue };
             let is_allowed =
-                |other: &str| other == part || other == *folder && SPLIT_MODULES.contains(folder);
-            let others =
-                others.iter().filter_map(|other| part_of(folder, other)).filter(|other| !is_allowed(other));
+                |other: &str| other == part || other == *directory && SPLIT_MODULES.contains(directory);
+            let others = others
+                .iter()
+                .filter_map(|other| part_of(directory, other))
+                .filter(|other| !is_allowed(other));
             let file = &modules.0[*module].0;
             imports.entry(part.clone()).or_default().extend(others.map(|other| (other, file.clone())));
         }
-        assert_no_loop(&imports);
+        assert_no_cycle(&imports);
     }
 }

@@ -9,18 +9,18 @@ use gorums_gen::validate::reserved::{CONFIGURATION, NODE};
 use syn::{ImplItem, Item, TraitItem, Type, Visibility};
 
 /// Lists the files under `directory`, recursively.
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).expect("a folder of gorums-core");
-    let paths = entries.map(|entry| entry.expect("an entry").path());
-    let (folders, files): (Vec<_>, Vec<_>) = paths.partition(|path| path.is_dir());
-    files.into_iter().chain(folders.iter().flat_map(|folder| self::files(folder))).collect()
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).expect("the directory is readable");
+    let paths = entries.map(|entry| entry.expect("the entry is readable").path());
+    let (subdirectories, files): (Vec<_>, Vec<_>) = paths.partition(|path| path.is_dir());
+    files.into_iter().chain(subdirectories.iter().flat_map(|directory| self::files(directory))).collect()
 }
 
 /// Collects the public methods of the types and traits named in `types`.
 fn methods(types: &[&str]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for file in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("gorums-core/src")) {
-        let source = fs::read_to_string(file).expect("a source of gorums-core");
+        let source = fs::read_to_string(file).expect("the source file is readable");
         // Skip irrelevant files, because parsing all of them would take seconds.
         if !types.iter().any(|name| source.contains(name)) {
             continue;
@@ -69,11 +69,11 @@ fn listed(names: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn of_configurations() {
+fn reserved_names_match_configuration_methods() {
     assert_eq!(methods(&["Configuration", "QuorumTarget"]), listed(CONFIGURATION));
 }
 
 #[test]
-fn of_nodes() {
+fn reserved_names_match_node_methods() {
     assert_eq!(methods(&["Node", "NodeTarget"]), listed(NODE));
 }

@@ -42,13 +42,13 @@ fn rust_versions(page: &str) -> Vec<&str> {
 const README: &str = include_str!("../README.md");
 
 #[test]
-fn for_the_commands_of_the_readme() {
+fn readme_states_rust_version_required_by_workspace() {
     let (version, package) = needed("--workspace");
     assert_eq!(rust_versions(README).into_iter().max(), Some(&*version), "{package}");
 }
 
 #[test]
-fn for_the_library() {
+fn docs_and_manifest_state_rust_version_required_by_library() {
     let (version, package) = needed("-p gorums -p gorums-gen --all-features --edges no-dev");
     assert_eq!(version, env!("CARGO_PKG_RUST_VERSION"), "{package}");
     assert_eq!(rust_versions(README).into_iter().min(), Some(&*version));

@@ -19,7 +19,7 @@ const CALLERS: u64 = 4;
 const CHUNKS: u64 = 200;
 const CHUNK_SIZE: usize = 64 << 10;
 /// A generous timeout, whose only purpose is to turn a hang into a failure.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[gorums::service]
 trait Log {
@@ -65,7 +65,7 @@ fn chunk(number: u64) -> Vec<u8> {
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(PATIENCE, future).await.expect("it hangs") })
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, future).await.expect("the test timed out") })
 }
 
 struct Node {
@@ -102,7 +102,7 @@ fn with_cluster(test: impl AsyncFnOnce(&mut Vec<Node>, &Configuration)) {
     block_on(async {
         let builder = Configuration::builder().nodes(nodes.iter().map(|node| node.address));
         let configuration = builder.connect().await.unwrap();
-        test(&mut nodes, &configuration.with_options(CallOptions::new().timeout(PATIENCE))).await;
+        test(&mut nodes, &configuration.with_options(CallOptions::new().timeout(TIMEOUT))).await;
 
         for node in nodes {
             node.handle.shutdown().await;
@@ -149,7 +149,7 @@ fn calls_get_their_own_replies_and_are_handled_in_order() {
 }
 
 #[test]
-fn streams_and_uploads_arrive_whole() {
+fn streams_and_uploads_arrive_intact() {
     with_cluster(async |_, configuration| {
         let caller = async |configuration: Configuration, caller| {
             if caller % 2 == 0 {
@@ -158,7 +158,8 @@ fn streams_and_uploads_arrive_whole() {
                 return;
             }
 
-            let (mut replies, mut counts) = (configuration.download(CHUNKS).send(), [0; NODES]);
+            let mut replies = configuration.download(CHUNKS).send();
+            let mut counts = [0; NODES];
             while let Some(reply) = replies.next().await {
                 let index = configuration.node_ids().position(|id| id == reply.node).unwrap();
                 assert!(reply.result.unwrap() == chunk(counts[index]), "{counts:?}");
@@ -171,7 +172,7 @@ fn streams_and_uploads_arrive_whole() {
 }
 
 #[test]
-fn a_majority_answers_while_a_node_restarts_and_then_all_do() {
+fn majority_calls_succeed_during_rolling_restart() {
     with_cluster(async |nodes, configuration| {
         for (restarted, first) in (0..NODES).zip((0..).step_by(1_000)) {
             let caller = async move |configuration: Configuration, caller| {
@@ -179,7 +180,10 @@ fn a_majority_answers_while_a_node_restarts_and_then_all_do() {
                     assert_eq!(configuration.append(number).majority().await.unwrap(), number);
                 }
             };
-            let (callers, node) = (spawn_callers(configuration, caller), &mut nodes[restarted]);
+            let callers = spawn_callers(configuration, caller);
+
+            // Restart the node once it has handled a call from this round.
+            let node = &mut nodes[restarted];
             while !node.numbers.0.lock().unwrap().iter().any(|number| *number >= first * CALLERS) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

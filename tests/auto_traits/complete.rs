@@ -9,22 +9,22 @@ const LINES: [&str; 3] = [include_str!("calls.rs"), include_str!("nodes.rs"), in
 const TRAITS: [&str; 6] = ["Future", "FusedFuture", "IntoFuture", "Stream", "FusedStream", "TryStream"];
 
 #[test]
-fn each_public_future_and_stream_has_a_line() {
+fn every_public_future_and_stream_is_checked() {
     // `.ci/user-crate` builds this test in another package.
     let root = option_env!("GORUMS_ROOT").unwrap_or(env!("CARGO_MANIFEST_DIR"));
     let files = files(&Path::new(root).join("gorums-core/src"));
     let source: String = files.iter().map(|file| fs::read_to_string(file).unwrap()).collect();
     let items = items(&source);
-    assert!(items.contains(&"Requests::into_stream".to_owned()), "the source was not understood: {items:?}");
+    assert!(items.contains(&"Requests::into_stream".to_owned()), "failed to parse the source: {items:?}");
 
     let lines = LINES.concat();
     let missing: Vec<_> =
-        items.iter().filter(|item| !lines.lines().any(|line| is_about(line, item))).collect();
+        items.iter().filter(|item| !lines.lines().any(|line| checks_item(line, item))).collect();
     assert!(missing.is_empty(), "add a line to tests/auto_traits for each of {missing:?}");
 }
 
 #[test]
-fn finds_each_form_of_item() {
+fn scanner_finds_every_kind_of_item() {
     let source = "
 pub struct Public<T>(T);
 pub(crate) struct Private;
@@ -52,10 +52,10 @@ pub async fn free() {}
         ["Public::waits", "Public::wrapped", "Public", "Public::into_future", "Hook::call", "free"]
     );
 
-    assert!(is_about("Public::<Vec<M>>::waits(any()) => Send;", "Public::waits"));
-    assert!(is_about("any::<gorums::Public<M>>() => Send;", "Public"));
-    assert!(!is_about("Public::<M>::waits(any()) => Send;", "Public"));
-    assert!(!is_about("NotPublic::waits(any()) => Send;", "Public::waits"));
+    assert!(checks_item("Public::<Vec<M>>::waits(any()) => Send;", "Public::waits"));
+    assert!(checks_item("any::<gorums::Public<M>>() => Send;", "Public"));
+    assert!(!checks_item("Public::<M>::waits(any()) => Send;", "Public"));
+    assert!(!checks_item("NotPublic::waits(any()) => Send;", "Public::waits"));
 }
 
 fn files(path: &Path) -> Vec<PathBuf> {
@@ -69,7 +69,9 @@ fn files(path: &Path) -> Vec<PathBuf> {
 /// Finds the public futures and streams in `source`. Each is listed as `Type` or `Type::method`, or by its
 /// bare name if it is a free function or a method inside a macro.
 fn items(source: &str) -> Vec<String> {
-    let (mut items, mut owner, mut is_in_trait) = (Vec::new(), String::new(), false);
+    let mut items = Vec::new();
+    let mut owner = String::new();
+    let mut is_in_trait = false;
     let mut offset = 0;
 
     for line in source.split_inclusive('\n') {
@@ -81,11 +83,13 @@ fn items(source: &str) -> Vec<String> {
         // A line at the top level ends the previous trait or impl block.
         if line.starts_with(['}', '#']) || line.starts_with(char::is_alphabetic) && !line.starts_with("where")
         {
-            (owner, is_in_trait) = (String::new(), false);
+            owner = String::new();
+            is_in_trait = false;
         }
 
         if let Some(rest) = line.strip_prefix("pub trait ") {
-            (owner, is_in_trait) = (format!("{}::", first_word(rest)), true);
+            owner = format!("{}::", first_word(rest));
+            is_in_trait = true;
         } else if line.starts_with("impl") {
             match without_generics(head()).split_whitespace().collect::<Vec<_>>()[1..] {
                 [name, "for", ty, ..] if is_future_or_stream(name) && is_public(source, ty) => {
@@ -128,7 +132,7 @@ fn is_public(source: &str, ty: &str) -> bool {
 }
 
 /// Returns whether `line` is the `has_traits!` check for `item`.
-fn is_about(line: &str, item: &str) -> bool {
+fn checks_item(line: &str, item: &str) -> bool {
     let Some((value, _)) = line.trim().split_once(" => ") else { return false };
     let ty = value.strip_prefix("any::<").and_then(|rest| rest.strip_suffix(">()"));
     let path = without_generics(ty.unwrap_or(value)).replace("::::", "::");

@@ -29,5 +29,5 @@ type M = String;
 
 /// A placeholder for a value of any type.
 fn any<T>() -> T {
-    unreachable!("the lines are only compiled")
+    unreachable!("the checks are compiled but never run")
 }

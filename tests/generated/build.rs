@@ -71,15 +71,16 @@ fn compile(
 }
 
 /// Lists the `.proto` files under `root`, except `gorums.proto`.
-fn files(folder: &Path) -> Result<Vec<PathBuf>, Box<dyn Error>> {
-    let (mut found, mut folders) = (Vec::new(), vec![folder.to_owned()]);
-    while let Some(next) = folders.pop() {
+fn files(root: &Path) -> Result<Vec<PathBuf>, Box<dyn Error>> {
+    let mut found = Vec::new();
+    let mut directories = vec![root.to_owned()];
+    while let Some(next) = directories.pop() {
         for entry in fs::read_dir(next)? {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if path.extension().is_some_and(|extension| extension == "proto") {
-                found.push(path.strip_prefix(folder)?.to_owned());
+                found.push(path.strip_prefix(root)?.to_owned());
             }
         }
     }

@@ -24,9 +24,11 @@ mod command {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (mut members, mut replicas) = (BTreeMap::new(), Vec::new());
+    let mut members = BTreeMap::new();
+    let mut replicas = Vec::new();
     for id in 1..=3 {
-        let (groups, store) = (Groups::new(|node: &BasicNode| node.addr.clone()), Store::default());
+        let groups = Groups::new(|node: &BasicNode| node.addr.clone());
+        let store = Store::default();
         // Let only node 1 stand for election, so that it wins even on a busy machine.
         let config = openraft::Config { enable_elect: id == 1, ..openraft::Config::default() };
         let raft = Raft::new(id, config.into(), groups.network(0), store.clone(), store.clone()).await?;
@@ -38,7 +40,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         replicas.push((raft, store));
     }
 
-    let (leader, limit) = (&replicas[0].0, Some(Duration::from_secs(30)));
+    let leader = &replicas[0].0;
+    let limit = Some(Duration::from_secs(30));
     leader.initialize(members).await?;
     leader.wait(limit).state(ServerState::Leader, "elected").await?;
     leader.wait(limit).applied_index_at_least(Some(1), "confirmed").await?;

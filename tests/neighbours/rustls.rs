@@ -45,10 +45,10 @@ async fn main() -> Result<()> {
             call(id, &address, client.clone()).await?;
 
             let stranger = ClientTls::pinned(&PrivateKey::ed25519([9; 32]), &pins);
-            assert!(call(id, &address, stranger).await.is_err(), "a client whose key is not pinned");
+            assert!(call(id, &address, stranger).await.is_err(), "accepted a client whose key is not pinned");
             assert!(
                 call(id % 5 + 1, &address, client.clone()).await.is_err(),
-                "a server with the key of another node"
+                "accepted a server with another node's key"
             );
         }
     }
@@ -56,7 +56,9 @@ async fn main() -> Result<()> {
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(rcgen::DnType::CommonName, "ca");
-    let (ca, key) = (CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?, KeyPair::generate()?);
+    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
+
+    let key = KeyPair::generate()?;
     let certificate = CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &ca)?.pem();
     let server = ServerTls::from_pem(&certificate, key.serialize_pem())?.client_ca_pem(ca.pem())?;
     let client = ClientTls::from_ca_pem(ca.pem())?.identity_pem(&certificate, key.serialize_pem())?;

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::{python, scripts};
 
 /// A generous timeout, whose only purpose is to turn a hang into a failure.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, prost::Message)]
 struct Shape {
@@ -137,44 +137,45 @@ fn reply(ctx: &ServerContext, shape: &Shape) -> Payload {
     Payload { body: vec![0; shape.size as usize].into(), expect_compressed: false }
 }
 
-async fn serve(folder: &Path, is_like_tonic: bool) -> (String, ServerHandle) {
-    let descriptors = std::fs::read(folder.join("descriptors.bin")).unwrap();
+async fn serve(directory: &Path, is_like_tonic: bool) -> (String, ServerHandle) {
+    let descriptors = std::fs::read(directory.join("descriptors.bin")).unwrap();
     let server = Server::builder().add_service(TestsServer::new(()));
     let server = if is_like_tonic { server.plain_grpc_like_tonic() } else { server.plain_grpc(true) };
     let server = server.reflection(&[&descriptors]).unwrap().bind("127.0.0.1:0").await.unwrap();
 
-    let (address, handle) = (server.local_addr().to_string(), server.handle());
+    let address = server.local_addr().to_string();
+    let handle = server.handle();
     tokio::spawn(server.serve());
     (address, handle)
 }
 
 #[tokio::test]
 #[ignore = "needs Python with grpcio"]
-async fn the_interop_cases_hold_with_the_stubs_of_grpcio() {
-    let folder = scripts("python-interop").await;
+async fn interop_cases_pass_with_grpcio_stubs() {
+    let directory = scripts("python-interop").await;
     for is_like_tonic in [false, true] {
-        let (address, server) = serve(&folder, is_like_tonic).await;
+        let (address, server) = serve(&directory, is_like_tonic).await;
 
         let mut command = Command::new(python());
-        command.arg(folder.join("interop.py")).args([address, is_like_tonic.to_string()]);
-        let calling = command.kill_on_drop(true).output();
-        let called = timeout(PATIENCE, calling).await.unwrap().unwrap();
-        assert!(called.status.success(), "{}", String::from_utf8_lossy(&called.stderr));
+        command.arg(directory.join("interop.py")).args([address, is_like_tonic.to_string()]);
+        let running = command.kill_on_drop(true).output();
+        let output = timeout(TIMEOUT, running).await.unwrap().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
         let idle = async {
             while server.stats() != gorums::ServerStats::default() {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(PATIENCE, idle).await.expect("a cancelled handler is left");
+        timeout(TIMEOUT, idle).await.expect("a cancelled handler is still running");
     }
 }
 
 #[tokio::test]
 #[ignore = "needs grpcurl, and Python with grpcio"]
 async fn grpcurl_calls_every_kind_of_method_through_reflection() {
-    let folder = scripts("grpcurl").await;
-    let (address, _server) = serve(&folder, true).await;
+    let directory = scripts("grpcurl").await;
+    let (address, _server) = serve(&directory, true).await;
 
     for (method, requests, expected) in [
         ("Unary", r#"{"replies": [{"size": 3}]}"#, r#"{"body":"AAAA"}"#),

@@ -111,12 +111,12 @@ fn python() -> OsString {
 
 /// Copies the scripts into a temporary directory called `name`, generates their stubs there with
 /// `grpc_tools`, and returns the directory.
-async fn scripts(folder: &str) -> PathBuf {
+async fn scripts(name: &str) -> PathBuf {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/python");
-    let scripts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(folder);
+    let scripts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::create_dir_all(&scripts).unwrap();
-    for name in ["node.py", "client.py", "interop.py", "secure.py"] {
-        std::fs::copy(sources.join(name), scripts.join(name)).unwrap();
+    for file in ["node.py", "client.py", "interop.py", "secure.py"] {
+        std::fs::copy(sources.join(file), scripts.join(file)).unwrap();
     }
 
     let compiled = Command::new(python())
@@ -128,9 +128,9 @@ async fn scripts(folder: &str) -> PathBuf {
         .stderr(Stdio::piped())
         .output()
         .await
-        .expect("there is no Python: set PYTHON");
-    let why = String::from_utf8_lossy(&compiled.stderr);
-    assert!(compiled.status.success(), "run `pip install -r tests/python/requirements.txt`: {why}");
+        .expect("Python not found: set PYTHON");
+    let stderr = String::from_utf8_lossy(&compiled.stderr);
+    assert!(compiled.status.success(), "run `pip install -r tests/python/requirements.txt`: {stderr}");
     scripts
 }
 
@@ -141,25 +141,26 @@ async fn serve() -> (String, ServerHandle) {
     let server = server.health(&health).reflection(&[]).unwrap();
     let server = server.bind("127.0.0.1:0").await.unwrap();
 
-    let (address, handle) = (server.local_addr().to_string(), server.handle());
+    let address = server.local_addr().to_string();
+    let handle = server.handle();
     tokio::spawn(server.serve());
     (address, handle)
 }
 
 #[tokio::test]
 #[ignore = "needs Python with grpcio"]
-async fn a_python_client_makes_every_kind_of_call() {
+async fn python_client_makes_every_kind_of_call() {
     let scripts = scripts("python").await;
     let nodes = [serve().await, serve().await, serve().await];
 
-    let called = Command::new(python())
+    let output = Command::new(python())
         .arg(scripts.join("client.py"))
         .args(nodes.iter().map(|(address, _)| address))
         .kill_on_drop(true)
         .output()
         .await
         .unwrap();
-    assert!(called.status.success(), "{}", String::from_utf8_lossy(&called.stderr));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
     for (_, handle) in &nodes {
         handle.shutdown().await;
@@ -169,22 +170,28 @@ async fn a_python_client_makes_every_kind_of_call() {
 
 #[tokio::test]
 #[ignore = "needs Python with grpcio"]
-async fn grpcio_accepts_the_certificates_of_the_guide() {
-    let folder = scripts("python-tls").await;
+async fn grpcio_accepts_certificates_from_guide() {
+    let directory = scripts("python-tls").await;
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/src/security.md");
     let page = std::fs::read_to_string(page).unwrap();
     let recipe = page.split("```").find_map(|block| block.strip_prefix("sh\n")).unwrap();
-    let made = Command::new("bash").args(["-ec", recipe]).current_dir(&folder).output().await.unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let generated =
+        Command::new("bash").args(["-ec", recipe]).current_dir(&directory).output().await.unwrap();
+    assert!(generated.status.success(), "{}", String::from_utf8_lossy(&generated.stderr));
 
-    let tls = ServerTls::from_files(folder.join("node2.pem"), folder.join("node2.key")).unwrap();
-    let server = Server::builder().tls(tls.client_ca_file(folder.join("ca.pem")).unwrap());
+    let tls = ServerTls::from_files(directory.join("node2.pem"), directory.join("node2.key")).unwrap();
+    let server = Server::builder().tls(tls.client_ca_file(directory.join("ca.pem")).unwrap());
     let server = server.add_service(RegisterServer::new(Node::default())).bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
     tokio::spawn(server.serve());
 
     let mut client = Command::new(python());
-    let called =
-        client.args(["secure.py", &address]).current_dir(folder).kill_on_drop(true).output().await.unwrap();
-    assert_eq!(called.stdout, b"secure\n", "{}", String::from_utf8_lossy(&called.stderr));
+    let output = client
+        .args(["secure.py", &address])
+        .current_dir(directory)
+        .kill_on_drop(true)
+        .output()
+        .await
+        .unwrap();
+    assert_eq!(output.stdout, b"secure\n", "{}", String::from_utf8_lossy(&output.stderr));
 }

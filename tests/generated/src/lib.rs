@@ -1,6 +1,6 @@
 //! Code generated from many kinds of `.proto` files. Compiling this crate is a test in itself; [the other
 //! tests](../tests) run the code.
-#![allow(missing_docs, clippy::pedantic, reason = "messages have the docs of their files")]
+#![allow(missing_docs, clippy::pedantic, reason = "messages take their docs from the .proto files")]
 
 /// Code generated from this crate's own `.proto` files.
 pub mod own {

@@ -113,7 +113,7 @@ async fn calls(configuration: &Configuration) {
 }
 
 #[test]
-fn compiles() {
+fn service_with_every_call_type_compiles() {
     let _ = Server::builder().add_service(StorageServer::new(Memory).clone());
     let _ = calls;
 }

@@ -69,7 +69,7 @@ impl Passed for Implementation {
 
 #[allow(deprecated)]
 #[test]
-fn compiles() {
+fn unusual_names_and_macro_types_compile() {
     let _ = (KeptServer::new(Implementation), PassedServer::new(Implementation));
 }
 
@@ -107,9 +107,10 @@ mod attributes {
     }
 
     #[test]
-    fn conditions_choose_methods_and_their_attributes() {
+    fn cfg_attributes_select_methods_and_options() {
         let read = ConditionalMethods::READ;
-        assert_eq!((read.name(), read.call_type()), ("Conditional.Chosen", CallType::QuorumCall));
+        assert_eq!(read.name(), "Conditional.Chosen");
+        assert_eq!(read.call_type(), CallType::QuorumCall);
         assert_eq!(ConditionalMock::default().readOld.calls(), 0);
     }
 }
@@ -130,7 +131,7 @@ mod only_arguments {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reach_their_handlers() {
+    async fn single_argument_reaches_handler_whatever_its_name() {
         let mock = NamesMock::default();
         for method in [&mock.a, &mock.b, &mock.c, &mock.d] {
             method.answers(|number| Ok(number + 1));

@@ -48,7 +48,7 @@ fn calls(configuration: &Configuration) {
 }
 
 #[test]
-fn compiles_and_mocks_are_services() {
+fn serde_service_compiles_and_mock_can_be_served() {
     let mock = StorageMock::default();
     mock.run.replies(Some(Command::Nothing));
     mock.watch.replies([Ok(1), Err("no".to_owned())]);

@@ -45,8 +45,8 @@ impl Kind {
         };
 
         let path = env::var_os("PATH").unwrap_or_default();
-        let folders = env::split_paths(&path).chain(["/usr/sbin".into()]);
-        let found = folders.map(|folder| folder.join(name)).find(|file| file.is_file());
+        let directories = env::split_paths(&path).chain(["/usr/sbin".into()]);
+        let found = directories.map(|directory| directory.join(name)).find(|file| file.is_file());
         found.unwrap_or_else(|| panic!("install {name}"))
     }
 }
@@ -79,7 +79,7 @@ pub struct Proxy {
     /// The port that the node must listen on.
     pub back: Port,
     kind: Kind,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     process: Option<Child>,
     reloads: usize,
 }
@@ -87,12 +87,14 @@ pub struct Proxy {
 impl Proxy {
     /// Starts a proxy and waits until it is ready.
     pub async fn start(kind: Kind) -> Self {
-        let (front, back) = (Port::reserve(), Port::reserve());
-        let folder = tempfile::tempdir().unwrap();
-        let mut proxy = Self { front, back, kind, folder, process: None, reloads: 0 };
-        let log = fs::File::create(proxy.folder.path().join("log")).unwrap();
+        let front = Port::reserve();
+        let back = Port::reserve();
+        let directory = tempfile::tempdir().unwrap();
+        let mut proxy = Self { front, back, kind, directory, process: None, reloads: 0 };
+
+        let log = fs::File::create(proxy.directory.path().join("log")).unwrap();
         let mut command = Command::new(kind.program());
-        command.args(proxy.configure().split(' ')).current_dir(proxy.folder.path());
+        command.args(proxy.configure().split(' ')).current_dir(proxy.directory.path());
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         proxy.process = Some(command.spawn().unwrap());
 
@@ -117,22 +119,22 @@ impl Proxy {
     pub async fn drained(&self) {
         let is_drained =
             async || self.kind == Kind::Traefik || self.logged("exited with code 0") >= self.reloads;
-        self.wait_until("old workers end", is_drained).await;
+        self.wait_until("the old workers exit", is_drained).await;
     }
 
     /// Writes the configuration files, and returns the command-line arguments. The settings added to the
     /// guide's only limit the proxy's resources and keep its files in its own directory.
     fn configure(&self) -> &'static str {
         let write = |name: &str, text: String| {
-            fs::write(self.folder.path().join("new"), text).unwrap();
-            fs::rename(self.folder.path().join("new"), self.folder.path().join(name)).unwrap();
+            fs::write(self.directory.path().join("new"), text).unwrap();
+            fs::rename(self.directory.path().join("new"), self.directory.path().join(name)).unwrap();
         };
 
         match self.kind {
             Kind::Nginx => {
                 let [server] = self.settings("nginx");
                 let paths = ["client_body", "fastcgi", "proxy", "scgi", "uwsgi"]
-                    .map(|of| format!("{of}_temp_path temp;"))
+                    .map(|name| format!("{name}_temp_path temp;"))
                     .concat();
                 let main = "daemon off; pid pid; error_log stderr info; events {}";
                 write("nginx.conf", format!("{main} http {{ access_log off; {paths} {server} }}"));
@@ -164,7 +166,7 @@ impl Proxy {
         let blocks: Vec<_> = GUIDE.split("```").filter_map(|block| block.strip_prefix(language)).collect();
         assert!(
             [FRONT, BACK].iter().all(|address| blocks.concat().contains(address)),
-            "the guide has other addresses"
+            "the guide no longer uses the expected addresses"
         );
 
         let blocks: [&str; N] = blocks.try_into().unwrap();
@@ -191,17 +193,19 @@ impl Proxy {
     /// loading its configuration.
     fn catches_usr2(&self) -> bool {
         /// The bit for `SIGUSR2` (signal 12) in the mask of caught signals.
+        const SIGUSR2_BIT: u64 = 0x800;
 
         let status =
             fs::read_to_string(format!("/proc/{}/status", self.process.as_ref().unwrap().id())).unwrap();
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
-        u64::from_str_radix(caught.trim(), 16).unwrap() & 0x800 != 0
+        u64::from_str_radix(caught.trim(), 16).unwrap() & SIGUSR2_BIT != 0
     }
 
     async fn probe(&self) -> std::io::Result<String> {
-        let (mut stream, mut response) = (TcpStream::connect(self.front.address()).await?, String::new());
+        let mut stream = TcpStream::connect(self.front.address()).await?;
         stream.write_all(format!("GET /configuration/{} HTTP/1.0\r\n\r\n", self.reloads).as_bytes()).await?;
 
+        let mut response = String::new();
         stream.read_to_string(&mut response).await?;
         Ok(response)
     }
@@ -209,13 +213,13 @@ impl Proxy {
     async fn wait_until(&self, what: &str, holds: impl AsyncFn() -> bool) {
         let start = Instant::now();
         while !holds().await {
-            assert!(start.elapsed() < PATIENCE, "{:?}: waited in vain until {what}", self.kind);
+            assert!(start.elapsed() < PATIENCE, "{:?}: timed out waiting until {what}", self.kind);
             sleep(Duration::from_millis(20)).await;
         }
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
 
     fn logged(&self, text: &str) -> usize {

@@ -32,17 +32,17 @@ macro_rules! behind_each_proxy {
 }
 
 behind_each_proxy! {
-    each_order_key_carries_more_than_windows_and_body_limits,
+    large_messages_pass_on_every_order_key,
     members_call_one_another_and_call_back,
-    each_stream_has_the_identity_of_its_own_client,
-    a_refused_client_runs_nothing_with_any_order_key,
-    a_reload_loses_no_call_and_new_order_keys_work,
-    a_graceful_shutdown_delivers_the_replies_of_each_order_key,
-    a_node_is_connected_only_once_it_is_behind_its_proxy,
+    each_stream_keeps_its_client_identity,
+    rejected_client_runs_no_handler_on_any_order_key,
+    reload_loses_no_calls_and_new_order_keys_work,
+    graceful_shutdown_delivers_replies_on_every_order_key,
+    node_is_connected_only_when_backend_is_up,
 }
 
 mod sustained {
-    behind_each_proxy! { a_silent_stream_outlasts_the_default_timeouts, }
+    behind_each_proxy! { idle_stream_outlasts_default_timeouts, }
 }
 
 #[gorums::service(package = "proxies")]
@@ -63,13 +63,13 @@ trait Internal {
 #[derive(Clone, Default)]
 struct Handlers {
     id: u32,
-    noted: watch::Sender<Vec<u32>>,
-    is_shut: watch::Sender<bool>,
+    recorded: watch::Sender<Vec<u32>>,
+    is_gate_closed: watch::Sender<bool>,
 }
 
 impl Handlers {
-    async fn has_noted(&self, count: usize) {
-        timeout(PATIENCE, self.noted.subscribe().wait_for(|noted| noted.len() >= count))
+    async fn wait_for_recorded(&self, count: usize) {
+        timeout(PATIENCE, self.recorded.subscribe().wait_for(|recorded| recorded.len() >= count))
             .await
             .unwrap()
             .unwrap();
@@ -96,8 +96,8 @@ impl Probe for Handlers {
     }
 
     async fn pass(&self, _: &ServerContext, number: u32) -> Result<u32, Status> {
-        self.noted.send_modify(|noted| noted.push(number));
-        self.is_shut.subscribe().wait_for(|is_shut| !is_shut).await.unwrap();
+        self.recorded.send_modify(|recorded| recorded.push(number));
+        self.is_gate_closed.subscribe().wait_for(|is_gate_closed| !is_gate_closed).await.unwrap();
         Ok(number)
     }
 }
@@ -125,24 +125,27 @@ async fn serve(proxy: &Proxy) -> (Handlers, ServerHandle) {
     (handlers, handle)
 }
 
-fn dialler(tenant: &str) -> ConfigurationBuilder {
+fn tenant_builder(tenant: &str) -> ConfigurationBuilder {
     let mut metadata = MetadataMap::new();
     metadata.insert("tenant", tenant.parse().unwrap());
     Configuration::builder().metadata(metadata).timeout(PATIENCE).connect_timeout(PATIENCE)
 }
 
 fn client(proxy: &Proxy, tenant: &str) -> Configuration {
-    dialler(tenant).node(1, proxy.front.address()).connect_lazy().unwrap()
+    tenant_builder(tenant).node(1, proxy.front.address()).connect_lazy().unwrap()
 }
 
 async fn member(id: u32, listen: &str, nodes: impl IntoIterator<Item = (u32, String)>) -> System {
-    let system =
-        System::builder().own(id).node_map(nodes).listen(listen).configuration(dialler(&format!("m{id}")));
+    let system = System::builder()
+        .own(id)
+        .node_map(nodes)
+        .listen(listen)
+        .configuration(tenant_builder(&format!("m{id}")));
     system.bind().await.unwrap().add_service(ProbeServer::new(Handlers { id, ..Handlers::default() })).serve()
 }
 
 /// The messages exceed the flow-control windows and the proxies' body size limits.
-async fn each_order_key_carries_more_than_windows_and_body_limits(kind: Kind) {
+async fn large_messages_pass_on_every_order_key(kind: Kind) {
     let proxy = Proxy::start(kind).await;
     serve(&proxy).await;
     let nodes = client(&proxy, "a");
@@ -160,10 +163,8 @@ async fn members_call_one_another_and_call_back(kind: Kind) {
     let proxies = join_all([kind; 3].map(Proxy::start)).await;
     let mut members = Vec::new();
     for (id, proxy) in (1..).zip(&proxies) {
-        members.push(
-            member(id, &proxy.back.address(), (1..).zip(proxies.iter().map(|proxy| proxy.front.address())))
-                .await,
-        );
+        let nodes = (1..).zip(proxies.iter().map(|proxy| proxy.front.address()));
+        members.push(member(id, &proxy.back.address(), nodes).await);
     }
 
     for member in &members {
@@ -172,7 +173,8 @@ async fn members_call_one_another_and_call_back(kind: Kind) {
 
     for member in &members {
         let id = member.id();
-        let (dialled, accepted) = (member.configuration().without([id]), member.peers().without([id]));
+        let dialled = member.configuration().without([id]);
+        let accepted = member.peers().without([id]);
         for node in dialled.iter().chain(&accepted) {
             assert_eq!(node.name(()).wait_for_ready(true).await.unwrap(), node.id().get());
             assert!(node.echo(vec![7; 2 << 20]).timeout(PATIENCE).await.unwrap() == vec![7; 2 << 20]);
@@ -183,11 +185,12 @@ async fn members_call_one_another_and_call_back(kind: Kind) {
     }
 }
 
-async fn each_stream_has_the_identity_of_its_own_client(kind: Kind) {
+async fn each_stream_keeps_its_client_identity(kind: Kind) {
     let proxy = Proxy::start(kind).await;
     serve(&proxy).await;
     let member = |id| member(id, "127.0.0.1:0", [(1, proxy.front.address()), (id, "127.0.0.1:0".into())]);
-    let (members, plain) = ([member(2).await, member(3).await], client(&proxy, "plain"));
+    let members = [member(2).await, member(3).await];
+    let plain = client(&proxy, "plain");
     let [second, third] = members.each_ref().map(System::configuration);
     second.wait_connected().await.unwrap();
 
@@ -208,7 +211,7 @@ async fn each_stream_has_the_identity_of_its_own_client(kind: Kind) {
     }
 }
 
-async fn a_refused_client_runs_nothing_with_any_order_key(kind: Kind) {
+async fn rejected_client_runs_no_handler_on_any_order_key(kind: Kind) {
     let proxy = Proxy::start(kind).await;
     let (handlers, _) = serve(&proxy).await;
     let admitted = client(&proxy, "a");
@@ -216,17 +219,15 @@ async fn a_refused_client_runs_nothing_with_any_order_key(kind: Kind) {
 
     for key in [1, 0].repeat(5) {
         let error = client(&proxy, "stranger").nodes()[0].pass(0).order_key(key).await.unwrap_err();
-        assert!(
-            format!("{error:#}").contains("no strangers") && !error.is_ambiguous(),
-            "key {key}: {error:#}"
-        );
+        assert!(format!("{error:#}").contains("no strangers"), "key {key}: {error:#}");
+        assert!(!error.is_ambiguous(), "key {key}: {error:#}");
     }
 
     admitted.nodes()[0].pass(2).order_key(1).await.unwrap();
-    assert_eq!(*handlers.noted.borrow(), [1, 2]);
+    assert_eq!(*handlers.recorded.borrow(), [1, 2]);
 }
 
-async fn a_reload_loses_no_call_and_new_order_keys_work(kind: Kind) {
+async fn reload_loses_no_calls_and_new_order_keys_work(kind: Kind) {
     let mut proxy = Proxy::start(kind).await;
     let (handlers, _) = serve(&proxy).await;
     let nodes = client(&proxy, "a");
@@ -234,39 +235,39 @@ async fn a_reload_loses_no_call_and_new_order_keys_work(kind: Kind) {
     let pass = |number: u32| node.pass(number).order_key((number % 2) as u8).send();
 
     for new_key in [2, 3] {
-        handlers.is_shut.send_replace(true);
+        handlers.is_gate_closed.send_replace(true);
         let mut calls: Vec<_> = (0..10).map(pass).collect();
-        handlers.has_noted(2).await;
+        handlers.wait_for_recorded(2).await;
 
         proxy.reload().await;
         calls.extend((10..20).map(pass));
         assert_eq!(node.name(()).order_key(new_key).await.unwrap(), 1);
         calls.extend((20..30).map(pass));
 
-        handlers.is_shut.send_replace(false);
+        handlers.is_gate_closed.send_replace(false);
         assert!(join_all(calls).await.into_iter().map(Result::unwrap).eq(0..30));
 
         // The calls on each order key were handled in order.
-        let mut noted = handlers.noted.send_replace(Vec::new());
-        noted.sort_by_key(|number| number % 2);
-        assert_eq!(noted, (0..30).step_by(2).chain((1..30).step_by(2)).collect::<Vec<_>>());
+        let mut recorded = handlers.recorded.send_replace(Vec::new());
+        recorded.sort_by_key(|number| number % 2);
+        assert_eq!(recorded, (0..30).step_by(2).chain((1..30).step_by(2)).collect::<Vec<_>>());
         proxy.drained().await;
     }
 }
 
-async fn a_graceful_shutdown_delivers_the_replies_of_each_order_key(kind: Kind) {
+async fn graceful_shutdown_delivers_replies_on_every_order_key(kind: Kind) {
     let proxy = Proxy::start(kind).await;
     let (handlers, server) = serve(&proxy).await;
     let nodes = client(&proxy, "a");
 
-    handlers.is_shut.send_replace(true);
+    handlers.is_gate_closed.send_replace(true);
     let calls = [1, 2].map(|key| nodes.nodes()[0].pass(key.into()).order_key(key).send());
-    handlers.has_noted(2).await;
+    handlers.wait_for_recorded(2).await;
 
     let finish = async {
         // The stream for key 0 has no calls in flight, so it may close during this delay.
         sleep(Duration::from_millis(200)).await;
-        handlers.is_shut.send_replace(false);
+        handlers.is_gate_closed.send_replace(false);
         assert!(join_all(calls).await.into_iter().map(Result::unwrap).eq([1, 2]));
     };
     tokio::select! {
@@ -276,34 +277,32 @@ async fn a_graceful_shutdown_delivers_the_replies_of_each_order_key(kind: Kind) 
     }
 }
 
-async fn a_node_is_connected_only_once_it_is_behind_its_proxy(kind: Kind) {
+async fn node_is_connected_only_when_backend_is_up(kind: Kind) {
     let proxy = Proxy::start(kind).await;
     let nodes = Configuration::builder().node(1, proxy.front.address());
     nodes.connect().await.unwrap_err();
 
     let nodes = client(&proxy, "a");
     let node = nodes.node(1).unwrap();
-    for error in join_all([0, 1].map(|key| node.pass(0).order_key(key).send()))
-        .await
-        .into_iter()
-        .map(Result::unwrap_err)
-    {
-        assert!(matches!(error.kind(), NodeErrorKind::Unavailable) && !node.is_connected(), "{error:#}");
+    let results = join_all([0, 1].map(|key| node.pass(0).order_key(key).send())).await;
+    for error in results.into_iter().map(Result::unwrap_err) {
+        assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error:#}");
+        assert!(!node.is_connected(), "{error:#}");
     }
 
     let (handlers, _) = serve(&proxy).await;
     assert_eq!(node.pass(1).order_key(1).wait_for_ready(true).await.unwrap(), 1);
-    assert_eq!(*handlers.noted.borrow(), [1]);
+    assert_eq!(*handlers.recorded.borrow(), [1]);
 }
 
-async fn a_silent_stream_outlasts_the_default_timeouts(kind: Kind) {
+async fn idle_stream_outlasts_default_timeouts(kind: Kind) {
     let proxy = Proxy::start(kind).await;
     let (handlers, _) = serve(&proxy).await;
     let nodes = client(&proxy, "a");
 
-    handlers.is_shut.send_replace(true);
+    handlers.is_gate_closed.send_replace(true);
     let call = nodes.nodes()[0].pass(1).timeout(4 * PATIENCE).send();
     sleep(Duration::from_secs(70)).await;
-    handlers.is_shut.send_replace(false);
+    handlers.is_gate_closed.send_replace(false);
     assert_eq!(call.await.unwrap(), 1);
 }

@@ -6,6 +6,9 @@ use gorums::{Configuration, Node, NodeError, QuorumError, Retry, Stage};
 use crate::nodes::{FAULTY, FOLLOWER, StoreClient, StoreNodeClient};
 
 /// The `needs_leader` argument for a request that any node can handle.
+const ANY_NODE: bool = false;
+/// The `needs_leader` argument for a request that the follower rejects.
+const LEADER_ONLY: bool = true;
 
 /// A kind of call. The variant names are part of the scenario names.
 #[derive(Clone, Copy, Debug)]
@@ -78,31 +81,35 @@ impl Call {
 
     pub(crate) async fn make(self, nodes: &Configuration) -> Result<(), Failure> {
         let [follower, faulty] = [FOLLOWER, FAULTY[0]].map(|id| &nodes.nodes()[id as usize - 1]);
-        let staged_read = || nodes.read(false).staged(Stage::adaptive()).majority();
-        let each = || nodes.each(|node: Node| StoreNodeClient::write(&node, false));
+        let staged_read = || nodes.read(ANY_NODE).staged(Stage::adaptive()).majority();
+        let each = || nodes.each(|node: Node| StoreNodeClient::write(&node, ANY_NODE));
 
         match self {
-            Self::Majority => _ = nodes.write(false).majority().await?,
+            Self::Majority => _ = nodes.write(ANY_NODE).majority().await?,
             Self::Ordered => _ = nodes.append().majority().await?,
-            Self::OrderKey => _ = nodes.write(false).order_key(1).majority().await?,
-            Self::All => _ = nodes.write(false).all().await?,
-            Self::Retried => _ = nodes.read(false).retry(Retry::up_to(3)).all().await?,
+            Self::OrderKey => _ = nodes.write(ANY_NODE).order_key(1).majority().await?,
+            Self::All => _ = nodes.write(ANY_NODE).all().await?,
+            Self::Retried => _ = nodes.read(ANY_NODE).retry(Retry::up_to(3)).all().await?,
             Self::Staged => _ = staged_read().await?,
             Self::Each => _ = each().majority().await?,
             Self::StagedEach => _ = each().staged(Stage::adaptive()).majority().await?,
-            Self::Rpc => _ = faulty.write(false).await?,
-            Self::WaitForReady => _ = faulty.write(false).wait_for_ready(true).await?,
-            Self::Failover => _ = follower.write(true).failover(nodes).await?,
-            Self::IdempotentFailover => _ = follower.read(true).failover(nodes).await?,
-            Self::FailoverFromFaulty => _ = faulty.read(false).failover(nodes).await?,
-            Self::WaitingFailover => _ = follower.write(true).wait_for_ready(true).failover(nodes).await?,
-            Self::WaitingFailoverFromFaulty => {
-                _ = faulty.read(false).wait_for_ready(true).failover(nodes).await?;
+            Self::Rpc => _ = faulty.write(ANY_NODE).await?,
+            Self::WaitForReady => _ = faulty.write(ANY_NODE).wait_for_ready(true).await?,
+            Self::Failover => _ = follower.write(LEADER_ONLY).failover(nodes).await?,
+            Self::IdempotentFailover => _ = follower.read(LEADER_ONLY).failover(nodes).await?,
+            Self::FailoverFromFaulty => _ = faulty.read(ANY_NODE).failover(nodes).await?,
+            Self::WaitingFailover => {
+                _ = follower.write(LEADER_ONLY).wait_for_ready(true).failover(nodes).await?;
             }
-            Self::RetriedFailover => _ = follower.write(true).retry(Retry::up_to(3)).failover(nodes).await?,
+            Self::WaitingFailoverFromFaulty => {
+                _ = faulty.read(ANY_NODE).wait_for_ready(true).failover(nodes).await?;
+            }
+            Self::RetriedFailover => {
+                _ = follower.write(LEADER_ONLY).retry(Retry::up_to(3)).failover(nodes).await?;
+            }
             Self::StagedAndFailover => {
                 staged_read().await?;
-                follower.write(true).failover(nodes).await?;
+                follower.write(LEADER_ONLY).failover(nodes).await?;
             }
             Self::Unicast => faulty.note().await?,
             Self::Multicast => nodes.note().majority().await?,

@@ -10,7 +10,8 @@ use crate::costs::{Cost, Costs};
 /// `old` and `new` are the output of `twin measure`. Each line of `accepted` consists of a cost, its highest
 /// accepted value, and the words that a scenario's name must contain.
 pub(crate) fn findings(old: &str, new: &str, accepted: &str) -> Result<Vec<String>, String> {
-    let (old, new) = (parse(old)?, parse(new)?);
+    let old = parse(old)?;
+    let new = parse(new)?;
     if old.is_empty() || !old.keys().eq(new.keys()) {
         return Err("both versions have to run the same scenarios, and at least one".into());
     }
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cost_beyond_its_margin_is_a_finding_unless_it_is_accepted() {
+    fn cost_above_margin_is_reported_unless_accepted() {
         let compare = |dials, accepted| findings(&measured(600), &measured(dials), accepted).unwrap();
         assert_eq!(compare(680, "# nothing"), [""; 0]);
         assert_eq!(compare(681, ""), ["WORSE: Rpc beside Down: Dials 600 -> 681"]);
@@ -75,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_scenario_is_an_error() {
+    fn missing_scenario_is_an_error() {
         findings(&measured(0), "", "").unwrap_err();
         findings("", "", "").unwrap_err();
     }

@@ -103,7 +103,9 @@ impl Replica {
         let builder =
             Server::builder().add_service(StoreServer::from_arc(state.clone())).on_connect(check_token);
         let bound = builder.with_incoming(network.listen(address(id)));
-        let (server, link) = (bound.handle(), network.between(CLIENT, &address(id)));
+        let server = bound.handle();
+
+        let link = network.between(CLIENT, &address(id));
         link.set_link(if FAULTY.contains(&id) { NEAR_ROUND_TRIP } else { FAR_ROUND_TRIP }, BITS_PER_SECOND);
 
         tokio::spawn(bound.serve());

@@ -48,7 +48,8 @@ impl Scenario {
     }
 
     async fn measure(&self) -> Costs {
-        let (network, dials) = (Network::new(), Arc::<AtomicU64>::default());
+        let network = Network::new();
+        let dials = Arc::<AtomicU64>::default();
         let replicas: Vec<_> = (1..=NODES).map(|id| Replica::start(id, &network)).collect();
         let tokens = watch::Sender::new(token(0));
         let nodes = Configuration::builder()

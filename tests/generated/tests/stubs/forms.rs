@@ -11,7 +11,7 @@ use gorums::{Server, ServerContext, Status};
 use prost::Message;
 
 /// Checks that `a` and `b` encode to the same bytes, and that both decode from those bytes.
-fn same<A, B>(a: &A, b: &B)
+fn assert_same_encoding<A, B>(a: &A, b: &B)
 where
     A: Message + Default + PartialEq + Debug,
     B: Message + Default + PartialEq + Debug,
@@ -62,15 +62,15 @@ macro_rules! both {
 }
 
 #[test]
-fn an_edition_without_presence_is_as_proto3() {
+fn implicit_presence_edition_matches_proto3() {
     for n in 0..3 {
-        same(&both!(modern, All, n), &both!(classic, All, n));
+        assert_same_encoding(&both!(modern, All, n), &both!(classic, All, n));
     }
 
     assert_eq!(both!(modern, All, 0).encode_to_vec(), [0; 0]);
     // The five present fields: a zero varint, an empty string, an empty message, a zero enum and a oneof.
-    let there = [0x10, 0, 0x22, 0, 0x32, 0, 0x60, 0, 0x78, 0];
-    assert_eq!(both!(modern, All, 1).encode_to_vec(), there);
+    let present_defaults = [0x10, 0, 0x22, 0, 0x32, 0, 0x60, 0, 0x78, 0];
+    assert_eq!(both!(modern, All, 1).encode_to_vec(), present_defaults);
 
     let whole = both!(modern, All, 2).encode_to_vec();
     let has = |part: &[u8]| whole.windows(part.len()).any(|window| window == part);
@@ -79,10 +79,11 @@ fn an_edition_without_presence_is_as_proto3() {
 }
 
 #[test]
-fn an_edition_with_presence_is_as_proto2() {
-    let (explicit, proto2) = (forms::explicit::All::default(), forms::proto2::All::default());
-    same(&explicit, &proto2);
-    assert_eq!(explicit.encode_to_vec(), [0x12, 0], "what is required is there");
+fn explicit_presence_edition_matches_proto2() {
+    let explicit = forms::explicit::All::default();
+    let proto2 = forms::proto2::All::default();
+    assert_same_encoding(&explicit, &proto2);
+    assert_eq!(explicit.encode_to_vec(), [0x12, 0], "a required field is always encoded");
 
     let explicit = forms::explicit::All {
         maybe: Some(0),
@@ -99,17 +100,17 @@ fn an_edition_with_presence_is_as_proto2() {
         expanded: vec![1, 2],
     };
 
-    same(&explicit, &proto2);
+    assert_same_encoding(&explicit, &proto2);
     assert_eq!(explicit.encode_to_vec()[..2], [8, 0]);
 }
 
 #[test]
-fn the_messages_of_all_editions_are_as_in_proto3() {
+fn editions_messages_encode_like_proto3() {
     let time = Some(prost_types::Timestamp { seconds: 7, nanos: 9 });
     macro_rules! pairs {
         ($($package:ident::$message:ident { $($field:ident: $value:expr),* $(,)? });* $(;)?) => {$(
-            same(&editions::$package::$message::default(), &classic::$package::$message::default());
-            same(
+            assert_same_encoding(&editions::$package::$message::default(), &classic::$package::$message::default());
+            assert_same_encoding(
                 &editions::$package::$message { $($field: $value),* },
                 &classic::$package::$message { $($field: $value),* },
             );
@@ -135,8 +136,8 @@ fn the_messages_of_all_editions_are_as_in_proto3() {
         disks: vec![classic::probes::Disk { reads, writes: 0 }],
         ..classic::probes::Report::default()
     };
-    same(&report(0), &as_proto3(0));
-    same(&report(1), &as_proto3(1));
+    assert_same_encoding(&report(0), &as_proto3(0));
+    assert_same_encoding(&report(1), &as_proto3(1));
 }
 
 struct Classic;
@@ -161,7 +162,7 @@ impl classic::counter::Counter for Proto3 {
 
 /// The client and server are generated from different forms, but use the same method name on the wire.
 #[tokio::test(start_paused = true)]
-async fn the_forms_call_each_other() {
+async fn edition_client_calls_proto3_server() {
     use editions::counter::CounterClient;
 
     static ECHO: gorums::Method<forms::modern::All, forms::modern::All> =
@@ -197,7 +198,8 @@ async fn the_forms_call_each_other() {
 fn each_field_has_its_own_presence() {
     use forms::mixed::{All, all::Kind};
     let empty = All { plain: 0, text: None, must: 0, next: None, ..All::default() };
-    assert_eq!((empty.text(), empty.kind()), ("}; \"x", Kind::B));
+    assert_eq!(empty.text(), "}; \"x");
+    assert_eq!(empty.kind(), Kind::B);
     assert_eq!(empty.encode_to_vec(), [3 << 3, 0]);
 
     let set = All { plain: 1, text: Some(String::new()), ..empty };
@@ -227,8 +229,9 @@ mod adopted {
     }
 
     #[tokio::test]
-    async fn one_server_offers_both_sides() {
-        let (asked, granted) = (Term { seconds: 9 }, Term { seconds: 5 });
+    async fn one_server_serves_both_gorums_and_tonic() {
+        let asked = Term { seconds: 9 };
+        let granted = Term { seconds: 5 };
         let mock = LeaseMock::default();
         mock.grant.replies(granted);
 

@@ -45,7 +45,7 @@ impl Store for Echo {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_of_plain_serde_types() {
+async fn service_supports_plain_serde_messages() {
     let mut cluster = Cluster::in_memory(3, |_| Server::builder().add_service(StoreServer::new(Echo))).await;
     let configuration = cluster.configuration();
 
@@ -62,7 +62,7 @@ async fn messages_of_plain_serde_types() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn mocks_of_plain_serde_types() {
+async fn mocks_support_plain_serde_messages() {
     let nodes = StoreMock::nodes(3);
     let configuration = nodes.configuration();
     nodes[0].run.replies((7, Command::Nothing));

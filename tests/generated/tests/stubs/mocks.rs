@@ -16,7 +16,7 @@ fn entry(number: u64) -> Entry {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_call_type_of_a_fake_node() {
+async fn mock_supports_every_call_type() {
     let nodes = StorageMock::nodes(3);
     let configuration = nodes.configuration();
     for (number, mock) in (1..).zip(&nodes) {
@@ -49,7 +49,7 @@ async fn every_call_type_of_a_fake_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_quorum_of_a_configuration_applies_to_every_way_of_waiting() {
+async fn configuration_quorum_applies_to_every_way_of_waiting() {
     let mocks = StorageMock::nodes(5);
     let nodes = mocks.configuration();
     for mock in &mocks {
@@ -101,7 +101,7 @@ trait Versions {
 }
 
 #[tokio::test(start_paused = true)]
-async fn newest_waits_for_the_quorum_of_the_configuration() {
+async fn newest_waits_for_configuration_quorum() {
     let mocks = VersionsMock::nodes(3);
     let nodes = mocks.configuration();
     mocks[0].latest.replies(Version(1));
@@ -116,14 +116,14 @@ async fn newest_waits_for_the_quorum_of_the_configuration() {
 
 #[tokio::test(start_paused = true)]
 #[should_panic = "got 1: [42]"]
-async fn a_mock_that_waits_in_vain_shows_its_requests() {
+async fn mock_timeout_panic_lists_received_requests() {
     let mocks = VersionsMock::nodes(1);
     let _ = mocks.configuration().all().latest(42).await;
     mocks[0].latest.received(2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_set_that_hangs_does_not_take_the_results_of_the_others() {
+async fn hung_replica_set_does_not_lose_other_results() {
     use gorums::quorum::{agreement, per_set};
 
     let mocks = VersionsMock::nodes(5);
@@ -135,7 +135,8 @@ async fn a_replica_set_that_hangs_does_not_take_the_results_of_the_others() {
     mocks.node(5).latest.hangs();
 
     let sets = [[1, 2, 4], [3, 4, 5]].map(|ids| nodes.select(ids).unwrap());
-    let (stage, retry) = (gorums::Stage::adaptive(), gorums::Retry::up_to(2));
+    let stage = gorums::Stage::adaptive();
+    let retry = gorums::Retry::up_to(2);
     for call in [nodes.latest(0), nodes.latest(0).staged(stage), nodes.latest(0).retry(retry)] {
         let rule = per_set(sets.iter().map(|set| (set.node_ids(), agreement(gorums::Quorum::Majority))));
         let results = call.decide(rule).await.unwrap();
@@ -150,16 +151,18 @@ async fn a_replica_set_that_hangs_does_not_take_the_results_of_the_others() {
 /// A mock implements the server trait, so it can be passed to code that expects that trait. It can also be
 /// served alongside other services.
 #[tokio::test(start_paused = true)]
-async fn a_mock_in_a_real_server() {
+async fn mock_runs_in_real_server() {
     fn served(service: impl Storage) -> gorums::ServerBuilder {
         Server::builder().add_service(StorageServer::new(service))
     }
 
-    let (mock, admin) = (StorageMock::default(), AdminMock::default());
+    let mock = StorageMock::default();
+    let admin = AdminMock::default();
     mock.read_all.replies(entry(1));
     mock.parts.replies([Part::default()]);
 
-    let (served_mock, served_admin) = (mock.clone(), admin.clone());
+    let served_mock = mock.clone();
+    let served_admin = admin.clone();
     let mut cluster =
         Cluster::in_memory(1, move |_| served(served_mock.clone()).add_service(served_admin.clone())).await;
 
@@ -169,7 +172,8 @@ async fn a_mock_in_a_real_server() {
     configuration.nodes()[0].tell(Part::default()).await.unwrap();
 
     mock.tell.received(1).await;
-    assert_eq!((mock.read_all.calls(), admin.find.calls()), (1, 0));
+    assert_eq!(mock.read_all.calls(), 1);
+    assert_eq!(admin.find.calls(), 0);
 
     drop(configuration);
     cluster.finish().await;

@@ -18,7 +18,7 @@ use prost_types::value::Kind as ValueKind;
 use prost_types::{Any, Duration, Struct, Timestamp, Value};
 
 /// Returns an entry with every field set.
-fn whole(number: u64) -> Entry {
+fn full_entry(number: u64) -> Entry {
     let part = |byte| Part { data: vec![byte] };
     let value = Value { kind: Some(ValueKind::NumberValue(0.5)) };
     Entry {
@@ -37,31 +37,31 @@ fn whole(number: u64) -> Entry {
 
 #[derive(Clone, Default)]
 struct All {
-    told: Arc<Mutex<Vec<String>>>,
+    log: Arc<Mutex<Vec<String>>>,
 }
 
 impl All {
-    fn tell(&self, what: impl std::fmt::Debug) {
-        self.told.lock().unwrap().push(format!("{what:?}"));
+    fn record(&self, value: impl std::fmt::Debug) {
+        self.log.lock().unwrap().push(format!("{value:?}"));
     }
 }
 
 impl Storage for All {
     async fn read(&self, _: &ServerContext, id: Id) -> Result<Entry, Status> {
-        Ok(whole(id.number))
+        Ok(full_entry(id.number))
     }
     async fn touch(&self, _: &ServerContext, time: Timestamp) -> Result<(), Status> {
-        self.tell(time.seconds);
+        self.record(time.seconds);
         Ok(())
     }
     async fn tell(&self, _: &ServerContext, part: Part) {
-        self.tell(part.data);
+        self.record(part.data);
     }
     async fn tell_all(&self, _: &ServerContext, any: Any) {
-        self.tell(any.type_url);
+        self.record(any.type_url);
     }
     async fn read_all(&self, _: &ServerContext, id: Id) -> Result<Entry, Status> {
-        Ok(whole(id.number))
+        Ok(full_entry(id.number))
     }
     async fn parts(&self, _: &ServerContext, entry: Entry, mut updates: Updates<Part>) -> Result<(), Status> {
         for part in entry.parts {
@@ -91,7 +91,7 @@ impl More for All {
 
 impl Admin for All {
     async fn find(&self, _: &ServerContext, id: Id) -> Result<Entry, Status> {
-        Ok(whole(id.number * 10))
+        Ok(full_entry(id.number * 10))
     }
     async fn storage(&self, _: &ServerContext, part: Part) -> Result<Id, Status> {
         Ok(Id { number: part.data.len() as u64 })
@@ -99,8 +99,8 @@ impl Admin for All {
 }
 
 #[tokio::test(start_paused = true)]
-#[allow(deprecated, reason = "one method is, to see that it is")]
-async fn four_services_on_one_server() {
+#[allow(deprecated, reason = "one method is deliberately deprecated")]
+async fn one_server_hosts_four_services() {
     let all: Vec<_> = (0..3).map(|_| All::default()).collect();
     let nodes = all.clone();
     let server = move |id: NodeId| {
@@ -115,30 +115,30 @@ async fn four_services_on_one_server() {
     let configuration = cluster.configuration();
 
     let id = Id { number: 5 };
-    assert_eq!(configuration.read_all(id).all().await.unwrap(), whole(5));
-    assert_eq!(configuration.read_all(id).newest().await.unwrap(), whole(5));
-    assert_eq!(configuration.again(whole(6)).all().await.unwrap(), whole(6));
-    assert_eq!(configuration.find(id).all().await.unwrap(), whole(50));
+    assert_eq!(configuration.read_all(id).all().await.unwrap(), full_entry(5));
+    assert_eq!(configuration.read_all(id).newest().await.unwrap(), full_entry(5));
+    assert_eq!(configuration.again(full_entry(6)).all().await.unwrap(), full_entry(6));
+    assert_eq!(configuration.find(id).all().await.unwrap(), full_entry(50));
     assert_eq!(AuditClient::read(&configuration, id).all().await.unwrap(), Id { number: 6 });
     assert_eq!(configuration.wrapped(0).all().await.unwrap(), "0");
 
-    let structure = whole(1).structure.unwrap();
+    let structure = full_entry(1).structure.unwrap();
     let value = configuration.structured(structure).all().await.unwrap();
     assert_eq!(value.kind, Some(ValueKind::NumberValue(0.5)));
     let parts: Vec<_> =
-        configuration.parts(whole(1)).send().map(|reply| reply.result.unwrap()).collect().await;
+        configuration.parts(full_entry(1)).send().map(|reply| reply.result.unwrap()).collect().await;
     assert_eq!(parts.len(), 6);
 
     let any = |url: &str| Any { type_url: url.to_owned(), value: Vec::new() };
     configuration.tell_all(any("every")).all().await.unwrap();
     for node in configuration.nodes() {
-        assert_eq!(node.read(id).await.unwrap(), whole(5));
+        assert_eq!(node.read(id).await.unwrap(), full_entry(5));
         assert_eq!(node.storage(Part { data: vec![0; 4] }).await.unwrap(), Id { number: 4 });
         node.tell(Part { data: vec![9] }).await.unwrap();
 
         // Methods meant for configurations can also be called on a single node.
-        assert_eq!(node.read_all(id).await.unwrap(), whole(5));
-        assert_eq!(node.parts(whole(1)).send().count().await, 2);
+        assert_eq!(node.read_all(id).await.unwrap(), full_entry(5));
+        assert_eq!(node.parts(full_entry(1)).send().count().await, 2);
         node.tell_all(any("one")).await.unwrap();
 
         // Requests are handled in order, so this reply shows that the earlier one-way messages have arrived.
@@ -146,7 +146,7 @@ async fn four_services_on_one_server() {
     }
 
     for all in &all {
-        assert_eq!(*all.told.lock().unwrap(), ["\"every\"", "[9]", "\"one\"", "3"]);
+        assert_eq!(*all.log.lock().unwrap(), ["\"every\"", "[9]", "\"one\"", "3"]);
     }
 
     drop(configuration);
@@ -154,7 +154,7 @@ async fn four_services_on_one_server() {
 }
 
 #[test]
-fn names_on_the_wire_have_their_packages() {
+fn wire_names_include_package() {
     assert_eq!(AdminMethods::FIND.name(), "acme.Admin.Find");
     assert_eq!(v1::MoreMethods::AGAIN.name(), "acme.storage.v1.More.Again");
     assert_eq!(v1::StorageMethods::READ.name(), "acme.storage.v1.Storage.Read");

@@ -19,7 +19,7 @@ impl Journal for Short {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_node_streams_its_replies_and_fails_typed() {
+async fn streaming_rpc_delivers_replies_then_typed_error() {
     let mut cluster =
         Cluster::in_memory(1, |_| Server::builder().add_service(JournalServer::new(Short))).await;
     let nodes = cluster.configuration();

@@ -122,7 +122,8 @@ async fn call_both_ways(
 
     let updates = nodes.history(units(0)).no_timeout().send();
     let history: Vec<_> = updates.map(|reply| reply.result.unwrap().units).collect().await;
-    assert_eq!((history.len(), history.iter().sum::<u64>()), (3 * 4, 3 * 15));
+    assert_eq!(history.len(), 3 * 4);
+    assert_eq!(history.iter().sum::<u64>(), 3 * 15);
 
     assert_eq!(nodes.deposit(units(16)).no_timeout().majority().await.unwrap(), units(31));
     assert_eq!(nodes.nodes()[0].close(units(0)).no_timeout().await.unwrap(), units(31));
@@ -130,7 +131,7 @@ async fn call_both_ways(
 }
 
 #[tokio::test]
-async fn tonic_serves_the_bidirectional_stream_on_the_same_port() {
+async fn tonic_serves_bidirectional_stream_on_same_port() {
     let serve_grpc = |server: ServerBuilder, ledger| {
         server.add_grpc_service(account_server::AccountServer::from_arc(ledger))
     };
@@ -140,13 +141,13 @@ async fn tonic_serves_the_bidirectional_stream_on_the_same_port() {
 }
 
 #[tokio::test]
-async fn the_gorums_handlers_alone_answer_all_other_grpc_calls() {
+async fn gorums_handlers_serve_all_grpc_calls_except_bidirectional_stream() {
     let mut client = call_both_ways(|server, _| server.plain_grpc_like_tonic()).await;
     assert_eq!(client.mirror(stream::iter([units(5)])).await.unwrap_err().code(), Code::Unimplemented);
 }
 
 #[tokio::test]
-async fn a_converted_request_stream_can_be_scattered() {
+async fn converted_request_stream_can_be_scattered() {
     let ledgers = [(); 3].map(|()| Arc::new(Ledger::default()));
     let mut addresses = Vec::new();
     for ledger in &ledgers {

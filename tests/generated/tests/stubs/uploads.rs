@@ -17,7 +17,7 @@ trait Sums {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_of_a_file() {
+async fn uploads_work_for_proto_service() {
     let chunk = |text: &str| Chunk { data: text.into() };
     let mocks = FilesMock::nodes(3);
     for mock in &mocks {
@@ -25,7 +25,8 @@ async fn uploads_of_a_file() {
         mock.put_all
             .answers(|chunks| Ok(Chunk { data: chunks.into_iter().flat_map(|chunk| chunk.data).collect() }));
     }
-    let (nodes, chunks) = (mocks.configuration(), || iter(["a", "b"].map(chunk)));
+    let nodes = mocks.configuration();
+    let chunks = || iter(["a", "b"].map(chunk));
 
     assert_eq!(nodes.put_all(chunks()).all().await.unwrap(), chunk("ab"));
     assert_eq!(nodes.majority().put_all(chunks()).await.unwrap(), chunk("ab"));
@@ -38,7 +39,7 @@ async fn uploads_of_a_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_of_a_trait() {
+async fn uploads_work_for_trait_service() {
     let mock = SumsMock::default();
     mock.total.answers(|numbers| Ok(numbers.iter().sum()));
     mock.pairs.answers(|pairs| Ok(pairs.len()));
@@ -49,7 +50,7 @@ async fn uploads_of_a_trait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quorum_chosen_on_the_configuration_goes_on_to_its_stragglers() {
+async fn configuration_quorum_supports_with_stragglers() {
     let mocks = SumsMock::nodes(3);
     for mock in &mocks {
         mock.count.replies(1);
@@ -62,7 +63,8 @@ async fn a_quorum_chosen_on_the_configuration_goes_on_to_its_stragglers() {
         let upload = quorum.pairs(iter([(1, true)])).with_stragglers().await.unwrap();
         for (reply, stragglers) in [call, upload] {
             let replies: Vec<_> = stragglers.into_map().await.into_values().map(Result::unwrap).collect();
-            assert_eq!((reply, replies), (1, vec![1; late]));
+            assert_eq!(reply, 1);
+            assert_eq!(replies, vec![1; late]);
         }
     }
 }

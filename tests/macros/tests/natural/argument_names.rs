@@ -44,7 +44,7 @@ macro_rules! test_argument_named {
         }
 
         #[tokio::test(start_paused = true)]
-        async fn the_handler_gets_the_argument() {
+        async fn handler_receives_argument() {
             let mut cluster = cluster(|| StoreServer::new(())).await;
             let nodes = cluster.configuration();
             let node = &nodes.nodes()[0];
@@ -56,7 +56,7 @@ macro_rules! test_argument_named {
         }
 
         #[tokio::test(start_paused = true)]
-        async fn the_mock_gets_the_argument() {
+        async fn mock_receives_argument() {
             let mock = StoreMock::default();
 
             Store::put(&mock, 7).await;
@@ -97,7 +97,7 @@ enum Mode {
 struct ping;
 
 #[tokio::test(start_paused = true)]
-async fn an_argument_may_have_the_name_of_its_type_or_variant() {
+async fn argument_may_share_name_with_its_type_or_variant() {
     #[gorums::service(codec = "postcard", mock)]
     trait Switch {
         async fn set(&self, mode: Mode) -> Result<Mode, Status>;
@@ -122,7 +122,7 @@ async fn an_argument_may_have_the_name_of_its_type_or_variant() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn types_and_default_bodies_still_see_the_constant() {
+async fn argument_does_not_shadow_constant_in_types_or_default_bodies() {
     const length: usize = 2;
     const step: u8 = 10;
 
@@ -156,7 +156,7 @@ async fn types_and_default_bodies_still_see_the_constant() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_type_macro_still_sees_the_constant() {
+async fn argument_does_not_shadow_constant_in_type_macro() {
     const length: usize = 2;
 
     macro_rules! digest {
@@ -182,7 +182,7 @@ async fn a_type_macro_still_sees_the_constant() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_may_be_called_t() {
+async fn message_type_may_be_named_t() {
     type T = u64;
 
     #[gorums::service]

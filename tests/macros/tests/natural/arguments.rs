@@ -135,18 +135,20 @@ async fn send(nodes: &Configuration, sent: AllKinds) -> Result<AllKinds, gorums:
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_prost_arguments_have_the_bytes_of_a_message() {
+async fn prost_arguments_encode_like_a_message() {
     static AS_MESSAGE: Method<AllKinds, AllKinds> = Method::prost("Fields.AllKinds", CallType::Rpc);
 
-    let (mut mirrors, mut servers) = (cluster(|| Mirror).await, cluster(|| FieldsServer::new(())).await);
-    let (mirrors, servers) = (mirrors.configuration(), servers.configuration());
-    let own = Configuration::builder().local_node(1, FieldsServer::new(())).connect_lazy().unwrap();
+    let mut mirror_cluster = cluster(|| Mirror).await;
+    let mut server_cluster = cluster(|| FieldsServer::new(())).await;
+    let mirrors = mirror_cluster.configuration();
+    let servers = server_cluster.configuration();
+    let local = Configuration::builder().local_node(1, FieldsServer::new(())).connect_lazy().unwrap();
 
     for sent in samples() {
         let mirrored = send(&mirrors, sent.clone()).await.unwrap_err();
         assert_eq!(mirrored.status().unwrap().details(), sent.encode_to_vec());
 
-        for nodes in [&servers, &own] {
+        for nodes in [&servers, &local] {
             assert_eq!(send(nodes, sent.clone()).await.unwrap(), sent);
             assert_eq!(NodeTarget::rpc(&nodes.nodes()[0], &AS_MESSAGE, sent.clone()).await.unwrap(), sent);
         }
@@ -154,7 +156,7 @@ async fn with_prost_arguments_have_the_bytes_of_a_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_prost_arguments_can_be_added_and_bad_ones_are_refused() {
+async fn prost_tolerates_missing_or_extra_arguments_and_rejects_malformed_ones() {
     static NONE: Method<(), String> = Method::prost("Fields.Pair", CallType::Rpc);
     static ONE: Method<u64, String> = Method::prost("Fields.Pair", CallType::Rpc);
     static BYTES: Method<Vec<u8>, Vec<u8>> = Method::with_codec::<Raw>("Fields.Pair", CallType::Rpc);
@@ -235,12 +237,12 @@ macro_rules! with_codecs {
 }
 
 with_codecs! {
-    prost: "prost",
-    postcard: "postcard",
-    cbor: "cbor",
-    around_prost: Reversed<Prost>,
-    around_postcard: Reversed<Postcard>,
-    around_cbor: Reversed<Cbor>
+    arguments_work_with_prost: "prost",
+    arguments_work_with_postcard: "postcard",
+    arguments_work_with_cbor: "cbor",
+    arguments_work_with_wrapped_prost: Reversed<Prost>,
+    arguments_work_with_wrapped_postcard: Reversed<Postcard>,
+    arguments_work_with_wrapped_cbor: Reversed<Cbor>
 }
 
 #[gorums::service(codec = "cbor")]
@@ -258,16 +260,19 @@ impl Queue for Mutex<Vec<u64>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_without_a_context_keeps_its_turn() {
+async fn handler_without_context_keeps_its_turn() {
     let mut cluster = cluster(|| QueueServer::new(Mutex::default())).await;
     let nodes = cluster.configuration();
 
-    let (slow, fast) = (nodes.nodes()[0].push(1, 100).send(), nodes.nodes()[0].push(2, 0).send());
-    assert_eq!((slow.await.unwrap(), fast.await.unwrap()), (vec![1], vec![1, 2]));
+    let slow = nodes.nodes()[0].push(1, 100).send();
+    let fast = nodes.nodes()[0].push(2, 0).send();
+
+    assert_eq!(slow.await.unwrap(), [1]);
+    assert_eq!(fast.await.unwrap(), [1, 2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_serde_arguments_have_the_bytes_of_their_tuple() {
+async fn serde_arguments_encode_like_a_tuple() {
     static AS_BYTES: Method<Vec<u8>, Vec<u8>> = Method::with_codec::<Raw>("Queue.Push", CallType::Rpc);
     let mut cluster = cluster(|| QueueServer::new(Mutex::default())).await;
     let request = Cbor::encode(&(7_u64, 0_u64)).unwrap();

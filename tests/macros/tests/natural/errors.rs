@@ -94,7 +94,7 @@ impl Log for Follower {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_is_the_failure_of_its_node_and_arrives_typed() {
+async fn service_error_fails_its_node_and_keeps_its_type() {
     let mocks = LogMock::nodes(3);
     mocks[0].append.replies(1);
     mocks[1].append.fails(Refusal::NotLeader(4).to_status());
@@ -107,7 +107,7 @@ async fn an_error_is_the_failure_of_its_node_and_arrives_typed() {
         matches!(*refusals, [(a, Refusal::NotLeader(4)), (b, Refusal::NotLeader(5))] if (a, b) == (two, three))
     );
     assert_eq!(error.class(), ErrorClass::SteppedDown);
-    assert_eq!(error.service_errors::<Silent>().count(), 0, "a name is compared as a whole");
+    assert_eq!(error.service_errors::<Silent>().count(), 0, "error names must match in full");
 }
 
 #[tokio::test(start_paused = true)]
@@ -128,22 +128,21 @@ async fn every_kind_of_handler_sends_its_error() {
     for (leader, error) in (1..).zip(errors) {
         assert!(matches!(error.service_error(), Some(Refusal::NotLeader(id)) if id == leader), "{error}");
         let status = error.status().unwrap();
-        assert_eq!(
-            (status.code(), status.message()),
-            (Code::FailedPrecondition, &*format!("node {leader} leads"))
-        );
+        assert_eq!(status.code(), Code::FailedPrecondition);
+        assert_eq!(status.message(), format!("node {leader} leads"));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn by_default_an_error_is_neither_retried_nor_certain() {
+async fn service_error_is_ambiguous_and_not_retried_by_default() {
     let mocks = LogMock::nodes(1);
     mocks[0].compact.fails(Silent {}.to_status());
     let nodes = mocks.configuration();
     let compact = || nodes.nodes()[0].compact().retry(Retry::up_to(3));
 
     let error = compact().await.unwrap_err();
-    assert_eq!((error.service_error(), error.is_ambiguous()), (Some(Silent {}), true));
+    assert_eq!(error.service_error(), Some(Silent {}));
+    assert!(error.is_ambiguous());
     assert_eq!(mocks[0].compact.calls(), 1);
 
     mocks[0].compact.fails(Status::unavailable("busy"));
@@ -152,7 +151,7 @@ async fn by_default_an_error_is_neither_retried_nor_certain() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_nested_call_keeps_its_doubt() {
+async fn nested_call_error_preserves_ambiguity() {
     let leader = LogMock::nodes(1);
     let mut held = leader[0].append.hold();
     let follower = LogServer::new(Follower(Some(leader.configuration().nodes()[0].clone())));
@@ -164,19 +163,22 @@ async fn a_nested_call_keeps_its_doubt() {
         leader.stop(1).await;
     };
     let (lost, ()) = tokio::join!(nodes.nodes()[0].append(7), crash);
-    let (lost, unsent) = (lost.unwrap_err(), nodes.nodes()[0].append(8).await.unwrap_err());
-    assert_eq!([lost.is_ambiguous(), unsent.is_ambiguous()], [true, false], "{lost}, {unsent}");
+    let lost = lost.unwrap_err();
+    let unsent = nodes.nodes()[0].append(8).await.unwrap_err();
+
+    assert!(lost.is_ambiguous(), "{lost}");
+    assert!(!unsent.is_ambiguous(), "{unsent}");
     assert_eq!(unsent.status().unwrap().code(), Code::Unavailable);
     assert!(lost.service_error::<Refusal>().is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mock_that_is_called_through_its_trait_fails_typed() {
+async fn mock_called_through_trait_returns_typed_error() {
     let mock = LogMock::default();
     mock.append.fails(Refusal::NotLeader(4).to_status());
     assert!(matches!(Log::append(&mock, 7).await, Err(Refusal::NotLeader(4))));
 
-    let own = Configuration::builder().local_node(1, LogServer::new(mock)).connect_lazy().unwrap();
-    let error = own.all().append(8).await.unwrap_err();
+    let local = Configuration::builder().local_node(1, LogServer::new(mock)).connect_lazy().unwrap();
+    let error = local.all().append(8).await.unwrap_err();
     assert_eq!(error.service_errors::<Refusal>().count(), 1);
 }

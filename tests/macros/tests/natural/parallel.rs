@@ -15,8 +15,10 @@ trait Checks {
 }
 
 #[test]
-fn only_the_option_makes_a_method_parallel() {
-    assert!(ChecksMethods::VERIFY.is_parallel() && ChecksMethods::VERIFY.is_concurrent());
+fn only_parallel_option_makes_method_parallel() {
+    assert!(ChecksMethods::VERIFY.is_parallel());
+    assert!(ChecksMethods::VERIFY.is_concurrent());
     assert!(ChecksMethods::NOTE.is_parallel());
-    assert!(!ChecksMethods::PARALLEL.is_parallel() && ChecksMethods::PARALLEL.is_concurrent());
+    assert!(!ChecksMethods::PARALLEL.is_parallel());
+    assert!(ChecksMethods::PARALLEL.is_concurrent());
 }

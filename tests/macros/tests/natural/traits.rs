@@ -56,9 +56,10 @@ impl<V: Value> Acceptor<V> for Slot<V> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_generic_acceptor() {
+async fn service_trait_can_be_generic() {
     let mut cluster = cluster(|| AcceptorServer::new(Slot::<String>(Mutex::default()))).await;
-    let (configuration, value) = (cluster.configuration(), "a".to_owned());
+    let configuration = cluster.configuration();
+    let value = "a".to_owned();
 
     configuration.all().accept(7, value).await.unwrap();
     let error = configuration.all().accept(6, "b".to_owned()).await.unwrap_err();
@@ -123,7 +124,7 @@ impl Store<u64> for Keys {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_names_only_the_type_parameters_that_it_needs() {
+async fn call_specifies_only_type_parameters_it_needs() {
     let mut cluster = cluster(|| StoreServer::new(Keys)).await;
     let nodes = cluster.configuration();
 
@@ -135,7 +136,7 @@ async fn a_call_names_only_the_type_parameters_that_it_needs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mock_needs_no_supertraits_and_overrides_default_bodies() {
+async fn mock_needs_no_supertraits_and_overrides_default_bodies() {
     let mocks = StoreMock::<u64, Texts>::nodes(1);
     mocks[0].put.answers(|(key, entry)| Ok(format!("{entry} {key}").into()));
     mocks[0].size.replies("small".into());
@@ -146,13 +147,15 @@ async fn a_mock_needs_no_supertraits_and_overrides_default_bodies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_test_calls_a_handler_directly() {
+async fn handler_can_be_called_directly_with_test_context() {
     let context = TestContext::new();
     assert!(!context.is_released());
     assert_eq!(Keys.echo(&context, 3).await.unwrap(), 3);
     assert!(context.is_released());
 
-    assert_eq!((context.peer_id(), context.deadline(), context.metadata().len()), (None, None, 0));
+    assert_eq!(context.peer_id(), None);
+    assert_eq!(context.deadline(), None);
+    assert_eq!(context.metadata().len(), 0);
     assert!(context.peers().is_empty());
     assert_eq!(context.detach(Duration::from_secs(1), async { 4 }).await, Some(4));
 
@@ -162,13 +165,14 @@ async fn a_test_calls_a_handler_directly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_test_chooses_what_the_context_says() {
+async fn test_context_reports_configured_values() {
     let metadata = |value: &str| {
         let mut metadata = MetadataMap::new();
         metadata.insert("user", value.parse().unwrap());
         metadata
     };
-    let (start, limit) = (Instant::now(), Duration::from_secs(2));
+    let start = Instant::now();
+    let limit = Duration::from_secs(2);
     let context = TestContext::new().with_peer(2).with_timeout(limit);
     let context = context.with_metadata(metadata("ada")).with_connection_metadata(metadata("bob"));
 

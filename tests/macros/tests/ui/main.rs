@@ -30,13 +30,13 @@ fn contains(line: &str, quote: &str) -> bool {
 
 /// Run with `TRYBUILD=overwrite` to record the errors again.
 #[test]
-#[ignore = "needs the compiler that .github/workflows/ci.yml names, whose words are recorded"]
-fn the_compiler_says_what_is_recorded() {
+#[ignore = "needs the compiler version in .github/workflows/ci.yml, whose errors are recorded"]
+fn compiler_errors_match_recordings() {
     trybuild::TestCases::new().compile_fail("tests/ui/fail/*.rs");
 }
 
 #[test]
-fn every_quote_is_what_the_compiler_says() {
+fn troubleshooting_quotes_match_recorded_errors() {
     let page = fs::read_to_string(package().join("../../docs/guide/src/troubleshooting.md")).unwrap();
     let table = page.split("\n\n").find(|block| block.starts_with(HEADER)).expect("the page has the table");
     let recorded = recorded_lines();
@@ -46,13 +46,13 @@ fn every_quote_is_what_the_compiler_says() {
         let quotes: Vec<_> = first_cell.split("``").skip(1).step_by(2).map(str::trim).collect();
         assert!(!quotes.is_empty(), "this row quotes nothing: {row}");
         for quote in quotes {
-            assert!(recorded.iter().any(|line| contains(line, quote)), "no recorded error says: {quote}");
+            assert!(recorded.iter().any(|line| contains(line, quote)), "no recorded error contains: {quote}");
         }
     }
 }
 
 #[test]
-fn the_parts_of_a_quote_have_to_be_in_order() {
+fn quote_parts_must_match_in_order() {
     assert!(contains("error: no method named `read` found", "named `..` found"));
     assert!(!contains("error: no method named `read` found", "found .. named"));
 }
