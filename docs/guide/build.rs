@@ -1,7 +1,9 @@
-//! Completes the code of the pages, so that it can be tested, and generates the services of their `.proto` files.
+//! Turns the code blocks in the guide's pages into complete doctests, and generates the services in the
+//! guide's `.proto` files.
 //!
-//! The comment `<!-- test` before a block contains the code that the test needs and readers do not. `..` stands for the
-//! block. A first line `^^` stands for all earlier blocks of the page that have such a comment; the block may then be a unit test.
+//! A `<!-- test` comment before a block holds code that the test needs but readers do not. In that comment, a
+//! `..` line stands for the block itself. If the first line is `^^`, it expands to all earlier blocks on the
+//! page that have such a comment, and the block may then be a unit test.
 
 #[path = "build/first_day.rs"]
 mod first_day;
@@ -21,6 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .parallel(".lease.Lease")
         .grpc_generator(tonic_prost_build::configure().service_generator())
         .compile_protos(&["proto/lease.proto"], &["proto"])?;
+
     println!("cargo::rerun-if-changed=src");
     let completed = PathBuf::from(env::var("OUT_DIR")?);
     for page in fs::read_dir("src")? {
@@ -31,32 +34,38 @@ fn main() -> Result<(), Box<dyn Error>> {
             fs::write(completed.join(page.file_name()), text)?;
         }
     }
+
     mutants::write(&completed.join("mutants.rs"))?;
     recipes::write(&completed.join("outages"))?;
     first_day::write(&completed.join("first_day"))
 }
 
-/// Moves the comments into their blocks, as lines that rustdoc hides.
+/// Moves the code from each `<!-- test` comment into its block, as lines that rustdoc hides. Returns `None`
+/// if a comment is not followed by a Rust block.
 fn complete(page: &str) -> Option<String> {
     let mut sections = page.split("<!-- test\n");
     let mut text = sections.next()?.to_owned();
     let mut earlier_blocks = String::new();
+
     for section in sections {
         let (hidden, rest) = section.split_once("-->\n")?;
         let (start, rest) = rest.split_once('\n').filter(|(start, _)| start.starts_with("```rust"))?;
         let (block, rest) = rest.split_once("```\n")?;
         let (before, after) = hidden.split_once("..\n").unwrap_or((hidden, ""));
+
         let hide = |code: &str| code.lines().flat_map(|line| ["# ", line, "\n"]).collect::<String>();
         let (before, code) = match before.strip_prefix("^^\n") {
-            // A doctest leaves out unit tests, so make them functions that its `main` can call.
+            // Doctests do not run unit tests, so turn them into functions that the doctest's `main` can call.
             Some(before) => (
                 hide(&earlier_blocks) + &hide(before),
                 block.replace("#[cfg(test)]", "").replace("#[test]", "pub"),
             ),
             None => (hide(before), block.to_owned()),
         };
+
         text.extend([start, "\n", &before, &code, &hide(after), "```\n", rest]);
         earlier_blocks.push_str(block);
     }
+
     Some(text)
 }

@@ -1,8 +1,9 @@
-//! The code of the guide: the Rust blocks of its pages are doctests of this crate, and what they have in common is here.
-//! The blocks of the first day build on one another, so `tests/pages/first_day.rs` runs them instead.
-//! Code that users copy into their protocols also has to pass `tests/pages/outages.rs`.
+//! Shared code for the guide's Rust blocks, which run as this crate's doctests. The tutorial's blocks build
+//! on one another, so `tests/pages/first_day.rs` runs them instead. Code that users are meant to copy into
+//! their protocols must also pass `tests/pages/outages.rs`.
 //!
-//! The pages are in `src`; `mdbook build docs/guide` makes a book of them. `build.rs` completes their code.
+//! The pages are in `src`. Run `mdbook build docs/guide` to build the book. `build.rs` turns the blocks into
+//! complete doctests.
 
 pub mod trial;
 
@@ -13,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use gorums::{Configuration, Server, ServerContext, ServerHandle, Status, Updates, Versioned};
 use tokio::sync::watch;
 
-/// The pages, one module for each, so that a failure says where it is.
+/// One module per page, so that a failing doctest names its page.
 #[cfg(doctest)]
 mod pages {
     macro_rules! pages {
@@ -65,7 +66,7 @@ mod pages {
     }
 }
 
-/// The example of the README.
+/// The example in the main README.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 mod readme {}
@@ -75,13 +76,13 @@ mod readme {}
 #[doc = include_str!("../../examples/protocols/README.md")]
 mod protocols_readme {}
 
-/// What is generated from the `.proto` file of the guide.
+/// The code generated from the guide's `storage.proto`.
 #[allow(missing_docs, reason = "of messages without comments")]
 pub mod storage {
     gorums::include_proto!("storage");
 }
 
-/// What a register holds, and when it was written.
+/// A register's contents and their version.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Value {
     /// The text.
@@ -100,35 +101,35 @@ impl Versioned for Value {
     }
 }
 
-/// A value with a text and a version.
+/// Creates a value with the given text and version.
 pub fn value(text: &str, version: u64) -> Value {
     Value { text: text.into(), version }
 }
 
-/// The service of most pages: a register, with every call type.
+/// The service that most pages use: a register with a method for each call type.
 #[gorums::service(package = "guide")]
 pub trait Register {
-    /// The version of one node.
+    /// Returns the version of one node's value.
     #[rpc(idempotent)]
     async fn version(&self, ctx: &ServerContext, request: ()) -> Result<u64, Status>;
 
-    /// Offers a value to one node, which does not answer.
+    /// Sends a value to one node, without a reply.
     #[unicast]
     async fn hint(&self, ctx: &ServerContext, value: Value);
 
-    /// Offers a value to all nodes, none of which answers.
+    /// Sends a value to all nodes, without replies.
     #[multicast]
     async fn spread(&self, ctx: &ServerContext, value: Value);
 
-    /// Gives what each node holds.
+    /// Returns each node's value.
     #[quorumcall(idempotent)]
     async fn read(&self, ctx: &ServerContext, request: ()) -> Result<Value, Status>;
 
-    /// Has each node take a value, if it is newer than its own.
+    /// Stores a value on each node, if it is newer than the node's current value.
     #[quorumcall(idempotent)]
     async fn write(&self, ctx: &ServerContext, value: Value) -> Result<(), Status>;
 
-    /// Gives what each node holds, and then each change.
+    /// Streams each node's current value, followed by its later changes.
     #[quorumcall(stream)]
     async fn follow(&self, ctx: &ServerContext, request: (), updates: Updates<Value>) -> Result<(), Status>;
 }
@@ -179,6 +180,7 @@ impl Register for Memory {
 
     async fn follow(&self, ctx: &ServerContext, (): (), mut updates: Updates<Value>) -> Result<(), Status> {
         ctx.release();
+
         let mut changes = self.0.subscribe();
         loop {
             let value = changes.borrow_and_update().clone();
@@ -191,7 +193,7 @@ impl Register for Memory {
     }
 }
 
-/// Nodes with a register each, on free ports of the loopback address.
+/// A group of nodes that each serve a register on a free loopback port.
 #[derive(Debug)]
 pub struct Nodes {
     addresses: Vec<String>,
@@ -199,7 +201,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Starts so many nodes.
+    /// Starts `size` nodes.
     pub async fn start(size: usize) -> Result<Self, Box<dyn Error + Send + Sync>> {
         let (mut addresses, mut handles) = (Vec::new(), Vec::new());
         for _ in 0..size {
@@ -209,20 +211,21 @@ impl Nodes {
             handles.push(node.handle());
             tokio::spawn(node.serve());
         }
+
         Ok(Self { addresses, handles: Mutex::new(handles) })
     }
 
-    /// Their addresses.
+    /// Returns the nodes' addresses.
     pub fn addresses(&self) -> Vec<String> {
         self.addresses.clone()
     }
 
-    /// A configuration of all of them.
+    /// Returns a configuration that contains all the nodes.
     pub fn configuration(&self) -> Result<Configuration, gorums::ConfigError> {
         Configuration::builder().nodes(self.addresses()).connect_lazy()
     }
 
-    /// Stops the first of those that run.
+    /// Stops the last node that is still running.
     pub async fn stop_one(&self) {
         let handle = self.handles().pop();
         if let Some(handle) = handle {
@@ -235,7 +238,7 @@ impl Nodes {
     }
 }
 
-/// Runs the code of a page.
+/// Runs a page's code on a new runtime, and panics if it returns an error.
 pub fn run<F>(code: F)
 where
     F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
@@ -243,7 +246,7 @@ where
     run_boxed(Box::pin(code));
 }
 
-/// The code of a page. It is boxed, so that Tokio's runtime is compiled once, and not again for each block.
+/// A page's code. The future is boxed so that Tokio's runtime is compiled once, rather than once per block.
 type Code<'a, E> = Pin<Box<dyn Future<Output = Result<(), E>> + 'a>>;
 
 fn run_boxed(code: Code<'_, Box<dyn Error + Send + Sync>>) {

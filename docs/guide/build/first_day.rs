@@ -1,18 +1,21 @@
-//! Puts together the files that a reader of the first day's pages ends up with, for `tests/pages/first_day.rs`.
+//! Assembles the files that a reader has at the end of the tutorial, for use in `tests/pages/first_day.rs`.
 
 use std::error::Error;
 use std::fs;
 use std::path::Path;
 
-/// Makes the simulation demand the failure that the page shows: within the default seeds, and without the time for shrinking.
+/// Edits that make the simulation expect the failure shown in the tutorial. The failure must occur within the
+/// default seeds, and shrinking is turned off to save time.
 const EXPECT_THE_BUG: [(&str, &str); 2] = [
     ("#[test]", "#[test] #[should_panic(expected = \"the history is not linearizable\")]"),
     ("Simulation::new()", "Simulation::new().fixed_seeds(1..21).shrink(false)"),
 ];
 
-/// The mended code needs only a few seeds, because `examples/protocols` sweeps the same protocol. `GORUMS_SEEDS` runs more.
+/// The fixed code needs only a few seeds, because `examples/protocols` sweeps the same protocol. Set
+/// `GORUMS_SEEDS` to run more.
 const FEW_SEEDS: &str = "Simulation::new().seeds(5)";
 
+/// Writes the tutorial's files to `directory`.
 pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let [service, first_calls] = blocks("quick-start.md", "rust")?;
     let [client] = blocks("first-protocol.md", "rust")?;
@@ -24,6 +27,7 @@ pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let mended_client = replace(&client, &without(&mend, '+'), &without(&mend, '-'))?;
     let failing_simulation =
         EXPECT_THE_BUG.iter().try_fold(simulation.clone(), |code, (old, new)| replace(&code, old, new))?;
+
     fs::create_dir_all(folder)?;
     for (name, text) in [
         ("service.rs", service),
@@ -40,20 +44,23 @@ pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The blocks of a page in this language. There have to be exactly `N`, so that a new one does not go untested.
+/// Returns the page's code blocks in `language`. Fails unless there are exactly `N`, so that a new block
+/// cannot go untested.
 pub(crate) fn blocks<const N: usize>(page: &str, language: &str) -> Result<[String; N], Box<dyn Error>> {
     let text = fs::read_to_string(Path::new("src").join(page))?;
     let all = text.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
     let chosen = all.filter(|(label, _)| label.starts_with(language)).map(|(_, code)| code.to_owned());
+
     let wrong_count = |_| format!("{page}: the build script expects {N} blocks of {language}").into();
     chosen.collect::<Vec<_>>().try_into().map_err(wrong_count)
 }
 
-/// One side of a diff: all lines but those with this sign, without their first column.
+/// Returns one side of a diff, by dropping the lines that start with `omitted` and stripping the first column.
 fn without(diff: &str, sign: char) -> String {
     diff.split_inclusive('\n').filter(|line| !line.starts_with(sign)).map(|line| &line[1..]).collect()
 }
 
+/// Replaces the first occurrence of `old`, and fails if there is none.
 fn replace(code: &str, old: &str, new: &str) -> Result<String, Box<dyn Error>> {
     let (before, after) =
         code.split_once(old).ok_or_else(|| format!("the first day's code lacks:\n{old}"))?;

@@ -1,4 +1,5 @@
-//! Plants bugs in the guide's testing recipes, for `tests/pages/mutants.rs`. The unchanged recipes run as doctests.
+//! Injects bugs into the guide's testing recipes, for use in `tests/pages/mutants.rs`. The unmodified recipes
+//! run as doctests.
 
 use std::error::Error;
 use std::fs;
@@ -9,6 +10,7 @@ use crate::first_day::blocks;
 pub(crate) fn write(file: &Path) -> Result<(), Box<dyn Error>> {
     let [invariant, _cluster] = blocks("testing.md", "rust")?;
     let [golden, upgrade] = blocks("testing-upgrades.md", "rust")?;
+
     let swap = ("term: u64, index: u64", "index: u64, term: u64");
     let changed = "the wire format has changed";
     let tests = [
@@ -26,10 +28,12 @@ pub(crate) fn write(file: &Path) -> Result<(), Box<dyn Error>> {
             "not linearizable",
         ),
     ];
+
     Ok(fs::write(file, tests.concat())?)
 }
 
-/// A module with the edited recipe, and a test that expects its `main` to panic with `symptom`.
+/// Generates a module that contains the edited recipe, and a test that expects its `main` to panic with
+/// `symptom`.
 fn mutant(name: &str, recipe: &str, edits: &[(&str, &str)], symptom: &str) -> String {
     let recipe = recipe.replace("Simulation::new()", "Simulation::new().shrink(false)");
     let code = edits.iter().fold(recipe, |code, (old, new)| code.replace(old, new));

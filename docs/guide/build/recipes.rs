@@ -1,7 +1,8 @@
-//! Puts the code of the pages into the tests of `tests/pages/outages`.
+//! Inserts the guide's code blocks into the tests in `tests/pages/outages`.
 //!
-//! There, a line `recipe!("page.md#heading");` stands for the first Rust block under that heading, and `"page.md#heading/2"` for the
-//! second. `recipe!("..", until = "text");` takes only the code before that text, and `from = "text"` takes the rest.
+//! In those tests, the line `recipe!("page.md#heading");` expands to the first Rust block under that heading,
+//! and `"page.md#heading/2"` selects the second. `recipe!("..", until = "text");` takes only the code before
+//! that text, and `from = "text"` takes the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -10,10 +11,12 @@ use std::path::Path;
 
 const TESTS: &str = "tests/pages/outages";
 
-/// Writes the completed tests into `folder`, and `untested.txt`, which names the blocks that may make calls and are in no test.
+/// Writes the expanded tests to `directory`, along with `untested.txt`, which lists the blocks that may make calls but
+/// are not used by any test.
 pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={TESTS}");
     fs::create_dir_all(folder)?;
+
     let mut blocks = BTreeMap::new();
     for page in fs::read_dir("src")? {
         let page = page?;
@@ -22,9 +25,11 @@ pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
                 .extend(rust_blocks(&page.file_name().to_string_lossy(), &fs::read_to_string(page.path())?));
         }
     }
+
     let may_call = |code: &str| code.contains(".await") || code.contains(".send()");
     let mut untested: BTreeSet<_> =
         blocks.iter().filter(|(_, code)| may_call(code)).map(|(name, _)| name.as_str()).collect();
+
     for test in fs::read_dir(TESTS)? {
         let test = test?;
         let mut completed = String::new();
@@ -33,6 +38,7 @@ pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
                 completed.push_str(line);
                 continue;
             };
+
             let (name, part) = arguments.split_once('"').unwrap_or_default();
             let code = blocks.get(name).and_then(|code| select(code, part));
             let missing = || format!("{}: the guide has no code for {}", test.path().display(), line.trim());
@@ -41,13 +47,16 @@ pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
         }
         fs::write(folder.join(test.file_name()), completed)?;
     }
+
     Ok(fs::write(folder.join("untested.txt"), Vec::from_iter(untested).join("\n"))?)
 }
 
-/// The part of `code` that the second argument of `recipe!` asks for, or all of it.
+/// Returns the part of `code` that the second argument of `recipe!` selects, or all of it if there is no such
+/// argument.
 fn select<'a>(code: &'a str, argument: &str) -> Option<&'a str> {
     let mut pieces = argument.split('"');
     let (Some(keyword), Some(text)) = (pieces.next(), pieces.next()) else { return Some(code) };
+
     let (before, rest) = code.split_at(code.find(text)?);
     match keyword {
         ", until = " => Some(before),
@@ -56,9 +65,10 @@ fn select<'a>(code: &'a str, argument: &str) -> Option<&'a str> {
     }
 }
 
-/// The Rust blocks of a page, with their names.
+/// Returns the name and code of each Rust block on a page.
 fn rust_blocks(page: &str, text: &str) -> Vec<(String, String)> {
     let (mut blocks, mut section, mut count) = (Vec::new(), String::new(), 0);
+
     let mut lines = text.split_inclusive('\n');
     while let Some(line) = lines.next() {
         if let Some(language) = line.strip_prefix("```") {
@@ -73,10 +83,11 @@ fn rust_blocks(page: &str, text: &str) -> Vec<(String, String)> {
             (section, count) = (format!("{page}#{}", anchor(title)), 0);
         }
     }
+
     blocks
 }
 
-/// The name of a heading in links.
+/// Returns the link anchor for a heading.
 fn anchor(title: &str) -> String {
     let mut anchor = title.trim().to_lowercase().replace(' ', "-");
     anchor.retain(|letter| letter.is_alphanumeric() || matches!(letter, '-' | '_'));

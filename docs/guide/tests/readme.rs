@@ -1,4 +1,5 @@
-//! The README and the front page of the reference show the project in `examples/protoc` as it is. That project is compiled and run.
+//! Checks that the README and the crate documentation match the project in `examples/protoc`, which is
+//! compiled and run.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 use std::fs;
@@ -9,7 +10,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The blocks of code in this language.
+/// Returns the page's code blocks in `language`.
 fn blocks(page: &str, language: &str) -> Vec<String> {
     let text = read(page);
     let all = text.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
@@ -25,7 +26,8 @@ fn the_pages_show_the_files_of_the_example() {
     ] {
         assert_eq!(blocks(page, language), [read(&format!("examples/protoc/{file}"))], "{page}: {file}");
     }
-    // As a `rust` block, this excerpt would be a doctest, which cannot find the stubs.
+
+    // The excerpt is an `rs` block, because a `rust` block would run as a doctest and fail to find the stubs.
     let [excerpt] = &blocks("README.md", "rs")[..] else { panic!("expected one excerpt of main.rs") };
     assert!(read("examples/protoc/src/main.rs").contains(excerpt), "{excerpt}");
 }
@@ -35,6 +37,7 @@ fn the_pages_show_the_commands_of_the_example() {
     let script = read("examples/protoc/generate.sh");
     let (_preamble, commands) = script.split_once("\n\n").unwrap();
     assert!(commands.contains("--gorums_out"), "{commands}");
+
     for page in ["README.md", "docs/crate.md"] {
         let is_shown = blocks(page, "sh").iter().any(|block| block.ends_with(commands));
         assert!(is_shown, "{page} lacks these commands:\n{commands}");

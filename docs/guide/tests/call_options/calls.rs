@@ -1,4 +1,4 @@
-//! The rows of the table, and the call that each stands for.
+//! The rows of the table, and the call that each row represents.
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, stream};
@@ -32,10 +32,11 @@ pub enum Row {
 }
 
 impl Row {
-    /// Calls over connections that the other end has opened.
+    /// The rows for calls over connections that the other end opened.
     pub const CALLBACKS: &[Self] = &[Self::Peers, Self::Clients, Self::Caller];
 
-    /// A new kind of call does not compile without a row.
+    /// Returns the rows for a kind of call. The match is exhaustive, so a new kind does not compile until it
+    /// has a row.
     pub fn of(kind: CallKind) -> &'static [Self] {
         match kind {
             CallKind::Rpc => &[Self::Rpc, Self::Failover],
@@ -49,7 +50,7 @@ impl Row {
         }
     }
 
-    /// The first cell of the row in the guide.
+    /// Returns the text of the row's first cell in the guide.
     pub fn name(self) -> &'static str {
         match self {
             Self::Rpc => "rpc",
@@ -76,11 +77,13 @@ impl Row {
 }
 
 impl World {
-    /// The call of the row. It starts at its first poll, and returns whether it has succeeded.
+    /// Returns the call for this row. The future starts the call when it is first polled, and resolves to
+    /// whether it succeeded.
     pub fn call(&self) -> LocalBoxFuture<'_, bool> {
         let Self { nodes, node, .. } = self;
         let options = if self.is_set_on_call { self.probe.options() } else { CallOptions::new() };
         let (stage, chunks) = (Stage::adaptive(), || stream::iter([1, 2]));
+
         Box::pin(async move {
             match self.kind_of_call() {
                 Row::Rpc => node.ask().options(options).await.is_ok(),
@@ -110,7 +113,8 @@ impl World {
         })
     }
 
-    /// Callbacks can be of any kind, so they use one that has the option.
+    /// Returns the kind of call to make. A callback can be any kind of call, so this picks one that supports
+    /// the option.
     fn kind_of_call(&self) -> Row {
         match (self.row, self.probe) {
             (Row::Peers | Row::Clients, Probe::Overflow) => Row::Multicast,
@@ -123,10 +127,12 @@ impl World {
         }
     }
 
-    /// An `each` whose steps use other connections, so that no option reaches them.
+    /// Returns an `each` call whose steps use separate connections, so that the option does not apply to the
+    /// steps.
     fn each(&self) -> Each<'static, (), NodeError> {
         let plain = self.plain.clone();
         let each = self.nodes.each(move |node| plain.node(node.id()).unwrap().ask().no_timeout());
+
         match self.probe {
             _ if !self.is_set_on_call => each,
             Probe::Timeout => each.timeout(30 * SECOND),

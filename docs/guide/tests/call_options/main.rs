@@ -1,4 +1,5 @@
-//! Observes each cell of the table in `call-options.md`: where an option has to be set to apply to a kind of call.
+//! Checks each cell of the table in `call-options.md`, which shows where an option must be set to affect each
+//! kind of call.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 mod calls;
@@ -13,7 +14,8 @@ use self::probes::Probe;
 
 const PAGE: &str = include_str!("../../src/call-options.md");
 
-/// The columns of an option, each with the probes that have to agree on it. A new option does not compile without one.
+/// Returns the table columns for an option, each with the probes that must agree with it. The match is
+/// exhaustive, so a new option does not compile until it has a column.
 fn columns_of(option: CallOption) -> &'static [(&'static str, &'static [Probe])] {
     match option {
         CallOption::Timeout => &[("`timeout`", &[Probe::Timeout, Probe::NoTimeout])],
@@ -42,6 +44,7 @@ fn each_option_applies_where_the_guide_says() {
             wrong.extend(rows().filter_map(|row| compare(row, column, *probe, &places(row, *probe))));
         }
     }
+
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
@@ -58,6 +61,7 @@ fn calls_check_the_view_and_fail_early_where_the_guide_says() {
             wrong.extend(compare(row, column, probe, seen));
         }
     }
+
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
@@ -65,11 +69,12 @@ fn rows() -> impl Iterator<Item = Row> {
     CallKind::ALL.iter().flat_map(|kind| Row::of(*kind)).chain(Row::CALLBACKS).copied()
 }
 
-/// The text of a cell: the places at which setting the option has its effect.
+/// Returns the expected text of a cell, which lists the places where setting the option takes effect.
 fn places(row: Row, probe: Probe) -> String {
     if has_effect(row, probe, None) {
         return "always".to_owned();
     }
+
     let all = [(Place::Builder, "B"), (Place::Configuration, "W"), (Place::Call, "C")];
     let letters: Vec<_> = all
         .iter()
@@ -79,17 +84,19 @@ fn places(row: Row, probe: Probe) -> String {
     if letters.is_empty() { "no".to_owned() } else { letters.join(" ") }
 }
 
-/// Makes one call on new nodes, with the option of the probe set at this place.
+/// Makes one call on a fresh cluster with the probe's option set at `place`, and returns whether the option
+/// took effect.
 fn has_effect(row: Row, probe: Probe, place: Option<Place>) -> bool {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async { probe.observe(World::start(row, probe, place).await).await })
 }
 
-/// Describes the difference if the guide does not have what was `seen`.
+/// Compares a cell in the guide with the `observed` behaviour, and describes the mismatch if there is one.
 fn compare(row: Row, column: &str, probe: Probe, seen: &str) -> Option<String> {
     let cells = |line: &'static str| line.split('|').map(str::trim).skip(1).collect::<Vec<_>>();
     let mut table = PAGE.lines().skip_while(|line| !line.starts_with("| kind of call |")).map(cells);
+
     let position = table.next().unwrap().iter().position(|name| *name == column);
     let documented =
         table.find(|cells| cells.first() == Some(&row.name())).zip(position).map(|(cells, at)| cells[at]);

@@ -1,4 +1,4 @@
-//! Three nodes whose handlers do as they are told, and a caller that has an option set at one place.
+//! Three nodes with scripted handlers, and a caller that sets an option in one place.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::probes::Probe;
 
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const TENANT: &str = "tenant";
-/// A queue that is filled quickly.
+/// A small limit, so that queues fill up quickly.
 const QUEUE_LIMIT: usize = 8 << 10;
 
 /// Where an option is set.
@@ -38,20 +38,20 @@ pub trait Work {
     async fn watch(&self, ctx: &ServerContext, updates: Updates<u32>) -> Result<(), Status>;
     #[quorumcall(upload)]
     async fn put(&self, ctx: &ServerContext, chunks: Requests<u32>) -> Result<(), Status>;
-    /// Keeps its turn for two seconds.
+    /// Holds its turn for two seconds.
     #[multicast]
     async fn block(&self, filler: Bytes);
-    /// Keeps a handle to the caller.
+    /// Saves a handle to the caller.
     #[rpc]
     async fn greet(&self, ctx: &ServerContext) -> Result<(), Status>;
 }
 
-/// The behaviour that a test prescribes for the handlers of all nodes, and a record of the requests that they get.
+/// Controls the behaviour of the handlers on all nodes, and records the requests that they receive.
 #[derive(Default)]
 pub struct Script {
     /// How long a handler takes.
     pub work: Duration,
-    /// These nodes refuse their first request at once, with this code.
+    /// The nodes that immediately reject their first request, and the code that they return.
     pub refusal: Option<(&'static [u32], Code)>,
     pub seen: Vec<Seen>,
     caller: Option<Node>,
@@ -65,7 +65,7 @@ pub struct Seen {
 }
 
 struct Worker {
-    /// 0 for a client.
+    /// The node's id, or 0 for a client.
     id: u32,
     script: Arc<Mutex<Script>>,
 }
@@ -82,6 +82,7 @@ impl Work for Worker {
                 remaining: ctx.remaining(),
                 has_tenant,
             });
+
             match script.refusal {
                 Some((nodes, code)) if is_first && nodes.contains(&self.id) => {
                     return Err(Status::new(code, "told to refuse"));
@@ -89,6 +90,7 @@ impl Work for Worker {
                 _ => script.work,
             }
         };
+
         sleep(work).await;
         Ok(())
     }
@@ -126,12 +128,12 @@ pub struct World {
     pub probe: Probe,
     pub cluster: Cluster,
     pub script: Arc<Mutex<Script>>,
-    /// The nodes to call, with the option if it is set on the builder or the configuration.
+    /// The nodes to call. They carry the option if it is set on the builder or the configuration.
     pub nodes: Configuration,
-    /// The node for calls to one node.
+    /// The target of single-node calls.
     pub node: Node,
     pub members: Option<Members>,
-    /// The same servers over other connections, without the option.
+    /// The same servers over separate connections, without the option.
     pub plain: Configuration,
     pub is_set_on_call: bool,
 }
@@ -143,6 +145,7 @@ impl World {
         let build = move |builder: ConfigurationBuilder| {
             builder.call_options(of_builder.clone()).queue_limit(QUEUE_LIMIT).jitter_seed(1)
         };
+
         let script = Arc::<Mutex<Script>>::default();
         let shared = script.clone();
         let service = move |id| WorkServer::new(Worker { id, script: shared.clone() });
@@ -169,6 +172,7 @@ impl World {
         } else {
             Cluster::in_memory(3, move |id| Server::builder().add_service(service(id.get()))).await
         };
+
         let plain = cluster.configure(|builder| builder.serve_callbacks(for_client).jitter_seed(1)).unwrap();
         let mut nodes = if Row::CALLBACKS.contains(&row) {
             plain.nodes()[0].greet().await.unwrap();
@@ -179,15 +183,18 @@ impl World {
             cluster.configure(build).unwrap()
         };
         nodes = nodes.with_options(options_at(Place::Configuration));
+
         let members = has_members.then(|| Members::new(nodes.clone()));
         if let Some(members) = &members {
             if probe == Probe::CheckedView {
-                // This handle has not learned the view yet, so the nodes refuse the requests that they check.
+                // This handle has not learned the view yet, so the nodes reject any request whose view they
+                // check.
                 nodes = members.configuration();
             } else {
                 members.refresh().await.unwrap();
             }
         }
+
         let caller = script.lock().unwrap().caller.take().filter(|_| row == Row::Caller);
         let node = caller.unwrap_or_else(|| nodes.nodes()[0].clone());
         Self {

@@ -1,4 +1,4 @@
-//! For each option, a situation in which the caller or the handlers can tell whether it applies.
+//! A scenario for each option, in which the caller or the handlers can observe whether the option applies.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -25,9 +25,9 @@ pub enum Probe {
     OrderKey,
     Overflow,
     Mailbox,
-    /// No option: whether members refuse the call if its caller has another view.
+    /// Checks whether members reject a call from a caller with a different view. This is not a call option.
     CheckedView,
-    /// No option: whether the call fails as soon as its quorum is out of reach.
+    /// Checks whether a call fails as soon as its quorum is out of reach. This is not a call option.
     EarlyFailure,
 }
 
@@ -80,11 +80,12 @@ impl Probe {
         }
     }
 
-    /// Makes the call, and returns whether it has behaved as it would with the option.
+    /// Makes the call, and returns whether it behaved as if the option applied.
     pub async fn observe(self, world: World) -> bool {
         let (script, start) = (|| world.script.lock().unwrap(), Instant::now());
         // One-way calls return before their handlers start.
         let call_and_settle = async || (world.call().await, sleep(10 * SECOND).await).0;
+
         match self {
             Self::Timeout | Self::NoTimeout => {
                 script().work = 8 * SECOND;
@@ -135,15 +136,18 @@ impl Probe {
     }
 }
 
-/// Whether a call succeeds that starts while its nodes are known to be down, and they are back a second later.
+/// Returns whether a call succeeds if it starts while its nodes are known to be down, and they recover a
+/// second later.
 async fn outlasts_outage(world: &World) -> bool {
     let links = [1, 2, 3].map(|id| world.cluster.faults(id));
     for link in links {
         link.set_both(Traffic::Hold);
         link.reset();
     }
-    // Nodes are dialled only once they are used.
+
+    // Nodes are dialled on first use, so make a call to discover that they are down.
     tokio::join!(timeout(30 * SECOND, world.call()), sleep(30 * SECOND)).0.ok();
+
     let heal = async {
         sleep(SECOND).await;
         for link in links {
@@ -156,21 +160,25 @@ async fn outlasts_outage(world: &World) -> bool {
 async fn is_admitted_under_overload(world: &World) -> bool {
     world.script.lock().unwrap().work = SECOND / 2;
     let load = |timeout| world.nodes.ask().timeout(timeout).essential(true).send();
-    // The nodes report their long queues once requests have expired in them.
+
+    // Nodes report overload only after requests have expired in their queues.
     let _expiring: Vec<_> = (0..20).map(|_| load(5 * SECOND)).collect();
     let _queued: Vec<_> = (0..40).map(|_| load(30 * SECOND)).collect();
     sleep(8 * SECOND).await;
+
     world.call().await;
     world.nodes.iter().all(|node| node.stats().refused == 0)
 }
 
-/// No other task runs meanwhile, so nothing leaves the queues.
+/// Fills the queues, and returns whether the call is dropped. This function never yields, so no other task
+/// can drain the queues.
 fn is_dropped_by_full_queue(world: &World) -> bool {
     for len in [1 << 20, 1 << 15, 1 << 10] {
         let filler = Bytes::from(vec![0; len]);
         while world.nodes.block(filler.clone()).overflow(Overflow::Fail).send().is_ok() {}
     }
     while world.nodes.tell().overflow(Overflow::Fail).send().is_ok() {}
+
     world.call().now_or_never();
     world.nodes.iter().any(|node| node.stats().queue.dropped > 0)
 }

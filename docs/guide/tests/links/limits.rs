@@ -1,6 +1,7 @@
-//! The table of defaults and limits agrees with the code.
+//! Checks that the table of defaults and limits matches the code.
 //!
-//! The comment in a row names files, each followed by constants or fields. Their values have to be the quantities of the row, in order.
+//! Each row has an HTML comment that lists source files, each followed by the names of constants or fields.
+//! Their values must match the quantities in the row, in order.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ enum Quantity {
 }
 
 impl Quantity {
-    /// The quantities in a text such as "1,024, or 4 MiB for 5 s".
+    /// Parses all quantities in a string such as "1,024, or 4 MiB for 5 s".
     fn all_in(text: &str) -> Vec<Self> {
         let text = text.replace(',', "");
         match text.trim() {
@@ -23,6 +24,7 @@ impl Quantity {
             "off" => return vec![Self::Switch(false)],
             _ => {}
         }
+
         let words: Vec<_> = text.split_whitespace().chain([""]).collect();
         let numbers = words.windows(2).filter_map(|pair| Some((pair[0].parse::<u64>().ok()?, pair[1])));
         let quantities = numbers.map(|(number, unit)| match unit {
@@ -35,9 +37,11 @@ impl Quantity {
         quantities.collect()
     }
 
-    /// The value of a Rust expression, if it is a literal, a shift, or a constructor around one of these.
+    /// Evaluates a Rust expression if it is a literal, a shift, or a known constructor applied to one of
+    /// these.
     fn evaluate(expression: &str) -> Option<Self> {
         let number = |text: &str| text.trim().replace('_', "").parse::<u64>().ok();
+
         if let Some((function, argument)) = expression.strip_suffix(')').and_then(|call| call.split_once('('))
         {
             return match function {
@@ -47,18 +51,20 @@ impl Quantity {
                 _ => None,
             };
         }
+
         if let Some((value, bits)) = expression.split_once("<<") {
             return Some(Self::Number(number(value)? << number(bits)?));
         }
         expression.parse().map(Self::Switch).ok().or_else(|| number(expression).map(Self::Number))
     }
 
-    /// The value that a file gives to a constant, or to a field in a struct expression.
+    /// Returns the value that `file` assigns to a constant, or to a field in a struct expression.
     fn defined_in(file: &str, name: &str) -> Self {
         let code = code(&runtime().join(file));
         let label = format!("{name}: ");
         let starts = code.match_indices(&label).map(|(at, _)| at);
         let starts = starts.filter(|at| !code[..*at].ends_with(|c: char| c.is_alphanumeric() || c == '_'));
+
         let values = starts.filter_map(|at| {
             let definition = code[at + label.len()..].split([',', ';', '}', '\n']).next()?;
             Self::evaluate(definition.rsplit('=').next()?.trim_matches([' ', '{']))
@@ -70,7 +76,7 @@ impl Quantity {
     }
 }
 
-/// The names in the column "set with", without their types.
+/// Returns the names in the "set with" column, without their type prefixes.
 fn settings() -> Vec<String> {
     let paths = rows("limits.md", "what").into_iter().flat_map(|row| code_spans(&row[3]));
     paths.map(|path| path.rsplit("::").next().unwrap().to_owned()).collect()
@@ -80,6 +86,7 @@ fn settings() -> Vec<String> {
 fn every_value_is_that_of_the_code() {
     let rows = rows("limits.md", "what");
     assert!(!rows.is_empty(), "the page has no table");
+
     for row in rows {
         let (text, comment) = row[1].split_once("<!--").unwrap_or((&row[1], ""));
         let (mut file, mut defined) = ("", Vec::new());
@@ -90,6 +97,7 @@ fn every_value_is_that_of_the_code() {
                 defined.push(Quantity::defined_in(file, word));
             }
         }
+
         assert_eq!(Quantity::all_in(text), defined, "limits.md (left) and the code differ on: {}", row[0]);
     }
 }
@@ -115,6 +123,7 @@ fn every_number_time_and_switch_of_a_builder_is_listed() {
             let first = arguments.split([',', ')']).next().unwrap();
             [": usize", ": u32", ": Duration", ": bool"].iter().any(|kind| first.ends_with(kind))
         });
+
         let names: Vec<_> = setters.map(|(name, _)| name.to_owned()).collect();
         assert!(!names.is_empty(), "{file} has no setters any more");
         for name in names {

@@ -1,5 +1,6 @@
-//! The book holds together: its pages are in the summary and in the doctests, its links lead somewhere, and its pictures are
-//! there, are XML, and say in words what they show. The modules check that what the pages quote agrees with the code.
+//! Checks the book's structure: every page is in the summary and in the doctests, every link resolves, and
+//! every picture exists, is valid XML and has alternative text. The submodules check that what the pages
+//! quote matches the code.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 mod limits;
@@ -12,7 +13,7 @@ use std::path::{Component, Path, PathBuf};
 
 use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
 
-/// The way from a page to the files of the repository.
+/// The relative path from a page to the repository root.
 const REPOSITORY: &str = "../../../";
 
 fn guide() -> &'static Path {
@@ -27,24 +28,26 @@ fn repository() -> PathBuf {
     guide().join("../..").canonicalize().unwrap()
 }
 
-/// What a page refers to, and can be referred to by.
+/// The links, pictures, anchors and code blocks on a page.
 #[derive(Debug, Default)]
 struct Page {
     links: Vec<String>,
-    /// Where each picture is, and what it shows.
+    /// The path and alternative text of each picture.
     pictures: Vec<(String, String)>,
     anchors: BTreeSet<String>,
-    /// The first word of the language of each block of code, and its text.
+    /// The language tag and text of each code block.
     code: Vec<(String, String)>,
 }
 
 impl Page {
     fn read(path: &Path) -> Self {
         let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+
         let mut page = Self::default();
         let mut heading: Option<String> = None;
         let mut picture: Option<(String, String)> = None;
         let mut in_code = false;
+
         for event in Parser::new_ext(&text, Options::ENABLE_TABLES) {
             match event {
                 Event::Start(Tag::Link { dest_url, .. }) => page.links.push(dest_url.to_string()),
@@ -73,10 +76,11 @@ impl Page {
                 _ => {}
             }
         }
+
         page
     }
 
-    /// The anchor of a heading, as GitHub and mdBook make it.
+    /// Records a heading's anchor, derived in the same way as in GitHub and mdBook.
     fn add_anchor(&mut self, heading: &str) {
         let kept = heading.trim().chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
         let anchor: String = kept.map(|c| if c == ' ' { '-' } else { c }).collect();
@@ -85,7 +89,7 @@ impl Page {
     }
 }
 
-/// The pages of the book, by their names.
+/// Returns the book's pages, keyed by file name.
 fn pages() -> BTreeMap<String, Page> {
     let files = fs::read_dir(source()).unwrap().map(|entry| entry.unwrap().path());
     let pages = files.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
@@ -105,14 +109,17 @@ fn every_page_is_in_the_summary_and_the_reverse() {
     assert_eq!(listed, names(&pages()));
 }
 
-/// `lib.rs` names the pages one by one, so that each has a name in the output of the tests. `build/first_day.rs` names the rest.
+/// `lib.rs` lists the pages individually, so that each is named in the test output. `build/first_day.rs`
+/// covers the tutorial pages.
 #[test]
 fn the_code_of_every_page_is_compiled() {
     let library = fs::read_to_string(guide().join("lib.rs")).unwrap();
     let first_day = fs::read_to_string(guide().join("build/first_day.rs")).unwrap();
+
     for (name, page) in pages() {
         let is_first_day = first_day.contains(&format!("blocks(\"{name}\", \"rust\")"));
         assert!(is_first_day || library.contains(&format!(": \"{name}\"")), "{name} is not in lib.rs");
+
         for (language, _) in page.code {
             let ignored = language.split(',').any(|word| matches!(word, "ignore" | "text" | ""));
             assert!(!language.starts_with("rust") || !ignored, "{name} has Rust that is not compiled");
@@ -126,6 +133,7 @@ fn every_link_leads_somewhere() {
     let pages = pages();
     let mut broken = Vec::new();
     let mut others = BTreeMap::new();
+
     for (name, page) in &pages {
         for link in &page.links {
             if !leads_somewhere(name, link, &pages, &mut others) {
@@ -133,9 +141,11 @@ fn every_link_leads_somewhere() {
             }
         }
     }
+
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
+/// Returns whether `link` on the page `from` has a valid target. `external_files` caches the anchors of files outside the book.
 fn leads_somewhere(
     from: &str,
     link: &str,
@@ -144,6 +154,7 @@ fn leads_somewhere(
 ) -> bool {
     let (target, anchor) =
         link.split_once('#').map_or((link, None), |(target, anchor)| (target, Some(anchor)));
+
     if let Some(path) = target.strip_prefix(REPOSITORY) {
         let path = repository().join(path);
         let inside = !path.components().any(|part| part == Component::ParentDir);
@@ -154,16 +165,18 @@ fn leads_somewhere(
         let page = others.entry(path).or_insert_with_key(|path| Page::read_anchors(path));
         return page.anchors.contains(anchor);
     }
+
     if target.starts_with("https://") {
         return true;
     }
+
     let target = if target.is_empty() { from } else { target };
     let Some(page) = pages.get(target) else { return false };
     anchor.is_none_or(|anchor| page.anchors.contains(anchor))
 }
 
 impl Page {
-    /// Only the anchors, of a file that is no page of the book, where the same heading may come again.
+    /// Reads only the anchors from a file outside the book, where duplicate headings are allowed.
     fn read_anchors(path: &Path) -> Self {
         let text = fs::read_to_string(path).unwrap();
         let mut page = Self::default();
@@ -186,6 +199,7 @@ fn every_picture_is_there_and_says_what_it_shows() {
             used.insert(picture);
         }
     }
+
     let folder = fs::read_dir(source().join("pictures")).unwrap();
     let there: BTreeSet<_> =
         folder.map(|entry| format!("pictures/{}", entry.unwrap().file_name().to_str().unwrap())).collect();
@@ -201,7 +215,6 @@ fn every_picture_is_there_and_says_what_it_shows() {
     }
 }
 
-/// What a page shows of a file is what is in it.
 #[test]
 fn the_proto_file_is_the_one_that_is_compiled() {
     let file = fs::read_to_string(guide().join("proto/storage.proto")).unwrap();

@@ -1,8 +1,8 @@
-//! Each message that the page "Troubleshooting" quotes is one that the code prints.
+//! Checks that every message quoted on the "Troubleshooting" page appears in the code.
 
 use crate::source::{code, code_spans, files, rows, runtime};
 
-/// The quoted part of each line of this code, with `..` in place of each placeholder.
+/// Returns the quoted part of each line in `code`, with each format placeholder replaced by `..`.
 fn templates(code: &str) -> Vec<String> {
     let joined = code.replace("\\\n", "");
     let quoted = joined.lines().filter_map(|line| Some(line.split_once('"')?.1.rsplit_once('"')?.0));
@@ -20,6 +20,7 @@ fn every_quoted_message_is_in_the_code() {
     let printed: Vec<_> = files(&runtime()).iter().flat_map(|file| templates(&code(file))).collect();
     let rows = rows("troubleshooting.md", "message");
     assert!(!rows.is_empty(), "the page has no table of messages");
+
     let mut unknown = Vec::new();
     for row in rows {
         let messages = code_spans(&row[0]);
@@ -27,6 +28,7 @@ fn every_quoted_message_is_in_the_code() {
         let is_printed = |message: &String| printed.iter().any(|template| template.contains(message));
         unknown.extend(messages.into_iter().filter(|message| !is_printed(message)));
     }
+
     assert!(unknown.is_empty(), "troubleshooting.md quotes messages that the code lacks: {unknown:#?}");
 }
 

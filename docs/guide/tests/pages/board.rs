@@ -1,4 +1,4 @@
-// Trials for "Making calls from a handler" on the page "Symmetric systems". Its doctest includes this expression after its own code.
+// Tests for "Making calls from a handler" in "Symmetric systems". The doctest includes this expression after its own code.
 || {
     use std::time::Duration;
 
@@ -14,20 +14,25 @@
                 bound.add_service(BoardServer::new(member))
             })
             .await;
-            // The handlers of the first member have to wait for the second.
+
+            // Delay the link, so that member 1's handlers have to wait for member 2.
             cluster.between(1, 2).set_both(Traffic::Delay(Duration::from_millis(10)));
             tokio::time::sleep(Duration::from_secs(1)).await;
             match fault {
                 "dead" => cluster.kill(3).await,
                 _ => cluster.faults(3).set_both(Traffic::Hold),
             }
+
             let client = cluster.configuration().nodes()[0].clone();
             let own = cluster.system(1).configuration().nodes()[0].clone();
             for node in [&client, &own] {
                 let pin = || node.pin("note".into()).into_future();
                 assert!(tokio::time::timeout(Duration::from_millis(1), pin()).await.is_err(), "it gives up too late");
+
                 join_all((0..CALLERS).map(|_| pin())).await.into_iter().collect::<Result<(), _>>()?;
             }
+
+            // A call that is in flight when the member shuts down still succeeds.
             let stop = async {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 cluster.stop(1).await;

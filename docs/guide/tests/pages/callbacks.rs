@@ -1,4 +1,4 @@
-// Trials for "Callbacks" on the page "Symmetric systems". Its doctest includes this expression after its own code.
+// Tests for "Callbacks" in "Symmetric systems". The doctest includes this expression after its own code.
 || {
     use std::time::Duration;
 
@@ -17,6 +17,8 @@
     guide::trial::run(async {
         let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(DeskServer::new(Node))).await;
         let subscribe = |client: &Configuration| client.nodes()[0].subscribe(()).send();
+
+        // Three clients hang in their callbacks. One keeps waiting, one disconnects, and one drops its call.
         let [hung, dying, impatient] =
             [(); 3].map(|()| cluster.configure(|client| client.serve_callbacks(ListenerServer::new(Hangs))).unwrap());
         let [waiting, broken, given_up] = [&hung, &dying, &impatient].map(subscribe);
@@ -25,6 +27,7 @@
         dying.abort().await;
         assert!(broken.await.is_err());
 
+        // Healthy clients are served regardless.
         let healthy = |_| cluster.configure(|client| client.serve_callbacks(ListenerServer::new(Prints))).unwrap();
         let clients: Vec<_> = (0..CLIENTS).map(healthy).collect();
         join_all(clients.iter().map(subscribe)).await.into_iter().collect::<Result<Vec<_>, _>>()?;

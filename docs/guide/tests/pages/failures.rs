@@ -1,4 +1,4 @@
-//! The rows of the table of the page on failures, one by one, on a network in memory whose clock is simulated.
+//! Tests each row of the table on the "Failures" page, using an in-memory network and a simulated clock.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub trait Faulty {
     async fn tell_all(&self, ctx: &ServerContext, request: String);
 }
 
-/// What a handler does is in its request.
+/// Handlers whose behaviour is selected by the request string.
 #[derive(Clone, Default)]
 struct Handlers {
     id: u32,
@@ -48,6 +48,7 @@ struct Handlers {
 impl Handlers {
     async fn handle(&self, ctx: &ServerContext, request: String) -> Result<String, Status> {
         self.started.fetch_add(1, Ordering::SeqCst);
+
         match request.as_str() {
             "fail" => Err(Status::not_found("nothing here")),
             "panic" => panic!("a handler panics"),
@@ -96,6 +97,7 @@ impl Faulty for Handlers {
     ) -> Result<(), Status> {
         ctx.release();
         updates.send(request.clone()).await?;
+
         for number in 0..request.parse().unwrap_or(0) {
             updates.send(number.to_string()).await?;
         }
@@ -111,7 +113,7 @@ impl Faulty for Handlers {
     }
 }
 
-/// Three nodes, and what their handlers have counted.
+/// A three-node cluster, with the counters of each node's handlers.
 struct Scene {
     cluster: Cluster,
     handlers: Vec<Handlers>,
@@ -132,6 +134,7 @@ impl Scene {
             let handlers = of_nodes[id.get() as usize - 1].clone();
             Server::builder().add_service(FaultyServer::new(handlers))
         };
+
         let mut cluster = Cluster::in_memory(3, server).await;
         let configuration = cluster.configure(options).unwrap();
         Self { cluster, handlers, configuration }
@@ -141,7 +144,7 @@ impl Scene {
         self.configuration.node(id).unwrap().clone()
     }
 
-    /// Until a handler of this node has started.
+    /// Waits until a handler has started on node `id`.
     async fn started(&self, id: usize) {
         while self.handlers[id - 1].started.load(Ordering::SeqCst) == 0 {
             sleep(MS).await;
@@ -158,7 +161,7 @@ fn text(text: &str) -> String {
     text.to_owned()
 }
 
-/// What a quorum error says of a node; nodes that nobody waited for any more are `Cancelled` in it.
+/// Returns one node's error from a quorum error. Nodes that the call stopped waiting for appear as `Cancelled`.
 fn of_node(error: &QuorumError, id: u32) -> &NodeError {
     error.nodes().iter().find(|error| error.node() == id).unwrap()
 }
@@ -221,6 +224,7 @@ async fn a_black_hole() {
     let scene = Scene::new().await.connected().await;
     scene.cluster.faults(3).set_both(Traffic::Drop);
     let node = scene.node(3);
+
     let start = Instant::now();
     scene.configuration.ask_all(text("x")).majority().await.unwrap();
     assert!(start.elapsed() < SECOND, "the others decide");
@@ -228,9 +232,11 @@ async fn a_black_hole() {
     let error = node.ask(text("x")).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(), "{error}");
     assert_eq!(start.elapsed().as_secs(), 5);
+
     let error = node.ask(text("x")).timeout(60 * SECOND).await.unwrap_err();
     assert!(is_lost(&error), "{error}");
     assert!(start.elapsed() <= 14 * SECOND, "{:?}", start.elapsed());
+
     node.tell(text("x")).send().unwrap();
 }
 
@@ -238,8 +244,10 @@ async fn a_black_hole() {
 async fn a_node_stops_reading() {
     let scene = Scene::new().await.connected().await;
     scene.cluster.faults(3).set_both(Traffic::StopReading);
+
     let start = Instant::now();
     let error = scene.node(3).ask(text("x")).timeout(60 * SECOND).await.unwrap_err();
+
     assert!(is_lost(&error), "{error}");
     assert!(start.elapsed() <= 14 * SECOND);
 }
@@ -248,9 +256,11 @@ async fn a_node_stops_reading() {
 async fn a_slow_node_and_late_replies() {
     let scene = Scene::new().await.connected().await;
     scene.cluster.faults(3).set_both(Traffic::Delay(SECOND));
+
     let start = Instant::now();
     scene.configuration.ask_all(text("x")).majority().await.unwrap();
     assert!(start.elapsed() < SECOND);
+
     sleep(5 * SECOND).await;
     assert_eq!(scene.node(3).stats().late_replies, 1);
     assert_eq!(scene.handlers[2].started.load(Ordering::SeqCst), 1, "it was handled all the same");
@@ -261,18 +271,23 @@ async fn a_queue_is_full() {
     let mut scene = Scene::with(|builder| builder.queue_limit(1)).await.connected().await;
     scene.cluster.kill(3).await;
     let node = scene.node(3);
+
     node.tell(text("x")).wait_for_ready(true).send().unwrap();
     let error = node.tell(text("x")).wait_for_ready(true).send().unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::QueueFull) && !error.is_ambiguous(), "{error}");
+
     node.tell(text("x")).wait_for_ready(true).overflow(Overflow::DropNewest).send().unwrap();
     assert_eq!(node.stats().queue.dropped, 1);
     let waits = node.tell(text("x")).wait_for_ready(true).timeout(SECOND).queued();
     assert!(matches!(waits.await.unwrap_err().kind(), NodeErrorKind::DeadlineExceeded));
 
-    // Calls with replies have room, and do not wait for a node that they can do without.
+
+    // A call that expects replies is not blocked by the full queue, and does not wait for a node that its
+    // quorum does not need.
     let missed = node.stats().missed;
     scene.configuration.ask_all(text("x")).wait_for_ready(true).majority().await.unwrap();
     assert_eq!(node.stats().missed, missed + 1);
+
     let counts = node.stats().queue;
     assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued);
 }
@@ -282,15 +297,18 @@ async fn a_node_lags() {
     let scene = Scene::with(|builder| builder.queue_limit(1)).await.connected().await;
     scene.cluster.faults(3).set_both(Traffic::Hold);
     let node = scene.node(3);
+
     let long = "x".repeat(1 << 20);
     while node.state() != NodeState::Lagging {
         scene.configuration.ask_all(text(&long)).timeout(60 * SECOND).majority().await.unwrap();
     }
+
     let call = scene.configuration.ask_all(text("x")).timeout(60 * SECOND).majority();
     let (_, mut stragglers) = call.with_stragglers().await.unwrap();
     let missed = stragglers.next().await.unwrap();
     assert_eq!(missed.node.get(), 3);
     assert!(matches!(missed.result.unwrap_err().kind(), NodeErrorKind::Lagging));
+
     scene.cluster.faults(3).set_both(Traffic::Forward);
     sleep(SECOND).await;
     assert_eq!(node.state(), NodeState::Connected);
@@ -320,6 +338,7 @@ async fn the_caller_is_dropped() {
     let call = scene.configuration.ask_all(text("cancel")).all();
     timeout(SECOND, call).await.unwrap_err();
     sleep(SECOND).await;
+
     assert!(scene.handlers.iter().all(|handlers| handlers.cancelled.load(Ordering::SeqCst) == 1));
     assert_eq!(scene.configuration.pending(), 0);
 }
@@ -330,11 +349,13 @@ async fn a_handler_fails_or_panics() {
     let error = scene.node(1).ask(text("fail")).await.unwrap_err();
     assert_eq!((error.status().unwrap().code(), error.class()), (Code::NotFound, ErrorClass::Permanent));
     assert!(!error.is_ambiguous());
+
     let error = scene.configuration.ask_all(text("fail")).first().await.unwrap_err();
     assert_eq!((error.kind(), error.nodes().len()), (QuorumErrorKind::Incomplete, 3));
     let error = scene.node(1).ask(text("panic")).await.unwrap_err();
     assert_eq!((error.status().unwrap().code(), error.class()), (Code::Internal, ErrorClass::Permanent));
     assert!(error.is_ambiguous());
+
     scene.node(1).tell(text("panic")).await.unwrap();
     assert_eq!(scene.node(1).ask(text("x")).await.unwrap(), "x", "the stream goes on");
 }
@@ -348,7 +369,7 @@ async fn a_handler_that_hangs_keeps_the_turn() {
     assert_eq!(scene.node(2).ask(text("x")).await.unwrap(), "x", "other nodes go on");
 }
 
-/// The same service, as a client with another version of the schema knows it.
+/// The same service, as seen by a client with a different version of the schema.
 mod other {
     use super::{ServerContext, Status};
 
@@ -370,8 +391,10 @@ async fn schemas_that_differ() {
     let scene = Scene::new().await;
     let node = scene.node(1);
     let code = |error: NodeError| error.status().map(Status::code);
+
     assert_eq!(code(node.new(()).await.unwrap_err()), Some(Code::Unimplemented));
     assert_eq!(code(FaultyNodeClient::ask_again(&node, 7).await.unwrap_err()), Some(Code::InvalidArgument));
+
     let error = FaultyNodeClient::ask(&node, text("x")).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Decode) && error.is_ambiguous(), "{error}");
 }
@@ -393,7 +416,8 @@ async fn messages_that_are_too_long() {
     let error = scene.node(1).ask_again(text("2 KB")).timeout(SECOND).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Decode) && error.is_ambiguous(), "{error}");
     assert!(format!("{error:#}").contains("longer than the limit of 1000"), "{error}");
-    // No other call is touched.
+
+    // The connection stays open, and other calls are unaffected.
     assert_eq!(scene.node(1).ask(text("release")).await.unwrap(), "release");
     assert_eq!(scene.node(1).stats().connections, 1);
     drop(other);
@@ -406,9 +430,11 @@ async fn a_server_shuts_down() {
     let hangs = scene.node(1).ask(text("hang")).timeout(60 * SECOND).send();
     scene.started(1).await;
     sleep(500 * MS).await;
+
     scene.cluster.stop(1).await;
     assert_eq!(finishes.await.unwrap(), "slow", "within the drain timeout of 1 s");
     assert!(is_lost(&hangs.await.unwrap_err()));
+
     let error = scene.node(1).ask(text("x")).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
 }
@@ -419,6 +445,7 @@ async fn a_configuration_is_closed() {
     let hangs = scene.node(1).ask(text("hang")).timeout(60 * SECOND).send();
     scene.started(1).await;
     scene.configuration.close().await;
+
     assert!(matches!(hangs.await.unwrap_err().kind(), NodeErrorKind::Closed));
     let error = scene.configuration.tell_all(text("x")).send().unwrap_err();
     assert!(error.nodes().iter().all(|error| matches!(error.kind(), NodeErrorKind::Closed)));
@@ -430,6 +457,7 @@ async fn a_caller_reads_too_slowly() {
     let all = scene.configuration.listen(text("2000")).no_timeout().send();
     sleep(SECOND).await;
     assert_eq!(all.successes().count().await, 3 * 2001);
+
     let call = scene.configuration.listen(text("2000")).no_timeout();
     let mut updates = call.mailbox(1024, MailboxOverflow::Fail).send();
     sleep(SECOND).await;
@@ -439,6 +467,7 @@ async fn a_caller_reads_too_slowly() {
             usize::from(update.result.is_err_and(|error| matches!(error.kind(), NodeErrorKind::Overrun)));
     }
     assert_eq!(overrun, 3);
+
     let call = scene.configuration.listen(text("2000")).no_timeout();
     let newest = call.mailbox(3, MailboxOverflow::KeepNewest).send();
     sleep(SECOND).await;
@@ -450,6 +479,7 @@ async fn a_caller_reads_too_slowly() {
 #[tokio::test(start_paused = true)]
 async fn nodes_that_are_left_out_are_no_successes() {
     let scene = Scene::new().await;
+
     let only_first = |request: &String, node: &Node| (node.id() == 1).then(|| request.clone());
     scene.configuration.ask_all(text("x")).map_request(only_first).first().await.unwrap();
     let error = scene.configuration.ask_all(text("x")).map_request(only_first).majority().await.unwrap_err();

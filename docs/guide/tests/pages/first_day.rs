@@ -1,4 +1,4 @@
-//! Follows the pages of the first day. `build/first_day.rs` takes their files out of them.
+//! Runs the tutorial's code, which `build/first_day.rs` extracts from its pages.
 #![allow(clippy::print_stdout, reason = "the programs of the pages")]
 
 use std::io::{BufRead, BufReader};
@@ -14,13 +14,13 @@ macro_rules! file_of_the_pages {
     };
 }
 
-/// The reader's crate at the end of the day.
+/// The reader's crate at the end of the tutorial.
 pub mod register {
     file_of_the_pages!("service.rs");
     file_of_the_pages!("mended_client.rs");
 }
 
-/// The reader's crate before the mend.
+/// The reader's crate before the bug is fixed.
 pub mod register_with_the_bug {
     pub use super::register::{RegisterClient, RegisterServer, Replica, Value};
     file_of_the_pages!("client.rs");
@@ -51,7 +51,7 @@ mod program {
     use super::register;
     file_of_the_pages!("program.rs");
 
-    /// Runs the program in place of `main`, with arguments that are separated by commas.
+    /// Runs the program with comma-separated `args`, in place of `main`.
     #[tokio::main]
     pub(super) async fn run_with(args: &str) {
         let args: Vec<_> = args.split(',').map(str::to_owned).collect();
@@ -61,7 +61,8 @@ mod program {
     }
 }
 
-/// If this is set, the process is the page's program, with these arguments. That saves building another program.
+/// If this variable is set, the test binary acts as the tutorial's program, with the variable's value as its
+/// arguments. This avoids building a separate binary.
 const ARGUMENTS: &str = "FIRST_DAY_ARGUMENTS";
 
 #[test]
@@ -70,8 +71,10 @@ fn three_processes_with_tls_survive_the_loss_of_one() {
     if let Ok(args) = env::var(ARGUMENTS) {
         return program::run_with(&args);
     }
+
     let version = Command::new("openssl").arg("version").output();
     assert!(version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")), "install OpenSSL 3");
+
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let script = concat!(env!("OUT_DIR"), "/first_day/certificates.sh");
@@ -85,15 +88,16 @@ fn three_processes_with_tls_survive_the_loss_of_one() {
         assert!(read.lines().any(|line| line == text), "{read}");
         drop(nodes.remove(0));
     }
+
     let error = String::from_utf8(command(folder, "read").output().unwrap().stderr).unwrap();
     assert!(error.contains("error: example.Register.Read: quorum out of reach"), "{error}");
 }
 
-/// The process of a node, which is killed when this is dropped.
+/// A node's process, which is killed on drop.
 struct Node(Child);
 
 impl Node {
-    /// Returns when the node listens.
+    /// Starts a node and waits until it is listening.
     fn start(folder: &Path, id: u32) -> Self {
         let mut node = Self(command(folder, &format!("node,{id}")).stdout(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(node.0.stdout.as_mut().unwrap()).lines();
@@ -104,12 +108,13 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Both fail only if the process is already gone.
+        // These calls fail only if the process has already exited.
         let _ = (self.0.kill(), self.0.wait());
     }
 }
 
-/// Writes three addresses to a file. On Linux, nobody else gets their ports while the returned sockets live.
+/// Writes three free addresses to `file`. On Linux, the returned sockets reserve the ports until they are
+/// dropped.
 fn list_free_addresses(file: &Path) -> Vec<TcpSocket> {
     let sockets = [(); 3].map(|()| {
         let socket = TcpSocket::new_v4().unwrap();
@@ -117,9 +122,11 @@ fn list_free_addresses(file: &Path) -> Vec<TcpSocket> {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         socket
     });
+
     let addresses = sockets.each_ref().map(|socket| socket.local_addr().unwrap().to_string());
     fs::write(file, addresses.join("\n")).unwrap();
-    // Only Linux lets a server listen beside a socket that is merely bound.
+
+    // Only Linux lets a server listen on a port that another socket has bound but is not listening on.
     sockets.into_iter().filter(|_| cfg!(target_os = "linux")).collect()
 }
 
@@ -130,7 +137,7 @@ fn command(folder: &Path, args: &str) -> Command {
     command
 }
 
-/// Runs a command that has to succeed, and returns its standard output.
+/// Runs a command, checks that it succeeds, and returns its stdout.
 fn output_of(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,5 @@
-// Follows the rollout of the page "Moving from tonic" on three nodes, and back. It is included behind the page's server.
+// Performs the rollout from "Moving from tonic" on three nodes, then rolls it back. The doctest includes this
+// file after the page's server.
 
 use std::net::SocketAddr;
 
@@ -10,7 +11,7 @@ use tonic::{Request, Response};
 
 const TERM: Term = Term { seconds: 1 };
 
-/// The service before its move.
+/// The tonic service before the migration.
 struct Old;
 
 #[tonic::async_trait]
@@ -36,33 +37,43 @@ fn token() -> MetadataMap {
     metadata
 }
 
-/// Serves on a port that the test keeps. The returned future shuts the server down.
+/// Starts a server on a listener that the test keeps open across restarts. The returned future shuts the
+/// server down.
 fn start(port: &std::net::TcpListener, has_moved: bool) -> impl Future<Output = ()> + use<> {
     port.set_nonblocking(true).unwrap();
     let listener = tokio::net::TcpListener::from_std(port.try_clone().unwrap()).unwrap();
+
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let signal = async { drop(stopped.await) };
     let serving = tokio::spawn(async move {
         if has_moved {
             return server().with_listener(listener).unwrap().serve_with_shutdown(signal).await.unwrap();
         }
+
         let check = |request: Request<()>| check_token(request.metadata()).map(|()| request);
         let service = lease_server::LeaseServer::with_interceptor(Old, check);
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-        tonic::transport::Server::builder().serve_with_incoming_shutdown(service, incoming, signal).await.unwrap();
+        tonic::transport::Server::builder()
+            .serve_with_incoming_shutdown(service, incoming, signal)
+            .await
+            .unwrap();
     });
+
     async move {
         drop(stop);
         serving.await.unwrap();
     }
 }
 
+/// Checks that an existing tonic client still works, and that calls without a token are still rejected.
 async fn call_as_before(client: &mut LeaseClient<Channel>) {
     let request = || Request::from_parts(token(), tonic::Extensions::new(), TERM);
-    // The first call may be the one by which tonic notices that its connection has closed.
+    // The first call may fail, because tonic may not have noticed yet that its connection has closed.
     let _ = client.grant(request()).await;
+
     assert_eq!(client.grant(request()).await.unwrap().into_inner(), TERM);
     assert_eq!(client.watch(request()).await.unwrap().into_inner().message().await.unwrap(), Some(TERM));
+
     assert_eq!(client.grant(TERM).await.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(client.watch(TERM).await.unwrap_err().code(), Code::Unauthenticated);
 }
@@ -80,13 +91,16 @@ async fn roll_out_and_back() {
     let endpoints = addresses.map(|address| Endpoint::from_shared(format!("http://{address}")).unwrap());
     let mut clients = endpoints.map(|endpoint| LeaseClient::new(endpoint.connect_lazy()));
     let mut stops = ports.each_ref().map(|port| Some(start(port, false)));
+
     for has_moved in [true, false] {
         for node in 0..3 {
             stops[node].take().unwrap().await;
             stops[node] = Some(start(&ports[node], has_moved));
+
             for client in &mut clients {
                 call_as_before(client).await;
             }
+
             let moved = if has_moved { node + 1 } else { 2 - node };
             assert_eq!(has_quorum(addresses, token()).await, moved >= 2);
             assert!(!has_quorum(addresses, MetadataMap::new()).await);

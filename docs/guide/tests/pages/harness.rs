@@ -1,7 +1,8 @@
-//! The outages that every recipe has to survive, in virtual time.
+//! Simulates, in virtual time, the outages that every recipe must survive.
 //!
-//! A test starts a [`Cluster`], and says what one operation of a caller is. The harness runs such operations during each
-//! [`Outage`], and [reports](Report) how many have failed and how long they took. The operations check their own results.
+//! A test starts a [`Cluster`] and defines a caller's operation. The harness runs that operation repeatedly
+//! during each [`Outage`], and [reports](Report) how many runs failed and how long they took. Operations
+//! check their own results.
 #![allow(clippy::print_stdout, reason = "names the outage of a test that fails")]
 
 mod cluster;
@@ -17,17 +18,20 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::cluster::{Cluster, Fault, Place};
 pub(crate) use self::history::History;
 
-/// An operation takes a few round trips. One that takes longer than this has waited for a faulty node.
+/// An operation normally takes a few round trips. If it takes longer than this, it waited for a faulty node.
 const PROMPT: Duration = Duration::from_millis(500);
-/// The default timeout of a call, and the time for the calls before it.
+/// The default call timeout, plus some time for the operation's earlier calls.
 pub(crate) const ONE_TIMEOUT: Duration = Duration::from_millis(5_500);
-/// An operation that takes this long would never end.
+/// An operation that takes this long is considered hung.
 const FOR_EVER: Duration = Duration::from_secs(3_600);
-/// A fault begins this long after the operations, when their first requests are on the way.
+/// The delay between starting the operations and injecting the fault, so that the first requests are in
+/// flight.
 const FAULT_DELAY: Duration = Duration::from_millis(3);
-/// The pauses before the operations of a steady caller. The last one comes after pings have noticed a hung node.
+/// The pause before each of a steady caller's operations. The last operation starts after pings have detected
+/// a hung node.
 const STEADY_PAUSES_MS: [u64; 6] = [0, 0, 100, 1_000, 5_000, 8_000];
-/// When an impatient caller drops its operations: at once, and in each half of their first two round trips.
+/// The times at which an impatient caller drops its operations: immediately, and during each half of the
+/// first two round trips.
 const PATIENCE_MS: [u64; 5] = [0, 3, 8, 13, 18];
 
 pub(crate) type Outcome = Result<(), Box<dyn Error>>;
@@ -44,7 +48,7 @@ fn run_paused(test: LocalBoxFuture<'_, ()>) {
     runtime.unwrap().block_on(test);
 }
 
-/// A fault of one node, and what the callers do meanwhile.
+/// An optional fault on one node, and the load that the callers apply during it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outage {
     pub(crate) fault: Option<(Fault, u32)>,
@@ -53,11 +57,11 @@ pub(crate) struct Outage {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
-    /// One caller runs one operation after the other.
+    /// One caller runs operations sequentially.
     Steady,
-    /// One caller drops its operations halfway, beside a caller that waits for its own.
+    /// One caller drops its operations halfway, while another runs its operations to completion.
     Impatient,
-    /// [Many](Cluster::crowd) callers start an operation at the same time.
+    /// [Many](Cluster::crowd_size) callers start an operation at the same time.
     Crowd,
 }
 
@@ -68,7 +72,8 @@ impl Outage {
 }
 
 impl Cluster {
-    /// Each load alone, each fault of several nodes, and a crowd beside a hung node.
+    /// Returns the outages to test: crowd and impatient loads without a fault, each possible fault under
+    /// steady load, and a crowd with a hung node.
     pub(crate) fn outages(&self) -> Vec<Outage> {
         let alone = [Load::Crowd, Load::Impatient].map(|load| Outage { fault: None, load });
         let faults = self.possible_faults().map(|fault| Outage { fault: Some(fault), load: Load::Steady });
@@ -83,7 +88,8 @@ impl Cluster {
         }
     }
 
-    /// Runs operations during an outage, and then lets the cluster recover. Each operation gets a higher number than all before it.
+    /// Runs operations during an outage, then lets the cluster recover. Operations are numbered in increasing
+    /// order.
     pub(crate) async fn endure<C: AsyncFnMut(u64) -> Outcome>(
         &self,
         outage: Outage,
@@ -94,6 +100,7 @@ impl Cluster {
             Load::Impatient => 2,
             Load::Crowd => self.crowd,
         };
+
         let callers = (0..count).map(|_| Caller::new(Box::new(new_caller()), &self.operation_count));
         self.run_callers(outage, callers.collect()).await
     }
@@ -101,29 +108,33 @@ impl Cluster {
     async fn run_callers(&self, outage: Outage, mut callers: Vec<Caller<'_>>) -> Report {
         let name = format!("{:?}, {outage:?}", self.place);
         println!("{name}");
+
         if outage.load == Load::Steady {
             callers[0].operate().await;
             assert_eq!(callers[0].errors, [""; 0], "{name}: before the fault");
         }
+
         let strike = async {
             sleep(FAULT_DELAY).await;
             self.set_fault(outage.fault).await;
         };
         let work = callers.iter_mut().enumerate().map(|(index, caller)| caller.work(outage.load, index));
         join(strike, join_all(work)).await;
+
         self.set_fault(None).await;
         self.recover(&name).await;
+
         let longest = callers.iter().map(|caller| caller.longest).max().unwrap();
         let errors = callers.into_iter().map(|caller| caller.errors).max_by_key(Vec::len).unwrap();
         Report { name, errors, longest }
     }
 }
 
-/// The progress that the callers have made during an outage.
+/// The failures and latencies that the callers observed during an outage.
 #[must_use]
 pub(crate) struct Report {
     name: String,
-    /// The errors of the caller that had the most.
+    /// The errors of the caller with the most failures.
     errors: Vec<String>,
     longest: Duration,
 }
@@ -134,13 +145,15 @@ impl Report {
         self.assert_at_most(0, PROMPT);
     }
 
-    /// For the outage of a node that the recipe needs: operations may fail, but have to end.
+    /// Checks that operations finish within `duration`, but allows them to fail. Use this when the recipe
+    /// needs the faulty node.
     #[track_caller]
     pub(crate) fn assert_ended_within(self, duration: Duration) {
         self.assert_at_most(usize::MAX, duration);
     }
 
-    /// Limits the failures of each caller, and the duration of each operation.
+    /// Checks that each caller had at most `failures` errors, and that no operation took longer than
+    /// `duration`.
     #[track_caller]
     pub(crate) fn assert_at_most(self, failures: usize, duration: Duration) {
         let Self { name, errors, longest } = self;
@@ -149,7 +162,7 @@ impl Report {
     }
 }
 
-/// An operation without its type, so that the harness is compiled once for all recipes.
+/// A type-erased operation, so that the harness is compiled only once for all recipes.
 trait Operation {
     fn start(&mut self, number: u64) -> LocalBoxFuture<'_, Outcome>;
 }
@@ -162,7 +175,7 @@ impl<F: AsyncFnMut(u64) -> Outcome> Operation for F {
 
 struct Caller<'a> {
     operation: Box<dyn Operation + 'a>,
-    /// Shared by all callers.
+    /// The number of operations that all callers have started so far.
     operation_count: &'a Cell<u64>,
     errors: Vec<String>,
     longest: Duration,
@@ -193,7 +206,7 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// Runs one operation to its end, and records the result.
+    /// Runs one operation to completion, and records its result and latency.
     async fn operate(&mut self) {
         let start = Instant::now();
         let outcome = timeout(FOR_EVER, self.start()).await.expect("an operation never ends");

@@ -1,4 +1,5 @@
-//! The `clippy.toml` of the page "Testing your protocol" rejects each thing that it lists, and allows what a protocol uses instead.
+//! Checks that the `clippy.toml` in "Testing your protocol" rejects every item that it lists, and allows the
+//! recommended alternatives.
 
 use std::fs;
 use std::process::Command;
@@ -22,7 +23,7 @@ pub async fn allowed() -> std::time::Duration {
     start.elapsed()
 }";
 
-/// One use of each path in the list.
+/// Returns a statement that uses the disallowed item at `path`.
 fn forbidden(path: &str) -> String {
     let name = path.rsplit("::").next().unwrap();
     let arguments = match name {
@@ -46,11 +47,13 @@ fn clippy_rejects_real_files_clocks_and_threads() {
     let settings = blocks.find(|block| block.contains("disallowed-methods")).unwrap();
     let paths: Vec<_> = settings.split('"').skip(1).step_by(2).collect();
     let uses: Vec<_> = paths.iter().map(|path| forbidden(path)).collect();
+
     let folder = tempfile::tempdir().unwrap();
     let clippy = |code: &str| {
         for (name, text) in [("Cargo.toml", MANIFEST), ("clippy.toml", settings), ("lib.rs", code)] {
             fs::write(folder.path().join(name), text).unwrap();
         }
+
         let mut command = Command::new(env!("CARGO"));
         command
             .args(["clippy", "--offline", "--target-dir=target", "--", "-D", "warnings"])
@@ -58,12 +61,15 @@ fn clippy_rejects_real_files_clocks_and_threads() {
         for variable in ["CLIPPY_CONF_DIR", "RUSTC_WRAPPER", "RUSTC_WORKSPACE_WRAPPER"] {
             command.env_remove(variable);
         }
+
         let output = command.output().unwrap();
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
+
     let (passes, printed) = clippy(ALLOWED);
     assert!(passes && !printed.contains("warning"), "{printed}");
     let (_, printed) = clippy(&format!("pub fn forbidden() {{ {} }}", uses.join("\n")));
+
     assert!(paths.len() > 10);
     for path in paths {
         let is_rejected =

@@ -1,4 +1,4 @@
-// The simulation of the page "Replicated log". The page's doctest includes this file after its own code.
+// Tests for the "Replicated log" page. The page's doctest includes this file after its own code.
 
 use gorums::Server;
 use gorums::testing::sim::{self, Nemesis, Simulation};
@@ -7,7 +7,7 @@ const GAP: &str = "an append arrived after a missed one";
 const DUPLICATE: &str = "an entry arrived twice";
 const FAR_BEHIND: &str = "a replica was more than a window behind";
 const FAULTY_TIME: Duration = Duration::from_secs(3);
-/// Long enough to notice a dead connection and to reconnect.
+/// Long enough to detect a dead connection and reconnect.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 pub fn run() {
@@ -24,6 +24,7 @@ async fn large_entries_and_permanent_errors() -> Result<(), Box<dyn std::error::
         Server::builder().max_message_size(*next_limit.lock().unwrap()).add_service(replica)
     })
     .await;
+
     let nodes = cluster.configuration();
     let leader = Leader::start(&nodes, 1);
     let write = |len| leader.write("x".repeat(len));
@@ -32,21 +33,25 @@ async fn large_entries_and_permanent_errors() -> Result<(), Box<dyn std::error::
     futures_util::future::try_join_all(sizes.map(write)).await?;
     assert_eq!(write(MAX_ENTRY_BYTES + 1).await.unwrap_err().code(), gorums::Code::OutOfRange);
 
+    // Restart replicas with a message size limit that is too small: first one, then a majority.
     *limit.lock().unwrap() = 1 << 10;
     sleep(LONG_PAUSE).await;
     cluster.restart(3).await;
     write(2 << 10).await?;
     sleep(3 * LONG_PAUSE).await;
     assert!((1..=4).contains(&guide::trial::printed("max_message_size")));
+
     cluster.restart(2).await;
     assert!(write(2 << 10).await.unwrap_err().message().contains("max_message_size"));
 
+    // Once the limit is raised again, all replicas catch up.
     *limit.lock().unwrap() = 4 << 20;
     cluster.restart(2).await;
     cluster.restart(3).await;
     sleep(2 * LONG_PAUSE).await;
     assert!(disks.iter().all(|disk| disk.0.lock().unwrap().commit == sizes.len() + 2));
     write(1).await?;
+
     nodes.close().await;
     assert!(write(1).await.unwrap_err().message().contains("closed"));
     Ok(())
@@ -54,7 +59,7 @@ async fn large_entries_and_permanent_errors() -> Result<(), Box<dyn std::error::
 
 fn simulate_faults() {
     Simulation::new().seeds(12).must_reach([GAP, DUPLICATE, FAR_BEHIND]).run(async |sim| {
-        // An even number of nodes tests the rounding of the majority.
+        // Use an even cluster size half the time, to check how the majority is rounded.
         let size: u32 = if sim::chance(0.5) { 3 } else { 4 };
         let disks: Arc<[Replica]> = (0..size).map(|_| Replica::default()).collect();
         for id in 1..=size {
@@ -63,18 +68,22 @@ fn simulate_faults() {
                 host.serve(Server::builder().add_service(ReplicationServer::new(replica.clone()))).await
             });
         }
+
         sim.client("leader", async move |host| {
             lead(&host.configuration().connect_lazy()?, &disks).await;
             Ok(())
         });
+
         sim.nemesis(Nemesis::during(FAULTY_TIME)).await;
     });
 }
 
-/// Writes during the faults, and goes on until every replica has caught up. Each entry is its own index.
+/// Writes entries during the faults, and continues until every replica has caught up. Each entry contains its
+/// own index.
 async fn lead(nodes: &Configuration, disks: &Arc<[Replica]>) {
     let leader = Leader::start(nodes, 1);
     let lowest_commit = || disks.iter().map(|disk| disk.0.lock().unwrap().commit).min().unwrap();
+
     let mut writes = Vec::new();
     while sim::elapsed() < FAULTY_TIME || lowest_commit() + BATCH < writes.len() {
         assert!(sim::elapsed() < RECOVERY_TIME, "a replica has not caught up");
@@ -87,6 +96,7 @@ async fn lead(nodes: &Configuration, disks: &Arc<[Replica]>) {
         }
         sleep(Duration::from_millis(sim::random(1..40))).await;
     }
+
     while lowest_commit() < writes.len() {
         assert!(sim::elapsed() < RECOVERY_TIME, "an idle replica has not learned the commit index");
         sleep(PAUSE).await;
@@ -99,7 +109,7 @@ fn assert_on_majority(disks: &[Replica], len: usize) {
     assert!(holders > disks.len() / 2, "only {holders} replicas have {len} committed entries");
 }
 
-/// A replica that refuses some requests, and whose log is checked after the others.
+/// A replica that randomly rejects some requests, and checks its log after each request that it accepts.
 #[derive(Clone)]
 struct Observed {
     disks: Arc<[Replica]>,
@@ -111,6 +121,7 @@ impl Replication for Observed {
         if sim::elapsed() < FAULTY_TIME && sim::chance(0.05) {
             return Err(Status::resource_exhausted("busy"));
         }
+
         let replica = &self.disks[self.own];
         let before = replica.0.lock().unwrap().entries.len();
         for (state, is_reached) in [
@@ -122,6 +133,7 @@ impl Replication for Observed {
                 sim::reached(state);
             }
         }
+
         let len = replica.append(ctx, append).await?;
         let commit = {
             let log = replica.0.lock().unwrap();

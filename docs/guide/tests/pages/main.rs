@@ -1,4 +1,5 @@
-//! The tests of pages that need more than a doctest. The pages themselves include the other files of this folder.
+//! Tests for pages that need more than a doctest. The files in this directory that are not declared here are
+//! included by the pages' doctests.
 #![allow(missing_docs, clippy::unwrap_used, reason = "a test")]
 
 pub mod failures;

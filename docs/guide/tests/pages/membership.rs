@@ -1,4 +1,4 @@
-// Trials for the page "Membership changes". Its doctests include this file, and pass in their own code.
+// Tests for the "Membership changes" page. Its doctests include this file, and pass in their own code.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,22 +30,26 @@ type Transfer = fn(Members) -> BoxFuture<'static, Result<(), QuorumError>>;
 enum Fault {
     Dead,
     Hung,
-    /// Also with the member dead, like the next two.
+    /// Member 1 is dead, and the caller abandons its first attempt.
     CallerGivesUp,
+    /// Member 1 is dead, and many callers request the same change concurrently.
     ManyCallers,
-    /// A member requests the change, on its own configuration.
+    /// Member 1 is dead, and another member requests the change through its own configuration.
     MemberAsks,
 }
 
-/// Replaces member 1 of three in each kind of outage, while a client without a node id reads and writes.
+/// Replaces the first of three members under each kind of fault, and checks that a client without a node id
+/// can still read and write.
 pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
     for fault in [Fault::Dead, Fault::Hung, Fault::CallerGivesUp, Fault::ManyCallers, Fault::MemberAsks] {
         guide::trial::run(async {
             let world = World::new();
             let mut systems: Vec<_> = (1..=4).map(|id| world.member(id, server(), transfer)).collect();
             let (client, operator) = (Members::new(world.seeds(None)), Members::new(world.seeds(Some(9))));
+
             client.call(|nodes| nodes.write(value("before", 1))).majority().await?;
             sleep(MINUTE).await;
+
             if fault == Fault::Hung {
                 for other in [2, 3, 4].map(address).into_iter().chain(["client".into()]) {
                     world.network.between(&address(1), &other).set_both(Traffic::Hold);
@@ -53,7 +57,8 @@ pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
             } else {
                 drop(systems.remove(0));
             }
-            // With this delay, a change lasts long enough to be given up.
+
+            // Slow down the change, so that a caller can abandon it halfway.
             world.network.between(&address(2), &address(3)).set_both(Traffic::Delay(Duration::from_millis(20)));
             let operator =
                 if fault == Fault::MemberAsks { Members::new(systems[0].configuration().clone()) } else { operator };
@@ -61,11 +66,13 @@ pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
             if fault == Fault::CallerGivesUp {
                 assert!(timeout(Duration::from_millis(100), replace()).await.is_err(), "the change was too fast");
             }
+
             let callers = if fault == Fault::ManyCallers { 20 } else { 1 };
             for view in join_all((0..callers).map(|_| replace())).await {
                 let view = view.map_err(|error| format!("{fault:?}: {error:#}"))?;
                 assert_eq!(ids(&view), [2, 3, 4], "{fault:?}");
             }
+
             let newest = client.call(|nodes| nodes.read(())).newest(|value| value.version).await?;
             assert_eq!(newest.value.text, "before", "{fault:?}");
             client.call(|nodes| nodes.write(value("after", 2))).majority().await?;
@@ -74,13 +81,15 @@ pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
     }
 }
 
-/// Tries the guarded methods as a caller without a node's certificate, in each way in which a request can reach a member.
+/// Checks that a caller without a node certificate cannot use the guarded methods, whichever path its
+/// requests take to a member.
 pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
     guide::trial::run(async {
         let world = World::new();
         let systems: Vec<_> = (1..=4).map(|id| world.member(id, server(), transfer)).collect();
         let seeds = world.seeds(None);
         let node = seeds.node(1).unwrap();
+
         assert_refused("a client", node).await;
         assert_refused("another order key", &node.with_order_key(1)).await;
         let listening = world.dialling(None, "client").node(1, address(1)).serve_callbacks(register());
@@ -100,16 +109,20 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         assert_eq!(ids(&members.view()), [1, 2, 3]);
         Ok(())
     });
-    // On these ways, a stranger has neither a certificate nor an address, just like the member itself.
+
+    // On these paths, an outsider has neither a certificate nor an address, just like a member that calls
+    // itself.
     guide::trial::run(async {
         let network = Network::new();
         let lone = || System::builder().own(1).node(1, "lone:1").server(server().plain_grpc(true));
         let _system = serve(lone().with_incoming(network.listen("lone:1"))?, vec![(1, "lone:1".into())], transfer);
+
         let dialling = || Configuration::builder().connector(network.clone());
         assert_refused("a client without TLS", &dialling().nodes(["lone:1"]).connect_lazy()?.nodes()[0]).await;
         let claiming = System::builder().own(2).nodes(["lone:1", "liar:1"]).configuration(dialling());
         let claiming = claiming.with_incoming(network.listen("liar:1"))?;
         assert_refused("a client that claims an id", claiming.configuration().node(1).unwrap()).await;
+
         assert_not_offered_as_plain_grpc(network.clone(), "lone:1").await?;
 
         let (bound, mounted) = lone().mount()?;
@@ -117,11 +130,13 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         let (connect, mut connections) = tokio::sync::mpsc::unbounded_channel();
         let connections = stream::poll_fn(move |cx| connections.poll_recv(cx));
         tokio::spawn(tonic::transport::Server::builder().add_service(mounted).serve_with_incoming(connections));
+
         let connector = move |_: Arc<str>| {
             let (near, far) = tokio::io::duplex(64 << 10);
             connect.send(std::io::Result::Ok(far)).unwrap();
             std::future::ready(Ok(near))
         };
+
         let hosted = Configuration::builder().nodes(["host:1"]).connector(connector).connect_lazy()?;
         assert_refused("a client of a mount", &hosted.nodes()[0]).await;
         Ok(())
@@ -144,6 +159,7 @@ async fn assert_not_offered_as_plain_grpc(network: Network, address: &'static st
     });
     let channel = tonic::transport::Endpoint::from_static("http://node").connect_with_connector_lazy(connector);
     let mut client = tonic::client::Grpc::new(channel);
+
     for method in &GUARDED {
         let path = method.name().replace("gorums.Membership.", "/gorums.Membership/").parse()?;
         client.ready().await?;
@@ -153,7 +169,7 @@ async fn assert_not_offered_as_plain_grpc(network: Network, address: &'static st
     Ok(())
 }
 
-/// A network, and the CA of all who are on it.
+/// A network, and the CA that issues certificates for all its hosts.
 struct World {
     network: Network,
     ca: Ca,
@@ -164,7 +180,7 @@ impl World {
         Self { network: Network::new(), ca: Ca::new("ca") }
     }
 
-    /// Issues a certificate for a host. Given an id, it also identifies that node.
+    /// Issues a certificate for `host`. If `id` is given, the certificate also identifies that node.
     fn issue(&self, host: &str, id: Option<u32>) -> Issued {
         match id {
             Some(id) => self.ca.issue(&[host, &node_uri(id)]),
@@ -181,7 +197,7 @@ impl World {
         Configuration::builder().tls(tls).connector(self.network.from(from)).jitter_seed(1)
     }
 
-    /// The founders, for a client whose certificate has this node id.
+    /// Returns a configuration of the initial members, for a client whose certificate contains `id`.
     fn seeds(&self, id: Option<u32>) -> Configuration {
         self.dialling(id, "client").node_map(founders()).connect_lazy().unwrap()
     }
@@ -217,7 +233,7 @@ fn ids(view: &View) -> Vec<u32> {
     view.members().map(|(id, _)| id.get()).collect()
 }
 
-/// For a block of the page that has no `transfer` of its own.
+/// A no-op state transfer, for blocks that do not define their own `transfer`.
 pub fn no_transfer(_: Members) -> BoxFuture<'static, Result<(), QuorumError>> {
     Box::pin(async { Ok(()) })
 }

@@ -1,4 +1,5 @@
-//! Tests the warnings about a handler's calls: drop guards in "Cancellation", and timeouts in "Failures".
+//! Tests the guide's warnings about calls made from handlers: drop guards in "Cancellation", and timeouts in
+//! "Failures".
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ struct Member {
     shutdown: CancellationToken,
 }
 
-/// Writes version 1 when it is dropped, in place of an unlock.
+/// Writes version 1 on drop, to stand in for releasing a lock.
 struct Guard<'a>(&'a Configuration);
 
 impl Drop for Guard<'_> {

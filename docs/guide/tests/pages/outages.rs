@@ -1,6 +1,8 @@
-//! Runs each recipe of the guide, as printed, through the outages of the [`harness`](crate::harness).
+//! Runs each of the guide's recipes, exactly as printed, through the outages in the
+//! [`harness`](crate::harness).
 //!
-//! The tests are in the folder `outages`. `build/recipes.rs` replaces each `recipe!(..)` in them with a block of the guide.
+//! The tests are in the `outages` directory. `build/recipes.rs` replaces each `recipe!(..)` in them with a
+//! code block from the guide.
 
 macro_rules! tests_with_the_code_of_the_pages {
     ($($page:ident)*) => {$(
@@ -14,9 +16,9 @@ macro_rules! tests_with_the_code_of_the_pages {
 
 tests_with_the_code_of_the_pages!(batches calls leader log protocols quorums recipes replication symmetric);
 
-/// The pages and blocks that await something, but have no protocol to copy.
+/// Pages and blocks that contain async code, but no protocol that users would copy.
 const NOT_RECIPES: &[&str] = &[
-    // They set up servers, clients or tests.
+    // These set up servers, clients or tests.
     "committees.md#pinned-keys-in-a-tonic-server",
     "first-cluster.md",
     "first-simulation.md",
@@ -34,7 +36,7 @@ const NOT_RECIPES: &[&str] = &[
     "symmetric.md#creating-a-system",
     "testing-upgrades.md",
     "testing.md",
-    // They show what single calls do.
+    // These demonstrate individual calls.
     "call-options.md",
     "calls.md#correctable-calls",
     "calls.md#multicast",
@@ -54,11 +56,11 @@ const NOT_RECIPES: &[&str] = &[
     "traits.md",
 ];
 
-/// The recipes that are tested, but not through `recipe!`.
+/// Recipes that are tested without `recipe!`.
 const TESTED_OTHERWISE: &[&str] = &[
-    // It has a bug on purpose. `outages/protocols.rs` runs it with the fix of the next page.
+    // This block has a deliberate bug. `outages/protocols.rs` runs it with the fix from the next page.
     "first-protocol.md#writing-the-protocol",
-    // They need certificates, tokens, or members that come and go.
+    // These need certificates, tokens or membership changes.
     "membership.md#setting-up-nodes",
     "membership.md#authorizing-changes",
     "security.md",
@@ -70,6 +72,7 @@ fn each_recipe_has_a_test() {
         let page = block.split('#').next().unwrap();
         NOT_RECIPES.iter().chain(TESTED_OTHERWISE).any(|listed| [block, page].contains(listed))
     };
+
     let untested = include_str!(concat!(env!("OUT_DIR"), "/outages/untested.txt"));
     let missing: Vec<_> = untested.lines().filter(|block| !is_listed(block)).collect();
     assert!(

@@ -1,4 +1,4 @@
-// Trials for the SPIFFE recipe in "Security". Its doctest includes this file.
+// Tests for the SPIFFE recipe in "Security". Its doctest includes this file.
 
 use std::fs;
 use std::net::TcpListener;
@@ -21,7 +21,8 @@ const SECOND: &str = "spiffe://example.org/storage/node/2";
 const THIRD: &str = "spiffe://example.org/storage/node/3";
 const FRONTEND: &str = "spiffe://example.org/frontend";
 
-/// Starts node 3 and a client with each of several certificates from the cluster's CA.
+/// Starts node 3 and a client with each of several certificates from the cluster's CA, and checks which
+/// connections are accepted.
 pub fn run() {
     for (uris, is_third, is_admitted) in [
         (&[THIRD][..], true, true),
@@ -40,6 +41,7 @@ pub fn run() {
                 let (first, _second, third) =
                     (world.start(1, &[FIRST]), world.start(2, &[SECOND]), world.start(3, uris));
                 let client = dialler(&world.issue(uris)).nodes(world.addresses()).connect_lazy()?;
+
                 let paths =
                     [first.configuration().only([3]), third.configuration().only([1]), client.only([1])];
                 for (path, is_open) in paths.iter().zip([is_third, is_third, is_admitted]) {
@@ -98,6 +100,7 @@ impl World {
         let (files, listener) = (self.issue(uris), self.listeners[id as usize - 1].try_clone().unwrap());
         let builder = System::builder().nodes(self.addresses()).own(id).configuration(dialler(&files));
         let server = Server::builder().on_connect(admit);
+
         let bound = if self.is_mounted {
             let (bound, mounted) = builder.server(server).mount().unwrap();
             let read = |file| fs::read(files.path().join(file)).unwrap();
@@ -105,6 +108,7 @@ impl World {
             let host = transport::Server::builder()
                 .tls_config(tls.client_ca_root(Certificate::from_pem(&self.ca.pem)));
             let host = host.unwrap().add_service(InterceptedService::new(mounted, identify_caller));
+
             listener.set_nonblocking(true).unwrap();
             tokio::spawn(host.serve_with_incoming(TcpIncoming::from(
                 tokio::net::TcpListener::from_std(listener).unwrap(),
@@ -115,6 +119,7 @@ impl World {
             tls.reload().unwrap();
             builder.server(server.tls(tls)).with_listener(listener).unwrap()
         };
+
         bound.add_service(RegisterServer::new(Memory::default())).serve()
     }
 }

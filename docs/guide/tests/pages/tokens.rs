@@ -1,4 +1,4 @@
-// Trials for the checks of tokens on the pages "Security" and "Interceptors". Their doctests include this file.
+// Tests for the token checks in "Security" and "Interceptors". Their doctests include this file.
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
@@ -18,6 +18,7 @@ thread_local! {
     static VALID_TOKEN: Cell<&'static str> = const { Cell::new("") };
 }
 
+/// The state of the third member.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Third {
     Healthy,
@@ -25,7 +26,7 @@ enum Third {
     Hung,
 }
 
-/// Lets the token of three members and a client expire, while the third member is in each state.
+/// Rotates the token that three members and a client use, once for each state of the third member.
 pub fn renew(recipe: fn(fn(&[u8]) -> bool, Arc<OnceLock<ServerHandle>>) -> ServerBuilder) {
     for third in [Third::Healthy, Third::Dead, Third::Hung] {
         guide::trial::run(async {
@@ -35,6 +36,7 @@ pub fn renew(recipe: fn(fn(&[u8]) -> bool, Arc<OnceLock<ServerHandle>>) -> Serve
             let mut systems = start(&network, renewing, |handle| {
                 recipe(|token| token == VALID_TOKEN.get().as_bytes(), handle)
             });
+
             let client = connect(&network, renewing());
             let stale = connect(&network, Configuration::builder().metadata(token("old")));
             for nodes in [systems[0].configuration(), &client, &stale] {
@@ -46,16 +48,18 @@ pub fn renew(recipe: fn(fn(&[u8]) -> bool, Arc<OnceLock<ServerHandle>>) -> Serve
             renew.send(token("new"))?;
             systems[0].configuration().only([1]).read(()).all().await?;
             for nodes in [systems[0].configuration(), systems[1].configuration(), &client] {
-                // The first calls meet the old streams.
+                // The first calls still use streams that were opened with the old token.
                 let _ = timeout(Duration::ZERO, nodes.read(()).majority()).await;
                 join_all((0..200).map(|_| nodes.read(()).majority().into_future())).await;
                 sleep(SECOND).await;
                 assert_all_succeed(nodes, third).await;
             }
+
             sleep(20 * SECOND).await;
             let peers = systems[0].peers();
             assert_eq!(peers.len(), if third == Third::Healthy { 3 } else { 2 });
             peers.read(()).all().await?;
+
             for stranger in [stale, connect(&network, Configuration::builder())] {
                 assert_refused(&stranger).await;
             }
@@ -64,7 +68,8 @@ pub fn renew(recipe: fn(fn(&[u8]) -> bool, Arc<OnceLock<ServerHandle>>) -> Serve
     }
 }
 
-/// Tries an interceptor that wants this token in each request, while the third member is in each state.
+/// Tests an interceptor that requires the `valid` token in every request, once for each state of the third
+/// member.
 pub fn in_requests(server: fn() -> ServerBuilder, valid: &str) {
     for third in [Third::Healthy, Third::Dead, Third::Hung] {
         guide::trial::run(async {
@@ -73,13 +78,16 @@ pub fn in_requests(server: fn() -> ServerBuilder, valid: &str) {
             let mut systems = start(&network, || sending(valid), |_| server());
             let client = connect(&network, sending(valid));
             third.befall(&network, &mut systems);
+
             for nodes in [systems[0].configuration(), &client] {
                 let _ = timeout(Duration::ZERO, nodes.read(()).majority()).await;
                 assert_all_succeed(nodes, third).await;
             }
+
             let peers = systems[0].wait_for_peers(|peers| peers.contains(2)).await.unwrap().only([1, 2]);
             assert_refused(&peers).await;
             peers.read(()).options(CallOptions::new().metadata(token(valid))).all().await?;
+
             for stranger in [sending("wrong"), Configuration::builder().metadata(token(valid))] {
                 assert_refused(&connect(&network, stranger)).await;
             }
@@ -102,7 +110,7 @@ impl Third {
     }
 }
 
-/// Many callers write to every member that works.
+/// Checks that many concurrent writes reach every healthy member.
 async fn assert_all_succeed(nodes: &Configuration, third: Third) {
     let needed = if third == Third::Healthy { 3 } else { 2 };
     for written in join_all((1..=200).map(|version| nodes.write(value("x", version)).threshold(needed).into_future())).await {

@@ -1,4 +1,5 @@
-//! The write-ahead log of the page "Hosts and faults in a simulation". The page includes the three modules.
+//! The write-ahead log from "Hosts and faults in a simulation". That page includes the three submodules
+//! verbatim.
 
 pub mod files;
 pub mod log;
@@ -11,11 +12,15 @@ async fn a_real_file_keeps_its_records_and_loses_a_tail_of_zeros() {
 
     let directory = tempfile::tempdir().unwrap();
     let (open, mut expected) = (|| files::open_real(directory.path()).unwrap(), Vec::<&[u8]>::new());
+
     for record in [&b"first"[..], b"", b"third", b"last"] {
         let (log, records) = Log::open(open()).await.unwrap();
         assert_eq!(records, expected);
+
         log.append(record).await.unwrap();
         expected.push(record);
+
+        // Simulate a torn write, which the next recovery must discard.
         open().append(&[0; 30]).unwrap();
     }
 }

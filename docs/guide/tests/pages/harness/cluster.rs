@@ -1,4 +1,4 @@
-//! The nodes that a recipe calls, and their faults.
+//! The cluster that recipes run against, and the faults that can be injected into it.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -16,13 +16,13 @@ use tokio::time::sleep;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 const BITS_PER_SECOND: u64 = 10_000_000_000;
-/// Enough to connect, and to elect a leader.
+/// Long enough for the nodes to connect and elect a leader.
 const START_TIME: Duration = Duration::from_secs(1);
-/// The longest pause before a reconnect, and the time to catch up.
+/// The longest reconnect backoff, plus time to catch up.
 const RECOVERY_TIME: Duration = Duration::from_secs(8);
-/// The number of callers in a crowd, unless a test sets another.
+/// The default number of callers in a crowd.
 const CROWD: usize = 30;
-/// By this time, gorums has ended its idle workers and timers.
+/// The time after which gorums has stopped its idle workers and timers.
 const IDLE_TIME: Duration = Duration::from_secs(15);
 const CLIENT: &str = "client";
 
@@ -30,28 +30,30 @@ const CLIENT: &str = "client";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Client,
-    /// In the process of the last node, which they call as their own node.
+    /// The callers run in the last node's process, so that node is their local node.
     Member,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The node's process is killed, and later started again.
+    /// The node's process is killed, and restarted when the fault ends.
     Dead,
-    /// Nothing gets to or from the node. What was sent arrives later, unless its connection has ended.
+    /// All traffic to and from the node is held. It is delivered when the fault ends, unless its connection
+    /// has closed.
     Hung,
     /// The node answers pings, but its handlers hang.
     Stuck,
 }
 
-/// Members of a system, on a network in memory.
+/// The members of a system on an in-memory network.
 pub(crate) struct Cluster {
-    /// The configuration of the callers.
+    /// The configuration that the callers use.
     pub(crate) nodes: Configuration,
     pub(crate) network: Network,
     /// The number of callers in a crowd.
     pub(crate) crowd: usize,
-    /// How many more tasks than after the first outage may be left after a later one. By default, one handler on each node.
+    /// How far the task count may rise above its value after the first outage. The default allows one handler
+    /// per node.
     pub(crate) spare_tasks: usize,
     pub(super) place: Place,
     pub(super) operation_count: Cell<u64>,
@@ -59,7 +61,7 @@ pub(crate) struct Cluster {
     program: Box<dyn Fn(BoundSystem) -> BoxFuture<'static, ()>>,
     processes: RefCell<BTreeMap<u32, Process>>,
     fault: watch::Sender<Option<(Fault, u32)>>,
-    /// How many tasks may be left after an outage.
+    /// The maximum number of tasks that may remain after an outage.
     task_limit: OnceCell<usize>,
 }
 
@@ -71,7 +73,7 @@ struct Process {
 }
 
 impl Cluster {
-    /// Starts nodes with the guide's register. They keep their values when they are killed.
+    /// Starts nodes that serve the guide's register. Their values survive restarts.
     pub(crate) async fn of_registers(size: u32, place: Place) -> Self {
         let registers: Vec<Arc<Memory>> = (0..size).map(|_| Arc::default()).collect();
         Self::serving(size, place, move |node, index| {
@@ -80,7 +82,8 @@ impl Cluster {
         .await
     }
 
-    /// Starts nodes that only serve. `add_services` gets a node and its index, at each start of that node.
+    /// Starts nodes that only serve requests. Each time a node starts, `add_services` is called with the node
+    /// and its index.
     pub(crate) async fn serving(
         size: u32,
         place: Place,
@@ -109,6 +112,7 @@ impl Cluster {
                 network.between(&address(id), &other).set_link(ROUND_TRIP, BITS_PER_SECOND);
             }
         }
+
         let client = Configuration::builder().connector(network.from(CLIENT)).jitter_seed(0);
         let mut cluster = Self {
             nodes: client.nodes((1..=size).map(address)).connect_lazy().unwrap(),
@@ -123,16 +127,19 @@ impl Cluster {
             fault: watch::Sender::new(None),
             task_limit: OnceCell::new(),
         };
+
         (1..=size).for_each(|id| cluster.start(id));
         if place == Place::Member {
             cluster.nodes = cluster.processes.get_mut()[&size].members.clone();
         }
+
         cluster.nodes.wait_connected().await.unwrap();
         sleep(START_TIME).await;
         cluster
     }
 
-    /// Each fault of the first two nodes and of the last, except those that would hit the callers too.
+    /// Returns each kind of fault for the first two nodes and the last one, except for faults that would also
+    /// stop the callers.
     pub(super) fn possible_faults(&self) -> impl Iterator<Item = (Fault, u32)> {
         let remote_count = self.size - u32::from(self.place == Place::Member);
         [(Fault::Dead, remote_count), (Fault::Hung, remote_count), (Fault::Stuck, self.size)]
@@ -142,13 +149,14 @@ impl Cluster {
             })
     }
 
-    /// Ends the current fault, and begins this one.
+    /// Ends the current fault, and injects `fault` in its place.
     pub(crate) async fn set_fault(&self, fault: Option<(Fault, u32)>) {
         match self.fault.send_replace(fault) {
             Some((Fault::Dead, id)) => self.start(id),
             Some((Fault::Hung, id)) => self.processes.borrow()[&id].traffic.set_both(Traffic::Forward),
             Some((Fault::Stuck, _)) | None => {}
         }
+
         match fault {
             Some((Fault::Dead, id)) => self.kill(id).await,
             Some((Fault::Hung, id)) => self.processes.borrow()[&id].traffic.set_both(Traffic::Hold),
@@ -156,13 +164,14 @@ impl Cluster {
         }
     }
 
-    /// Waits until the nodes have recovered from an outage, and checks that it has left no tasks behind.
+    /// Waits for the nodes to recover from an outage, and checks that no tasks have leaked.
     pub(super) async fn recover(&self, outage: &str) {
         let task_count = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
         sleep(RECOVERY_TIME).await;
         if self.task_limit.get().is_none_or(|limit| task_count() > *limit) {
             sleep(IDLE_TIME).await;
         }
+
         let limit = *self.task_limit.get_or_init(|| task_count() + self.spare_tasks);
         assert!(
             task_count() <= limit,
@@ -180,13 +189,16 @@ impl Cluster {
                 next.run(call).await
             }
         };
+
         let server = Server::builder().health(&Health::new()).interceptor(hold_while_stuck);
         let peers =
             Configuration::builder().connector(self.network.from(&address(id))).jitter_seed(id.into());
         let system = System::builder().nodes((1..=self.size).map(address)).own(id);
+
         let listener = self.network.listen(address(id));
         let traffic = listener.faults();
         let node = system.server(server).configuration(peers).with_incoming(listener).unwrap();
+
         let (server, members) = (node.server().clone(), node.configuration().clone());
         let task = tokio::spawn((self.program)(node));
         self.processes.borrow_mut().insert(id, Process { task, server, members, traffic });
@@ -194,6 +206,8 @@ impl Cluster {
 
     async fn kill(&self, id: u32) {
         let Process { task, server, members, traffic } = self.processes.borrow_mut().remove(&id).unwrap();
+
+        // Replace the listener and drop it, so that new connections are refused.
         drop(self.network.listen(address(id))); // refuses new connections
         traffic.reset();
         task.abort();

@@ -1,18 +1,19 @@
-//! Checks that a register returns no stale values. Unlike a full check of linearizability, this stays cheap with a crowd of callers.
+//! Checks that a register never returns stale values. Unlike a full linearizability check, this stays cheap
+//! with many concurrent callers.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-/// The writes to a register, by their values. Each value is written once.
+/// The writes to a register, keyed by value. Each value is written only once.
 #[derive(Default)]
 pub(crate) struct History(RefCell<BTreeMap<u64, Write>>);
 
 #[derive(Clone, Copy)]
 struct Write {
     started: Instant,
-    /// When the write succeeded, or a read first returned its value.
+    /// The time at which the write succeeded or a read first returned its value.
     confirmed: Option<Instant>,
 }
 
@@ -33,6 +34,7 @@ impl History {
         let started = Instant::now();
         let value = read.await?;
         let confirmed = self.confirm(value);
+
         for (newer, write) in self.0.borrow().iter() {
             let has_overwritten = confirmed < write.started && write.confirmed.is_some_and(|at| at < started);
             assert!(!has_overwritten, "a read has returned {value} after {newer} was written");

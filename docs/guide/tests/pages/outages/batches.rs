@@ -1,4 +1,4 @@
-// The sharded batch recipes of recipes.md.
+// Tests for the sharded batch recipes in `recipes.md`.
 
 use std::cell::Cell;
 
@@ -38,13 +38,13 @@ impl Versioned for Row {
     }
 }
 
-/// Each key is stored on three consecutive nodes.
+/// Returns the three consecutive nodes that store `key`.
 fn replicas(key: u64) -> Vec<NodeId> {
     let first = (key % u64::from(NODES)) as u32;
     (first..first + 3).map(|index| NodeId::new(index % NODES + 1).unwrap()).collect()
 }
 
-/// Has version 2 of its keys, except that each key's first replica has missed that write.
+/// A shard that has version 2 of each key, or version 1 if it is the key's first replica.
 struct Shard(NodeId);
 
 impl Table for Shard {

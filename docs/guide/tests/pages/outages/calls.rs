@@ -1,4 +1,4 @@
-// The recipes of calls.md and each.md.
+// Tests for the recipes in `calls.md` and `each.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +14,7 @@ fn pipelined_writes_and_staged_reads_succeed() {
         let mut cluster = Cluster::of_registers(3, place).await;
         cluster.crowd = 10;
         let configuration = &cluster.nodes;
+
         let write_and_read = async |_| {
             recipe!("calls.md#pipelining-with-send");
             recipe!("calls.md#staged-calls");
@@ -26,7 +27,7 @@ fn pipelined_writes_and_staged_reads_succeed() {
 
 #[test]
 fn balanced_reads_succeed() {
-    /// Half of the default timeout, and the time for a few round trips.
+    /// Half the default timeout, plus a few round trips.
     const LAST_HEDGE: Duration = Duration::from_millis(2_600);
 
     harness::run(async |place| {
@@ -56,6 +57,7 @@ fn each_brings_a_majority_up_to_date() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
         let nodes = &cluster.nodes;
+
         let catch_up = async |number| {
             let value = |text, _| value(text, number);
             recipe!("each.md#quorums-over-async-functions");
@@ -75,9 +77,11 @@ fn a_node_that_has_lost_a_message_gets_it_again() {
                 .await;
         let (configuration, latest) = (cluster.nodes.clone(), value("latest", 7));
         configuration.spread(latest.clone()).await.unwrap();
+
         tokio::spawn(async move {
             recipe!("calls.md#resending-after-a-reconnect");
         });
+
         let read = async |_| Ok(cluster.nodes.read(()).newest().await.map(drop)?);
         for outage in cluster.outages() {
             cluster.endure(outage, || &read).await.assert_unharmed();
@@ -94,12 +98,14 @@ fn followers_see_each_node_again() {
         let cluster = Cluster::of_registers(3, place).await;
         let configuration = &cluster.nodes;
         recipe!("calls.md#resuming-a-stream-after-a-restart");
+
         let (publish, versions) = watch::channel(BTreeMap::new());
         tokio::spawn(async move {
             while let Some((node, value)) = changed.recv().await {
                 publish.send_modify(|versions| _ = versions.insert(node, value.version));
             }
         });
+
         let seen_at = async |count, version| {
             let mut versions = versions.clone();
             let is_seen =
@@ -110,8 +116,10 @@ fn followers_see_each_node_again() {
             configuration.write(value("x", number)).majority().await?;
             Ok(seen_at(2, number).await?)
         };
+
         for outage in cluster.outages() {
             cluster.endure(outage, || &write_and_see).await.assert_unharmed();
+
             let newest = configuration.read(()).newest().await.unwrap();
             configuration.write(newest.clone()).all().await.unwrap();
             seen_at(3, newest.version).await.expect("a node is no longer followed");
@@ -132,11 +140,13 @@ mod upload {
             let mut cluster =
                 Cluster::serving(3, place, |node, _| node.add_service(FilesServer::new(Disk))).await;
             cluster.crowd = 2;
+
             let upload = async |_| {
                 assert_eq!(store(&cluster.nodes).await?, 100 << 16);
                 Ok(())
             };
-            // These uploads are costly, and all nodes are alike.
+
+            // Uploads are expensive and the nodes are interchangeable, so inject faults only on node 1.
             for outage in cluster.outages().into_iter().filter(|outage| !outage.hits(2) && !outage.hits(3)) {
                 cluster.endure(outage, || &upload).await.assert_unharmed();
             }

@@ -1,11 +1,11 @@
-// The recipes of leader.md.
+// Tests for the recipes in `leader.md`.
 
 use crate::harness::{self, Cluster, Fault, History, Place};
 
 recipe!("leader.md#the-members");
 recipe!("leader.md#the-client");
 
-/// The time in which a client has to be served again after the loss of its leader.
+/// The time within which a client must be served again after its leader fails.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 
 type Disks = [Arc<Mutex<Disk>>; 3];
@@ -24,7 +24,7 @@ async fn start(place: Place) -> (Cluster, Disks) {
     (cluster.await, disks)
 }
 
-/// The ballot of the latest leader.
+/// Returns the ballot of the most recent leader.
 fn ballot(disks: &Disks) -> Ballot {
     disks.iter().map(|disk| disk.lock().unwrap().accepted.ballot).max().unwrap()
 }
@@ -33,6 +33,7 @@ fn ballot(disks: &Disks) -> Ballot {
 fn only_the_loss_of_the_leader_fails_an_operation() {
     harness::run(async |place| {
         let (mut cluster, disks) = start(place).await;
+        // This is too many callers to serve sequentially within their timeout.
         cluster.crowd = 200; // too many to serve one after the other within their timeout
         cluster.spare_tasks = 40; // each member opens the streams of its order key when it first campaigns
         let (nodes, history) = (&cluster.nodes, &History::default());
@@ -45,12 +46,14 @@ fn only_the_loss_of_the_leader_fails_an_operation() {
                     Ok(history.read(execute(nodes, &mut leader, Op::Read)).await?)
                 }
             };
+
             let report = cluster.endure(outage, new_client).await;
             if outage.hits(before.leader.unwrap().get()) {
                 report.assert_at_most(1, ELECTION_TIME);
             } else {
                 report.assert_unharmed();
             }
+
             assert!(outage.fault.is_some() || ballot(&disks) == before, "clients have caused an election");
         }
     });
@@ -62,6 +65,7 @@ fn a_client_that_drops_its_calls_leaves_a_hung_leader() {
         let (cluster, disks) = start(place).await;
         let mut leader = ballot(&disks).leader.unwrap();
         cluster.set_fault(Some((Fault::Hung, leader.get()))).await;
+
         let give_up_at = Instant::now() + ELECTION_TIME;
         while !matches!(
             tokio::time::timeout(HEARTBEAT, execute(&cluster.nodes, &mut leader, Op::Read)).await,

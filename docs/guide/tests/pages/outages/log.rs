@@ -1,4 +1,4 @@
-// The recipe of log.md.
+// Tests for the recipe in `log.md`.
 
 use guide::eprintln;
 
@@ -12,8 +12,10 @@ fn entries_are_committed_and_all_replicas_catch_up() {
         let (cluster, replicas) = start_replicas(place).await;
         let leader = Leader::start(&cluster.nodes, 1);
         let write = async |number: u64| Ok(checked_write(&leader, &replicas, &number.to_string()).await?);
+
         for outage in cluster.outages() {
             cluster.endure(outage, || &write).await.assert_unharmed();
+
             let entries = leader.log.lock().unwrap().entries.clone();
             for replica in &replicas {
                 let log = replica.0.lock().unwrap();

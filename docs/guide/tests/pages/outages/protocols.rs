@@ -1,4 +1,5 @@
-// The recipe of first-protocol.md, the proposer of recipes.md, and the clients of examples/protocols.
+// Tests for the recipe in `first-protocol.md`, the proposer in `recipes.md`, and the clients in
+// `examples/protocols`.
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ fn the_register_of_the_first_day_is_never_stale() {
             node.add_service(register::RegisterServer::from_arc(replicas[index].clone()))
         })
         .await;
+
         let (history, next_id) = (&History::default(), ids());
         let new_client = || {
             let mut client = register::Client::new(cluster.nodes.clone(), next_id().into());
@@ -36,6 +38,7 @@ fn the_register_of_the_first_day_is_never_stale() {
                 Ok(history.read(client.read().map_ok(|text| text.parse().unwrap())).await?)
             }
         };
+
         cluster.survive_all(new_client).await;
     });
 }
@@ -48,6 +51,7 @@ fn the_abd_example_is_never_stale() {
             node.add_service(abd::RegisterServer::new(replicas[index].clone()))
         })
         .await;
+
         let (history, next_id) = (&History::default(), ids());
         let new_client = || {
             let mut client = abd::Client::new(next_id(), cluster.nodes.clone());
@@ -56,6 +60,7 @@ fn the_abd_example_is_never_stale() {
                 Ok(history.read(client.read().map_ok(|tagged| tagged.value)).await?)
             }
         };
+
         cluster.survive_all(new_client).await;
     });
 }
@@ -82,7 +87,8 @@ fn the_proposers_of_the_example_agree() {
     });
 }
 
-/// Lets each proposer repeat its attempts, with pauses that differ from those of the others, until it learns the chosen value.
+/// Checks that all proposers learn the same value. Each proposer retries with a different backoff until it
+/// succeeds.
 async fn proposers_agree<P>(place: Place, new_proposer: impl Fn(u32, Configuration) -> P)
 where
     P: AsyncFnMut(u64) -> Result<u64, QuorumError>,
@@ -107,6 +113,7 @@ where
             }
         }
     };
+
     for outage in cluster.outages() {
         cluster.endure(outage, new_caller).await.assert_at_most(0, Duration::from_secs(2));
     }

@@ -1,4 +1,4 @@
-// The recipes of quorums.md.
+// Tests for the recipes in `quorums.md`.
 
 use gorums::Status;
 use guide::{RegisterClient, RegisterNodeClient, Value, value};
@@ -11,17 +11,21 @@ fn a_quorum_function_and_rules_decide() {
         let cluster = Cluster::of_registers(4, place).await;
         let configuration = &cluster.nodes;
         configuration.write(value("x", 1)).all().await.unwrap();
+
         let read = async |_| {
             recipe!("quorums.md#quorum-functions");
             assert_eq!(version, 1);
+
             recipe!("quorums.md#rules");
             assert_eq!((replies.len(), agreed.len(), version), (3, 2, Some(1)));
+
             {
                 recipe!("quorums.md#combined-rules-and-grace-periods");
                 assert!(replies.len() >= 3 && same.len() >= 3);
             }
             Ok(())
         };
+
         cluster.survive_all(|| &read).await;
     });
 }
@@ -34,10 +38,12 @@ fn the_slow_path_decides_if_the_replies_differ() {
         for node in configuration {
             node.write(value("x", node.id().get().into())).await.unwrap();
         }
+
         let read = async |_| {
             recipe!("quorums.md#combined-rules-and-grace-periods/2");
             Ok(())
         };
+
         cluster.survive_all(|| &read).await;
     });
 }
@@ -67,8 +73,9 @@ fn a_vote_is_won_against_one_refusal() {
         .await;
         let nodes = &cluster.nodes;
         recipe!("quorums.md#counting-votes", until = "match nodes");
+
         let vote = async |_| {
-            // The recipe only prints its result.
+            // The recipe only prints its result, so override `println!` to check it.
             macro_rules! println {
                 ($text:literal) => {
                     assert_eq!(format!($text), "elected")
@@ -77,6 +84,7 @@ fn a_vote_is_won_against_one_refusal() {
             recipe!("quorums.md#counting-votes", from = "match nodes");
             Ok(())
         };
+
         cluster.survive_all(|| &vote).await;
     });
 }
@@ -86,6 +94,7 @@ fn a_read_with_write_back_is_never_stale() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
         let (configuration, history) = (&cluster.nodes, History::default());
+
         let read = async || -> Result<u64, gorums::QuorumError> {
             recipe!("quorums.md#atomic-reads-with-write-back");
             Ok(value.version)
@@ -94,6 +103,7 @@ fn a_read_with_write_back_is_never_stale() {
             history.write(number, configuration.write(value("x", number)).majority()).await?;
             Ok(history.read(read()).await?)
         };
+
         cluster.survive_all(|| &write_and_read).await;
     });
 }
@@ -103,6 +113,7 @@ fn zones_and_grids_are_written_and_read() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(6, place).await;
         let configuration = &cluster.nodes;
+
         let write_and_read = async |_| {
             {
                 recipe!("quorums.md#zones-and-replica-sets");
@@ -111,6 +122,7 @@ fn zones_and_grids_are_written_and_read() {
             recipe!("quorums.md#quorum-intersection");
             Ok(())
         };
+
         cluster.survive_all(|| &write_and_read).await;
     });
 }

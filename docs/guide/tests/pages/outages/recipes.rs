@@ -1,4 +1,4 @@
-// The recipes of recipes.md.
+// Tests for the recipes in `recipes.md`.
 
 use std::cell::RefCell;
 
@@ -12,6 +12,7 @@ fn a_certificate_needs_only_the_largest_stake() {
     async fn verify(_: NodeId, _: &Value) -> Result<(), Status> {
         Ok(())
     }
+
     harness::run(async |place| {
         let cluster = Cluster::of_registers(4, place).await;
         let nodes = &cluster.nodes;
@@ -20,6 +21,7 @@ fn a_certificate_needs_only_the_largest_stake() {
             assert!(signers.iter().map(|id| 10 * id.get()).sum::<u32>() >= 67);
             Ok(())
         };
+
         for outage in cluster.outages() {
             let report = cluster.endure(outage, || &certify).await;
             if outage.hits(4) { report.assert_ended_within(ONE_TIMEOUT) } else { report.assert_unharmed() }
@@ -32,8 +34,9 @@ fn a_certificate_does_not_mix_votes_for_different_values() {
     async fn verify(_: NodeId, _: &Value) -> Result<(), Status> {
         Ok(())
     }
+
     harness::run(async |place| {
-        // The two values have the same version, and 60 and 40 units of stake.
+        // The two values have the same version, and are backed by 60 and 40 units of stake.
         let cluster = Cluster::of_registers(4, place).await;
         let nodes = &cluster.nodes;
         nodes.only([1, 2, 3]).write(value("apple", 1)).all().await.unwrap();
@@ -59,13 +62,16 @@ fn a_broadcast_reaches_a_node_that_comes_back() {
             rests.borrow_mut().push((number, rest));
             Ok(())
         };
+
         for outage in cluster.outages() {
             cluster.endure(outage, || &broadcast).await.assert_unharmed();
+
             let mut latest = 0;
             for (number, rest) in rests.take() {
                 assert!(rest.is_finished() && rest.await.unwrap().values().all(Result::is_ok));
                 latest = latest.max(number);
             }
+
             for node in nodes {
                 assert!(node.version(()).await.unwrap() >= latest);
             }
@@ -78,8 +84,9 @@ fn a_shard_without_a_quorum_fails_no_other_shard() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(6, place).await;
         let nodes = &cluster.nodes;
+
         for outage in cluster.outages() {
-            // Node 6 is the only node of the second shard outside zone a.
+            // Node 6 is the second shard's only node outside zone `a`.
             let write = async |_| {
                 recipe!("recipes.md#sharded-batch-writes-across-zones");
                 assert!(stored[0].is_ok() && (stored[1].is_ok() || outage.hits(6)));
@@ -96,6 +103,7 @@ fn a_joint_quorum_has_a_majority_of_each_layout() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(5, place).await;
         let (old, new) = (cluster.nodes.only([1, 2, 3]), cluster.nodes.only([3, 4, 5]));
+
         let write = async |_| {
             recipe!("recipes.md#joint-quorums");
             for layout in [&old, &new] {
@@ -103,6 +111,7 @@ fn a_joint_quorum_has_a_majority_of_each_layout() {
             }
             Ok(())
         };
+
         cluster.survive_all(|| &write).await;
     });
 }
@@ -211,7 +220,8 @@ mod lock {
         Ok(())
     }
 
-    /// The test's nodes outlast their servers, so they never reload their grants.
+    /// A no-op disk. The nodes in these tests outlive their servers, so they never need to reload their
+    /// grants.
     struct NoDisk;
 
     impl Disk for NoDisk {
@@ -342,12 +352,14 @@ mod snapshot {
             let (source, target) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
             let data = vec![7; 2 << 20]; // more than a node takes in one round trip
             std::fs::write(&source, &data).unwrap();
+
             let folder = target.path().to_owned();
             let mut cluster = Cluster::serving(2, place, move |node, _| {
                 node.add_service(SnapshotsServer::new(Folder(folder.clone())))
             })
             .await;
             cluster.crowd = 5;
+
             let install = async |_| send(&cluster.nodes.nodes()[0], source.path(), 1).await;
             for outage in cluster.outages() {
                 let report = cluster.endure(outage, || &install).await;
@@ -356,6 +368,7 @@ mod snapshot {
                 } else {
                     report.assert_unharmed();
                 }
+
                 assert_eq!(std::fs::read_dir(&target).unwrap().count(), 1);
                 assert!(std::fs::read(target.path().join("snapshot-1")).unwrap() == data);
             }
@@ -367,6 +380,8 @@ mod snapshot {
         harness::run(async |place| {
             let old = tempfile::NamedTempFile::new().unwrap();
             let new = tempfile::NamedTempFile::new().unwrap();
+
+            // The old snapshot takes several round trips to send.
             std::fs::write(&old, vec![7; 8 << 20]).unwrap(); // takes several round trips
             std::fs::write(&new, "new").unwrap();
 
@@ -394,7 +409,7 @@ mod tonic_clients {
         static NETWORK: std::cell::RefCell<gorums::testing::Network> = Default::default();
     }
 
-    /// Takes the place of the crate in the recipe, so that its channels use the network in memory.
+    /// Shadows the `tonic` crate in the recipe, so that its channels use the in-memory network.
     mod tonic {
         pub mod transport {
             use ::tonic::transport::{self, Channel, Error, Uri};
@@ -426,6 +441,7 @@ mod tonic_clients {
             let cluster = Cluster::of_registers(3, place).await;
             NETWORK.set(cluster.network.clone());
             let urls = cluster.nodes.iter().map(|node| format!("http://{}", node.address()));
+
             let connect_and_check = async {
                 recipe!("recipes.md#quorum-calls-over-existing-tonic-clients", until = "let checks");
                 let check = async |_| {

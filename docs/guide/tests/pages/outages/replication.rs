@@ -1,4 +1,4 @@
-// The recipes of replication.md.
+// Tests for the recipes in `replication.md`.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -23,12 +23,14 @@ fn hints_bring_a_node_up_to_date() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
         let (configuration, latest) = (&cluster.nodes, Cell::new(0));
+
         recipe!("replication.md#hinted-handoff", until = "write(value(");
         let write = async |number| {
             write(value("x", number)).await?;
             latest.set(latest.get().max(number));
             Ok(())
         };
+
         for outage in cluster.outages() {
             cluster.endure(outage, || &write).await.assert_unharmed();
             assert_all_have(configuration, latest.get()).await;
@@ -41,6 +43,7 @@ fn a_read_repairs_a_node() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
         let configuration = &cluster.nodes;
+
         let read = async || -> Result<u64, gorums::QuorumError> {
             recipe!("replication.md#read-repair");
             Ok(newest.value.version)
@@ -50,8 +53,10 @@ fn a_read_repairs_a_node() {
             assert!(read().await? >= number);
             Ok(())
         };
+
         for outage in cluster.outages() {
             cluster.endure(outage, || &write_and_read).await.assert_unharmed();
+
             let newest = read().await.unwrap();
             sleep(Duration::from_secs(1)).await;
             assert_all_have(configuration, newest).await;

@@ -1,4 +1,4 @@
-// The recipe of symmetric.md.
+// Tests for the recipe in `symmetric.md`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,6 +11,7 @@ use crate::harness::{self, Cluster, ONE_TIMEOUT};
 #[allow(unused_imports, reason = "the page's own cluster is left out")]
 fn a_handler_stores_a_note_on_a_majority() {
     recipe!("symmetric.md#making-calls-from-a-handler", until = "let mut systems");
+
     harness::run(async |place| {
         let members = Rc::new(RefCell::new(BTreeMap::new()));
         let started = members.clone();
@@ -20,6 +21,7 @@ fn a_handler_stores_a_note_on_a_majority() {
             node.add_service(BoardServer::from_arc(member))
         })
         .await;
+
         let pin = async |number: u64| {
             let note = number.to_string();
             cluster.nodes.nodes()[0].pin(note.clone()).await?;
@@ -27,6 +29,7 @@ fn a_handler_stores_a_note_on_a_majority() {
             assert!(members.borrow().values().filter(has_note).count() >= 2);
             Ok(())
         };
+
         for outage in cluster.outages() {
             let report = cluster.endure(outage, || &pin).await;
             if outage.hits(1) { report.assert_ended_within(ONE_TIMEOUT) } else { report.assert_unharmed() }
@@ -37,6 +40,7 @@ fn a_handler_stores_a_note_on_a_majority() {
 #[tokio::test]
 async fn no_member_stores_a_note_twice() -> harness::Outcome {
     recipe!("symmetric.md#making-calls-from-a-handler", until = "let mut systems");
+
     let mut members = Vec::new();
     let mut systems = Vec::new();
     for bound in System::local_cluster(3).await? {

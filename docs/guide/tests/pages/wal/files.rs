@@ -7,10 +7,11 @@ use gorums::testing::sim;
 
 use super::log::LogFile;
 
-/// Opens or creates the real file `log` in this directory, on Unix.
+/// Opens or creates a file named `log` in `directory`. This works only on Unix.
 pub fn open_real(directory: &Path) -> io::Result<File> {
     let file = File::options().read(true).append(true).create(true).open(directory.join("log"))?;
-    // A new file survives a loss of power only after a sync of its directory.
+
+    // A new file survives a power failure only if its directory has been synced.
     File::open(directory)?.sync_all()?;
     Ok(file)
 }
@@ -19,14 +20,18 @@ impl LogFile for File {
     fn read_all(&self) -> io::Result<Vec<u8>> {
         let (mut file, mut bytes) = (self, Vec::new());
         file.rewind()?;
+
         file.read_to_end(&mut bytes).map(|_| bytes)
     }
+
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
         Write::write_all(&mut &*self, bytes)
     }
+
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.set_len(len)
     }
+
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }
@@ -37,12 +42,15 @@ impl LogFile for sim::File {
     fn read_all(&self) -> io::Result<Vec<u8>> {
         self.read()
     }
+
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
         self.append(bytes)
     }
+
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.set_len(len)
     }
+
     fn sync(&self) -> io::Result<()> {
         self.sync_blocking()
     }

@@ -17,11 +17,14 @@ pub trait LogFile: Send + Sync + 'static {
     fn sync(&self) -> io::Result<()>;
 }
 
+/// The capacity of the queue, and the maximum number of records per sync.
+
+/// A handle to a write-ahead log. A background task does the writing.
 #[derive(Clone, Debug)]
 pub struct Log(mpsc::Sender<(Vec<u8>, oneshot::Sender<()>)>);
 
 impl Log {
-    /// Returns the log, and the records that it already has.
+    /// Opens the log, and returns it along with the records that it already contains.
     pub async fn open(file: impl LogFile) -> io::Result<(Self, Vec<Vec<u8>>)> {
         let file = Arc::new(file);
         let recovering = file.clone();
@@ -46,41 +49,54 @@ impl Log {
         Ok((Self(sender), records))
     }
 
-    /// Returns when the record is durable. After an error, the next start may or may not find it.
+    /// Appends a record, and waits until it is durable.
+    ///
+    /// If this fails, the record may or may not be in the log after a restart.
     pub async fn append(&self, record: &[u8]) -> io::Result<()> {
         let len = u32::try_from(record.len()).map_err(io::Error::other)?;
         let frame = [&len.to_le_bytes()[..], &checksum(record), record].concat();
+
+        // If the log has stopped, `caller` is dropped, and `synced` reports the error.
         let (caller, synced) = oneshot::channel();
         let _ = self.0.send((frame, caller)).await;
         synced.await.map_err(|_| io::Error::other("the log has stopped: open it again"))
     }
 }
 
+/// Writes queued records until every `Log` handle is dropped or a write fails.
+
+/// Reads the records before the first damaged frame, and truncates the file there.
 fn recover(file: &impl LogFile) -> io::Result<Vec<Vec<u8>>> {
     let bytes = file.read_all()?;
+
     let (mut records, mut rest) = (Vec::new(), &bytes[..]);
     while let Some((record, next)) = split_frame(rest) {
         records.push(record.to_vec());
         rest = next;
     }
+
     if !rest.is_empty() {
         reached("a torn tail");
         file.truncate((bytes.len() - rest.len()) as u64)?;
     }
-    // The previous process may have left these records in the page cache only.
+
+    // The previous process may have crashed before it synced these records.
     file.sync()?;
     Ok(records)
 }
 
-/// Returns the first record and the bytes behind it, unless that record is damaged.
+/// Returns the first record and the remaining bytes, or `None` if its frame is incomplete or corrupt.
+///
+/// A frame consists of a 4-byte length, an 8-byte checksum and the record.
 fn split_frame(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, bytes) = bytes.split_first_chunk()?;
     let (sum, bytes) = bytes.split_first_chunk()?;
     let (record, rest) = bytes.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+
     (*sum == checksum(record)).then_some((record, rest))
 }
 
-/// FNV-1a. It is not zero for an empty record, so a tail of zeros is no valid frame.
+/// Computes the FNV-1a hash. An empty record has a nonzero hash, so a run of zeros is not a valid frame.
 fn checksum(bytes: &[u8]) -> [u8; 8] {
     let add = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, add).to_le_bytes()

@@ -9,12 +9,15 @@ use super::log::Log;
 #[test]
 fn no_durable_record_is_lost() {
     Simulation::new().realistic_disks().must_reach(["a torn tail"]).run(async |sim| {
-        // The records that the log has called durable. This list survives crashes.
+        // The records that the log has reported as durable. This list survives crashes.
         let durable = RefCell::new(Vec::new());
+
+        // The node runs this closure again after each crash.
         sim.node(1, async move |host| {
             let (log, records) = Log::open(host.file("log")).await?;
             assert!(records.starts_with(&durable.borrow()), "a durable record is lost");
             durable.replace(records);
+
             loop {
                 let batch = [1, 2, 3].map(|byte| vec![byte; sim::random(0..400) as usize]);
                 try_join_all(batch.iter().map(|record| log.append(record))).await?;
@@ -22,6 +25,7 @@ fn no_durable_record_is_lost() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         });
+
         sim.nemesis(Nemesis::during(Duration::from_secs(3))).await;
     });
 }
