@@ -25,19 +25,19 @@ fn main() -> Result<(), Box<dyn Error>> {
         .compile_protos(&["proto/lease.proto"], &["proto"])?;
 
     println!("cargo::rerun-if-changed=src");
-    let completed = PathBuf::from(env::var("OUT_DIR")?);
+    let out_dir = PathBuf::from(env::var("OUT_DIR")?);
     for page in fs::read_dir("src")? {
         let page = page?;
         if page.path().extension().is_some_and(|extension| extension == "md") {
             let text = complete(&fs::read_to_string(page.path())?);
             let text = text.ok_or_else(|| format!("{}: a test without a block", page.path().display()))?;
-            fs::write(completed.join(page.file_name()), text)?;
+            fs::write(out_dir.join(page.file_name()), text)?;
         }
     }
 
-    mutants::write(&completed.join("mutants.rs"))?;
-    recipes::write(&completed.join("outages"))?;
-    first_day::write(&completed.join("first_day"))
+    mutants::write(&out_dir.join("mutants.rs"))?;
+    recipes::write(&out_dir.join("outages"))?;
+    first_day::write(&out_dir.join("first_day"))
 }
 
 /// Moves the code from each `<!-- test` comment into its block, as lines that rustdoc hides. Returns `None`
@@ -49,7 +49,7 @@ fn complete(page: &str) -> Option<String> {
 
     for section in sections {
         let (hidden, rest) = section.split_once("-->\n")?;
-        let (start, rest) = rest.split_once('\n').filter(|(start, _)| start.starts_with("```rust"))?;
+        let (fence, rest) = rest.split_once('\n').filter(|(fence, _)| fence.starts_with("```rust"))?;
         let (block, rest) = rest.split_once("```\n")?;
         let (before, after) = hidden.split_once("..\n").unwrap_or((hidden, ""));
 
@@ -63,7 +63,7 @@ fn complete(page: &str) -> Option<String> {
             None => (hide(before), block.to_owned()),
         };
 
-        text.extend([start, "\n", &before, &code, &hide(after), "```\n", rest]);
+        text.extend([fence, "\n", &before, &code, &hide(after), "```\n", rest]);
         earlier_blocks.push_str(block);
     }
 

@@ -145,13 +145,13 @@ impl Default for Memory {
 }
 
 impl Memory {
-    fn take(&self, new: Value) {
-        self.0.send_if_modified(|held| {
-            let newer = new.version > held.version;
-            if newer {
-                *held = new;
+    fn store_if_newer(&self, new: Value) {
+        self.0.send_if_modified(|current| {
+            let is_newer = new.version > current.version;
+            if is_newer {
+                *current = new;
             }
-            newer
+            is_newer
         });
     }
 }
@@ -162,11 +162,11 @@ impl Register for Memory {
     }
 
     async fn hint(&self, _: &ServerContext, value: Value) {
-        self.take(value);
+        self.store_if_newer(value);
     }
 
     async fn spread(&self, _: &ServerContext, value: Value) {
-        self.take(value);
+        self.store_if_newer(value);
     }
 
     async fn read(&self, _: &ServerContext, (): ()) -> Result<Value, Status> {
@@ -174,7 +174,7 @@ impl Register for Memory {
     }
 
     async fn write(&self, _: &ServerContext, value: Value) -> Result<(), Status> {
-        self.take(value);
+        self.store_if_newer(value);
         Ok(())
     }
 
@@ -203,7 +203,8 @@ pub struct Nodes {
 impl Nodes {
     /// Starts `size` nodes.
     pub async fn start(size: usize) -> Result<Self, Box<dyn Error + Send + Sync>> {
-        let (mut addresses, mut handles) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        let mut handles = Vec::new();
         for _ in 0..size {
             let node = Server::builder().add_service(RegisterServer::new(Memory::default()));
             let node = node.bind("127.0.0.1:0").await?;

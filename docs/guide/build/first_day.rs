@@ -16,30 +16,30 @@ const EXPECT_THE_BUG: [(&str, &str); 2] = [
 const FEW_SEEDS: &str = "Simulation::new().seeds(5)";
 
 /// Writes the tutorial's files to `directory`.
-pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
+pub(crate) fn write(directory: &Path) -> Result<(), Box<dyn Error>> {
     let [service, first_calls] = blocks("quick-start.md", "rust")?;
     let [client] = blocks("first-protocol.md", "rust")?;
     let [simulation] = blocks("first-simulation.md", "rust")?;
-    let [mend] = blocks("first-simulation.md", "diff")?;
+    let [fix] = blocks("first-simulation.md", "diff")?;
     let [program] = blocks("first-cluster.md", "rust")?;
     let [certificates, _start_a_node] = blocks("first-cluster.md", "sh")?;
 
-    let mended_client = replace(&client, &without(&mend, '+'), &without(&mend, '-'))?;
+    let fixed_client = replace(&client, &diff_side(&fix, '+'), &diff_side(&fix, '-'))?;
     let failing_simulation =
         EXPECT_THE_BUG.iter().try_fold(simulation.clone(), |code, (old, new)| replace(&code, old, new))?;
 
-    fs::create_dir_all(folder)?;
+    fs::create_dir_all(directory)?;
     for (name, text) in [
         ("service.rs", service),
         ("first_calls.rs", first_calls),
         ("client.rs", client),
         ("failing_simulation.rs", failing_simulation),
-        ("mended_client.rs", mended_client),
+        ("fixed_client.rs", fixed_client),
         ("simulation.rs", replace(&simulation, "Simulation::new()", FEW_SEEDS)?),
         ("program.rs", program),
         ("certificates.sh", certificates),
     ] {
-        fs::write(folder.join(name), text)?;
+        fs::write(directory.join(name), text)?;
     }
     Ok(())
 }
@@ -56,8 +56,8 @@ pub(crate) fn blocks<const N: usize>(page: &str, language: &str) -> Result<[Stri
 }
 
 /// Returns one side of a diff, by dropping the lines that start with `omitted` and stripping the first column.
-fn without(diff: &str, sign: char) -> String {
-    diff.split_inclusive('\n').filter(|line| !line.starts_with(sign)).map(|line| &line[1..]).collect()
+fn diff_side(diff: &str, omitted: char) -> String {
+    diff.split_inclusive('\n').filter(|line| !line.starts_with(omitted)).map(|line| &line[1..]).collect()
 }
 
 /// Replaces the first occurrence of `old`, and fails if there is none.

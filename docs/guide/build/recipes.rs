@@ -13,16 +13,16 @@ const TESTS: &str = "tests/pages/outages";
 
 /// Writes the expanded tests to `directory`, along with `untested.txt`, which lists the blocks that may make calls but
 /// are not used by any test.
-pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
+pub(crate) fn write(directory: &Path) -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={TESTS}");
-    fs::create_dir_all(folder)?;
+    fs::create_dir_all(directory)?;
 
     let mut blocks = BTreeMap::new();
     for page in fs::read_dir("src")? {
         let page = page?;
         if page.path().extension().is_some_and(|extension| extension == "md") {
-            blocks
-                .extend(rust_blocks(&page.file_name().to_string_lossy(), &fs::read_to_string(page.path())?));
+            let text = fs::read_to_string(page.path())?;
+            blocks.extend(rust_blocks(&page.file_name().to_string_lossy(), &text));
         }
     }
 
@@ -45,10 +45,10 @@ pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
             completed.push_str(code.ok_or_else(missing)?);
             untested.remove(name);
         }
-        fs::write(folder.join(test.file_name()), completed)?;
+        fs::write(directory.join(test.file_name()), completed)?;
     }
 
-    Ok(fs::write(folder.join("untested.txt"), Vec::from_iter(untested).join("\n"))?)
+    Ok(fs::write(directory.join("untested.txt"), Vec::from_iter(untested).join("\n"))?)
 }
 
 /// Returns the part of `code` that the second argument of `recipe!` selects, or all of it if there is no such
@@ -67,7 +67,9 @@ fn select<'a>(code: &'a str, argument: &str) -> Option<&'a str> {
 
 /// Returns the name and code of each Rust block on a page.
 fn rust_blocks(page: &str, text: &str) -> Vec<(String, String)> {
-    let (mut blocks, mut section, mut count) = (Vec::new(), String::new(), 0);
+    let mut blocks = Vec::new();
+    let mut section = String::new();
+    let mut count = 0;
 
     let mut lines = text.split_inclusive('\n');
     while let Some(line) = lines.next() {
@@ -75,12 +77,14 @@ fn rust_blocks(page: &str, text: &str) -> Vec<(String, String)> {
             let code = lines.by_ref().take_while(|line| !line.starts_with("```")).collect();
             if language.starts_with("rust") {
                 count += 1;
-                blocks.push((if count == 1 { section.clone() } else { format!("{section}/{count}") }, code));
+                let name = if count == 1 { section.clone() } else { format!("{section}/{count}") };
+                blocks.push((name, code));
             }
         } else if let Some(heading) = line.strip_prefix('#')
             && let Some(title) = heading.trim_start_matches('#').strip_prefix(' ')
         {
-            (section, count) = (format!("{page}#{}", anchor(title)), 0);
+            section = format!("{page}#{}", anchor(title));
+            count = 0;
         }
     }
 

@@ -18,7 +18,7 @@ fn blocks(page: &str, language: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_pages_show_the_files_of_the_example() {
+fn docs_match_example_files() {
     for (page, language, file) in [
         ("README.md", "proto", "proto/greeter.proto"),
         ("README.md", "yaml", "buf.gen.yaml"),
@@ -33,13 +33,13 @@ fn the_pages_show_the_files_of_the_example() {
 }
 
 #[test]
-fn the_pages_show_the_commands_of_the_example() {
+fn docs_match_example_commands() {
     let script = read("examples/protoc/generate.sh");
     let (_preamble, commands) = script.split_once("\n\n").unwrap();
     assert!(commands.contains("--gorums_out"), "{commands}");
 
     for page in ["README.md", "docs/crate.md"] {
         let is_shown = blocks(page, "sh").iter().any(|block| block.ends_with(commands));
-        assert!(is_shown, "{page} lacks these commands:\n{commands}");
+        assert!(is_shown, "{page} is missing these commands:\n{commands}");
     }
 }

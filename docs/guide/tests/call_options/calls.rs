@@ -82,7 +82,8 @@ impl World {
     pub fn call(&self) -> LocalBoxFuture<'_, bool> {
         let Self { nodes, node, .. } = self;
         let options = if self.is_set_on_call { self.probe.options() } else { CallOptions::new() };
-        let (stage, chunks) = (Stage::adaptive(), || stream::iter([1, 2]));
+        let stage = Stage::adaptive();
+        let chunks = || stream::iter([1, 2]);
 
         Box::pin(async move {
             match self.kind_of_call() {
@@ -108,7 +109,9 @@ impl World {
                     let each = nodes.each(|node| node.ask().options(options.clone()));
                     each.no_timeout().majority().await.is_ok()
                 }
-                Row::Peers | Row::Clients | Row::Caller => unreachable!("they are no kinds of calls"),
+                Row::Peers | Row::Clients | Row::Caller => {
+                    unreachable!("`kind_of_call` maps callbacks to other rows")
+                }
             }
         })
     }

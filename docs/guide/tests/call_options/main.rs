@@ -37,7 +37,7 @@ fn columns_of(option: CallOption) -> &'static [(&'static str, &'static [Probe])]
 
 #[test]
 #[ignore = "slow: starts a cluster for each of 900 calls"]
-fn each_option_applies_where_the_guide_says() {
+fn options_apply_where_documented() {
     let mut wrong = Vec::new();
     for (column, probes) in CallOption::ALL.iter().flat_map(|option| columns_of(*option)) {
         for probe in *probes {
@@ -49,16 +49,16 @@ fn each_option_applies_where_the_guide_says() {
 }
 
 #[test]
-fn calls_check_the_view_and_fail_early_where_the_guide_says() {
+fn view_checks_and_early_failure_match_documentation() {
     let mut wrong = Vec::new();
     for (column, probe) in [("view is checked", Probe::CheckedView), ("fails early", Probe::EarlyFailure)] {
         for row in rows() {
-            let seen = match probe.makes_sense_for(row) {
+            let observed = match probe.makes_sense_for(row) {
                 false => "–",
                 true if has_effect(row, probe, None) => "yes",
                 true => "no",
             };
-            wrong.extend(compare(row, column, probe, seen));
+            wrong.extend(compare(row, column, probe, observed));
         }
     }
 
@@ -93,14 +93,18 @@ fn has_effect(row: Row, probe: Probe, place: Option<Place>) -> bool {
 }
 
 /// Compares a cell in the guide with the `observed` behaviour, and describes the mismatch if there is one.
-fn compare(row: Row, column: &str, probe: Probe, seen: &str) -> Option<String> {
+fn compare(row: Row, column: &str, probe: Probe, observed: &str) -> Option<String> {
     let cells = |line: &'static str| line.split('|').map(str::trim).skip(1).collect::<Vec<_>>();
     let mut table = PAGE.lines().skip_while(|line| !line.starts_with("| kind of call |")).map(cells);
 
-    let position = table.next().unwrap().iter().position(|name| *name == column);
-    let documented =
-        table.find(|cells| cells.first() == Some(&row.name())).zip(position).map(|(cells, at)| cells[at]);
-    (documented != Some(seen)).then(|| {
-        format!("{}, {column}: {probe:?} finds {seen:?}, but the guide says {documented:?}", row.name())
+    let column_index = table.next().unwrap().iter().position(|name| *name == column);
+    let row_cells = table.find(|cells| cells.first() == Some(&row.name()));
+    let documented = row_cells.zip(column_index).map(|(cells, index)| cells[index]);
+
+    (documented != Some(observed)).then(|| {
+        format!(
+            "{}, {column}: {probe:?} observed {observed:?}, but the guide says {documented:?}",
+            row.name()
+        )
     })
 }

@@ -52,12 +52,12 @@ pub struct Script {
     /// How long a handler takes.
     pub work: Duration,
     /// The nodes that immediately reject their first request, and the code that they return.
-    pub refusal: Option<(&'static [u32], Code)>,
-    pub seen: Vec<Seen>,
+    pub rejection: Option<(&'static [u32], Code)>,
+    pub records: Vec<RequestRecord>,
     caller: Option<Node>,
 }
 
-pub struct Seen {
+pub struct RequestRecord {
     pub node: u32,
     pub at: Instant,
     pub remaining: Option<Duration>,
@@ -74,16 +74,16 @@ impl Work for Worker {
     async fn ask(&self, ctx: &ServerContext) -> Result<(), Status> {
         let work = {
             let mut script = self.script.lock().unwrap();
-            let is_first = script.seen.iter().all(|seen| seen.node != self.id);
+            let is_first = script.records.iter().all(|record| record.node != self.id);
             let has_tenant = ctx.metadata().contains_key(TENANT);
-            script.seen.push(Seen {
+            script.records.push(RequestRecord {
                 node: self.id,
                 at: Instant::now(),
                 remaining: ctx.remaining(),
                 has_tenant,
             });
 
-            match script.refusal {
+            match script.rejection {
                 Some((nodes, code)) if is_first && nodes.contains(&self.id) => {
                     return Err(Status::new(code, "told to refuse"));
                 }
@@ -141,15 +141,15 @@ pub struct World {
 impl World {
     pub async fn start(row: Row, probe: Probe, place: Option<Place>) -> Self {
         let options_at = |here| if place == Some(here) { probe.options() } else { CallOptions::new() };
-        let of_builder = options_at(Place::Builder);
+        let builder_options = options_at(Place::Builder);
         let build = move |builder: ConfigurationBuilder| {
-            builder.call_options(of_builder.clone()).queue_limit(QUEUE_LIMIT).jitter_seed(1)
+            builder.call_options(builder_options.clone()).queue_limit(QUEUE_LIMIT).jitter_seed(1)
         };
 
         let script = Arc::<Mutex<Script>>::default();
         let shared = script.clone();
         let service = move |id| WorkServer::new(Worker { id, script: shared.clone() });
-        let for_client = service(0);
+        let client_service = service(0);
         let has_members = row == Row::MembersCall || probe == Probe::CheckedView;
 
         let mut cluster = if Row::CALLBACKS.contains(&row) {
@@ -163,7 +163,8 @@ impl World {
             Cluster::of_systems_with(3, options, serve).await
         } else if has_members {
             Cluster::of_systems(3, move |bound| {
-                let (id, nodes) = (bound.id(), bound.configuration().clone());
+                let id = bound.id();
+                let nodes = bound.configuration().clone();
                 let view = View::first(nodes.iter().map(|node| (node.id(), node.address())));
                 let member = Member::open(id, Members::new(nodes), Memory::default(), view).unwrap();
                 bound.add_service(service(id.get())).add_service(member)
@@ -173,7 +174,8 @@ impl World {
             Cluster::in_memory(3, move |id| Server::builder().add_service(service(id.get()))).await
         };
 
-        let plain = cluster.configure(|builder| builder.serve_callbacks(for_client).jitter_seed(1)).unwrap();
+        let plain =
+            cluster.configure(|builder| builder.serve_callbacks(client_service).jitter_seed(1)).unwrap();
         let mut nodes = if Row::CALLBACKS.contains(&row) {
             plain.nodes()[0].greet().await.unwrap();
             let system = cluster.system(1);

@@ -82,26 +82,32 @@ impl Probe {
 
     /// Makes the call, and returns whether it behaved as if the option applied.
     pub async fn observe(self, world: World) -> bool {
-        let (script, start) = (|| world.script.lock().unwrap(), Instant::now());
-        // One-way calls return before their handlers start.
-        let call_and_settle = async || (world.call().await, sleep(10 * SECOND).await).0;
+        let script = || world.script.lock().unwrap();
+        let start = Instant::now();
+
+        // One-way calls return before their handlers start, so wait for the handlers too.
+        let call_and_settle = async || {
+            let has_succeeded = world.call().await;
+            sleep(10 * SECOND).await;
+            has_succeeded
+        };
 
         match self {
             Self::Timeout | Self::NoTimeout => {
                 script().work = 8 * SECOND;
                 let has_succeeded = call_and_settle().await;
-                has_succeeded && script().seen[0].remaining.is_none_or(|remaining| remaining > 8 * SECOND)
+                has_succeeded && script().records[0].remaining.is_none_or(|remaining| remaining > 8 * SECOND)
             }
             Self::Metadata => {
                 assert!(call_and_settle().await);
-                script().seen[0].has_tenant
+                script().records[0].has_tenant
             }
             Self::WaitForReady => outlasts_outage(&world).await,
             Self::Retry { .. } => {
-                script().refusal = Some((&[0, 1, 2, 3], Code::Unavailable));
+                script().rejection = Some((&[0, 1, 2, 3], Code::Unavailable));
                 call_and_settle().await;
-                let seen = &script().seen;
-                (0..=3).any(|node| seen.iter().filter(|seen| seen.node == node).count() > 1)
+                let records = &script().records;
+                (0..=3).any(|node| records.iter().filter(|record| record.node == node).count() > 1)
             }
             Self::AttemptTimeout { .. } => {
                 script().work = 2 * SECOND;
@@ -113,7 +119,7 @@ impl Probe {
                     nodes.block(Bytes::new()).order_key(0).all().await.unwrap();
                 }
                 assert!(call_and_settle().await);
-                script().seen[0].at < start + SECOND
+                script().records[0].at < start + SECOND
             }
             Self::Overflow => is_dropped_by_full_queue(&world),
             Self::Mailbox => {
@@ -128,7 +134,7 @@ impl Probe {
             }
             Self::EarlyFailure => {
                 script().work = 2 * SECOND;
-                script().refusal = Some((&[1, 2], Code::NotFound));
+                script().rejection = Some((&[1, 2], Code::NotFound));
                 assert!(!world.call().await);
                 start.elapsed() < SECOND
             }

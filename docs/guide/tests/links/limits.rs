@@ -71,7 +71,9 @@ impl Quantity {
         });
         match values.collect::<Vec<_>>()[..] {
             [value] => value,
-            ref found => panic!("limits.md needs one value of `{name}` in {file}, which has {found:?}"),
+            ref found => {
+                panic!("limits.md expects exactly one value for `{name}` in {file}, but found {found:?}")
+            }
         }
     }
 }
@@ -83,13 +85,14 @@ fn settings() -> Vec<String> {
 }
 
 #[test]
-fn every_value_is_that_of_the_code() {
+fn documented_values_match_code() {
     let rows = rows("limits.md", "what");
     assert!(!rows.is_empty(), "the page has no table");
 
     for row in rows {
         let (text, comment) = row[1].split_once("<!--").unwrap_or((&row[1], ""));
-        let (mut file, mut defined) = ("", Vec::new());
+        let mut file = "";
+        let mut defined = Vec::new();
         for word in comment.trim_end_matches("-->").split_whitespace() {
             if word.contains('.') {
                 file = word;
@@ -103,18 +106,18 @@ fn every_value_is_that_of_the_code() {
 }
 
 #[test]
-fn every_setting_exists() {
+fn every_documented_setting_exists() {
     let code: String = files(&runtime()).iter().map(|file| code(file)).collect();
     for name in settings() {
         let exists = ["fn", "struct"]
             .iter()
             .any(|kind| ['(', '<'].iter().any(|next| code.contains(&format!("pub {kind} {name}{next}"))));
-        assert!(exists, "limits.md names `{name}`, which the code lacks");
+        assert!(exists, "limits.md mentions `{name}`, which does not exist in the code");
     }
 }
 
 #[test]
-fn every_number_time_and_switch_of_a_builder_is_listed() {
+fn every_numeric_duration_and_boolean_builder_setting_is_documented() {
     let listed = settings();
     for file in ["configuration/builder.rs", "server/builder.rs"] {
         let code = code(&runtime().join(file));
@@ -125,9 +128,9 @@ fn every_number_time_and_switch_of_a_builder_is_listed() {
         });
 
         let names: Vec<_> = setters.map(|(name, _)| name.to_owned()).collect();
-        assert!(!names.is_empty(), "{file} has no setters any more");
+        assert!(!names.is_empty(), "found no setters in {file}");
         for name in names {
-            assert!(listed.contains(&name), "limits.md lacks the setting `{name}` of {file}");
+            assert!(listed.contains(&name), "limits.md does not list the `{name}` setting from {file}");
         }
     }
 }

@@ -59,7 +59,7 @@ impl Page {
                 Event::End(TagEnd::Heading(_)) => page.add_anchor(&heading.take().unwrap()),
                 Event::Start(Tag::CodeBlock(kind)) => {
                     let CodeBlockKind::Fenced(language) = kind else {
-                        panic!("{}: an indented block", path.display())
+                        panic!("{}: code blocks must be fenced, not indented", path.display())
                     };
                     page.code.push((language.to_string(), String::new()));
                     in_code = true;
@@ -102,7 +102,7 @@ fn names(pages: &BTreeMap<String, Page>) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_page_is_in_the_summary_and_the_reverse() {
+fn summary_lists_every_page_exactly_once() {
     let links = Page::read(&source().join("SUMMARY.md")).links;
     let listed: BTreeSet<_> = links.iter().cloned().collect();
     assert_eq!(listed.len(), links.len(), "a page is listed twice");
@@ -112,7 +112,7 @@ fn every_page_is_in_the_summary_and_the_reverse() {
 /// `lib.rs` lists the pages individually, so that each is named in the test output. `build/first_day.rs`
 /// covers the tutorial pages.
 #[test]
-fn the_code_of_every_page_is_compiled() {
+fn code_on_every_page_is_compiled() {
     let library = fs::read_to_string(guide().join("lib.rs")).unwrap();
     let first_day = fs::read_to_string(guide().join("build/first_day.rs")).unwrap();
 
@@ -129,14 +129,14 @@ fn the_code_of_every_page_is_compiled() {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn every_link_resolves() {
     let pages = pages();
     let mut broken = Vec::new();
-    let mut others = BTreeMap::new();
+    let mut external_files = BTreeMap::new();
 
     for (name, page) in &pages {
         for link in &page.links {
-            if !leads_somewhere(name, link, &pages, &mut others) {
+            if !resolves(name, link, &pages, &mut external_files) {
                 broken.push(format!("{name}: {link}"));
             }
         }
@@ -146,11 +146,11 @@ fn every_link_leads_somewhere() {
 }
 
 /// Returns whether `link` on the page `from` has a valid target. `external_files` caches the anchors of files outside the book.
-fn leads_somewhere(
+fn resolves(
     from: &str,
     link: &str,
     pages: &BTreeMap<String, Page>,
-    others: &mut BTreeMap<PathBuf, Page>,
+    external_files: &mut BTreeMap<PathBuf, Page>,
 ) -> bool {
     let (target, anchor) =
         link.split_once('#').map_or((link, None), |(target, anchor)| (target, Some(anchor)));
@@ -162,7 +162,7 @@ fn leads_somewhere(
         if !inside || !path.is_file() {
             return false;
         }
-        let page = others.entry(path).or_insert_with_key(|path| Page::read_anchors(path));
+        let page = external_files.entry(path).or_insert_with_key(|path| Page::read_anchors(path));
         return page.anchors.contains(anchor);
     }
 
@@ -191,7 +191,7 @@ impl Page {
 }
 
 #[test]
-fn every_picture_is_there_and_says_what_it_shows() {
+fn every_picture_is_valid_svg_with_alt_text_and_title() {
     let mut used = BTreeSet::new();
     for (name, page) in pages() {
         for (picture, words) in page.pictures {
@@ -200,11 +200,12 @@ fn every_picture_is_there_and_says_what_it_shows() {
         }
     }
 
-    let folder = fs::read_dir(source().join("pictures")).unwrap();
-    let there: BTreeSet<_> =
-        folder.map(|entry| format!("pictures/{}", entry.unwrap().file_name().to_str().unwrap())).collect();
-    assert_eq!(used, there);
-    for picture in there {
+    let entries = fs::read_dir(source().join("pictures")).unwrap();
+    let on_disk: BTreeSet<_> =
+        entries.map(|entry| format!("pictures/{}", entry.unwrap().file_name().to_str().unwrap())).collect();
+    assert_eq!(used, on_disk);
+
+    for picture in on_disk {
         let text = fs::read_to_string(source().join(&picture)).unwrap();
         let document = roxmltree::Document::parse(&text).unwrap_or_else(|error| panic!("{picture}: {error}"));
         assert!(document.root_element().has_tag_name(("http://www.w3.org/2000/svg", "svg")), "{picture}");
@@ -216,7 +217,7 @@ fn every_picture_is_there_and_says_what_it_shows() {
 }
 
 #[test]
-fn the_proto_file_is_the_one_that_is_compiled() {
+fn proto_page_matches_compiled_proto_file() {
     let file = fs::read_to_string(guide().join("proto/storage.proto")).unwrap();
     let page = Page::read(&source().join("proto.md"));
     assert!(page.code.iter().any(|(language, text)| language == "proto" && *text == file));
@@ -224,7 +225,7 @@ fn the_proto_file_is_the_one_that_is_compiled() {
 
 /// The `rs` blocks are not compiled, so each must be an excerpt of a protocol that is.
 #[test]
-fn the_recipes_show_the_code_of_the_protocols() {
+fn recipe_excerpts_match_protocol_sources() {
     let unindent = |code: &str| code.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
     let protocols = ["commit.rs", "erasure.rs", "lock.rs"].map(|name| {
         unindent(&fs::read_to_string(repository().join("examples/protocols/src").join(name)).unwrap())

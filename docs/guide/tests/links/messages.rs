@@ -29,11 +29,11 @@ fn every_quoted_message_is_in_the_code() {
         unknown.extend(messages.into_iter().filter(|message| !is_printed(message)));
     }
 
-    assert!(unknown.is_empty(), "troubleshooting.md quotes messages that the code lacks: {unknown:#?}");
+    assert!(unknown.is_empty(), "troubleshooting.md quotes messages that are not in the code: {unknown:#?}");
 }
 
 #[test]
-fn a_template_may_span_lines_and_have_placeholders() {
+fn templates_join_continued_lines_and_mask_placeholders() {
     let code = "let limit = 1;\nwarn!(\"node {id} is \\\nover {:?}\", limit);";
     assert_eq!(templates(code), ["node .. is over .."]);
 }

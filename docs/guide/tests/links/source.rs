@@ -11,14 +11,14 @@ pub(crate) fn runtime() -> PathBuf {
 }
 
 /// Returns all Rust files under `directory`, excluding tests.
-pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     let is_test = |path: &Path| path.file_stem().is_some_and(|name| name == "tests" || name == "models");
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let (folders, mut found): (Vec<_>, Vec<_>) =
+    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let (subdirectories, mut found): (Vec<_>, Vec<_>) =
         entries.filter(|path| !is_test(path)).partition(|path| path.is_dir());
 
     found.retain(|path| path.extension().is_some_and(|extension| extension == "rs"));
-    found.extend(folders.iter().flat_map(|folder| files(folder)));
+    found.extend(subdirectories.iter().flat_map(|subdirectory| files(subdirectory)));
     found
 }
 

@@ -24,10 +24,11 @@
             }
 
             let client = cluster.configuration().nodes()[0].clone();
-            let own = cluster.system(1).configuration().nodes()[0].clone();
-            for node in [&client, &own] {
+            let local_node = cluster.system(1).configuration().nodes()[0].clone();
+            for node in [&client, &local_node] {
                 let pin = || node.pin("note".into()).into_future();
-                assert!(tokio::time::timeout(Duration::from_millis(1), pin()).await.is_err(), "it gives up too late");
+                let abandoned = tokio::time::timeout(Duration::from_millis(1), pin()).await;
+                assert!(abandoned.is_err(), "the call finished before it could be abandoned");
 
                 join_all((0..CALLERS).map(|_| pin())).await.into_iter().collect::<Result<(), _>>()?;
             }
@@ -37,7 +38,8 @@
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 cluster.stop(1).await;
             };
-            Ok(tokio::join!(own.pin("last".into()).into_future(), stop).0?)
+            let (result, ()) = tokio::join!(local_node.pin("last".into()).into_future(), stop);
+            Ok(result?)
         });
     }
 }

@@ -21,9 +21,9 @@
         // Three clients hang in their callbacks. One keeps waiting, one disconnects, and one drops its call.
         let [hung, dying, impatient] =
             [(); 3].map(|()| cluster.configure(|client| client.serve_callbacks(ListenerServer::new(Hangs))).unwrap());
-        let [waiting, broken, given_up] = [&hung, &dying, &impatient].map(subscribe);
+        let [waiting, broken, abandoned] = [&hung, &dying, &impatient].map(subscribe);
         tokio::time::sleep(Duration::from_millis(100)).await;
-        drop(given_up);
+        drop(abandoned);
         dying.abort().await;
         assert!(broken.await.is_err());
 

@@ -114,13 +114,13 @@ impl Faulty for Handlers {
 }
 
 /// A three-node cluster, with the counters of each node's handlers.
-struct Scene {
+struct Fixture {
     cluster: Cluster,
     handlers: Vec<Handlers>,
     configuration: Configuration,
 }
 
-impl Scene {
+impl Fixture {
     async fn new() -> Self {
         Self::with(|builder| builder).await
     }
@@ -129,9 +129,9 @@ impl Scene {
         options: impl FnOnce(gorums::ConfigurationBuilder) -> gorums::ConfigurationBuilder,
     ) -> Self {
         let handlers: Vec<_> = (1..=3).map(|id| Handlers { id, ..Handlers::default() }).collect();
-        let of_nodes = handlers.clone();
+        let node_handlers = handlers.clone();
         let server = move |id: gorums::NodeId| {
-            let handlers = of_nodes[id.get() as usize - 1].clone();
+            let handlers = node_handlers[id.get() as usize - 1].clone();
             Server::builder().add_service(FaultyServer::new(handlers))
         };
 
@@ -162,7 +162,7 @@ fn text(text: &str) -> String {
 }
 
 /// Returns one node's error from a quorum error. Nodes that the call stopped waiting for appear as `Cancelled`.
-fn of_node(error: &QuorumError, id: u32) -> &NodeError {
+fn node_error(error: &QuorumError, id: u32) -> &NodeError {
     error.nodes().iter().find(|error| error.node() == id).unwrap()
 }
 
@@ -171,66 +171,73 @@ fn is_lost(error: &NodeError) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_is_down_at_the_start() {
-    let mut scene = Scene::new().await;
-    scene.cluster.kill(3).await;
-    let error = scene.cluster.configure(|builder| builder).unwrap().wait_connected().await.unwrap_err();
-    assert!(
-        matches!(&error, ConfigError::Connect(nodes) if nodes.len() == 1 && nodes[0].node() == 3),
-        "{error}"
-    );
+async fn node_that_is_down_fails_fast_unless_call_waits_for_ready() {
+    let mut fixture = Fixture::new().await;
+    fixture.cluster.kill(3).await;
+
+    let error = fixture.cluster.configure(|builder| builder).unwrap().wait_connected().await.unwrap_err();
+    let ConfigError::Connect(nodes) = &error else { panic!("{error}") };
+    assert_eq!(nodes.len(), 1, "{error}");
+    assert_eq!(nodes[0].node(), 3, "{error}");
 
     let start = Instant::now();
-    let error = scene.node(3).ask(text("x")).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::Unavailable) && !error.is_ambiguous(), "{error}");
-    assert!(start.elapsed() < SECOND, "after two dials, not at the deadline");
+    let error = fixture.node(3).ask(text("x")).await.unwrap_err();
+    assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
+    assert!(!error.is_ambiguous(), "{error}");
+    assert!(start.elapsed() < SECOND, "the call should fail after two dials, not at the deadline");
 
-    scene.configuration.ask_all(text("x")).majority().await.unwrap();
-    let error = scene.configuration.ask_all(text("x")).all().await.unwrap_err();
+    fixture.configuration.ask_all(text("x")).majority().await.unwrap();
+    let error = fixture.configuration.ask_all(text("x")).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
-    assert!(matches!(of_node(&error, 3).kind(), NodeErrorKind::Unavailable), "{error}");
-    let error = scene.configuration.tell_all(text("x")).all().await.unwrap_err();
+    assert!(matches!(node_error(&error, 3).kind(), NodeErrorKind::Unavailable), "{error}");
+
+    let error = fixture.configuration.tell_all(text("x")).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::SendFailure);
-    assert!(matches!(of_node(&error, 3).kind(), NodeErrorKind::Unavailable), "{error}");
-    let by_node = scene.configuration.listen(text("x")).send().into_map().await;
+    assert!(matches!(node_error(&error, 3).kind(), NodeErrorKind::Unavailable), "{error}");
+
+    let by_node = fixture.configuration.listen(text("x")).send().into_map().await;
     assert_eq!(by_node.values().filter(|result| result.is_err()).count(), 1);
 
-    let waits = scene.node(3).ask(text("x")).wait_for_ready(true).send();
-    scene.cluster.start(3).await;
-    assert_eq!(waits.await.unwrap(), "x");
+    let waiting = fixture.node(3).ask(text("x")).wait_for_ready(true).send();
+    fixture.cluster.start(3).await;
+    assert_eq!(waiting.await.unwrap(), "x");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_dies_with_calls_in_flight() {
-    let mut scene = Scene::new().await.connected().await;
-    let node = scene.node(1);
-    let once = node.ask(text("slow")).send();
-    let again = node.ask_again(text("slow")).send();
-    let watch = scene.configuration.listen(text("hang")).send();
-    scene.started(1).await;
-    scene.cluster.restart(1).await;
-    assert!(is_lost(&once.await.unwrap_err()));
-    assert_eq!(again.await.unwrap(), "slow", "was sent again");
-    let mut of_node = Box::pin(watch.of_node(1));
+async fn node_crash_fails_in_flight_calls_except_idempotent_unary_ones() {
+    let mut fixture = Fixture::new().await.connected().await;
+    let node = fixture.node(1);
+    let non_idempotent = node.ask(text("slow")).send();
+    let idempotent = node.ask_again(text("slow")).send();
+    let watch = fixture.configuration.listen(text("hang")).send();
+    fixture.started(1).await;
+
+    fixture.cluster.restart(1).await;
+
+    assert!(is_lost(&non_idempotent.await.unwrap_err()));
+    assert_eq!(idempotent.await.unwrap(), "slow", "an idempotent call should be resent");
+
+    let mut updates = Box::pin(watch.of_node(1));
     let mut last = None;
-    while let Some(item) = of_node.next().await {
+    while let Some(item) = updates.next().await {
         last = Some(item);
     }
-    assert!(is_lost(&last.unwrap().unwrap_err()), "a streaming call is never sent again");
+    assert!(is_lost(&last.unwrap().unwrap_err()), "a streaming call must never be resent");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_black_hole() {
-    let scene = Scene::new().await.connected().await;
-    scene.cluster.faults(3).set_both(Traffic::Drop);
-    let node = scene.node(3);
+async fn black_holed_node_times_out_without_delaying_quorum() {
+    let fixture = Fixture::new().await.connected().await;
+    fixture.cluster.faults(3).set_both(Traffic::Drop);
+    let node = fixture.node(3);
 
     let start = Instant::now();
-    scene.configuration.ask_all(text("x")).majority().await.unwrap();
-    assert!(start.elapsed() < SECOND, "the others decide");
+    fixture.configuration.ask_all(text("x")).majority().await.unwrap();
+    assert!(start.elapsed() < SECOND, "the other nodes should form a quorum");
 
     let error = node.ask(text("x")).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(), "{error}");
+    assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
     assert_eq!(start.elapsed().as_secs(), 5);
 
     let error = node.ask(text("x")).timeout(60 * SECOND).await.unwrap_err();
@@ -241,51 +248,56 @@ async fn a_black_hole() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_stops_reading() {
-    let scene = Scene::new().await.connected().await;
-    scene.cluster.faults(3).set_both(Traffic::StopReading);
+async fn connection_is_dropped_when_node_stops_reading() {
+    let fixture = Fixture::new().await.connected().await;
+    fixture.cluster.faults(3).set_both(Traffic::StopReading);
 
     let start = Instant::now();
-    let error = scene.node(3).ask(text("x")).timeout(60 * SECOND).await.unwrap_err();
+    let error = fixture.node(3).ask(text("x")).timeout(60 * SECOND).await.unwrap_err();
 
     assert!(is_lost(&error), "{error}");
     assert!(start.elapsed() <= 14 * SECOND);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_node_and_late_replies() {
-    let scene = Scene::new().await.connected().await;
-    scene.cluster.faults(3).set_both(Traffic::Delay(SECOND));
+async fn slow_node_does_not_delay_quorum_and_its_late_reply_is_counted() {
+    let fixture = Fixture::new().await.connected().await;
+    fixture.cluster.faults(3).set_both(Traffic::Delay(SECOND));
 
     let start = Instant::now();
-    scene.configuration.ask_all(text("x")).majority().await.unwrap();
+    fixture.configuration.ask_all(text("x")).majority().await.unwrap();
     assert!(start.elapsed() < SECOND);
 
     sleep(5 * SECOND).await;
-    assert_eq!(scene.node(3).stats().late_replies, 1);
-    assert_eq!(scene.handlers[2].started.load(Ordering::SeqCst), 1, "it was handled all the same");
+    assert_eq!(fixture.node(3).stats().late_replies, 1);
+    assert_eq!(
+        fixture.handlers[2].started.load(Ordering::SeqCst),
+        1,
+        "the slow node should still handle the request"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_queue_is_full() {
-    let mut scene = Scene::with(|builder| builder.queue_limit(1)).await.connected().await;
-    scene.cluster.kill(3).await;
-    let node = scene.node(3);
+async fn full_queue_applies_overflow_policy_to_one_way_messages() {
+    let mut fixture = Fixture::with(|builder| builder.queue_limit(1)).await.connected().await;
+    fixture.cluster.kill(3).await;
+    let node = fixture.node(3);
 
     node.tell(text("x")).wait_for_ready(true).send().unwrap();
     let error = node.tell(text("x")).wait_for_ready(true).send().unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::QueueFull) && !error.is_ambiguous(), "{error}");
+    assert!(matches!(error.kind(), NodeErrorKind::QueueFull), "{error}");
+    assert!(!error.is_ambiguous(), "{error}");
 
     node.tell(text("x")).wait_for_ready(true).overflow(Overflow::DropNewest).send().unwrap();
     assert_eq!(node.stats().queue.dropped, 1);
-    let waits = node.tell(text("x")).wait_for_ready(true).timeout(SECOND).queued();
-    assert!(matches!(waits.await.unwrap_err().kind(), NodeErrorKind::DeadlineExceeded));
 
+    let waiting = node.tell(text("x")).wait_for_ready(true).timeout(SECOND).queued();
+    assert!(matches!(waiting.await.unwrap_err().kind(), NodeErrorKind::DeadlineExceeded));
 
     // A call that expects replies is not blocked by the full queue, and does not wait for a node that its
     // quorum does not need.
     let missed = node.stats().missed;
-    scene.configuration.ask_all(text("x")).wait_for_ready(true).majority().await.unwrap();
+    fixture.configuration.ask_all(text("x")).wait_for_ready(true).majority().await.unwrap();
     assert_eq!(node.stats().missed, missed + 1);
 
     let counts = node.stats().queue;
@@ -293,80 +305,90 @@ async fn a_queue_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_lags() {
-    let scene = Scene::with(|builder| builder.queue_limit(1)).await.connected().await;
-    scene.cluster.faults(3).set_both(Traffic::Hold);
-    let node = scene.node(3);
+async fn lagging_node_is_skipped_until_it_catches_up() {
+    let fixture = Fixture::with(|builder| builder.queue_limit(1)).await.connected().await;
+    fixture.cluster.faults(3).set_both(Traffic::Hold);
+    let node = fixture.node(3);
 
     let long = "x".repeat(1 << 20);
     while node.state() != NodeState::Lagging {
-        scene.configuration.ask_all(text(&long)).timeout(60 * SECOND).majority().await.unwrap();
+        fixture.configuration.ask_all(text(&long)).timeout(60 * SECOND).majority().await.unwrap();
     }
 
-    let call = scene.configuration.ask_all(text("x")).timeout(60 * SECOND).majority();
+    let call = fixture.configuration.ask_all(text("x")).timeout(60 * SECOND).majority();
     let (_, mut stragglers) = call.with_stragglers().await.unwrap();
     let missed = stragglers.next().await.unwrap();
     assert_eq!(missed.node.get(), 3);
     assert!(matches!(missed.result.unwrap_err().kind(), NodeErrorKind::Lagging));
 
-    scene.cluster.faults(3).set_both(Traffic::Forward);
+    fixture.cluster.faults(3).set_both(Traffic::Forward);
     sleep(SECOND).await;
     assert_eq!(node.state(), NodeState::Connected);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_passes() {
-    let scene = Scene::new().await.connected().await;
-    let error = scene.configuration.ask_all(text("third hangs")).timeout(SECOND).all().await.unwrap_err();
-    assert_eq!((error.kind(), error.replies()), (QuorumErrorKind::DeadlineExceeded, 2));
-    assert!(error.is_ambiguous() && error.is_transient());
-    let mut replies = scene.configuration.ask_all(text("third hangs")).timeout(SECOND).send();
+async fn expired_deadline_fails_only_nodes_that_have_not_replied() {
+    let fixture = Fixture::new().await.connected().await;
+
+    let error = fixture.configuration.ask_all(text("third hangs")).timeout(SECOND).all().await.unwrap_err();
+    assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+    assert_eq!(error.replies(), 2);
+    assert!(error.is_ambiguous());
+    assert!(error.is_transient());
+
+    let mut replies = fixture.configuration.ask_all(text("third hangs")).timeout(SECOND).send();
     let mut late = 0;
     while let Some(reply) = replies.next().await {
-        late += usize::from(matches!(
-            reply.result.map_err(|error| error.kind().clone()),
-            Err(NodeErrorKind::DeadlineExceeded)
-        ));
+        let has_expired =
+            reply.result.is_err_and(|error| matches!(error.kind(), NodeErrorKind::DeadlineExceeded));
+        late += usize::from(has_expired);
     }
     assert_eq!(late, 1);
-    assert_eq!(scene.configuration.pending(), 0);
+    assert_eq!(fixture.configuration.pending(), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_caller_is_dropped() {
-    let scene = Scene::new().await.connected().await;
-    let call = scene.configuration.ask_all(text("cancel")).all();
+async fn dropping_a_call_cancels_its_handlers() {
+    let fixture = Fixture::new().await.connected().await;
+
+    let call = fixture.configuration.ask_all(text("cancel")).all();
     timeout(SECOND, call).await.unwrap_err();
     sleep(SECOND).await;
 
-    assert!(scene.handlers.iter().all(|handlers| handlers.cancelled.load(Ordering::SeqCst) == 1));
-    assert_eq!(scene.configuration.pending(), 0);
+    assert!(fixture.handlers.iter().all(|handlers| handlers.cancelled.load(Ordering::SeqCst) == 1));
+    assert_eq!(fixture.configuration.pending(), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_fails_or_panics() {
-    let scene = Scene::new().await;
-    let error = scene.node(1).ask(text("fail")).await.unwrap_err();
-    assert_eq!((error.status().unwrap().code(), error.class()), (Code::NotFound, ErrorClass::Permanent));
+async fn handler_error_or_panic_fails_only_that_call() {
+    let fixture = Fixture::new().await;
+
+    let error = fixture.node(1).ask(text("fail")).await.unwrap_err();
+    assert_eq!(error.status().unwrap().code(), Code::NotFound);
+    assert_eq!(error.class(), ErrorClass::Permanent);
     assert!(!error.is_ambiguous());
 
-    let error = scene.configuration.ask_all(text("fail")).first().await.unwrap_err();
-    assert_eq!((error.kind(), error.nodes().len()), (QuorumErrorKind::Incomplete, 3));
-    let error = scene.node(1).ask(text("panic")).await.unwrap_err();
-    assert_eq!((error.status().unwrap().code(), error.class()), (Code::Internal, ErrorClass::Permanent));
+    let error = fixture.configuration.ask_all(text("fail")).first().await.unwrap_err();
+    assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+    assert_eq!(error.nodes().len(), 3);
+
+    let error = fixture.node(1).ask(text("panic")).await.unwrap_err();
+    assert_eq!(error.status().unwrap().code(), Code::Internal);
+    assert_eq!(error.class(), ErrorClass::Permanent);
     assert!(error.is_ambiguous());
 
-    scene.node(1).tell(text("panic")).await.unwrap();
-    assert_eq!(scene.node(1).ask(text("x")).await.unwrap(), "x", "the stream goes on");
+    fixture.node(1).tell(text("panic")).await.unwrap();
+    assert_eq!(fixture.node(1).ask(text("x")).await.unwrap(), "x", "the stream should survive the panic");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_hangs_keeps_the_turn() {
-    let scene = Scene::new().await.connected().await;
-    scene.node(1).tell(text("hang in turn")).send().unwrap();
-    let error = scene.node(1).ask(text("x")).timeout(SECOND).await.unwrap_err();
+async fn hung_handler_blocks_later_requests_to_its_node() {
+    let fixture = Fixture::new().await.connected().await;
+    fixture.node(1).tell(text("hang in turn")).send().unwrap();
+
+    let error = fixture.node(1).ask(text("x")).timeout(SECOND).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::DeadlineExceeded));
-    assert_eq!(scene.node(2).ask(text("x")).await.unwrap(), "x", "other nodes go on");
+    assert_eq!(fixture.node(2).ask(text("x")).await.unwrap(), "x", "other nodes should be unaffected");
 }
 
 /// The same service, as seen by a client with a different version of the schema.
@@ -385,80 +407,93 @@ mod other {
 }
 
 #[tokio::test(start_paused = true)]
-async fn schemas_that_differ() {
+async fn schema_mismatch_fails_with_status_or_decode_error() {
     use other::FaultyNodeClient;
 
-    let scene = Scene::new().await;
-    let node = scene.node(1);
+    let fixture = Fixture::new().await;
+    let node = fixture.node(1);
     let code = |error: NodeError| error.status().map(Status::code);
 
     assert_eq!(code(node.new(()).await.unwrap_err()), Some(Code::Unimplemented));
     assert_eq!(code(FaultyNodeClient::ask_again(&node, 7).await.unwrap_err()), Some(Code::InvalidArgument));
 
     let error = FaultyNodeClient::ask(&node, text("x")).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::Decode) && error.is_ambiguous(), "{error}");
+    assert!(matches!(error.kind(), NodeErrorKind::Decode), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_that_are_too_long() {
-    let scene = Scene::new().await.connected().await;
-    let error = scene.node(1).ask("x".repeat(5 << 20)).await.unwrap_err();
-    assert_eq!(error.status().unwrap().code(), Code::OutOfRange);
-    assert!(!error.is_ambiguous() && !error.is_transient());
-    let error = scene.node(1).ask(text("long")).await.unwrap_err();
-    assert_eq!(error.status().unwrap().code(), Code::Internal);
-    assert!(error.is_ambiguous() && !error.is_transient());
-    assert_eq!(scene.handlers[0].started.load(Ordering::SeqCst), 1, "its handler has run");
+async fn oversized_message_fails_only_its_own_call() {
+    let fixture = Fixture::new().await.connected().await;
 
-    let scene = Scene::with(|builder| builder.max_message_size(1_000)).await.connected().await;
-    let other = scene.node(1).ask(text("hang")).send();
-    scene.started(1).await;
-    let error = scene.node(1).ask_again(text("2 KB")).timeout(SECOND).await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::Decode) && error.is_ambiguous(), "{error}");
+    let error = fixture.node(1).ask("x".repeat(5 << 20)).await.unwrap_err();
+    assert_eq!(error.status().unwrap().code(), Code::OutOfRange);
+    assert!(!error.is_ambiguous());
+    assert!(!error.is_transient());
+
+    let error = fixture.node(1).ask(text("long")).await.unwrap_err();
+    assert_eq!(error.status().unwrap().code(), Code::Internal);
+    assert!(error.is_ambiguous());
+    assert!(!error.is_transient());
+    assert_eq!(
+        fixture.handlers[0].started.load(Ordering::SeqCst),
+        1,
+        "only the second call's handler should have run"
+    );
+
+    let fixture = Fixture::with(|builder| builder.max_message_size(1_000)).await.connected().await;
+    let other = fixture.node(1).ask(text("hang")).send();
+    fixture.started(1).await;
+    let error = fixture.node(1).ask_again(text("2 KB")).timeout(SECOND).await.unwrap_err();
+    assert!(matches!(error.kind(), NodeErrorKind::Decode), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
     assert!(format!("{error:#}").contains("longer than the limit of 1000"), "{error}");
 
     // The connection stays open, and other calls are unaffected.
-    assert_eq!(scene.node(1).ask(text("release")).await.unwrap(), "release");
-    assert_eq!(scene.node(1).stats().connections, 1);
+    assert_eq!(fixture.node(1).ask(text("release")).await.unwrap(), "release");
+    assert_eq!(fixture.node(1).stats().connections, 1);
     drop(other);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_shuts_down() {
-    let mut scene = Scene::new().await.connected().await;
-    let finishes = scene.node(1).ask(text("slow")).timeout(60 * SECOND).send();
-    let hangs = scene.node(1).ask(text("hang")).timeout(60 * SECOND).send();
-    scene.started(1).await;
+async fn server_shutdown_drains_handlers_until_timeout() {
+    let mut fixture = Fixture::new().await.connected().await;
+    let finishes = fixture.node(1).ask(text("slow")).timeout(60 * SECOND).send();
+    let hangs = fixture.node(1).ask(text("hang")).timeout(60 * SECOND).send();
+    fixture.started(1).await;
     sleep(500 * MS).await;
 
-    scene.cluster.stop(1).await;
-    assert_eq!(finishes.await.unwrap(), "slow", "within the drain timeout of 1 s");
+    fixture.cluster.stop(1).await;
+
+    assert_eq!(finishes.await.unwrap(), "slow", "the handler should finish within the 1 s drain timeout");
     assert!(is_lost(&hangs.await.unwrap_err()));
 
-    let error = scene.node(1).ask(text("x")).await.unwrap_err();
+    let error = fixture.node(1).ask(text("x")).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_configuration_is_closed() {
-    let scene = Scene::new().await.connected().await;
-    let hangs = scene.node(1).ask(text("hang")).timeout(60 * SECOND).send();
-    scene.started(1).await;
-    scene.configuration.close().await;
+async fn closing_configuration_fails_pending_and_new_calls() {
+    let fixture = Fixture::new().await.connected().await;
+    let hangs = fixture.node(1).ask(text("hang")).timeout(60 * SECOND).send();
+    fixture.started(1).await;
+
+    fixture.configuration.close().await;
 
     assert!(matches!(hangs.await.unwrap_err().kind(), NodeErrorKind::Closed));
-    let error = scene.configuration.tell_all(text("x")).send().unwrap_err();
+    let error = fixture.configuration.tell_all(text("x")).send().unwrap_err();
     assert!(error.nodes().iter().all(|error| matches!(error.kind(), NodeErrorKind::Closed)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_reads_too_slowly() {
-    let scene = Scene::new().await.connected().await;
-    let all = scene.configuration.listen(text("2000")).no_timeout().send();
+async fn slow_stream_reader_gets_configured_overflow_behaviour() {
+    let fixture = Fixture::new().await.connected().await;
+
+    let all = fixture.configuration.listen(text("2000")).no_timeout().send();
     sleep(SECOND).await;
     assert_eq!(all.successes().count().await, 3 * 2001);
 
-    let call = scene.configuration.listen(text("2000")).no_timeout();
+    let call = fixture.configuration.listen(text("2000")).no_timeout();
     let mut updates = call.mailbox(1024, MailboxOverflow::Fail).send();
     sleep(SECOND).await;
     let mut overrun = 0;
@@ -468,7 +503,7 @@ async fn a_caller_reads_too_slowly() {
     }
     assert_eq!(overrun, 3);
 
-    let call = scene.configuration.listen(text("2000")).no_timeout();
+    let call = fixture.configuration.listen(text("2000")).no_timeout();
     let newest = call.mailbox(3, MailboxOverflow::KeepNewest).send();
     sleep(SECOND).await;
     let newest: Vec<_> = newest.successes().map(|(_, number)| number).collect().await;
@@ -477,17 +512,22 @@ async fn a_caller_reads_too_slowly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_are_left_out_are_no_successes() {
-    let scene = Scene::new().await;
+async fn skipped_nodes_do_not_count_towards_quorum() {
+    let fixture = Fixture::new().await;
 
     let only_first = |request: &String, node: &Node| (node.id() == 1).then(|| request.clone());
-    scene.configuration.ask_all(text("x")).map_request(only_first).first().await.unwrap();
-    let error = scene.configuration.ask_all(text("x")).map_request(only_first).majority().await.unwrap_err();
-    assert!([2, 3].iter().all(|id| matches!(of_node(&error, *id).kind(), NodeErrorKind::Skipped)), "{error}");
-    let for_nobody = |_: &String, _: &Node| None::<String>;
-    scene.configuration.tell_all(text("x")).map_request(for_nobody).all().await.unwrap();
-    let nobody = scene.configuration.only([9]);
-    assert_eq!(nobody.tell_all(text("x")).send().unwrap_err().kind(), QuorumErrorKind::SendFailure);
-    assert!(nobody.listen(text("x")).send().next().await.is_none());
-    assert_eq!(nobody.ask_all(text("x")).first().await.unwrap_err().kind(), QuorumErrorKind::Incomplete);
+    fixture.configuration.ask_all(text("x")).map_request(only_first).first().await.unwrap();
+    let error =
+        fixture.configuration.ask_all(text("x")).map_request(only_first).majority().await.unwrap_err();
+    for id in [2, 3] {
+        assert!(matches!(node_error(&error, id).kind(), NodeErrorKind::Skipped), "{error}");
+    }
+
+    let skip_all = |_: &String, _: &Node| None::<String>;
+    fixture.configuration.tell_all(text("x")).map_request(skip_all).all().await.unwrap();
+
+    let empty = fixture.configuration.only([9]);
+    assert_eq!(empty.tell_all(text("x")).send().unwrap_err().kind(), QuorumErrorKind::SendFailure);
+    assert!(empty.listen(text("x")).send().next().await.is_none());
+    assert_eq!(empty.ask_all(text("x")).first().await.unwrap_err().kind(), QuorumErrorKind::Incomplete);
 }

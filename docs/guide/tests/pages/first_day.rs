@@ -8,7 +8,7 @@ use std::{env, fs};
 
 use tokio::net::TcpSocket;
 
-macro_rules! file_of_the_pages {
+macro_rules! tutorial_file {
     ($name:literal) => {
         include!(concat!(env!("OUT_DIR"), "/first_day/", $name));
     };
@@ -16,40 +16,40 @@ macro_rules! file_of_the_pages {
 
 /// The reader's crate at the end of the tutorial.
 pub mod register {
-    file_of_the_pages!("service.rs");
-    file_of_the_pages!("mended_client.rs");
+    tutorial_file!("service.rs");
+    tutorial_file!("fixed_client.rs");
 }
 
 /// The reader's crate before the bug is fixed.
 pub mod register_with_the_bug {
     pub use super::register::{RegisterClient, RegisterServer, Replica, Value};
-    file_of_the_pages!("client.rs");
+    tutorial_file!("client.rs");
 }
 
 mod first_calls {
     use super::register;
-    file_of_the_pages!("first_calls.rs");
+    tutorial_file!("first_calls.rs");
 
     #[test]
-    fn succeed_with_a_majority() {
+    fn calls_succeed_with_a_majority() {
         main().unwrap();
     }
 }
 
 mod before_the_mend {
     use super::register_with_the_bug as register;
-    file_of_the_pages!("failing_simulation.rs");
+    tutorial_file!("failing_simulation.rs");
 }
 
 mod after_the_mend {
     use super::register;
-    file_of_the_pages!("simulation.rs");
+    tutorial_file!("simulation.rs");
 }
 
 #[allow(dead_code, reason = "`main` would get the arguments of the test program")]
 mod program {
     use super::register;
-    file_of_the_pages!("program.rs");
+    tutorial_file!("program.rs");
 
     /// Runs the program with comma-separated `args`, in place of `main`.
     #[tokio::main]
@@ -75,21 +75,21 @@ fn three_processes_with_tls_survive_the_loss_of_one() {
     let version = Command::new("openssl").arg("version").output();
     assert!(version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")), "install OpenSSL 3");
 
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
     let script = concat!(env!("OUT_DIR"), "/first_day/certificates.sh");
-    output_of(Command::new("sh").args(["-e", script]).current_dir(folder));
-    let _ports = list_free_addresses(&folder.join("nodes.txt"));
-    let mut nodes = Vec::from([1, 2, 3].map(|id| Node::start(folder, id)));
+    output_of(Command::new("sh").args(["-e", script]).current_dir(directory));
+    let _ports = list_free_addresses(&directory.join("nodes.txt"));
+    let mut nodes = Vec::from([1, 2, 3].map(|id| Node::start(directory, id)));
 
     for text in ["hello", "still here"] {
-        output_of(&mut command(folder, &format!("write,{text}")));
-        let read = output_of(&mut command(folder, "read"));
+        output_of(&mut command(directory, &format!("write,{text}")));
+        let read = output_of(&mut command(directory, "read"));
         assert!(read.lines().any(|line| line == text), "{read}");
         drop(nodes.remove(0));
     }
 
-    let error = String::from_utf8(command(folder, "read").output().unwrap().stderr).unwrap();
+    let error = String::from_utf8(command(directory, "read").output().unwrap().stderr).unwrap();
     assert!(error.contains("error: example.Register.Read: quorum out of reach"), "{error}");
 }
 
@@ -98,10 +98,11 @@ struct Node(Child);
 
 impl Node {
     /// Starts a node and waits until it is listening.
-    fn start(folder: &Path, id: u32) -> Self {
-        let mut node = Self(command(folder, &format!("node,{id}")).stdout(Stdio::piped()).spawn().unwrap());
+    fn start(directory: &Path, id: u32) -> Self {
+        let mut node =
+            Self(command(directory, &format!("node,{id}")).stdout(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(node.0.stdout.as_mut().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap().contains("listens")), "node {id} has ended");
+        assert!(lines.any(|line| line.unwrap().contains("listens")), "node {id} exited early");
         node
     }
 }
@@ -109,7 +110,8 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         // These calls fail only if the process has already exited.
-        let _ = (self.0.kill(), self.0.wait());
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
@@ -130,10 +132,10 @@ fn list_free_addresses(file: &Path) -> Vec<TcpSocket> {
     sockets.into_iter().filter(|_| cfg!(target_os = "linux")).collect()
 }
 
-fn command(folder: &Path, args: &str) -> Command {
+fn command(directory: &Path, args: &str) -> Command {
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--quiet", "--ignored", "--nocapture", "three_processes_with_tls"]);
-    command.env(ARGUMENTS, args).current_dir(folder);
+    command.env(ARGUMENTS, args).current_dir(directory);
     command
 }
 

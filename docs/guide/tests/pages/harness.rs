@@ -19,11 +19,11 @@ pub(crate) use self::cluster::{Cluster, Fault, Place};
 pub(crate) use self::history::History;
 
 /// An operation normally takes a few round trips. If it takes longer than this, it waited for a faulty node.
-const PROMPT: Duration = Duration::from_millis(500);
+const MAX_NORMAL_LATENCY: Duration = Duration::from_millis(500);
 /// The default call timeout, plus some time for the operation's earlier calls.
 pub(crate) const ONE_TIMEOUT: Duration = Duration::from_millis(5_500);
 /// An operation that takes this long is considered hung.
-const FOR_EVER: Duration = Duration::from_secs(3_600);
+const HANG_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The delay between starting the operations and injecting the fault, so that the first requests are in
 /// flight.
 const FAULT_DELAY: Duration = Duration::from_millis(3);
@@ -82,15 +82,15 @@ impl Cluster {
     }
 
     /// Checks that no outage fails or delays an operation.
-    pub(crate) async fn survive_all<C: AsyncFnMut(u64) -> Outcome>(&self, new_caller: impl Fn() -> C) {
+    pub(crate) async fn check_all_outages<C: AsyncFnMut(u64) -> Outcome>(&self, new_caller: impl Fn() -> C) {
         for outage in self.outages() {
-            self.endure(outage, &new_caller).await.assert_unharmed();
+            self.run_during(outage, &new_caller).await.assert_unaffected();
         }
     }
 
     /// Runs operations during an outage, then lets the cluster recover. Operations are numbered in increasing
     /// order.
-    pub(crate) async fn endure<C: AsyncFnMut(u64) -> Outcome>(
+    pub(crate) async fn run_during<C: AsyncFnMut(u64) -> Outcome>(
         &self,
         outage: Outage,
         new_caller: impl Fn() -> C,
@@ -98,7 +98,7 @@ impl Cluster {
         let count = match outage.load {
             Load::Steady => 1,
             Load::Impatient => 2,
-            Load::Crowd => self.crowd,
+            Load::Crowd => self.crowd_size,
         };
 
         let callers = (0..count).map(|_| Caller::new(Box::new(new_caller()), &self.operation_count));
@@ -111,15 +111,15 @@ impl Cluster {
 
         if outage.load == Load::Steady {
             callers[0].operate().await;
-            assert_eq!(callers[0].errors, [""; 0], "{name}: before the fault");
+            assert_eq!(callers[0].errors, [""; 0], "{name}: an operation failed before the fault");
         }
 
-        let strike = async {
+        let inject_fault = async {
             sleep(FAULT_DELAY).await;
             self.set_fault(outage.fault).await;
         };
         let work = callers.iter_mut().enumerate().map(|(index, caller)| caller.work(outage.load, index));
-        join(strike, join_all(work)).await;
+        join(inject_fault, join_all(work)).await;
 
         self.set_fault(None).await;
         self.recover(&name).await;
@@ -141,8 +141,8 @@ pub(crate) struct Report {
 
 impl Report {
     #[track_caller]
-    pub(crate) fn assert_unharmed(self) {
-        self.assert_at_most(0, PROMPT);
+    pub(crate) fn assert_unaffected(self) {
+        self.assert_at_most(0, MAX_NORMAL_LATENCY);
     }
 
     /// Checks that operations finish within `duration`, but allows them to fail. Use this when the recipe
@@ -157,7 +157,7 @@ impl Report {
     #[track_caller]
     pub(crate) fn assert_at_most(self, failures: usize, duration: Duration) {
         let Self { name, errors, longest } = self;
-        assert!(errors.len() <= failures, "{name}: operations have failed:\n{}", errors.join("\n"));
+        assert!(errors.len() <= failures, "{name}: too many operations failed:\n{}", errors.join("\n"));
         assert!(longest <= duration, "{name}: an operation took {longest:?}");
     }
 }
@@ -209,7 +209,7 @@ impl<'a> Caller<'a> {
     /// Runs one operation to completion, and records its result and latency.
     async fn operate(&mut self) {
         let start = Instant::now();
-        let outcome = timeout(FOR_EVER, self.start()).await.expect("an operation never ends");
+        let outcome = timeout(HANG_TIMEOUT, self.start()).await.expect("an operation hung");
         self.errors.extend(outcome.err().map(|error| format!("{error:#}")));
         self.longest = self.longest.max(start.elapsed());
     }

@@ -48,16 +48,16 @@ fn clippy_rejects_real_files_clocks_and_threads() {
     let paths: Vec<_> = settings.split('"').skip(1).step_by(2).collect();
     let uses: Vec<_> = paths.iter().map(|path| forbidden(path)).collect();
 
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let clippy = |code: &str| {
         for (name, text) in [("Cargo.toml", MANIFEST), ("clippy.toml", settings), ("lib.rs", code)] {
-            fs::write(folder.path().join(name), text).unwrap();
+            fs::write(directory.path().join(name), text).unwrap();
         }
 
         let mut command = Command::new(env!("CARGO"));
         command
             .args(["clippy", "--offline", "--target-dir=target", "--", "-D", "warnings"])
-            .current_dir(&folder);
+            .current_dir(&directory);
         for variable in ["CLIPPY_CONF_DIR", "RUSTC_WRAPPER", "RUSTC_WORKSPACE_WRAPPER"] {
             command.env_remove(variable);
         }
@@ -66,14 +66,16 @@ fn clippy_rejects_real_files_clocks_and_threads() {
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
 
-    let (passes, printed) = clippy(ALLOWED);
-    assert!(passes && !printed.contains("warning"), "{printed}");
-    let (_, printed) = clippy(&format!("pub fn forbidden() {{ {} }}", uses.join("\n")));
+    let (passes, output) = clippy(ALLOWED);
+    assert!(passes, "{output}");
+    assert!(!output.contains("warning"), "{output}");
+
+    let (_, output) = clippy(&format!("pub fn forbidden() {{ {} }}", uses.join("\n")));
 
     assert!(paths.len() > 10);
     for path in paths {
         let is_rejected =
             |line: &str| line.contains("use of a disallowed") && line.contains(&format!("`{path}`"));
-        assert!(printed.lines().any(is_rejected), "{path}: {printed}");
+        assert!(output.lines().any(is_rejected), "{path}: {output}");
     }
 }

@@ -18,7 +18,8 @@ pub fn run() {
 async fn large_entries_and_permanent_errors() -> Result<(), Box<dyn std::error::Error>> {
     let disks: [Arc<Replica>; 3] = Default::default();
     let limit = Arc::new(Mutex::new(4 << 20));
-    let (served, next_limit) = (disks.clone(), limit.clone());
+    let served = disks.clone();
+    let next_limit = limit.clone();
     let mut cluster = gorums::testing::Cluster::in_memory(3, move |id| {
         let replica = ReplicationServer::from_arc(served[id.get() as usize - 1].clone());
         Server::builder().max_message_size(*next_limit.lock().unwrap()).add_service(replica)
@@ -88,7 +89,9 @@ async fn lead(nodes: &Configuration, disks: &Arc<[Replica]>) {
     while sim::elapsed() < FAULTY_TIME || lowest_commit() + BATCH < writes.len() {
         assert!(sim::elapsed() < RECOVERY_TIME, "a replica has not caught up");
         for _ in 0..sim::random(1..8) {
-            let (leader, disks, index) = (leader.clone(), disks.clone(), writes.len());
+            let leader = leader.clone();
+            let disks = disks.clone();
+            let index = writes.len();
             writes.push(tokio::spawn(async move {
                 assert_eq!(leader.write(index.to_string()).await.unwrap(), index);
                 assert_on_majority(&disks, index + 1);
@@ -137,7 +140,10 @@ impl Replication for Observed {
         let len = replica.append(ctx, append).await?;
         let commit = {
             let log = replica.0.lock().unwrap();
-            assert!((before..len).all(|index| log.entries[index] == index.to_string()), "a misplaced entry");
+            assert!(
+                (before..len).all(|index| log.entries[index] == index.to_string()),
+                "an entry is at the wrong index"
+            );
             log.commit
         };
         assert!(commit <= len);

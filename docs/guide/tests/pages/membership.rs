@@ -8,8 +8,8 @@ use futures_util::stream;
 use gorums::membership::{Change, Member, Members, Memory, View};
 use gorums::testing::{Network, Traffic};
 use gorums::{
-    BoundSystem, CallType, Code, Configuration, ConfigurationBuilder, Method, Node, NodeErrorKind, NodeTarget,
-    QuorumError, Server, ServerBuilder, ServerTls, System, SystemBuilder,
+    BoundSystem, CallType, Code, Configuration, ConfigurationBuilder, Method, Node, NodeErrorKind,
+    NodeTarget, QuorumError, Server, ServerBuilder, ServerTls, System, SystemBuilder,
 };
 use guide::{RegisterClient, RegisterServer, value};
 use hyper_util::rt::TokioIo;
@@ -45,7 +45,8 @@ pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
         guide::trial::run(async {
             let world = World::new();
             let mut systems: Vec<_> = (1..=4).map(|id| world.member(id, server(), transfer)).collect();
-            let (client, operator) = (Members::new(world.seeds(None)), Members::new(world.seeds(Some(9))));
+            let client = Members::new(world.seeds(None));
+            let operator = Members::new(world.seeds(Some(9)));
 
             client.call(|nodes| nodes.write(value("before", 1))).majority().await?;
             sleep(MINUTE).await;
@@ -59,12 +60,22 @@ pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
             }
 
             // Slow down the change, so that a caller can abandon it halfway.
-            world.network.between(&address(2), &address(3)).set_both(Traffic::Delay(Duration::from_millis(20)));
-            let operator =
-                if fault == Fault::MemberAsks { Members::new(systems[0].configuration().clone()) } else { operator };
+            world
+                .network
+                .between(&address(2), &address(3))
+                .set_both(Traffic::Delay(Duration::from_millis(20)));
+
+            let operator = if fault == Fault::MemberAsks {
+                Members::new(systems[0].configuration().clone())
+            } else {
+                operator
+            };
             let replace = || operator.change(Change::replace(1, 4, address(4)), MINUTE);
             if fault == Fault::CallerGivesUp {
-                assert!(timeout(Duration::from_millis(100), replace()).await.is_err(), "the change was too fast");
+                assert!(
+                    timeout(Duration::from_millis(100), replace()).await.is_err(),
+                    "the change was too fast"
+                );
             }
 
             let callers = if fault == Fault::ManyCallers { 20 } else { 1 };
@@ -90,10 +101,10 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         let seeds = world.seeds(None);
         let node = seeds.node(1).unwrap();
 
-        assert_refused("a client", node).await;
-        assert_refused("another order key", &node.with_order_key(1)).await;
+        assert_rejected("a client", node).await;
+        assert_rejected("another order key", &node.with_order_key(1)).await;
         let listening = world.dialling(None, "client").node(1, address(1)).serve_callbacks(register());
-        assert_refused("a client that offers services", &listening.connect_lazy()?.nodes()[0]).await;
+        assert_rejected("a client that offers services", &listening.connect_lazy()?.nodes()[0]).await;
 
         let stranger = Server::builder().tls(world.server_tls("stranger", None)).membership(9, [1, 9])?;
         let stranger = stranger.with_incoming(world.network.listen("stranger:1"));
@@ -101,7 +112,7 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         tokio::spawn(stranger.serve());
         let dialled = systems[0].configuration().extend([(9, "stranger:1")])?;
         dialled.wait_connected().await?;
-        assert_refused("a server that the member has dialled", handle.peers().node(1).unwrap()).await;
+        assert_rejected("a server that the member has dialled", handle.peers().node(1).unwrap()).await;
 
         let members = Members::new(seeds);
         members.change(Change::replace(1, 4, address(4)), MINUTE).await.unwrap_err();
@@ -115,13 +126,15 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
     guide::trial::run(async {
         let network = Network::new();
         let lone = || System::builder().own(1).node(1, "lone:1").server(server().plain_grpc(true));
-        let _system = serve(lone().with_incoming(network.listen("lone:1"))?, vec![(1, "lone:1".into())], transfer);
+        let _system =
+            serve(lone().with_incoming(network.listen("lone:1"))?, vec![(1, "lone:1".into())], transfer);
 
         let dialling = || Configuration::builder().connector(network.clone());
-        assert_refused("a client without TLS", &dialling().nodes(["lone:1"]).connect_lazy()?.nodes()[0]).await;
+        assert_rejected("a client without TLS", &dialling().nodes(["lone:1"]).connect_lazy()?.nodes()[0])
+            .await;
         let claiming = System::builder().own(2).nodes(["lone:1", "liar:1"]).configuration(dialling());
         let claiming = claiming.with_incoming(network.listen("liar:1"))?;
-        assert_refused("a client that claims an id", claiming.configuration().node(1).unwrap()).await;
+        assert_rejected("a client that claims an id", claiming.configuration().node(1).unwrap()).await;
 
         assert_not_offered_as_plain_grpc(network.clone(), "lone:1").await?;
 
@@ -129,7 +142,9 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         let _system = serve(bound, vec![(1, "lone:1".into())], transfer);
         let (connect, mut connections) = tokio::sync::mpsc::unbounded_channel();
         let connections = stream::poll_fn(move |cx| connections.poll_recv(cx));
-        tokio::spawn(tonic::transport::Server::builder().add_service(mounted).serve_with_incoming(connections));
+        tokio::spawn(
+            tonic::transport::Server::builder().add_service(mounted).serve_with_incoming(connections),
+        );
 
         let connector = move |_: Arc<str>| {
             let (near, far) = tokio::io::duplex(64 << 10);
@@ -138,32 +153,38 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         };
 
         let hosted = Configuration::builder().nodes(["host:1"]).connector(connector).connect_lazy()?;
-        assert_refused("a client of a mount", &hosted.nodes()[0]).await;
+        assert_rejected("a client of a mount", &hosted.nodes()[0]).await;
         Ok(())
     });
 }
 
-async fn assert_refused(way: &str, node: &Node) {
-    NodeTarget::rpc(node, &VIEW, ()).await.expect(way);
+async fn assert_rejected(path: &str, node: &Node) {
+    NodeTarget::rpc(node, &VIEW, ()).await.expect(path);
     for method in &GUARDED {
-        let error = NodeTarget::rpc(node, method, ()).await.expect_err(way);
-        let is_denied = matches!(error.kind(), NodeErrorKind::Status(status) if status.code() == Code::PermissionDenied);
-        assert!(is_denied, "{way}, {}: {error:#}", method.name());
+        let error = NodeTarget::rpc(node, method, ()).await.expect_err(path);
+        let is_denied =
+            matches!(error.kind(), NodeErrorKind::Status(status) if status.code() == Code::PermissionDenied);
+        assert!(is_denied, "{path}, {}: {error:#}", method.name());
     }
 }
 
-async fn assert_not_offered_as_plain_grpc(network: Network, address: &'static str) -> Result<(), Box<dyn std::error::Error>> {
+async fn assert_not_offered_as_plain_grpc(
+    network: Network,
+    address: &'static str,
+) -> Result<(), Box<dyn std::error::Error>> {
     let connector = tower::service_fn(move |_| {
         let connecting = gorums::Connector::connect(&network, address.into());
         async { connecting.await.map(TokioIo::new) }
     });
-    let channel = tonic::transport::Endpoint::from_static("http://node").connect_with_connector_lazy(connector);
+    let channel =
+        tonic::transport::Endpoint::from_static("http://node").connect_with_connector_lazy(connector);
     let mut client = tonic::client::Grpc::new(channel);
 
     for method in &GUARDED {
         let path = method.name().replace("gorums.Membership.", "/gorums.Membership/").parse()?;
         client.ready().await?;
-        let answer = client.unary(tonic::Request::new(()), path, tonic_prost::ProstCodec::<(), ()>::default()).await;
+        let answer =
+            client.unary(tonic::Request::new(()), path, tonic_prost::ProstCodec::<(), ()>::default()).await;
         assert_eq!(answer.unwrap_err().code(), Code::Unimplemented);
     }
     Ok(())
@@ -213,7 +234,8 @@ impl World {
 fn serve(bound: BoundSystem, founders: Vec<(u32, String)>, transfer: Transfer) -> System {
     let is_founder = founders.iter().any(|(id, _)| *id == bound.id().get());
     let first = if is_founder { View::first(founders) } else { View::default() };
-    let member = Member::open(bound.id(), Members::new(bound.configuration().clone()), Memory::default(), first);
+    let member =
+        Member::open(bound.id(), Members::new(bound.configuration().clone()), Memory::default(), first);
     bound.add_service(register()).add_service(member.unwrap().transfer(transfer)).serve()
 }
 

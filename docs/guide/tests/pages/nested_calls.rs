@@ -100,7 +100,7 @@ impl Fixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_outlasts_the_drain_does_not_unlock() {
+async fn handler_that_outlasts_drain_does_not_unlock() {
     let fixture = Fixture::start(DEFAULT_DRAIN).await;
     fixture.start_work(8).await;
 
@@ -108,7 +108,7 @@ async fn a_handler_that_outlasts_the_drain_does_not_unlock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_signal_lets_a_handler_unlock() {
+async fn shutdown_signal_lets_handler_unlock() {
     let fixture = Fixture::start(DEFAULT_DRAIN).await;
     fixture.start_work(8).await;
 
@@ -118,7 +118,7 @@ async fn a_shutdown_signal_lets_a_handler_unlock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_longer_drain_lets_a_handler_unlock() {
+async fn longer_drain_lets_handler_unlock() {
     let fixture = Fixture::start(LONG_DRAIN).await;
     fixture.start_work(8).await;
 
@@ -126,7 +126,7 @@ async fn a_longer_drain_lets_a_handler_unlock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_longer_drain_does_not_help_after_ten_seconds() {
+async fn longer_drain_does_not_help_handler_that_runs_over_ten_seconds() {
     let fixture = Fixture::start(LONG_DRAIN).await;
     fixture.start_work(15).await;
 
@@ -134,7 +134,7 @@ async fn a_longer_drain_does_not_help_after_ten_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inherited_deadline_hides_the_hung_replica() {
+async fn error_omits_hung_replica_when_deadline_is_inherited() {
     let fixture = Fixture::start(DEFAULT_DRAIN).await;
 
     let error = fixture.read_with_hung_replica(5).await;
@@ -144,7 +144,7 @@ async fn an_inherited_deadline_hides_the_hung_replica() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shorter_nested_timeout_names_the_hung_replica() {
+async fn error_names_hung_replica_when_nested_timeout_is_shorter() {
     let fixture = Fixture::start(DEFAULT_DRAIN).await;
 
     let error = fixture.read_with_hung_replica(1).await;

@@ -4,7 +4,7 @@
 //! The tests are in the `outages` directory. `build/recipes.rs` replaces each `recipe!(..)` in them with a
 //! code block from the guide.
 
-macro_rules! tests_with_the_code_of_the_pages {
+macro_rules! recipe_test_modules {
     ($($page:ident)*) => {$(
         #[allow(clippy::pedantic, clippy::print_stdout, unreachable_pub, unused_variables, reason = "the code of the pages")]
         #[allow(clippy::unnecessary_to_owned, reason = "it overlooks that spawned tasks need their own nodes")]
@@ -14,7 +14,7 @@ macro_rules! tests_with_the_code_of_the_pages {
     )*};
 }
 
-tests_with_the_code_of_the_pages!(batches calls leader log protocols quorums recipes replication symmetric);
+recipe_test_modules!(batches calls leader log protocols quorums recipes replication symmetric);
 
 /// Pages and blocks that contain async code, but no protocol that users would copy.
 const NOT_RECIPES: &[&str] = &[

@@ -71,7 +71,7 @@ async fn shards_chosen_by_node_id_reach_their_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_error_for_positional_shards_recommends_node_ids() {
+async fn error_for_positional_shards_recommends_node_ids() {
     let members = outdated_caller(&Stored::default()).await;
 
     let upload = members.call(|nodes| nodes.put(scatter(stream::iter([vec![10, 20, 30]]))));

@@ -38,8 +38,9 @@ pub fn run() {
         for is_mounted in [false, true] {
             guide::run(async move {
                 let world = World::new(is_mounted);
-                let (first, _second, third) =
-                    (world.start(1, &[FIRST]), world.start(2, &[SECOND]), world.start(3, uris));
+                let first = world.start(1, &[FIRST]);
+                let _second = world.start(2, &[SECOND]);
+                let third = world.start(3, uris);
                 let client = dialler(&world.issue(uris)).nodes(world.addresses()).connect_lazy()?;
 
                 let paths =
@@ -97,7 +98,8 @@ impl World {
     }
 
     fn start(&self, id: u32, uris: &[&str]) -> System {
-        let (files, listener) = (self.issue(uris), self.listeners[id as usize - 1].try_clone().unwrap());
+        let files = self.issue(uris);
+        let listener = self.listeners[id as usize - 1].try_clone().unwrap();
         let builder = System::builder().nodes(self.addresses()).own(id).configuration(dialler(&files));
         let server = Server::builder().on_connect(admit);
 
@@ -110,9 +112,8 @@ impl World {
             let host = host.unwrap().add_service(InterceptedService::new(mounted, identify_caller));
 
             listener.set_nonblocking(true).unwrap();
-            tokio::spawn(host.serve_with_incoming(TcpIncoming::from(
-                tokio::net::TcpListener::from_std(listener).unwrap(),
-            )));
+            let incoming = TcpIncoming::from(tokio::net::TcpListener::from_std(listener).unwrap());
+            tokio::spawn(host.serve_with_incoming(incoming));
             bound
         } else {
             let (tls, _) = load_tls(files.path()).unwrap();

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums::testing::{Network, Traffic};
-use gorums::{CallOptions, Configuration, ConfigurationBuilder, MetadataMap, ServerBuilder, ServerHandle, System};
+use gorums::{
+    CallOptions, Configuration, ConfigurationBuilder, MetadataMap, ServerBuilder, ServerHandle, System,
+};
 use guide::{Memory, RegisterClient, RegisterServer, value};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -31,7 +33,8 @@ pub fn renew(recipe: fn(fn(&[u8]) -> bool, Arc<OnceLock<ServerHandle>>) -> Serve
     for third in [Third::Healthy, Third::Dead, Third::Hung] {
         guide::trial::run(async {
             VALID_TOKEN.set("old");
-            let (network, (renew, tokens)) = (Network::new(), watch::channel(token("old")));
+            let network = Network::new();
+            let (renew, tokens) = watch::channel(token("old"));
             let renewing = || Configuration::builder().metadata_from(tokens.clone());
             let mut systems = start(&network, renewing, |handle| {
                 recipe(|token| token == VALID_TOKEN.get().as_bytes(), handle)
@@ -42,7 +45,7 @@ pub fn renew(recipe: fn(fn(&[u8]) -> bool, Arc<OnceLock<ServerHandle>>) -> Serve
             for nodes in [systems[0].configuration(), &client, &stale] {
                 nodes.read(()).all().await?;
             }
-            third.befall(&network, &mut systems);
+            third.apply(&network, &mut systems);
 
             VALID_TOKEN.set("new");
             renew.send(token("new"))?;
@@ -61,7 +64,7 @@ pub fn renew(recipe: fn(fn(&[u8]) -> bool, Arc<OnceLock<ServerHandle>>) -> Serve
             peers.read(()).all().await?;
 
             for stranger in [stale, connect(&network, Configuration::builder())] {
-                assert_refused(&stranger).await;
+                assert_rejected(&stranger).await;
             }
             Ok(())
         });
@@ -74,10 +77,11 @@ pub fn in_requests(server: fn() -> ServerBuilder, valid: &str) {
     for third in [Third::Healthy, Third::Dead, Third::Hung] {
         guide::trial::run(async {
             let network = Network::new();
-            let sending = |text| Configuration::builder().call_options(CallOptions::new().metadata(token(text)));
+            let sending =
+                |text| Configuration::builder().call_options(CallOptions::new().metadata(token(text)));
             let mut systems = start(&network, || sending(valid), |_| server());
             let client = connect(&network, sending(valid));
-            third.befall(&network, &mut systems);
+            third.apply(&network, &mut systems);
 
             for nodes in [systems[0].configuration(), &client] {
                 let _ = timeout(Duration::ZERO, nodes.read(()).majority()).await;
@@ -85,11 +89,11 @@ pub fn in_requests(server: fn() -> ServerBuilder, valid: &str) {
             }
 
             let peers = systems[0].wait_for_peers(|peers| peers.contains(2)).await.unwrap().only([1, 2]);
-            assert_refused(&peers).await;
+            assert_rejected(&peers).await;
             peers.read(()).options(CallOptions::new().metadata(token(valid))).all().await?;
 
             for stranger in [sending("wrong"), Configuration::builder().metadata(token(valid))] {
-                assert_refused(&connect(&network, stranger)).await;
+                assert_rejected(&connect(&network, stranger)).await;
             }
             Ok(())
         });
@@ -97,7 +101,7 @@ pub fn in_requests(server: fn() -> ServerBuilder, valid: &str) {
 }
 
 impl Third {
-    fn befall(self, network: &Network, systems: &mut Vec<System>) {
+    fn apply(self, network: &Network, systems: &mut Vec<System>) {
         match self {
             Self::Healthy => {}
             Self::Dead => drop(systems.pop()),
@@ -113,14 +117,15 @@ impl Third {
 /// Checks that many concurrent writes reach every healthy member.
 async fn assert_all_succeed(nodes: &Configuration, third: Third) {
     let needed = if third == Third::Healthy { 3 } else { 2 };
-    for written in join_all((1..=200).map(|version| nodes.write(value("x", version)).threshold(needed).into_future())).await {
+    let writes = (1..=200).map(|version| nodes.write(value("x", version)).threshold(needed).into_future());
+    for written in join_all(writes).await {
         written.unwrap_or_else(|error| panic!("{third:?}: {error:#}"));
     }
 }
 
-async fn assert_refused(nodes: &Configuration) {
+async fn assert_rejected(nodes: &Configuration) {
     for _ in 0..2 {
-        assert!(nodes.read(()).first().await.is_err(), "a caller without a valid token has read");
+        assert!(nodes.read(()).first().await.is_err(), "a caller without a valid token was able to read");
         sleep(SECOND).await;
     }
 }
@@ -133,7 +138,8 @@ fn start(
     let start_one = |(id, address): (u32, &str)| {
         let handle = Arc::<OnceLock<ServerHandle>>::default();
         let builder = System::builder().nodes(ADDRESSES).own(id).server(server(handle.clone()));
-        let builder = builder.configuration(dialling().connector(network.from(address)).jitter_seed(id.into()));
+        let builder =
+            builder.configuration(dialling().connector(network.from(address)).jitter_seed(id.into()));
         let bound = builder.with_incoming(network.listen(address)).unwrap();
         handle.set(bound.server().clone()).unwrap();
         bound.add_service(RegisterServer::new(Memory::default())).serve()

@@ -7,11 +7,12 @@ mod simulation;
 
 #[cfg(unix)]
 #[tokio::test]
-async fn a_real_file_keeps_its_records_and_loses_a_tail_of_zeros() {
+async fn real_file_keeps_records_and_discards_trailing_zeros() {
     use self::log::{Log, LogFile};
 
     let directory = tempfile::tempdir().unwrap();
-    let (open, mut expected) = (|| files::open_real(directory.path()).unwrap(), Vec::<&[u8]>::new());
+    let open = || files::open_real(directory.path()).unwrap();
+    let mut expected = Vec::<&[u8]>::new();
 
     for record in [&b"first"[..], b"", b"third", b"last"] {
         let (log, records) = Log::open(open()).await.unwrap();

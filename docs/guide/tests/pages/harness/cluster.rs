@@ -51,7 +51,7 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Configuration,
     pub(crate) network: Network,
     /// The number of callers in a crowd.
-    pub(crate) crowd: usize,
+    pub(crate) crowd_size: usize,
     /// How far the task count may rise above its value after the first outage. The default allows one handler
     /// per node.
     pub(crate) spare_tasks: usize,
@@ -117,7 +117,7 @@ impl Cluster {
         let mut cluster = Self {
             nodes: client.nodes((1..=size).map(address)).connect_lazy().unwrap(),
             network,
-            crowd: CROWD,
+            crowd_size: CROWD,
             spare_tasks: size as usize,
             place,
             operation_count: Cell::new(0),
@@ -142,11 +142,10 @@ impl Cluster {
     /// stop the callers.
     pub(super) fn possible_faults(&self) -> impl Iterator<Item = (Fault, u32)> {
         let remote_count = self.size - u32::from(self.place == Place::Member);
-        [(Fault::Dead, remote_count), (Fault::Hung, remote_count), (Fault::Stuck, self.size)]
-            .into_iter()
-            .flat_map(|(fault, count)| {
-                (1..=count).filter(move |id| *id <= 2 || *id == count).map(move |id| (fault, id))
-            })
+        let faults = [(Fault::Dead, remote_count), (Fault::Hung, remote_count), (Fault::Stuck, self.size)];
+        faults.into_iter().flat_map(|(fault, count)| {
+            (1..=count).filter(move |id| *id <= 2 || *id == count).map(move |id| (fault, id))
+        })
     }
 
     /// Ends the current fault, and injects `fault` in its place.
@@ -175,7 +174,7 @@ impl Cluster {
         let limit = *self.task_limit.get_or_init(|| task_count() + self.spare_tasks);
         assert!(
             task_count() <= limit,
-            "{outage}: {} tasks are left, instead of at most {limit}",
+            "{outage}: {} tasks are still running, expected at most {limit}",
             task_count()
         );
     }
@@ -199,7 +198,8 @@ impl Cluster {
         let traffic = listener.faults();
         let node = system.server(server).configuration(peers).with_incoming(listener).unwrap();
 
-        let (server, members) = (node.server().clone(), node.configuration().clone());
+        let server = node.server().clone();
+        let members = node.configuration().clone();
         let task = tokio::spawn((self.program)(node));
         self.processes.borrow_mut().insert(id, Process { task, server, members, traffic });
     }
@@ -208,7 +208,7 @@ impl Cluster {
         let Process { task, server, members, traffic } = self.processes.borrow_mut().remove(&id).unwrap();
 
         // Replace the listener and drop it, so that new connections are refused.
-        drop(self.network.listen(address(id))); // refuses new connections
+        drop(self.network.listen(address(id)));
         traffic.reset();
         task.abort();
         tokio::join!(server.abort(), members.abort());

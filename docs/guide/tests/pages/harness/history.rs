@@ -37,14 +37,14 @@ impl History {
 
         for (newer, write) in self.0.borrow().iter() {
             let has_overwritten = confirmed < write.started && write.confirmed.is_some_and(|at| at < started);
-            assert!(!has_overwritten, "a read has returned {value} after {newer} was written");
+            assert!(!has_overwritten, "a read returned {value} after {newer} was written");
         }
         Ok(())
     }
 
     fn confirm(&self, value: u64) -> Instant {
         let mut writes = self.0.borrow_mut();
-        let write = writes.get_mut(&value).expect("a read has returned a value that nobody has written");
+        let write = writes.get_mut(&value).expect("a read returned a value that was never written");
         *write.confirmed.get_or_insert_with(Instant::now)
     }
 }

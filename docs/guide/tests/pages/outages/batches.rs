@@ -51,7 +51,10 @@ impl Table for Shard {
     async fn fetch(&self, keys: Vec<u64>) -> Result<Rows, Status> {
         let mut rows = Rows::new();
         for key in keys.into_iter().filter(|key| *key != MISSING_KEY) {
-            let position = replicas(key).iter().position(|node| *node == self.0).expect("a key of this node");
+            let position = replicas(key)
+                .iter()
+                .position(|node| *node == self.0)
+                .expect("this node should store the key");
             rows.insert(key, Row { key, version: if position == 0 { 1 } else { 2 } });
         }
         Ok(rows)
@@ -67,7 +70,7 @@ async fn start_shards(place: Place) -> Cluster {
 }
 
 #[test]
-fn a_batch_read_returns_the_newest_row_of_each_key() {
+fn batch_read_returns_newest_row_for_each_key() {
     harness::run(async |place| {
         let cluster = start_shards(place).await;
         let keys = [4, 0, MISSING_KEY, 3, 1, 2, 4];
@@ -78,12 +81,12 @@ fn a_batch_read_returns_the_newest_row_of_each_key() {
             assert_eq!(read_batch(&cluster.nodes, &[], replicas).await?, []);
             Ok(())
         };
-        cluster.survive_all(|| &read).await;
+        cluster.check_all_outages(|| &read).await;
     });
 }
 
 #[test]
-fn a_key_without_a_quorum_fails_no_other_key() {
+fn key_without_quorum_does_not_fail_other_keys() {
     harness::run(async |place| {
         // Key 0 is on nodes 1 to 3, and key 1 on nodes 2 to 4. Node 1 is unknown to the caller.
         let cluster = start_shards(place).await;
@@ -97,7 +100,7 @@ fn a_key_without_a_quorum_fails_no_other_key() {
 }
 
 #[test]
-fn a_batch_read_copies_each_row_once() {
+fn batch_read_clones_each_row_once() {
     harness::run(async |place| {
         let cluster = start_shards(place).await;
         let keys: Vec<u64> = (0..500).collect();
@@ -110,7 +113,7 @@ fn a_batch_read_copies_each_row_once() {
 }
 
 #[test]
-fn a_batch_write_does_not_log_skipped_nodes() {
+fn batch_write_does_not_log_skipped_nodes() {
     harness::run(async |place| {
         // Node 4 is in neither of the recipe's shards.
         let cluster = Cluster::of_registers(6, place).await;

@@ -12,7 +12,7 @@ use crate::harness::{self, Cluster};
 fn pipelined_writes_and_staged_reads_succeed() {
     harness::run(async |place| {
         let mut cluster = Cluster::of_registers(3, place).await;
-        cluster.crowd = 10;
+        cluster.crowd_size = 10;
         let configuration = &cluster.nodes;
 
         let write_and_read = async |_| {
@@ -21,7 +21,7 @@ fn pipelined_writes_and_staged_reads_succeed() {
             assert_eq!(value.version, 10);
             Ok(())
         };
-        cluster.survive_all(|| &write_and_read).await;
+        cluster.check_all_outages(|| &write_and_read).await;
     });
 }
 
@@ -42,18 +42,18 @@ fn balanced_reads_succeed() {
         };
 
         for outage in cluster.outages() {
-            let report = cluster.endure(outage, || &read).await;
+            let report = cluster.run_during(outage, || &read).await;
             if outage.fault.is_some() {
                 report.assert_at_most(0, LAST_HEDGE)
             } else {
-                report.assert_unharmed()
+                report.assert_unaffected()
             }
         }
     });
 }
 
 #[test]
-fn each_brings_a_majority_up_to_date() {
+fn each_call_updates_a_majority() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
         let nodes = &cluster.nodes;
@@ -64,18 +64,19 @@ fn each_brings_a_majority_up_to_date() {
             assert!(nodes.read(()).newest().await?.version >= number);
             Ok(())
         };
-        cluster.survive_all(|| &catch_up).await;
+        cluster.check_all_outages(|| &catch_up).await;
     });
 }
 
 #[test]
-fn a_node_that_has_lost_a_message_gets_it_again() {
+fn restarted_node_receives_lost_message_again() {
     harness::run(async |place| {
         // These nodes lose their values when they are killed.
         let cluster =
             Cluster::serving(3, place, |node, _| node.add_service(RegisterServer::new(Memory::default())))
                 .await;
-        let (configuration, latest) = (cluster.nodes.clone(), value("latest", 7));
+        let configuration = cluster.nodes.clone();
+        let latest = value("latest", 7);
         configuration.spread(latest.clone()).await.unwrap();
 
         tokio::spawn(async move {
@@ -84,7 +85,7 @@ fn a_node_that_has_lost_a_message_gets_it_again() {
 
         let read = async |_| Ok(cluster.nodes.read(()).newest().await.map(drop)?);
         for outage in cluster.outages() {
-            cluster.endure(outage, || &read).await.assert_unharmed();
+            cluster.run_during(outage, || &read).await.assert_unaffected();
             for node in &cluster.nodes {
                 assert_eq!(node.version(()).await.unwrap(), 7, "node {}", node.id());
             }
@@ -93,7 +94,7 @@ fn a_node_that_has_lost_a_message_gets_it_again() {
 }
 
 #[test]
-fn followers_see_each_node_again() {
+fn stream_resumes_on_every_node_after_outage() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
         let configuration = &cluster.nodes;
@@ -106,7 +107,7 @@ fn followers_see_each_node_again() {
             }
         });
 
-        let seen_at = async |count, version| {
+        let wait_for_version = async |count, version| {
             let mut versions = versions.clone();
             let is_seen =
                 |all: &BTreeMap<_, u64>| all.values().filter(|seen| **seen >= version).count() >= count;
@@ -114,15 +115,15 @@ fn followers_see_each_node_again() {
         };
         let write_and_see = async |number| {
             configuration.write(value("x", number)).majority().await?;
-            Ok(seen_at(2, number).await?)
+            Ok(wait_for_version(2, number).await?)
         };
 
         for outage in cluster.outages() {
-            cluster.endure(outage, || &write_and_see).await.assert_unharmed();
+            cluster.run_during(outage, || &write_and_see).await.assert_unaffected();
 
             let newest = configuration.read(()).newest().await.unwrap();
             configuration.write(newest.clone()).all().await.unwrap();
-            seen_at(3, newest.version).await.expect("a node is no longer followed");
+            wait_for_version(3, newest.version).await.expect("a node's stream did not resume");
         }
     });
 }
@@ -135,11 +136,11 @@ mod upload {
     recipe!("calls.md#uploads");
 
     #[test]
-    fn reaches_a_majority() {
+    fn upload_reaches_a_majority() {
         harness::run(async |place| {
             let mut cluster =
                 Cluster::serving(3, place, |node, _| node.add_service(FilesServer::new(Disk))).await;
-            cluster.crowd = 2;
+            cluster.crowd_size = 2;
 
             let upload = async |_| {
                 assert_eq!(store(&cluster.nodes).await?, 100 << 16);
@@ -148,7 +149,7 @@ mod upload {
 
             // Uploads are expensive and the nodes are interchangeable, so inject faults only on node 1.
             for outage in cluster.outages().into_iter().filter(|outage| !outage.hits(2) && !outage.hits(3)) {
-                cluster.endure(outage, || &upload).await.assert_unharmed();
+                cluster.run_during(outage, || &upload).await.assert_unaffected();
             }
         });
     }

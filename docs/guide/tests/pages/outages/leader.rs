@@ -30,13 +30,16 @@ fn ballot(disks: &Disks) -> Ballot {
 }
 
 #[test]
-fn only_the_loss_of_the_leader_fails_an_operation() {
+fn operations_fail_only_when_leader_is_lost() {
     harness::run(async |place| {
         let (mut cluster, disks) = start(place).await;
         // This is too many callers to serve sequentially within their timeout.
-        cluster.crowd = 200; // too many to serve one after the other within their timeout
-        cluster.spare_tasks = 40; // each member opens the streams of its order key when it first campaigns
-        let (nodes, history) = (&cluster.nodes, &History::default());
+        cluster.crowd_size = 200;
+        // Each member opens the streams for its order key when it first campaigns.
+        cluster.spare_tasks = 40;
+
+        let nodes = &cluster.nodes;
+        let history = &History::default();
         for outage in cluster.outages() {
             let before = ballot(&disks);
             let new_client = || {
@@ -47,20 +50,20 @@ fn only_the_loss_of_the_leader_fails_an_operation() {
                 }
             };
 
-            let report = cluster.endure(outage, new_client).await;
+            let report = cluster.run_during(outage, new_client).await;
             if outage.hits(before.leader.unwrap().get()) {
                 report.assert_at_most(1, ELECTION_TIME);
             } else {
-                report.assert_unharmed();
+                report.assert_unaffected();
             }
 
-            assert!(outage.fault.is_some() || ballot(&disks) == before, "clients have caused an election");
+            assert!(outage.fault.is_some() || ballot(&disks) == before, "client load caused an election");
         }
     });
 }
 
 #[test]
-fn a_client_that_drops_its_calls_leaves_a_hung_leader() {
+fn client_that_drops_its_calls_fails_over_from_hung_leader() {
     harness::run(async |place| {
         let (cluster, disks) = start(place).await;
         let mut leader = ballot(&disks).leader.unwrap();
@@ -71,7 +74,7 @@ fn a_client_that_drops_its_calls_leaves_a_hung_leader() {
             tokio::time::timeout(HEARTBEAT, execute(&cluster.nodes, &mut leader, Op::Read)).await,
             Ok(Ok(_))
         ) {
-            assert!(Instant::now() < give_up_at, "{place:?}: the client has not found the new leader");
+            assert!(Instant::now() < give_up_at, "{place:?}: the client did not find the new leader");
         }
     });
 }

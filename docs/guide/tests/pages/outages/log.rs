@@ -14,12 +14,13 @@ fn entries_are_committed_and_all_replicas_catch_up() {
         let write = async |number: u64| Ok(checked_write(&leader, &replicas, &number.to_string()).await?);
 
         for outage in cluster.outages() {
-            cluster.endure(outage, || &write).await.assert_unharmed();
+            cluster.run_during(outage, || &write).await.assert_unaffected();
 
             let entries = leader.log.lock().unwrap().entries.clone();
             for replica in &replicas {
                 let log = replica.0.lock().unwrap();
-                assert_eq!((&log.entries, log.commit), (&entries, entries.len()));
+                assert_eq!(log.entries, entries);
+                assert_eq!(log.commit, entries.len());
             }
         }
     });
@@ -47,7 +48,7 @@ async fn checked_write(leader: &Leader, replicas: &[Arc<Replica>], entry: &str) 
 }
 
 #[test]
-fn a_restarted_leader_does_not_acknowledge_lost_writes() {
+fn restarted_leader_does_not_acknowledge_lost_writes() {
     harness::run(async |place| {
         let (cluster, replicas) = start_replicas(place).await;
         let before = Leader::start(&cluster.nodes, 1);

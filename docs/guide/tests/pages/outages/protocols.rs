@@ -22,7 +22,7 @@ fn ids() -> impl Fn() -> u32 {
 }
 
 #[test]
-fn the_register_of_the_first_day_is_never_stale() {
+fn tutorial_register_never_returns_stale_values() {
     harness::run(async |place| {
         let replicas: [Arc<register::Replica>; 3] = Default::default();
         let cluster = Cluster::serving(3, place, move |node, index| {
@@ -30,7 +30,8 @@ fn the_register_of_the_first_day_is_never_stale() {
         })
         .await;
 
-        let (history, next_id) = (&History::default(), ids());
+        let history = &History::default();
+        let next_id = ids();
         let new_client = || {
             let mut client = register::Client::new(cluster.nodes.clone(), next_id().into());
             async move |number: u64| {
@@ -39,12 +40,12 @@ fn the_register_of_the_first_day_is_never_stale() {
             }
         };
 
-        cluster.survive_all(new_client).await;
+        cluster.check_all_outages(new_client).await;
     });
 }
 
 #[test]
-fn the_abd_example_is_never_stale() {
+fn abd_example_never_returns_stale_values() {
     harness::run(async |place| {
         let replicas: [abd::Replica; 3] = Default::default();
         let cluster = Cluster::serving(3, place, move |node, index| {
@@ -52,7 +53,8 @@ fn the_abd_example_is_never_stale() {
         })
         .await;
 
-        let (history, next_id) = (&History::default(), ids());
+        let history = &History::default();
+        let next_id = ids();
         let new_client = || {
             let mut client = abd::Client::new(next_id(), cluster.nodes.clone());
             async move |number| {
@@ -61,12 +63,12 @@ fn the_abd_example_is_never_stale() {
             }
         };
 
-        cluster.survive_all(new_client).await;
+        cluster.check_all_outages(new_client).await;
     });
 }
 
 #[test]
-fn the_proposers_of_the_page_agree() {
+fn guide_paxos_proposers_agree() {
     harness::run(async |place| {
         let next_round = &ids();
         proposers_agree(place, |id, nodes| {
@@ -77,7 +79,7 @@ fn the_proposers_of_the_page_agree() {
 }
 
 #[test]
-fn the_proposers_of_the_example_agree() {
+fn example_paxos_proposers_agree() {
     harness::run(async |place| {
         proposers_agree(place, |id, nodes| {
             let mut proposer = paxos::Proposer::new(id, nodes);
@@ -98,8 +100,10 @@ where
         node.add_service(paxos::AcceptorServer::new(acceptors[index].clone()))
     })
     .await;
-    cluster.crowd = 10;
-    let (chosen, next_id) = (&OnceCell::new(), ids());
+    cluster.crowd_size = 10;
+
+    let chosen = &OnceCell::new();
+    let next_id = ids();
     let new_caller = || {
         let id = next_id();
         let mut attempt = new_proposer(id, cluster.nodes.clone());
@@ -115,6 +119,6 @@ where
     };
 
     for outage in cluster.outages() {
-        cluster.endure(outage, new_caller).await.assert_at_most(0, Duration::from_secs(2));
+        cluster.run_during(outage, new_caller).await.assert_at_most(0, Duration::from_secs(2));
     }
 }

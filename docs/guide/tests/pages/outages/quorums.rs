@@ -6,7 +6,7 @@ use guide::{RegisterClient, RegisterNodeClient, Value, value};
 use crate::harness::{self, Cluster, History};
 
 #[test]
-fn a_quorum_function_and_rules_decide() {
+fn quorum_function_and_rules_survive_outages() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(4, place).await;
         let configuration = &cluster.nodes;
@@ -17,21 +17,24 @@ fn a_quorum_function_and_rules_decide() {
             assert_eq!(version, 1);
 
             recipe!("quorums.md#rules");
-            assert_eq!((replies.len(), agreed.len(), version), (3, 2, Some(1)));
+            assert_eq!(replies.len(), 3);
+            assert_eq!(agreed.len(), 2);
+            assert_eq!(version, Some(1));
 
             {
                 recipe!("quorums.md#combined-rules-and-grace-periods");
-                assert!(replies.len() >= 3 && same.len() >= 3);
+                assert!(replies.len() >= 3);
+                assert!(same.len() >= 3);
             }
             Ok(())
         };
 
-        cluster.survive_all(|| &read).await;
+        cluster.check_all_outages(|| &read).await;
     });
 }
 
 #[test]
-fn the_slow_path_decides_if_the_replies_differ() {
+fn slow_path_succeeds_when_replies_differ() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(4, place).await;
         let configuration = &cluster.nodes;
@@ -44,7 +47,7 @@ fn the_slow_path_decides_if_the_replies_differ() {
             Ok(())
         };
 
-        cluster.survive_all(|| &read).await;
+        cluster.check_all_outages(|| &read).await;
     });
 }
 
@@ -65,7 +68,7 @@ impl Council for Voter {
 }
 
 #[test]
-fn a_vote_is_won_against_one_refusal() {
+fn election_succeeds_despite_one_no_vote() {
     harness::run(async |place| {
         let cluster = Cluster::serving(5, place, |node, index| {
             node.add_service(CouncilServer::new(Voter { says_yes: index != 1 }))
@@ -85,15 +88,16 @@ fn a_vote_is_won_against_one_refusal() {
             Ok(())
         };
 
-        cluster.survive_all(|| &vote).await;
+        cluster.check_all_outages(|| &vote).await;
     });
 }
 
 #[test]
-fn a_read_with_write_back_is_never_stale() {
+fn read_with_write_back_is_never_stale() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
-        let (configuration, history) = (&cluster.nodes, History::default());
+        let configuration = &cluster.nodes;
+        let history = History::default();
 
         let read = async || -> Result<u64, gorums::QuorumError> {
             recipe!("quorums.md#atomic-reads-with-write-back");
@@ -104,12 +108,12 @@ fn a_read_with_write_back_is_never_stale() {
             Ok(history.read(read()).await?)
         };
 
-        cluster.survive_all(|| &write_and_read).await;
+        cluster.check_all_outages(|| &write_and_read).await;
     });
 }
 
 #[test]
-fn zones_and_grids_are_written_and_read() {
+fn zone_and_grid_quorums_survive_outages() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(6, place).await;
         let configuration = &cluster.nodes;
@@ -123,6 +127,6 @@ fn zones_and_grids_are_written_and_read() {
             Ok(())
         };
 
-        cluster.survive_all(|| &write_and_read).await;
+        cluster.check_all_outages(|| &write_and_read).await;
     });
 }

@@ -8,7 +8,7 @@ use guide::{RegisterClient, RegisterNodeClient, Value, eprintln, value};
 use crate::harness::{self, Cluster, ONE_TIMEOUT};
 
 #[test]
-fn a_certificate_needs_only_the_largest_stake() {
+fn certificate_tolerates_any_fault_except_on_largest_stakeholder() {
     async fn verify(_: NodeId, _: &Value) -> Result<(), Status> {
         Ok(())
     }
@@ -23,14 +23,14 @@ fn a_certificate_needs_only_the_largest_stake() {
         };
 
         for outage in cluster.outages() {
-            let report = cluster.endure(outage, || &certify).await;
-            if outage.hits(4) { report.assert_ended_within(ONE_TIMEOUT) } else { report.assert_unharmed() }
+            let report = cluster.run_during(outage, || &certify).await;
+            if outage.hits(4) { report.assert_ended_within(ONE_TIMEOUT) } else { report.assert_unaffected() }
         }
     });
 }
 
 #[test]
-fn a_certificate_does_not_mix_votes_for_different_values() {
+fn certificate_does_not_mix_votes_for_different_values() {
     async fn verify(_: NodeId, _: &Value) -> Result<(), Status> {
         Ok(())
     }
@@ -52,23 +52,26 @@ fn a_certificate_does_not_mix_votes_for_different_values() {
 }
 
 #[test]
-fn a_broadcast_reaches_a_node_that_comes_back() {
+fn broadcast_reaches_node_after_it_recovers() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(4, place).await;
-        let (nodes, rests) = (&cluster.nodes, RefCell::new(Vec::new()));
+        let nodes = &cluster.nodes;
+        let background_tasks = RefCell::new(Vec::new());
         let broadcast = async |number| {
-            let (value, is_valid) = (|text, _| value(text, number), |_: &()| true);
+            let value = |text, _| value(text, number);
+            let is_valid = |_: &()| true;
             recipe!("recipes.md#reliable-broadcast");
-            rests.borrow_mut().push((number, rest));
+            background_tasks.borrow_mut().push((number, rest));
             Ok(())
         };
 
         for outage in cluster.outages() {
-            cluster.endure(outage, || &broadcast).await.assert_unharmed();
+            cluster.run_during(outage, || &broadcast).await.assert_unaffected();
 
             let mut latest = 0;
-            for (number, rest) in rests.take() {
-                assert!(rest.is_finished() && rest.await.unwrap().values().all(Result::is_ok));
+            for (number, task) in background_tasks.take() {
+                assert!(task.is_finished());
+                assert!(task.await.unwrap().values().all(Result::is_ok));
                 latest = latest.max(number);
             }
 
@@ -80,7 +83,7 @@ fn a_broadcast_reaches_a_node_that_comes_back() {
 }
 
 #[test]
-fn a_shard_without_a_quorum_fails_no_other_shard() {
+fn shard_without_quorum_does_not_fail_other_shards() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(6, place).await;
         let nodes = &cluster.nodes;
@@ -89,20 +92,22 @@ fn a_shard_without_a_quorum_fails_no_other_shard() {
             // Node 6 is the second shard's only node outside zone `a`.
             let write = async |_| {
                 recipe!("recipes.md#sharded-batch-writes-across-zones");
-                assert!(stored[0].is_ok() && (stored[1].is_ok() || outage.hits(6)));
+                assert!(stored[0].is_ok());
+                assert!(stored[1].is_ok() || outage.hits(6));
                 Ok(())
             };
-            let report = cluster.endure(outage, || &write).await;
-            if outage.hits(6) { report.assert_at_most(0, ONE_TIMEOUT) } else { report.assert_unharmed() }
+            let report = cluster.run_during(outage, || &write).await;
+            if outage.hits(6) { report.assert_at_most(0, ONE_TIMEOUT) } else { report.assert_unaffected() }
         }
     });
 }
 
 #[test]
-fn a_joint_quorum_has_a_majority_of_each_layout() {
+fn joint_quorum_includes_majority_of_each_layout() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(5, place).await;
-        let (old, new) = (cluster.nodes.only([1, 2, 3]), cluster.nodes.only([3, 4, 5]));
+        let old = cluster.nodes.only([1, 2, 3]);
+        let new = cluster.nodes.only([3, 4, 5]);
 
         let write = async |_| {
             recipe!("recipes.md#joint-quorums");
@@ -112,7 +117,7 @@ fn a_joint_quorum_has_a_majority_of_each_layout() {
             Ok(())
         };
 
-        cluster.survive_all(|| &write).await;
+        cluster.check_all_outages(|| &write).await;
     });
 }
 
@@ -164,7 +169,7 @@ mod two_phase_commit {
                 node.add_service(ParticipantServer::new(served[index].clone()))
             })
             .await;
-            cluster.crowd = 20;
+            cluster.crowd_size = 20;
             let log = SlowLog::default();
             let coordinator = Coordinator::start(1, log.clone(), cluster.nodes.clone()).await.unwrap();
 
@@ -178,11 +183,11 @@ mod two_phase_commit {
             };
 
             for outage in cluster.outages() {
-                let report = cluster.endure(outage, || &operation).await;
+                let report = cluster.run_during(outage, || &operation).await;
                 if outage.fault.is_some() {
                     report.assert_ended_within(ONE_TIMEOUT)
                 } else {
-                    report.assert_unharmed()
+                    report.assert_unaffected()
                 }
 
                 for number in started.take() {
@@ -245,10 +250,10 @@ mod lock {
     }
 
     #[test]
-    fn has_one_holder_with_increasing_tokens() {
+    fn lock_has_one_holder_and_increasing_tokens() {
         harness::run(async |place| {
             let (mut cluster, _) = start_cluster(place).await;
-            cluster.crowd = 3;
+            cluster.crowd_size = 3;
             let client = Client::new(cluster.nodes.clone());
 
             let attempts = Cell::new(0);
@@ -260,12 +265,12 @@ mod lock {
                 Ok(())
             };
 
-            cluster.survive_all(|| &operation).await;
+            cluster.check_all_outages(|| &operation).await;
         });
     }
 
     #[test]
-    fn is_free_after_a_clean_exit() {
+    fn lock_is_released_after_clean_exit() {
         recipe!("recipes.md#distributed-lock", from = "async fn run");
 
         harness::run(async |place| {
@@ -297,12 +302,12 @@ mod erasure_coding {
             node.add_service(ShardsServer::new(drives[index].clone()))
         })
         .await;
-        cluster.crowd = 5;
+        cluster.crowd_size = 5;
         cluster
     }
 
     #[test]
-    fn a_small_object_is_written_and_read() {
+    fn small_object_round_trips() {
         harness::run(async |place| {
             let cluster = start_cluster(5, place).await;
             let nodes = &cluster.nodes;
@@ -313,12 +318,12 @@ mod erasure_coding {
                 Ok(())
             };
 
-            cluster.survive_all(|| &write_and_read).await;
+            cluster.check_all_outages(|| &write_and_read).await;
         });
     }
 
     #[test]
-    fn concurrent_uploads_leave_one_whole_object() {
+    fn concurrent_uploads_do_not_corrupt_object() {
         harness::run(async |place| {
             let cluster = start_cluster(6, place).await;
             let reader = Client::new(cluster.nodes.clone(), 4).unwrap();
@@ -336,7 +341,7 @@ mod erasure_coding {
                 Ok(history.read(reader.read("object").map_ok(number_in)).await?)
             };
 
-            cluster.survive_all(|| &operation).await;
+            cluster.check_all_outages(|| &operation).await;
         });
     }
 }
@@ -347,26 +352,29 @@ mod snapshot {
     recipe!("recipes.md#snapshot-transfer");
 
     #[test]
-    fn ends_in_time_and_leaves_no_partial_file() {
+    fn transfer_finishes_in_time_and_leaves_no_partial_file() {
         harness::run(async |place| {
-            let (source, target) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
-            let data = vec![7; 2 << 20]; // more than a node takes in one round trip
+            let source = tempfile::NamedTempFile::new().unwrap();
+            let target = tempfile::tempdir().unwrap();
+
+            // This is more than a node accepts in one round trip.
+            let data = vec![7; 2 << 20];
             std::fs::write(&source, &data).unwrap();
 
-            let folder = target.path().to_owned();
+            let directory = target.path().to_owned();
             let mut cluster = Cluster::serving(2, place, move |node, _| {
-                node.add_service(SnapshotsServer::new(Folder(folder.clone())))
+                node.add_service(SnapshotsServer::new(Folder(directory.clone())))
             })
             .await;
-            cluster.crowd = 5;
+            cluster.crowd_size = 5;
 
             let install = async |_| send(&cluster.nodes.nodes()[0], source.path(), 1).await;
             for outage in cluster.outages() {
-                let report = cluster.endure(outage, || &install).await;
+                let report = cluster.run_during(outage, || &install).await;
                 if outage.hits(1) {
                     report.assert_ended_within(Duration::from_secs(601));
                 } else {
-                    report.assert_unharmed();
+                    report.assert_unaffected();
                 }
 
                 assert_eq!(std::fs::read_dir(&target).unwrap().count(), 1);
@@ -376,19 +384,19 @@ mod snapshot {
     }
 
     #[test]
-    fn a_slow_old_snapshot_does_not_replace_a_newer_one() {
+    fn slow_old_snapshot_does_not_replace_newer_one() {
         harness::run(async |place| {
             let old = tempfile::NamedTempFile::new().unwrap();
             let new = tempfile::NamedTempFile::new().unwrap();
 
             // The old snapshot takes several round trips to send.
-            std::fs::write(&old, vec![7; 8 << 20]).unwrap(); // takes several round trips
+            std::fs::write(&old, vec![7; 8 << 20]).unwrap();
             std::fs::write(&new, "new").unwrap();
 
             let target = tempfile::tempdir().unwrap();
-            let folder = target.path().to_owned();
+            let directory = target.path().to_owned();
             let cluster = Cluster::serving(2, place, move |node, _| {
-                node.add_service(SnapshotsServer::new(Folder(folder.clone())))
+                node.add_service(SnapshotsServer::new(Folder(directory.clone())))
             })
             .await;
 
@@ -397,7 +405,7 @@ mod snapshot {
 
             let files = std::fs::read_dir(&target).unwrap().map(|entry| entry.unwrap().path());
             let latest = std::fs::read(files.max().unwrap()).unwrap();
-            assert!(latest == b"new", "the old snapshot has replaced the new one");
+            assert!(latest == b"new", "the old snapshot replaced the new one");
         });
     }
 }
@@ -436,7 +444,7 @@ mod tonic_clients {
     }
 
     #[test]
-    fn reach_their_quorum() {
+    fn tonic_clients_reach_quorum() {
         harness::run(async |place| {
             let cluster = Cluster::of_registers(3, place).await;
             NETWORK.set(cluster.network.clone());
@@ -449,7 +457,7 @@ mod tonic_clients {
                     assert_eq!(replies.len(), 2);
                     Ok(())
                 };
-                cluster.survive_all(|| &check).await;
+                cluster.check_all_outages(|| &check).await;
                 Outcome::Ok(())
             };
             connect_and_check.await.unwrap();

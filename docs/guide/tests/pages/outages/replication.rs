@@ -14,15 +14,16 @@ use crate::harness::{self, Cluster};
 
 async fn assert_all_have(nodes: &Configuration, version: u64) {
     for node in nodes {
-        assert!(node.version(()).await.unwrap() >= version, "node {} has missed a write", node.id());
+        assert!(node.version(()).await.unwrap() >= version, "node {} missed a write", node.id());
     }
 }
 
 #[test]
-fn hints_bring_a_node_up_to_date() {
+fn hinted_handoff_brings_node_up_to_date() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
-        let (configuration, latest) = (&cluster.nodes, Cell::new(0));
+        let configuration = &cluster.nodes;
+        let latest = Cell::new(0);
 
         recipe!("replication.md#hinted-handoff", until = "write(value(");
         let write = async |number| {
@@ -32,14 +33,14 @@ fn hints_bring_a_node_up_to_date() {
         };
 
         for outage in cluster.outages() {
-            cluster.endure(outage, || &write).await.assert_unharmed();
+            cluster.run_during(outage, || &write).await.assert_unaffected();
             assert_all_have(configuration, latest.get()).await;
         }
     });
 }
 
 #[test]
-fn a_read_repairs_a_node() {
+fn read_repair_updates_stale_node() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
         let configuration = &cluster.nodes;
@@ -55,7 +56,7 @@ fn a_read_repairs_a_node() {
         };
 
         for outage in cluster.outages() {
-            cluster.endure(outage, || &write_and_read).await.assert_unharmed();
+            cluster.run_during(outage, || &write_and_read).await.assert_unaffected();
 
             let newest = read().await.unwrap();
             sleep(Duration::from_secs(1)).await;

@@ -9,7 +9,7 @@ use crate::harness::{self, Cluster, ONE_TIMEOUT};
 
 #[test]
 #[allow(unused_imports, reason = "the page's own cluster is left out")]
-fn a_handler_stores_a_note_on_a_majority() {
+fn handler_stores_note_on_a_majority() {
     recipe!("symmetric.md#making-calls-from-a-handler", until = "let mut systems");
 
     harness::run(async |place| {
@@ -31,8 +31,8 @@ fn a_handler_stores_a_note_on_a_majority() {
         };
 
         for outage in cluster.outages() {
-            let report = cluster.endure(outage, || &pin).await;
-            if outage.hits(1) { report.assert_ended_within(ONE_TIMEOUT) } else { report.assert_unharmed() }
+            let report = cluster.run_during(outage, || &pin).await;
+            if outage.hits(1) { report.assert_ended_within(ONE_TIMEOUT) } else { report.assert_unaffected() }
         }
     });
 }
@@ -53,6 +53,6 @@ async fn no_member_stores_a_note_twice() -> harness::Outcome {
 
     let mut copies: Vec<_> = members.iter().map(|member| member.notes.lock().unwrap().len()).collect();
     copies.sort_unstable();
-    assert_eq!(copies[1..], [1, 1], "a majority has the note, and no member has a duplicate");
+    assert_eq!(copies[1..], [1, 1], "a majority should have the note, without duplicates");
     Ok(())
 }

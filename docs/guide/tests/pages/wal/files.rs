@@ -18,14 +18,17 @@ pub fn open_real(directory: &Path) -> io::Result<File> {
 
 impl LogFile for File {
     fn read_all(&self) -> io::Result<Vec<u8>> {
-        let (mut file, mut bytes) = (self, Vec::new());
+        let mut file = self;
         file.rewind()?;
 
-        file.read_to_end(&mut bytes).map(|_| bytes)
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
-        Write::write_all(&mut &*self, bytes)
+        let mut file = self;
+        file.write_all(bytes)
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {

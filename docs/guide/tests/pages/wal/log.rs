@@ -18,35 +18,28 @@ pub trait LogFile: Send + Sync + 'static {
 }
 
 /// The capacity of the queue, and the maximum number of records per sync.
+const MAX_BATCH: usize = 256;
+
+/// An encoded record, and the channel that notifies its caller once it is durable.
+type PendingWrite = (Vec<u8>, oneshot::Sender<()>);
 
 /// A handle to a write-ahead log. A background task does the writing.
 #[derive(Clone, Debug)]
-pub struct Log(mpsc::Sender<(Vec<u8>, oneshot::Sender<()>)>);
+pub struct Log {
+    queue: mpsc::Sender<PendingWrite>,
+}
 
 impl Log {
     /// Opens the log, and returns it along with the records that it already contains.
     pub async fn open(file: impl LogFile) -> io::Result<(Self, Vec<Vec<u8>>)> {
         let file = Arc::new(file);
-        let recovering = file.clone();
-        let records = spawn_blocking(move || recover(&*recovering)).await??;
-        let (sender, mut queue) = mpsc::channel(256);
-        tokio::spawn(async move {
-            let mut batch = Vec::new();
-            // Group commit: the records that arrive during one sync share the next one.
-            while queue.recv_many(&mut batch, 256).await > 0 {
-                let (frames, callers): (Vec<Vec<u8>>, Vec<oneshot::Sender<()>>) = batch.drain(..).unzip();
-                let file = file.clone();
-                let write = move || file.append(&frames.concat()).and_then(|()| file.sync());
-                // After an error, the content of the file is unknown, so the log stops.
-                if let Err(error) = spawn_blocking(write).await.unwrap_or_else(|panic| Err(panic.into())) {
-                    return tracing::error!("the log has stopped: {error}");
-                }
-                for caller in callers {
-                    let _ = caller.send(());
-                }
-            }
-        });
-        Ok((Self(sender), records))
+        let recovery_file = file.clone();
+        let records = spawn_blocking(move || recover(&*recovery_file)).await??;
+
+        let (sender, receiver) = mpsc::channel(MAX_BATCH);
+        tokio::spawn(write_batches(file, receiver));
+
+        Ok((Self { queue: sender }, records))
     }
 
     /// Appends a record, and waits until it is durable.
@@ -58,18 +51,41 @@ impl Log {
 
         // If the log has stopped, `caller` is dropped, and `synced` reports the error.
         let (caller, synced) = oneshot::channel();
-        let _ = self.0.send((frame, caller)).await;
+        let _ = self.queue.send((frame, caller)).await;
         synced.await.map_err(|_| io::Error::other("the log has stopped: open it again"))
     }
 }
 
 /// Writes queued records until every `Log` handle is dropped or a write fails.
+async fn write_batches(file: Arc<impl LogFile>, mut queue: mpsc::Receiver<PendingWrite>) {
+    let mut batch = Vec::new();
+
+    // Group commit: the records that arrive during one sync share the next one.
+    while queue.recv_many(&mut batch, MAX_BATCH).await > 0 {
+        let (frames, callers): (Vec<Vec<u8>>, Vec<oneshot::Sender<()>>) = batch.drain(..).unzip();
+
+        let file = file.clone();
+        let write = move || file.append(&frames.concat()).and_then(|()| file.sync());
+        let result = spawn_blocking(write).await.unwrap_or_else(|panic| Err(panic.into()));
+
+        // After an error, the file's contents are unknown, so it is not safe to continue.
+        if let Err(error) = result {
+            tracing::error!("the log has stopped: {error}");
+            return;
+        }
+
+        for caller in callers {
+            let _ = caller.send(());
+        }
+    }
+}
 
 /// Reads the records before the first damaged frame, and truncates the file there.
 fn recover(file: &impl LogFile) -> io::Result<Vec<Vec<u8>>> {
     let bytes = file.read_all()?;
 
-    let (mut records, mut rest) = (Vec::new(), &bytes[..]);
+    let mut records = Vec::new();
+    let mut rest = &bytes[..];
     while let Some((record, next)) = split_frame(rest) {
         records.push(record.to_vec());
         rest = next;
@@ -90,14 +106,17 @@ fn recover(file: &impl LogFile) -> io::Result<Vec<Vec<u8>>> {
 /// A frame consists of a 4-byte length, an 8-byte checksum and the record.
 fn split_frame(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, bytes) = bytes.split_first_chunk()?;
-    let (sum, bytes) = bytes.split_first_chunk()?;
+    let (stored_checksum, bytes) = bytes.split_first_chunk()?;
     let (record, rest) = bytes.split_at_checked(u32::from_le_bytes(*len) as usize)?;
 
-    (*sum == checksum(record)).then_some((record, rest))
+    (*stored_checksum == checksum(record)).then_some((record, rest))
 }
 
 /// Computes the FNV-1a hash. An empty record has a nonzero hash, so a run of zeros is not a valid frame.
 fn checksum(bytes: &[u8]) -> [u8; 8] {
-    let add = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, add).to_le_bytes()
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x100_0000_01b3;
+
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(PRIME);
+    bytes.iter().fold(OFFSET_BASIS, step).to_le_bytes()
 }

@@ -15,7 +15,7 @@ fn no_durable_record_is_lost() {
         // The node runs this closure again after each crash.
         sim.node(1, async move |host| {
             let (log, records) = Log::open(host.file("log")).await?;
-            assert!(records.starts_with(&durable.borrow()), "a durable record is lost");
+            assert!(records.starts_with(&durable.borrow()), "a durable record was lost");
             durable.replace(records);
 
             loop {
