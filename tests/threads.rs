@@ -1,7 +1,8 @@
-//! Calls, streams, uploads and reconnects over TCP, with a thread for each node, for the connections, and for each caller.
+//! Calls, streams, uploads and reconnects over TCP, with separate threads for each node, each caller, and the
+//! client connections.
 //!
-//! `.ci/shipped` also runs this without the feature `testing`, so it uses no feature of gorums, and only those of Tokio that
-//! gorums turns on.
+//! `.ci/shipped` also runs this test without the `testing` feature, so it must not use any gorums features,
+//! or any Tokio features that gorums does not enable.
 #![allow(clippy::unwrap_used)]
 
 use std::net::SocketAddr;
@@ -14,11 +15,11 @@ use gorums::{CallOptions, Configuration, Requests, Server, ServerHandle, Status,
 
 const NODES: usize = 3;
 const CALLERS: u64 = 4;
-/// Together more than a stream's window, so that senders have to wait for their readers.
+/// The chunks add up to more than a stream's window, so senders have to wait for their readers.
 const CHUNKS: u64 = 200;
 const CHUNK_SIZE: usize = 64 << 10;
-/// This only turns a hang into a failure.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// A generous timeout, whose only purpose is to turn a hang into a failure.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[gorums::service]
 trait Log {
@@ -64,7 +65,7 @@ fn chunk(number: u64) -> Vec<u8> {
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(PATIENCE, future).await.expect("it hangs") })
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, future).await.expect("the test timed out") })
 }
 
 struct Node {
@@ -82,31 +83,34 @@ impl Node {
             started.send(Self { address: server.local_addr(), handle: server.handle(), numbers }).unwrap();
             server.serve().await.unwrap();
         };
+
         thread::spawn(|| block_on(serve));
         node.recv().unwrap()
     }
 
-    /// The numbers of one caller, in the order in which they were handled.
+    /// Returns the numbers sent by `caller`, in the order in which they were handled.
     fn numbers_of(&self, caller: u64) -> Vec<u64> {
         self.numbers.0.lock().unwrap().iter().copied().filter(|number| number % CALLERS == caller).collect()
     }
 }
 
-/// Runs a test with new nodes. The tasks of its configuration run on the test's thread.
+/// Runs `test` against new nodes. The configuration's tasks run on the test thread.
 fn with_cluster(test: impl AsyncFnOnce(&mut Vec<Node>, &Configuration)) {
     let start = |_| Node::start(([127, 0, 0, 1], 0).into(), Numbers::default());
     let mut nodes: Vec<_> = (0..NODES).map(start).collect();
+
     block_on(async {
         let builder = Configuration::builder().nodes(nodes.iter().map(|node| node.address));
         let configuration = builder.connect().await.unwrap();
-        test(&mut nodes, &configuration.with_options(CallOptions::new().timeout(PATIENCE))).await;
+        test(&mut nodes, &configuration.with_options(CallOptions::new().timeout(TIMEOUT))).await;
+
         for node in nodes {
             node.handle.shutdown().await;
         }
     });
 }
 
-/// Runs each caller on its own thread. All have started when this returns.
+/// Runs each caller on its own thread. All callers have been spawned by the time this function returns.
 fn spawn_callers(
     configuration: &Configuration,
     caller: impl AsyncFnOnce(Configuration, u64) + Copy + Send + 'static,
@@ -136,6 +140,7 @@ fn calls_get_their_own_replies_and_are_handled_in_order() {
             }
         };
         spawn_callers(configuration, caller).await;
+
         for caller in 0..CALLERS {
             assert!(nodes.iter().all(|node| node.numbers_of(caller).into_iter().eq(numbers_of(caller))));
         }
@@ -144,7 +149,7 @@ fn calls_get_their_own_replies_and_are_handled_in_order() {
 }
 
 #[test]
-fn streams_and_uploads_arrive_whole() {
+fn streams_and_uploads_arrive_intact() {
     with_cluster(async |_, configuration| {
         let caller = async |configuration: Configuration, caller| {
             if caller % 2 == 0 {
@@ -152,7 +157,9 @@ fn streams_and_uploads_arrive_whole() {
                 assert_eq!(configuration.upload(chunks).all().await.unwrap(), CHUNKS);
                 return;
             }
-            let (mut replies, mut counts) = (configuration.download(CHUNKS).send(), [0; NODES]);
+
+            let mut replies = configuration.download(CHUNKS).send();
+            let mut counts = [0; NODES];
             while let Some(reply) = replies.next().await {
                 let index = configuration.node_ids().position(|id| id == reply.node).unwrap();
                 assert!(reply.result.unwrap() == chunk(counts[index]), "{counts:?}");
@@ -165,7 +172,7 @@ fn streams_and_uploads_arrive_whole() {
 }
 
 #[test]
-fn a_majority_answers_while_a_node_restarts_and_then_all_do() {
+fn majority_calls_succeed_during_rolling_restart() {
     with_cluster(async |nodes, configuration| {
         for (restarted, first) in (0..NODES).zip((0..).step_by(1_000)) {
             let caller = async move |configuration: Configuration, caller| {
@@ -173,17 +180,23 @@ fn a_majority_answers_while_a_node_restarts_and_then_all_do() {
                     assert_eq!(configuration.append(number).majority().await.unwrap(), number);
                 }
             };
-            let (callers, node) = (spawn_callers(configuration, caller), &mut nodes[restarted]);
+            let callers = spawn_callers(configuration, caller);
+
+            // Restart the node once it has handled a call from this round.
+            let node = &mut nodes[restarted];
             while !node.numbers.0.lock().unwrap().iter().any(|number| *number >= first * CALLERS) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             node.handle.abort().await;
             *node = Node::start(node.address, node.numbers.clone());
             callers.await;
+
+            // Wait until every node replies again.
             while configuration.download(1).send().any(async |reply| reply.result.is_err()).await {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
+
         assert!(configuration.iter().all(|node| node.stats().connections == 2));
         for caller in 0..CALLERS {
             assert!(nodes.iter().all(|node| node.numbers_of(caller).is_sorted_by(|a, b| a < b)));

@@ -1,6 +1,8 @@
-//! A backlog costs nothing while calls wait for room in it, and next to nothing once the work beside a hung node has ended.
+//! Checks that calls waiting for room in a backlog use no CPU, and that a hung node's backlog costs almost
+//! nothing once the load stops.
 //!
-//! The witnesses are the allocator, Tokio and the polls of each call. There is only one test, because threads share the heap.
+//! The test measures allocations, Tokio wake-ups and polls per call. It is a single test, because parallel
+//! tests would share the heap.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 extern crate gorums_core as gorums;
@@ -29,7 +31,7 @@ static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const MIB: usize = 1 << 20;
 const MS: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
-/// How often keepalive may wake a client and two servers in a minute.
+/// The maximum number of wake-ups per minute that keepalive may cause for one client and two servers.
 const KEEPALIVE_WAKEUPS: u64 = 100;
 
 #[gorums_macros::service(package = "backlog")]
@@ -59,7 +61,7 @@ impl Store for Replica {
     }
 }
 
-/// Two nodes, of which the second hangs for ten minutes.
+/// Starts two nodes, and makes the second one hang for ten minutes.
 async fn with_hung_node() -> (Cluster, Configuration) {
     let mut cluster =
         Cluster::in_memory(2, |_| Server::builder().add_service(StoreServer::new(Replica))).await;
@@ -83,7 +85,8 @@ fn wakeups() -> u64 {
 }
 
 async fn count_polls(call: impl Future) -> usize {
-    let (mut call, mut polls) = (pin!(call), 0);
+    let mut call = pin!(call);
+    let mut polls = 0;
     poll_fn(|cx| {
         polls += 1;
         call.as_mut().poll(cx).map(|_| polls)
@@ -92,75 +95,90 @@ async fn count_polls(call: impl Future) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backlogs_rest() {
-    a_stalled_upload_is_not_polled().await;
-    an_upload_is_not_polled_while_its_node_connects().await;
-    a_node_that_lags_keeps_no_queue_and_still_recovers().await;
-    blocked_calls_are_polled_only_when_their_wait_ends().await;
-    a_call_that_nobody_polls_holds_up_no_other().await;
-    a_call_on_an_idle_runtime_holds_up_no_other().await;
-    a_call_with_a_small_limit_holds_up_no_other().await;
+async fn backlogs_are_cheap_while_idle() {
+    stalled_upload_does_not_poll().await;
+    upload_does_not_poll_while_node_connects().await;
+    lagging_node_frees_its_queue_and_recovers().await;
+    blocked_calls_are_polled_only_when_unblocked().await;
+    unpolled_call_does_not_block_others().await;
+    call_on_idle_runtime_does_not_block_others().await;
+    call_with_small_limit_does_not_block_others().await;
 }
 
-async fn a_node_that_lags_keeps_no_queue_and_still_recovers() {
+async fn lagging_node_frees_its_queue_and_recovers() {
     let (cluster, nodes) = with_hung_node().await;
     let node = nodes.node(2).unwrap();
-    // Use up the credit with requests that never expire. Otherwise, the server would drop them and take more.
+
+    // Use up the credit with requests that never expire. Otherwise, the server would drop them and grant more
+    // credit.
     while node.stats().queue.queued == 0 {
         nodes.write(block()).no_timeout().first().await.unwrap();
         sleep(MS).await;
     }
     let idle = live_bytes();
+
     while node.state() != NodeState::Lagging {
         nodes.write(block()).first().await.unwrap();
     }
     let ((), mut stragglers) = nodes.write(block()).first().with_stragglers().await.unwrap();
-    assert!(stragglers.next().await.unwrap().result.unwrap_err().find_source::<LeftBehind>().is_some());
+    let error = stragglers.next().await.unwrap().result.unwrap_err();
+    assert!(error.find_source::<LeftBehind>().is_some());
+    drop(error);
     drop(stragglers);
+
     sleep(MINUTE).await;
-    // The queue had 16 MiB.
+    // The queue held 16 MiB, nearly all of which must have been freed.
     let kept = live_bytes().saturating_sub(idle);
-    assert!(kept < 2 * MIB, "{} KiB are kept", kept >> 10);
+    assert!(kept < 2 * MIB, "{} KiB are still allocated", kept >> 10);
+
     let before = wakeups();
     sleep(MINUTE).await;
     assert!(wakeups() - before <= KEEPALIVE_WAKEUPS, "{} wake-ups in a minute", wakeups() - before);
     assert_eq!(node.state(), NodeState::Lagging);
+
     sleep(10 * MINUTE).await;
     assert_eq!(node.state(), NodeState::Connected);
     cluster.finish().await;
 }
 
-/// The node nearly keeps up, so the last call waits for seconds.
-async fn blocked_calls_are_polled_only_when_their_wait_ends() {
+/// The slow node almost keeps up, so the last call is blocked for several seconds.
+async fn blocked_calls_are_polled_only_when_unblocked() {
     let clients = gorums::Clients::new([(1, 10 * MS), (2, 12 * MS)]).unwrap();
-    let (start, mut calls) = (Instant::now(), JoinSet::new());
+
+    let start = Instant::now();
+    let mut calls = JoinSet::new();
     for number in 1..=2_000 {
         let work = move |time: Duration| sleep(number * time).map(Ok::<_, Status>);
         calls.spawn(count_polls(clients.each(work).no_timeout().max_stragglers(16).first()));
     }
     let most_polls = calls.join_all().await.into_iter().max().unwrap();
-    assert!(start.elapsed() > 23_000 * MS, "the calls have not waited: {:?}", start.elapsed());
+
+    assert!(start.elapsed() > 23_000 * MS, "the calls finished too early: {:?}", start.elapsed());
     assert!(most_polls <= 8, "a call was polled {most_polls} times");
 }
 
-async fn a_stalled_upload_is_not_polled() {
+async fn stalled_upload_does_not_poll() {
     let (_cluster, nodes) = with_hung_node().await;
     let start = Instant::now();
     let upload = tokio::spawn(nodes.put(stream::repeat(block()).take(64)).timeout(MINUTE).first());
     sleep(MS).await;
+
     let before = wakeups();
     upload.await.unwrap().unwrap();
-    assert!(start.elapsed() >= 2_000 * MS, "the upload has not waited: {:?}", start.elapsed());
-    // The budget and the patience are checked 13 times, and Tokio parks up to four times for a timer. Polling would take 100.
-    assert!(wakeups() - before <= 60, "{} wake-ups in a stall", wakeups() - before);
+
+    assert!(start.elapsed() >= 2_000 * MS, "the upload finished too early: {:?}", start.elapsed());
+    // The budget and the stall timeout are checked 13 times, and Tokio parks up to four times per timer.
+    // Polling would cause 100 wake-ups.
+    assert!(wakeups() - before <= 60, "{} wake-ups during the stall", wakeups() - before);
 }
 
-async fn an_upload_is_not_polled_while_its_node_connects() {
+async fn upload_does_not_poll_while_node_connects() {
     let network = Network::new();
     let server = || Server::builder().add_service(StoreServer::new(Replica));
     let hung = server().interceptor(|_: ServerCall, _: Next| std::future::pending());
     tokio::spawn(server().serve_with_incoming(network.listen("quick:1")));
     tokio::spawn(hung.serve_with_incoming(network.listen("late:1")));
+
     let connector = move |address: Arc<str>| {
         let network = network.clone();
         async move {
@@ -169,48 +187,57 @@ async fn an_upload_is_not_polled_while_its_node_connects() {
         }
     };
     let builder = Configuration::builder().nodes(["quick:1", "late:1"]).short_pauses(true);
-    let (nodes, start) = (builder.connector(connector).connect_lazy().unwrap(), Instant::now());
+    let nodes = builder.connector(connector).connect_lazy().unwrap();
+
+    let start = Instant::now();
     let upload = tokio::spawn(nodes.put(stream::repeat(block()).take(64)).timeout(MINUTE).first());
     sleep(100 * MS).await;
+
     let before = wakeups();
     sleep(1_300 * MS).await;
     assert!(wakeups() - before <= 10, "{} wake-ups while the node connects", wakeups() - before);
+
     upload.await.unwrap().unwrap();
     assert!((1_500 * MS..1_700 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
 }
 
-async fn a_call_that_nobody_polls_holds_up_no_other() {
+async fn unpolled_call_does_not_block_others() {
     let clients = gorums::Clients::new([(1, false), (2, true)]).unwrap();
     let work = async |hangs| if hangs { std::future::pending().await } else { Ok::<_, Status>(()) };
     let call = || clients.each(work).no_timeout().max_stragglers(1).first();
+
     call().await.unwrap();
     let mut forgotten = call();
     assert!((&mut forgotten).now_or_never().is_none());
+
     let start = Instant::now();
     call().await.unwrap();
     assert!(start.elapsed() <= 170 * MS, "{:?}", start.elapsed());
 }
 
-async fn a_call_on_an_idle_runtime_holds_up_no_other() {
+async fn call_on_idle_runtime_does_not_block_others() {
     let clients = gorums::Clients::new([(1, false), (2, true)]).unwrap();
     let work = async |hangs| if hangs { std::future::pending().await } else { Ok::<_, Status>(()) };
     let call = || clients.each(work).no_timeout().max_stragglers(1).first();
+
     call().await.unwrap();
     let mut blocked = call();
     assert!((&mut blocked).now_or_never().is_none());
+
     let other =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     {
         let _entered = other.enter();
         assert!(call().now_or_never().is_none());
     }
-    // The call is polled only when it is woken.
+
+    // Spawn the call, so that it is only polled if it is woken.
     let waited = tokio::time::timeout(MINUTE, tokio::spawn(blocked)).await;
     other.shutdown_background();
     waited.unwrap().unwrap().unwrap();
 }
 
-async fn a_call_with_a_small_limit_holds_up_no_other() {
+async fn call_with_small_limit_does_not_block_others() {
     let clients = gorums::Clients::new([(1, 0), (2, 1)]).unwrap();
     let call = |millis: u32, limit| {
         let work = move |slowness: u32| async move {
@@ -221,11 +248,14 @@ async fn a_call_with_a_small_limit_holds_up_no_other() {
         };
         clients.each(work).no_timeout().max_stragglers(limit).first()
     };
+
     for millis in [5, 1_000, 1_000, 1_000] {
         call(millis, 4).await.unwrap();
     }
+
     let start = Instant::now();
-    let (first, _later) = (tokio::spawn(call(1_000, 4)), tokio::spawn(call(1_000, 1)));
+    let first = tokio::spawn(call(1_000, 4));
+    let _later = tokio::spawn(call(1_000, 1));
     first.await.unwrap().unwrap();
     assert_eq!(start.elapsed(), 5 * MS);
 }

@@ -1,4 +1,5 @@
-//! Each public future and stream in the source of `gorums-core` has a line. This reads the source as rustfmt lays it out.
+//! Checks that every public future and stream in `gorums-core` has a `has_traits!` line. The source scanner
+//! relies on rustfmt's layout.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -8,22 +9,22 @@ const LINES: [&str; 3] = [include_str!("calls.rs"), include_str!("nodes.rs"), in
 const TRAITS: [&str; 6] = ["Future", "FusedFuture", "IntoFuture", "Stream", "FusedStream", "TryStream"];
 
 #[test]
-fn each_public_future_and_stream_has_a_line() {
+fn every_public_future_and_stream_is_checked() {
     // `.ci/user-crate` builds this test in another package.
     let root = option_env!("GORUMS_ROOT").unwrap_or(env!("CARGO_MANIFEST_DIR"));
     let files = files(&Path::new(root).join("gorums-core/src"));
     let source: String = files.iter().map(|file| fs::read_to_string(file).unwrap()).collect();
     let items = items(&source);
-    assert!(items.contains(&"Requests::into_stream".to_owned()), "the source was not understood: {items:?}");
+    assert!(items.contains(&"Requests::into_stream".to_owned()), "failed to parse the source: {items:?}");
 
     let lines = LINES.concat();
     let missing: Vec<_> =
-        items.iter().filter(|item| !lines.lines().any(|line| is_about(line, item))).collect();
+        items.iter().filter(|item| !lines.lines().any(|line| checks_item(line, item))).collect();
     assert!(missing.is_empty(), "add a line to tests/auto_traits for each of {missing:?}");
 }
 
 #[test]
-fn finds_each_form_of_item() {
+fn scanner_finds_every_kind_of_item() {
     let source = "
 pub struct Public<T>(T);
 pub(crate) struct Private;
@@ -45,14 +46,16 @@ pub trait Hook {
 }
 pub async fn free() {}
 ";
+
     assert_eq!(
         items(source),
         ["Public::waits", "Public::wrapped", "Public", "Public::into_future", "Hook::call", "free"]
     );
-    assert!(is_about("Public::<Vec<M>>::waits(any()) => Send;", "Public::waits"));
-    assert!(is_about("any::<gorums::Public<M>>() => Send;", "Public"));
-    assert!(!is_about("Public::<M>::waits(any()) => Send;", "Public"));
-    assert!(!is_about("NotPublic::waits(any()) => Send;", "Public::waits"));
+
+    assert!(checks_item("Public::<Vec<M>>::waits(any()) => Send;", "Public::waits"));
+    assert!(checks_item("any::<gorums::Public<M>>() => Send;", "Public"));
+    assert!(!checks_item("Public::<M>::waits(any()) => Send;", "Public"));
+    assert!(!checks_item("NotPublic::waits(any()) => Send;", "Public::waits"));
 }
 
 fn files(path: &Path) -> Vec<PathBuf> {
@@ -63,21 +66,30 @@ fn files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// The public futures and streams: `Type`, `Type::method`, or only a name for free functions and for methods in macros.
+/// Finds the public futures and streams in `source`. Each is listed as `Type` or `Type::method`, or by its
+/// bare name if it is a free function or a method inside a macro.
 fn items(source: &str) -> Vec<String> {
-    let (mut items, mut owner, mut is_in_trait) = (Vec::new(), String::new(), false);
+    let mut items = Vec::new();
+    let mut owner = String::new();
+    let mut is_in_trait = false;
     let mut offset = 0;
+
     for line in source.split_inclusive('\n') {
-        // A signature may go on in the next lines.
+        // A signature may continue on the following lines.
         let from_here = &source[offset..];
         let head = || from_here.split(['{', ';']).next().unwrap();
         offset += line.len();
+
+        // A line at the top level ends the previous trait or impl block.
         if line.starts_with(['}', '#']) || line.starts_with(char::is_alphabetic) && !line.starts_with("where")
         {
-            (owner, is_in_trait) = (String::new(), false);
+            owner = String::new();
+            is_in_trait = false;
         }
+
         if let Some(rest) = line.strip_prefix("pub trait ") {
-            (owner, is_in_trait) = (format!("{}::", first_word(rest)), true);
+            owner = format!("{}::", first_word(rest));
+            is_in_trait = true;
         } else if line.starts_with("impl") {
             match without_generics(head()).split_whitespace().collect::<Vec<_>>()[1..] {
                 [name, "for", ty, ..] if is_future_or_stream(name) && is_public(source, ty) => {
@@ -98,12 +110,13 @@ fn items(source: &str) -> Vec<String> {
 }
 
 fn returns_future_or_stream(signature: &str) -> bool {
-    // The parameters end where the first parenthesis closes.
+    // The parameter list ends at the parenthesis that matches the first opening one.
     let mut depth = 0;
     let end = signature.find(|c| {
         depth += i32::from(c == '(') - i32::from(c == ')');
         c == ')' && depth == 0
     });
+
     let mut opaque_types = signature[end.unwrap_or(0)..].split("impl ").skip(1);
     opaque_types.any(|bounds| is_future_or_stream(bounds.split(['<', ' ']).next().unwrap()))
 }
@@ -118,7 +131,8 @@ fn is_public(source: &str, ty: &str) -> bool {
         .any(|start| source.split(start).skip(1).any(|rest| first_word(rest) == ty))
 }
 
-fn is_about(line: &str, item: &str) -> bool {
+/// Returns whether `line` is the `has_traits!` check for `item`.
+fn checks_item(line: &str, item: &str) -> bool {
     let Some((value, _)) = line.trim().split_once(" => ") else { return false };
     let ty = value.strip_prefix("any::<").and_then(|rest| rest.strip_suffix(">()"));
     let path = without_generics(ty.unwrap_or(value)).replace("::::", "::");

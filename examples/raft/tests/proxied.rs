@@ -1,4 +1,5 @@
-//! Each node behind its own real proxy, which is reloaded under load: what clients see is linearizable, and writes go on.
+//! Runs each node behind its own real proxy, and reloads the proxies under load. The clients' history must be
+//! linearizable, and writes must continue.
 #![cfg(target_os = "linux")]
 #![allow(dead_code, unreachable_pub, reason = "other tests share its modules")]
 #![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
@@ -22,26 +23,28 @@ const CLIENTS: u32 = 4;
 
 #[tokio::test]
 #[ignore = "slow: two minutes for each of nginx, haproxy and Traefik"]
-async fn what_clients_see_while_the_proxies_are_reloaded_is_linearizable() {
+async fn history_is_linearizable_while_proxies_reload() {
     for kind in Kind::ALL {
-        behind(kind).await;
+        check_behind_proxies(kind).await;
     }
 }
 
-async fn behind(kind: Kind) {
+async fn check_behind_proxies(kind: Kind) {
     let mut proxies = [Proxy::start(kind).await, Proxy::start(kind).await, Proxy::start(kind).await];
     let nodes: Vec<(u32, _)> = (1..).zip(proxies.iter().map(|proxy| proxy.front.address())).collect();
     let list: Vec<_> = nodes.iter().map(|(id, address)| format!("{id}={address}")).collect();
     let data = format!("{}/proxied-{kind:?}", env!("CARGO_TARGET_TMPDIR"));
     let _ = std::fs::remove_dir_all(&data);
+
     let start = |(id, proxy): (u32, &Proxy)| {
         let mut node = without_environment(Command::new(env!("CARGO_BIN_EXE_raft")), "RAFT_");
         node.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--nodes", &list.join(",")]);
         node.args(["--listen", &proxy.back.address(), "--data", &format!("{data}/{id}")]);
-        let node = node.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        Process(node).wait_for(&format!("listening on {}", proxy.back.address()))
+        node.stdin(Stdio::piped()).stdout(Stdio::piped());
+        Process::spawn(&mut node).expect_line(&format!("listening on {}", proxy.back.address()))
     };
     let _running: Vec<_> = (1..).zip(&proxies).map(start).collect();
+
     let client = || Client::builder().nodes(nodes.clone());
     let patient = client().timeout(PATIENCE).build().unwrap();
     patient.put("up", "v").await.unwrap();
@@ -49,16 +52,20 @@ async fn behind(kind: Kind) {
     let load = Load::new(CLIENTS);
     let clients: JoinSet<_> =
         (1..=CLIENTS).map(|number| load::run(client().build().unwrap(), number, load.clone())).collect();
+
     keep_reloading(&mut proxies).await;
-    let gap = load.written.gap(load.begun);
+    let gap = load.written.gap(load.started);
+
     load.done.store(true, Relaxed);
     clients.join_all().await;
     load.read_back(&patient).await;
 
     let history = &load.history;
     history.check().unwrap_or_else(|error| panic!("{kind:?}: {error}"));
-    assert!(gap < 10 * SECOND, "{kind:?}: no write from one reload to the next");
-    let (operations, unknown) = (history.len(), history.ambiguous());
+    assert!(gap < 10 * SECOND, "{kind:?}: no write succeeded between two reloads");
+
+    let operations = history.len();
+    let unknown = history.ambiguous();
     let figures = format!(
         "{operations} operations, {unknown} of unknown outcome, all linearizable; {gap:?} without a write"
     );

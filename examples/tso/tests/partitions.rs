@@ -1,7 +1,8 @@
-//! Five processes in network namespaces, with random partitions, one way and both ways, pauses and kills: timestamps are unique
-//! and in the order of real time, and there are new ones soon when a majority is connected.
+//! Runs five processes in network namespaces, with random one-way and two-way partitions, pauses and kills.
+//! Timestamps must be unique and ordered in real time, and service must resume soon after a majority is
+//! connected.
 //!
-//! `GORUMS_SEED=<seed>` replays the faults of a run; when they happen differs by what the machine has to do.
+//! `GORUMS_SEED=<seed>` replays the faults of a run, though their timing depends on the machine's load.
 #![cfg(target_os = "linux")]
 #![allow(missing_docs, unreachable_pub, dead_code, clippy::unwrap_used)]
 
@@ -23,6 +24,7 @@ async fn storm() {
     );
     let client = Client::builder().nodes(hosts.nodes()).timeout(20 * SECOND).build().unwrap();
     client.get().await.unwrap();
+
     let mut stress = Command::new(env!("CARGO_BIN_EXE_tso"));
     stress.args([
         "--nodes",
@@ -35,29 +37,32 @@ async fn storm() {
         "10ms",
     ]);
     stress.args(["--duration", "60m"]).env_clear();
-    let mut stress = Process(stress.stdout(Stdio::piped()).spawn().unwrap());
+    let mut stress = Process::spawn(stress.stdout(Stdio::piped()));
 
     let served = Served::default();
-    let asking = tokio::spawn(ask(
-        Client::builder().nodes(hosts.nodes()).timeout(SECOND).build().unwrap(),
-        served.clone(),
-    ));
-    // Clients reach all nodes: only the leader grants, and the others do not forward calls to it.
-    let mut storm = Storm::new(&mut hosts, served, false);
+    let probe_client = Client::builder().nodes(hosts.nodes()).timeout(SECOND).build().unwrap();
+    let probing = tokio::spawn(probe(probe_client, served.clone()));
+
+    // Clients must reach every node, because only the leader grants timestamps and followers do not forward
+    // calls.
+    let cuts_clients = false;
+    let mut storm = Storm::new(&mut hosts, served, cuts_clients);
     let figures = block_in_place(|| {
         storm.rage(length(5 * SECOND, 120 * SECOND));
         storm.calm()
     });
-    asking.abort();
-    stress.signal("-INT");
-    let (mut out, mut stdout) = (String::new(), stress.0.stdout.take().unwrap());
-    let judged = block_in_place(|| stdout.read_to_string(&mut out).and_then(|_| stress.0.wait()));
-    assert!(judged.unwrap().success(), "{figures}: {out}");
+
+    probing.abort();
+    stress.signal("INT");
+    let mut out = String::new();
+    let mut stdout = stress.child.stdout.take().unwrap();
+    let status = block_in_place(|| stdout.read_to_string(&mut out).and_then(|_| stress.child.wait()));
+    assert!(status.unwrap().success(), "{figures}: {out}");
     report("partitions of the oracle", &format!("{figures}; {}", out.lines().next().unwrap()));
 }
 
-/// Notes whenever there is a timestamp.
-async fn ask(client: Client, served: Served) {
+/// Requests timestamps in a loop, and records each success.
+async fn probe(client: Client, served: Served) {
     loop {
         if client.get().await.is_ok() {
             served.note();
@@ -71,7 +76,7 @@ mod sustained {
 
     #[test]
     #[ignore = "slow: runs for a fixed time, and needs root"]
-    fn timestamps_of_a_partitioned_cluster_are_in_order() {
-        namespace::run("sustained::timestamps_of_a_partitioned_cluster_are_in_order", storm());
+    fn timestamps_stay_ordered_under_partitions() {
+        namespace::run("sustained::timestamps_stay_ordered_under_partitions", storm());
     }
 }

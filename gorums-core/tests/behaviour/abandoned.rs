@@ -1,4 +1,5 @@
-//! `drop_abandoned_handlers` reaches a handler wherever it waits, and an interceptor until it calls `next.run`.
+//! `drop_abandoned_handlers` drops a handler at any await point, and an interceptor until it calls
+//! `next.run`.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -26,7 +27,7 @@ impl Jobs for () {
         match how.as_str() {
             "hangs" => pending().await,
             "is busy" => busy().await,
-            "is busy until it is told" => tokio::select! {
+            "is busy until cancelled" => tokio::select! {
                 biased;
                 () = busy() => {}
                 () = ctx.cancelled() => {}
@@ -35,7 +36,7 @@ impl Jobs for () {
                 let stream_task = task::id();
                 task::yield_now().await;
                 if task::id() == stream_task {
-                    return Err(Status::aborted("the handler has gone on in the task of its stream"));
+                    return Err(Status::aborted("the handler is still running in its stream's task"));
                 }
             }
             _ => {}
@@ -44,7 +45,7 @@ impl Jobs for () {
     }
 }
 
-/// Uses up the budget of its task in every poll.
+/// Runs forever, exhausting the task's cooperative budget on every poll.
 async fn busy() {
     loop {
         task::coop::consume_budget().await;
@@ -66,11 +67,13 @@ async fn serve(
     let server = move |_| configure(Server::builder().add_service(JobsServer::new(())));
     let mut cluster = Cluster::in_memory(1, server).await;
     let node = cluster.configuration().nodes()[0].clone();
+
     node.run(String::new()).await.unwrap();
     (cluster, node)
 }
 
-/// Lets the deadline of a call pass without a cancellation: a call that is not polled sends none.
+/// Asserts that a handler frees its turn when its deadline passes. The call is never polled, so the caller
+/// sends no cancellation.
 async fn assert_frees_its_turn(node: &gorums_core::Node, how: &str) {
     let _abandoned = node.run(how.to_owned()).timeout(TIMEOUT).send();
     within(how, node.run(String::new()).no_timeout()).await.unwrap();
@@ -78,10 +81,11 @@ async fn assert_frees_its_turn(node: &gorums_core::Node, how: &str) {
 
 // Busy handlers keep a paused clock from advancing.
 #[tokio::test]
-async fn a_handler_is_dropped_at_its_deadline_wherever_it_waits() {
+async fn handler_is_dropped_at_deadline_at_any_await_point() {
     let (_cluster, plain) = serve(|server| server.drop_abandoned_handlers(true)).await;
     let (_cluster, intercepted) =
         serve(|server| server.drop_abandoned_handlers(true).interceptor(stall)).await;
+
     for how in ["hangs", "is busy"] {
         assert_frees_its_turn(&plain, how).await;
     }
@@ -91,13 +95,13 @@ async fn a_handler_is_dropped_at_its_deadline_wherever_it_waits() {
 }
 
 #[tokio::test]
-async fn a_busy_handler_is_told_of_its_deadline() {
+async fn busy_handler_is_notified_of_deadline() {
     let (_cluster, node) = serve(|server| server).await;
-    assert_frees_its_turn(&node, "is busy until it is told").await;
+    assert_frees_its_turn(&node, "is busy until cancelled").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_interceptor_sees_the_error_of_a_dropped_handler() {
+async fn interceptor_sees_error_of_dropped_handler() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let codes = seen.clone();
     let record = move |call: ServerCall, next: Next| {
@@ -106,13 +110,14 @@ async fn an_interceptor_sees_the_error_of_a_dropped_handler() {
     };
     let (_cluster, node) =
         serve(move |server| server.drop_abandoned_handlers(true).interceptor(record.clone())).await;
+
     assert_frees_its_turn(&node, "hangs").await;
     assert_eq!(*seen.lock().unwrap(), [Code::DeadlineExceeded]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn interceptors_finish_once_they_have_passed_the_call_on() {
-    // The inner interceptor's flush outlasts the deadline even if the handler returns at once.
+async fn interceptors_run_to_completion_after_calling_next() {
+    // The inner interceptor's flush outlasts the deadline even if the handler returns immediately.
     for (how, code) in
         [("returns", Code::Ok), ("hangs", Code::DeadlineExceeded), ("hangs before", Code::DeadlineExceeded)]
     {
@@ -136,16 +141,18 @@ async fn interceptors_finish_once_they_have_passed_the_call_on() {
         })
         .await;
         flushed.lock().unwrap().clear();
+
         assert_frees_its_turn(&node, how).await;
         assert_eq!(*flushed.lock().unwrap(), [code, code, Code::Ok, Code::Ok], "{how}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_leaves_the_task_of_its_stream_at_its_first_await() {
+async fn handler_leaves_stream_task_at_first_await() {
     for drops in [false, true] {
         let (_cluster, plain) = serve(move |server| server.drop_abandoned_handlers(drops)).await;
         plain.run("moves".into()).await.unwrap();
+
         let (_cluster, intercepted) =
             serve(move |server| server.drop_abandoned_handlers(drops).interceptor(stall)).await;
         intercepted.run("moves".into()).await.unwrap();
@@ -153,7 +160,7 @@ async fn a_handler_leaves_the_task_of_its_stream_at_its_first_await() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_handler_frees_its_turn_although_another_task_has_its_context() {
+async fn dropped_handler_frees_turn_while_another_task_holds_context() {
     const DELEGATE: Method<(), ()> = Method::prost("test.Delegating.Run", CallType::Rpc);
     let delegate = async |_, ctx: ServerContext, ()| {
         let hang = async move {
@@ -166,6 +173,7 @@ async fn a_dropped_handler_frees_its_turn_although_another_task_has_its_context(
         server.add_service(answering(&DELEGATE, (), delegate)).drop_abandoned_handlers(true)
     })
     .await;
+
     node.rpc(&DELEGATE, ()).timeout(TIMEOUT).await.unwrap_err();
     node.run(String::new()).await.unwrap();
 }

@@ -6,16 +6,14 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use gorums_core::testing::Network;
 use gorums_core::{Configuration, Incoming, Server};
+use test_support::Log;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 
 use crate::common::MS;
-use crate::common::log::Log;
-use crate::observability::share_spans;
 
 #[tokio::test(start_paused = true)]
 async fn failed_connections_neither_delay_others_nor_flood_the_log() {
-    share_spans();
     let (log, _guard) = Log::capture(Level::WARN);
     for kind in [
         ErrorKind::ConnectionAborted,
@@ -28,17 +26,19 @@ async fn failed_connections_neither_delay_others_nor_flood_the_log() {
             stream::iter((0..500).map(move |_| Err(kind.into())).chain([connection]))
         });
         tokio::spawn(Server::builder().serve_with_incoming(incoming));
+
         let start = Instant::now();
         for _ in 0..5 {
             Configuration::builder().nodes(["node:1"]).connector(network.clone()).connect().await.unwrap();
         }
+
         assert_eq!(start.elapsed(), Duration::ZERO, "{kind}");
-        assert_eq!(log.lines("could not accept a connection").len(), 20, "{kind}");
+        assert_eq!(log.take_lines("could not accept a connection").len(), 20, "{kind}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_listener_that_always_fails_is_polled_at_a_bounded_rate() {
+async fn failing_listener_is_polled_at_bounded_rate() {
     for (kind, limit) in [
         (ErrorKind::ConnectionAborted, 1_034),
         (ErrorKind::ConnectionRefused, 10),
@@ -50,18 +50,20 @@ async fn a_listener_that_always_fails_is_polled_at_a_bounded_rate() {
             assert!(polls <= limit, "the server spins on {kind}");
             io::Result::<Incoming>::Err(kind.into())
         });
+
         Server::builder().with_incoming(incoming).serve_with_shutdown(sleep(950 * MS)).await.unwrap();
         assert!(polls >= 10, "the server gave up on {kind}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn occasional_errors_never_add_up_to_a_pause() {
+async fn occasional_errors_do_not_pause_accepting() {
     let start = Instant::now();
     let incoming = stream::iter(0..2_000).then(|_| async {
         sleep(200 * MS).await;
         io::Result::<Incoming>::Err(ErrorKind::ConnectionReset.into())
     });
+
     Server::builder().serve_with_incoming(incoming).await.unwrap();
     assert_eq!(start.elapsed(), 2_000 * 200 * MS);
 }

@@ -10,20 +10,20 @@ use gorums_core::wire::{Envelope, Messages, NODE_STREAM};
 use gorums_core::*;
 use prost::Message as _;
 
-/// This limit only turns a hang into a failure.
+/// A generous timeout whose only purpose is to turn a hang into a failure.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-fn frame(e: &Envelope) -> Bytes {
-    let body = e.encode_to_vec();
+fn frame(envelope: &Envelope) -> Bytes {
+    let body = envelope.encode_to_vec();
     let mut out = vec![0];
     out.extend_from_slice(&(body.len() as u32).to_be_bytes());
     out.extend_from_slice(&body);
     out.into()
 }
 
-/// The peer replies, and closes at once.
+/// The peer replies and immediately closes the connection.
 #[tokio::test]
-async fn a_reply_right_before_the_close_counts() {
+async fn reply_sent_just_before_close_is_delivered() {
     let (client, server) = tokio::io::duplex(1 << 20);
     let client = std::sync::Mutex::new(Some(client));
     let connector = move |_: Arc<str>| -> futures_util::future::BoxFuture<'static, std::io::Result<BoxedIo>> {
@@ -32,17 +32,20 @@ async fn a_reply_right_before_the_close_counts() {
             io.map(|io| Box::new(io) as BoxedIo).ok_or_else(|| std::io::ErrorKind::ConnectionRefused.into())
         })
     };
+
     spawn(async move {
-        // With the settings of a Go node, so that the first message is the request.
+        // Use a Go node's settings, so that the first message is the request.
         let mut connection =
             h2::server::Builder::new().max_frame_size(16_384).handshake(server).await.unwrap();
         let (request, mut respond) = connection.accept().await.unwrap().unwrap();
+
         let mut body = request.into_body();
         let data =
             tokio::select! { d = body.data() => d.unwrap().unwrap(), _ = connection.accept() => panic!() };
         let mut messages = Messages::new(1 << 20);
         messages.add(data);
         let request = Envelope::from_message(messages.next_message().unwrap().unwrap()).unwrap();
+
         let mut response = http::Response::new(());
         response.headers_mut().insert("content-type", "application/grpc".parse().unwrap());
         let mut sink = respond.send_response(response, false).unwrap();
@@ -56,7 +59,8 @@ async fn a_reply_right_before_the_close_counts() {
         let mut trailers = http::HeaderMap::new();
         trailers.insert("grpc-status", "0".parse().unwrap());
         sink.send_trailers(trailers).unwrap();
-        // Writes the reply, and does not let the client run before the close.
+
+        // Write the reply without yielding, so that the client cannot run before the connection closes.
         poll_fn(|cx| {
             assert!(connection.poll_accept(cx).is_pending());
             std::task::Poll::Ready(())
@@ -64,20 +68,22 @@ async fn a_reply_right_before_the_close_counts() {
         .await;
         drop((connection, sink, body)); // closes the socket
     });
+
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
     let reply = configuration.nodes()[0].rpc(&ECHO, text("x")).send().await;
     assert!(reply.is_ok(), "the reply arrived, but: {}", reply.unwrap_err());
 }
 
-/// Two streams on one connection with the default window, as through a proxy.
+/// Opens two streams on one connection with the default window, as a proxy would.
 #[tokio::test]
-async fn an_idle_stream_takes_no_room_from_another_one() {
+async fn idle_stream_does_not_use_up_connection_window() {
     let cluster = Cluster::start(1).await;
     let io = tokio::net::TcpStream::connect(cluster.addresses[0]).await.unwrap();
     let (client, connection) = h2::client::handshake(io).await.unwrap();
     spawn(connection);
-    let mut keep = Vec::new();
+
+    let mut open_streams = Vec::new();
     for stream in 1..=2 {
         let mut client = client.clone().ready().await.unwrap();
         let request = http::Request::post(format!("http://x{NODE_STREAM}"))
@@ -86,24 +92,26 @@ async fn an_idle_stream_takes_no_room_from_another_one() {
             .body(())
             .unwrap();
         let (response, mut sink) = client.send_request(request, false).unwrap();
-        let e = Envelope {
+
+        let envelope = Envelope {
             message_seq_no: 1 << 20,
             method: "test.Test.Echo".into(),
             payload: text("hello").encode_to_vec().into(),
             ..Default::default()
         };
-        sink.send_data(frame(&e), false).unwrap();
+        sink.send_data(frame(&envelope), false).unwrap();
+
         let mut body = response.await.unwrap().into_body();
         let data = within(&format!("the reply on stream {stream}"), body.data()).await.unwrap().unwrap();
         assert!(data.len() > 5);
         body.flow_control().release_capacity(data.len()).unwrap();
-        keep.push((sink, body));
+        open_streams.push((sink, body));
     }
 }
 
-/// A port that accepts and never says a word, as of a process that is stopped.
+/// The port accepts connections but never responds, as if its process were suspended.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_never_answers_is_down() {
+async fn silent_node_is_considered_down() {
     let kept = Arc::new(std::sync::Mutex::new(Vec::new()));
     let dials = kept.clone();
     let connector = move |_: Arc<str>| -> futures_util::future::BoxFuture<'static, std::io::Result<BoxedIo>> {
@@ -113,26 +121,29 @@ async fn a_node_that_never_answers_is_down() {
     };
     let configuration =
         Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
+
     let _ = configuration.wait_connected().await;
     tokio::time::sleep(Duration::from_secs(30)).await;
+
     let start = tokio::time::Instant::now();
     let error = configuration.nodes()[0].rpc(&ECHO, text("x")).send().await.unwrap_err();
     assert!(
         start.elapsed() < Duration::from_secs(1),
-        "after 30 s without a word ({} dials): {error} after {:?}",
+        "after 30 s of silence ({} dials): {error} after {:?}",
         dials.lock().unwrap().len(),
         start.elapsed()
     );
 }
 
 #[tokio::test]
-async fn keepalive_never() {
+async fn accepts_maximum_keepalive_interval() {
     let cluster = Cluster::start(1).await;
     let configuration = Configuration::builder()
         .nodes(cluster.addresses.iter().map(ToString::to_string))
         .keepalive(Duration::MAX, Duration::from_secs(3))
         .connect_lazy()
         .unwrap();
+
     configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();
     tokio::time::sleep(100 * MS).await;
     configuration.quorum_call(&ECHO, text("x")).timeout(PATIENCE).all().await.unwrap();

@@ -1,4 +1,5 @@
-//! A server that is mounted in one of tonic. The matrix and the tests of streams cross it with call types and faults.
+//! A gorums server mounted in a tonic host server. The matrix and stream tests also run this setup with every
+//! call type and fault.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use gorums_core::{
     BoxedIo, CallType, Configuration, ConfigurationBuilder, GrpcPeer, Health, MembersOnly, Method,
     MountedServer, Server, ServerBuilder, Service, Status, System, wire,
 };
+use test_support::Ca;
 use tokio::io::duplex;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -22,7 +24,6 @@ use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
 use tower::ServiceExt;
 
 use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, answering, spawn, text, within};
-use crate::tls::pki::Ca;
 
 const SECOND: Duration = Duration::from_secs(1);
 const WHO: Method<(), String> = Method::prost("test.Who.Who", CallType::QuorumCall);
@@ -30,7 +31,7 @@ const WHO: Method<(), String> = Method::prost("test.Who.Who", CallType::QuorumCa
 #[derive(Clone, Debug)]
 struct User(&'static str);
 
-/// Tells its callers what it knows of them.
+/// Returns a service that replies with the caller's address, certificate names and user.
 fn who() -> impl Service {
     answering(&WHO, (), async |_, ctx, ()| {
         let host = ctx.peer_addr().map(|address| address.ip());
@@ -40,12 +41,15 @@ fn who() -> impl Service {
     })
 }
 
-/// Serves a host in memory, until the sender is used. Returns a builder for its clients.
+/// Runs a host server in memory. Returns a builder for its clients, a sender that shuts it down, and its
+/// task.
 fn in_memory(host: Router) -> (ConfigurationBuilder, oneshot::Sender<()>, JoinHandle<()>) {
     let (connect, mut connections) = tokio::sync::mpsc::channel(16);
     let connections = stream::poll_fn(move |cx| connections.poll_recv(cx)).map(std::io::Result::Ok);
+
     let (stop, stopped) = oneshot::channel();
     let serving = host.serve_with_incoming_shutdown(connections, stopped.map(drop)).map(Result::unwrap);
+
     let connector = move |_: Arc<str>| {
         let (near, far) = duplex(64 << 10);
         let sent = connect.try_send(far).map_err(|_| std::io::ErrorKind::ConnectionRefused.into());
@@ -65,17 +69,19 @@ fn bind() -> (TcpIncoming, SocketAddr) {
 }
 
 #[tokio::test]
-async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
+async fn members_are_identified_by_certificates_that_the_host_verified() {
     let ca = Ca::new("ca");
     let issued = |id: u32| ca.issue(&["127.0.0.1", &format!("gorums://node/{id}")]);
     let listeners = [bind(), bind()];
     let addresses = [listeners[0].1, listeners[1].1];
+
     let mut systems = Vec::new();
     for (id, (incoming, _)) in (1..).zip(listeners) {
         let own = issued(id);
         let dialler = Configuration::builder().tls(ca.client_as(&own));
         let (bound, mounted) =
             System::builder().own(id).nodes(addresses).configuration(dialler).mount().unwrap();
+
         let tls = ServerTlsConfig::new()
             .identity(Identity::from_pem(own.certificate, own.key))
             .client_ca_root(Certificate::from_pem(&ca.pem));
@@ -83,27 +89,30 @@ async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
         spawn(host.add_service(mounted).serve_with_incoming(incoming));
         systems.push(bound.add_service(MembersOnly(who())).serve());
     }
+
     let second = systems[0].configuration().node(2).unwrap();
     for key in [0, 1] {
-        let told = within("a member", second.rpc(&WHO, ()).order_key(key)).await.unwrap();
-        assert_eq!(told, r#"Some(127.0.0.1) Some("gorums://node/1") None"#);
+        let reply = within("a member", second.rpc(&WHO, ()).order_key(key)).await.unwrap();
+        assert_eq!(reply, r#"Some(127.0.0.1) Some("gorums://node/1") None"#);
     }
 
     let stranger = Configuration::builder().node(2, addresses[1]).tls(ca.client_named(&["app"]));
     let call = async |nodes: Configuration| within("a stranger", nodes.quorum_call(&WHO, ()).all()).await;
     let error = call(stranger.connect_lazy().unwrap()).await.unwrap_err();
     assert!(format!("{error:#}").contains("for members of the system only"), "{error:#}");
+
     let dialler = Configuration::builder().tls(ca.client_named(&["app"]));
     let (impostor, _) = System::builder().own(1).nodes(addresses).configuration(dialler).mount().unwrap();
     let error = call(impostor.configuration().only([2])).await.unwrap_err();
     assert!(format!("{error:#}").contains("does not have the name gorums://node/1"), "{error:#}");
+
     for system in systems {
         within("stop", system.stop()).await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn layers_of_the_host_admit_clients_and_describe_them() {
+async fn host_layers_can_authenticate_clients_and_attach_extensions() {
     let certificate = Ca::new("ca").issue(&["laptop"]).certificate;
     let der = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
     let layer = move |mut request: tonic::Request<()>| {
@@ -114,6 +123,7 @@ async fn layers_of_the_host_admit_clients_and_describe_them() {
             .insert(GrpcPeer::new(Some(([127, 0, 0, 7], 1).into())).with_certificates([&der]));
         Ok(request)
     };
+
     let server = Server::builder().add_service(who()).on_connect(async |client| {
         client.extensions().get::<User>().map(drop).ok_or_else(|| Status::permission_denied("no user"))
     });
@@ -121,19 +131,21 @@ async fn layers_of_the_host_admit_clients_and_describe_them() {
 
     let (client, _stop, _) = in_memory(transport::Server::builder().add_service(service.clone()));
     let error = client.connect_lazy().unwrap().quorum_call(&WHO, ()).all().await.unwrap_err();
-    assert!(format!("{error:#}").contains("no token") && !error.is_ambiguous(), "{error:#}");
+    assert!(format!("{error:#}").contains("no token"), "{error:#}");
+    assert!(!error.is_ambiguous(), "{error:#}");
 
     let (client, _stop, _) = in_memory(transport::Server::builder().add_service(service));
     let mut metadata = gorums_core::MetadataMap::new();
     metadata.insert("token", 1.into());
     let nodes = client.metadata(metadata).connect().await.unwrap();
-    let told = nodes.quorum_call(&WHO, ()).all().await.unwrap();
-    assert_eq!(told, r#"Some(127.0.0.7) Some("laptop") Some("ada")"#);
+    let reply = nodes.quorum_call(&WHO, ()).all().await.unwrap();
+    assert_eq!(reply, r#"Some(127.0.0.7) Some("laptop") Some("ada")"#);
 }
 
-/// tonic answers pings by itself, and its settings are nearly those of a Go node.
+/// The client cannot treat a ping reply as acceptance: tonic answers pings automatically, and its settings
+/// resemble a Go node's.
 #[tokio::test(start_paused = true)]
-async fn a_client_is_not_connected_before_it_is_admitted() {
+async fn client_is_not_connected_until_it_is_admitted() {
     let server = Server::builder().on_connect(async |_| {
         sleep(SECOND).await;
         Err(Status::permission_denied("not you"))
@@ -144,15 +156,17 @@ async fn a_client_is_not_connected_before_it_is_admitted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_graceful_shutdown_of_the_host_alone_finishes_calls_and_ends_the_server() {
+async fn graceful_host_shutdown_finishes_calls_and_stops_the_server() {
     let mounted = Server::builder().add_service(Test::new(1)).mount().unwrap();
     let handle = mounted.handle();
     let (client, stop, serving) = in_memory(host(mounted));
     let nodes = client.connect().await.unwrap();
     let calls = [0, 1].map(|key| nodes.nodes()[0].rpc(&ECHO, text("sleep:3000")).order_key(key).send());
+
     sleep(SECOND).await;
     stop.send(()).unwrap();
     let start = Instant::now();
+
     for call in calls {
         assert_eq!(call.await.unwrap().number, 1);
     }
@@ -162,44 +176,50 @@ async fn a_graceful_shutdown_of_the_host_alone_finishes_calls_and_ends_the_serve
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_its_shutdown_a_server_refuses_streams_although_its_host_goes_on() {
+async fn stopped_server_rejects_streams_while_its_host_keeps_running() {
     let mounted = Server::builder().add_service(Test::new(1)).mount().unwrap();
     mounted.handle().shutdown().await;
     let (client, _stop, _) = in_memory(host(mounted));
     let error = client.connect_lazy().unwrap().quorum_call(&ECHO, text("x")).all().await.unwrap_err();
-    assert!(format!("{error:#}").contains("shuts down") && !error.is_ambiguous(), "{error:#}");
+    assert!(format!("{error:#}").contains("shuts down"), "{error:#}");
+    assert!(!error.is_ambiguous(), "{error:#}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_busy_handler_stops_its_sender_and_learns_when_that_is_gone() {
+async fn busy_handler_applies_backpressure_and_is_cancelled_on_disconnect() {
     let test = Test::new(1);
     let (client, _stop, _) = in_memory(host(Server::builder().add_service(test.clone()).mount().unwrap()));
     let nodes = client.connect().await.unwrap();
     let node = &nodes.nodes()[0];
+
     let hung = node.rpc(&ECHO, text("hang")).no_timeout().send();
     for _ in 0..100 {
         let large = Text { text: "x".repeat(100 << 10), number: 0 };
         spawn(node.unicast(&NOTE, large).timeout(60 * SECOND).into_future());
     }
     sleep(SECOND).await;
-    // 4 MiB wait at the node, 1 MiB in its host, and at most a batch at the sender's end of the stream.
+
+    // The node buffers 4 MiB, the host server 1 MiB, and the sender at most one batch.
     assert!((40..64).contains(&node.stats().queue.sent), "{:?}", node.stats().queue);
     assert_eq!(test.seen.cancelled.load(SeqCst), 0);
+
     nodes.close().await;
     sleep(SECOND).await;
     assert!(hung.await.is_err());
     assert_eq!(test.seen.cancelled.load(SeqCst), 1);
 }
 
-/// Clients of 0.1.1 that serve calls back would keep 1 MiB of the window free, which is all that tonic grants.
+/// The response must not advertise a window: version 0.1.1 clients that serve callbacks would reserve 1 MiB
+/// of it, which is all that tonic grants.
 #[tokio::test(start_paused = true)]
-async fn the_response_promises_no_window_and_other_requests_are_turned_away() {
+async fn response_advertises_no_window_and_non_grpc_requests_are_rejected() {
     let mounted = Server::builder().mount().unwrap();
     let ask = async |method: &str, kind: &str| {
         let request =
             http::Request::builder().method(method).uri(MountedServer::PATH).header("content-type", kind);
         mounted.clone().oneshot(request.body(tonic::body::Body::empty()).unwrap()).await.unwrap()
     };
+
     let accepted = ask("POST", "application/grpc").await;
     assert_eq!(accepted.headers()[wire::FEATURES], "cancel,end,short,retire,credit,backlog");
     assert_eq!(ask("POST", "text/plain").await.status(), 415);
@@ -207,7 +227,7 @@ async fn the_response_promises_no_window_and_other_requests_are_turned_away() {
 }
 
 #[test]
-fn what_a_mounted_server_would_ignore_is_refused() {
+fn mount_rejects_settings_that_it_would_ignore() {
     let refusal = |server: ServerBuilder| server.mount().unwrap_err().to_string();
     assert!(refusal(Server::builder().tls(Ca::new("ca").mutual(&["a"]))).ends_with("set up TLS on the host"));
     assert!(refusal(Server::builder().health(&Health::new())).ends_with("add these to the host"));

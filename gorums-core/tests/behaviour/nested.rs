@@ -1,4 +1,4 @@
-//! Calls that handlers make: what they inherit, and that no deadlock stays without an explanation.
+//! Calls made by handlers: what they inherit from the outer call, and how deadlocks are reported.
 
 use std::future::IntoFuture;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -23,7 +23,7 @@ trait Outer {
     async fn note(&self, ctx: &ServerContext, request: Text);
 }
 
-/// Makes calls on other nodes when it is called.
+/// A service that forwards each request to other nodes.
 struct Forwarder {
     inner: Configuration,
     errors: Arc<Mutex<Vec<QuorumErrorKind>>>,
@@ -39,6 +39,7 @@ impl Outer for Forwarder {
         if release {
             ctx.release();
         }
+
         let result = match command {
             "detach" => {
                 let inner = self.inner.clone();
@@ -52,6 +53,7 @@ impl Outer for Forwarder {
             }
             command => self.inner.quorum_call(&ECHO, text(command)).timeout(60 * SECOND).all().await,
         };
+
         if let Err(error) = &result {
             self.errors.lock().unwrap().push(error.kind());
         }
@@ -73,10 +75,11 @@ struct World {
     ended: Arc<Notify>,
 }
 
-/// A client, a node that it calls, and a node that this one calls.
+/// Starts a client, an outer node that it calls, and an inner node that the outer node calls.
 async fn world() -> World {
     let (mut inner, tests) = faulty(Transport::Memory, 1).await;
-    let (errors, ended) = (Arc::<Mutex<Vec<_>>>::default(), Arc::<Notify>::default());
+    let errors = Arc::<Mutex<Vec<_>>>::default();
+    let ended = Arc::<Notify>::default();
     let forwarder =
         Forwarder { inner: connect(&mut inner).await, errors: errors.clone(), ended: ended.clone() };
     let mut outer = cluster_of(&[OuterServer::new(forwarder)]).await;
@@ -84,45 +87,52 @@ async fn world() -> World {
     World { inner, test: tests[0].clone(), outer, client, errors, ended }
 }
 
-/// G8: the inner node is told how long the outer caller still waits, whatever the handler asked for.
+/// G8: the inner node receives the outer caller's remaining time, even if the handler sets a longer timeout.
 #[tokio::test(start_paused = true)]
-async fn the_deadline_is_inherited() {
+async fn nested_call_inherits_the_deadline() {
     let world = world().await;
     let started = Instant::now();
+
     let error = world.client.call(text("release,hang")).timeout(3 * SECOND).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+
     world.ended.notified().await;
     assert!(started.elapsed() >= 3 * SECOND && started.elapsed() < 4 * SECOND, "{:?}", started.elapsed());
     let remaining = world.test.seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining > 2 * SECOND && remaining <= 3 * SECOND, "{remaining:?}");
     assert_eq!(*world.errors.lock().unwrap(), [QuorumErrorKind::DeadlineExceeded]);
-    // A shorter deadline of its own stays.
+
+    // If the handler's own timeout is shorter, that timeout applies.
     world.client.call(text("x")).timeout(100 * SECOND).all().await.unwrap();
     let remaining = world.test.seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining <= 60 * SECOND, "{remaining:?}");
     world.finish().await;
 }
 
-/// G8: when the outer caller goes, the inner call ends, and its handler is told.
+/// G8: when the outer call is cancelled, the inner call ends and its handler is notified.
 #[tokio::test(start_paused = true)]
-async fn cancellation_is_inherited() {
+async fn nested_call_inherits_cancellation() {
     let world = world().await;
     for command in ["hang", "release,hang", "never"] {
         let calls_before = world.test.seen.texts.lock().unwrap().len();
         let numbers_before = world.test.seen.numbers.lock().unwrap().len();
         let call = world.client.call(text(command)).timeout(50 * SECOND).send();
+
         let seen = || {
-            let (texts, numbers) = (&world.test.seen.texts, &world.test.seen.numbers);
+            let texts = &world.test.seen.texts;
+            let numbers = &world.test.seen.numbers;
             texts.lock().unwrap().len() > calls_before || numbers.lock().unwrap().len() > numbers_before
         };
         while !seen() {
             tokio::task::yield_now().await;
         }
+
         let dropped = Instant::now();
         drop(call);
         world.ended.notified().await;
         assert!(dropped.elapsed() < SECOND, "{command}: {:?}", dropped.elapsed());
     }
+
     assert_eq!(*world.errors.lock().unwrap(), [QuorumErrorKind::Cancelled; 2]);
     while world.test.seen.cancelled.load(SeqCst) < 2 {
         tokio::task::yield_now().await;
@@ -130,38 +140,43 @@ async fn cancellation_is_inherited() {
     world.finish().await;
 }
 
-/// G5: the status of a handler whose nested call was lost says that it may have taken effect, whatever its code, and what
-/// is not idempotent is not asked again.
+/// G5: if a handler's nested call is lost, the handler's error is marked as ambiguous regardless of its code,
+/// and a non-idempotent call is not retried.
 #[tokio::test(start_paused = true)]
-async fn doubt_is_passed_on() {
+async fn ambiguity_propagates_to_the_outer_caller() {
     let mut world = world().await;
     let call = world.client.call(text("release,hang")).retry(Retry::up_to(3));
     let call = spawn(call.timeout(50 * SECOND).all().into_future());
     while world.test.seen.texts.lock().unwrap().is_empty() {
         tokio::task::yield_now().await;
     }
+
     world.inner.stop(1).await;
     let error = call.await.unwrap().unwrap_err();
     assert_eq!(error.nodes()[0].status().unwrap().code(), Code::Unavailable, "{error}");
-    assert!(error.is_transient() && error.is_ambiguous(), "{error}");
-    assert_eq!(world.errors.lock().unwrap().len(), 1, "it was asked again");
-    // What was never sent has done nothing.
+    assert!(error.is_transient(), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
+    assert_eq!(world.errors.lock().unwrap().len(), 1, "the call should not be retried");
+
+    // A nested request that was never sent had no effect, so the outer call is retried.
     let call = world.client.call(text("x")).retry(Retry::up_to(3));
     let error = call.timeout(50 * SECOND).all().await.unwrap_err();
-    assert!(error.is_transient() && !error.is_ambiguous(), "{error}");
+    assert!(error.is_transient(), "{error}");
+    assert!(!error.is_ambiguous(), "{error}");
     assert_eq!(world.errors.lock().unwrap().len(), 1 + 3);
     world.finish().await;
 }
 
-/// Nobody waits for a one-way message, so that calls on its behalf have their own deadline only; nor do calls that
-/// were detached.
+/// No caller waits for a one-way handler or for detached work, so their nested calls use only their own
+/// deadlines.
 #[tokio::test(start_paused = true)]
-async fn what_nobody_waits_for_inherits_nothing() {
+async fn one_way_handlers_and_detached_work_do_not_inherit_the_deadline() {
     let world = world().await;
     world.client.note(text("x")).timeout(SECOND).all().await.unwrap();
     world.ended.notified().await;
     let remaining = world.test.seen.last_remaining.lock().unwrap().unwrap();
     assert!(remaining > 50 * SECOND, "{remaining:?}");
+
     let error = world.client.call(text("detach")).timeout(SECOND).all().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
     world.ended.notified().await;
@@ -178,15 +193,18 @@ impl World {
     }
 }
 
-/// Calls its caller back, which calls here again before it answers: that can only start once this has released.
+/// Returns a service that calls its caller back. The callback calls this service again, and that call can
+/// start only once the first handler has released its turn.
 fn ping_pong(release: bool) -> impl Service {
     answering(&ECHO, AtomicU64::new(0), move |depth, ctx, request| async move {
         if depth.fetch_add(1, SeqCst) > 0 {
             return Ok(request);
         }
+
         if release {
             ctx.release();
         }
+
         let caller = ctx.caller().ok_or_else(|| Status::internal("no caller"))?;
         match caller.rpc(&ECHO, request).await {
             Ok(reply) => Ok(reply),
@@ -195,8 +213,8 @@ fn ping_pong(release: bool) -> impl Service {
     })
 }
 
-/// Asks whoever calls it.
-fn asks_back() -> impl Service {
+/// Returns a service that forwards each request back to its caller.
+fn calls_back() -> impl Service {
     answering(&ECHO, (), |_, ctx, request| async move {
         let caller = ctx.caller().ok_or_else(|| Status::internal("no caller"))?;
         Ok(caller.rpc(&ECHO, request).await?)
@@ -204,12 +222,13 @@ fn asks_back() -> impl Service {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_waits_for_its_own_stream_learns_how_to_release_it() {
+async fn callback_cycle_times_out_unless_the_handler_releases_its_turn() {
     for release in [true, false] {
         let mut cluster =
             Cluster::in_memory(1, move |_| Server::builder().add_service(ping_pong(release))).await;
-        let client = cluster.configure(|builder| builder.serve_callbacks(asks_back())).unwrap();
+        let client = cluster.configure(|builder| builder.serve_callbacks(calls_back())).unwrap();
         let node = client.node(1).unwrap();
+
         let started = Instant::now();
         let result = within("call", node.rpc(&ECHO, text("x")).timeout(2 * SECOND)).await;
         if release {
@@ -217,7 +236,7 @@ async fn a_handler_that_waits_for_its_own_stream_learns_how_to_release_it() {
         } else {
             assert!(matches!(result.unwrap_err().kind(), NodeErrorKind::DeadlineExceeded));
             assert_eq!(started.elapsed().as_secs(), 2);
-            // The others have the same deadline.
+            // Let the nested calls end too, since they share the deadline.
             tokio::time::sleep(SECOND).await;
         }
         drop(client);
@@ -225,7 +244,7 @@ async fn a_handler_that_waits_for_its_own_stream_learns_how_to_release_it() {
     }
 }
 
-/// The handler of a local call that calls its own node again.
+/// The state of a local handler that calls its own node.
 struct CallsItself {
     own: std::sync::OnceLock<Configuration>,
     release: bool,
@@ -238,9 +257,11 @@ fn calls_itself(state: Arc<CallsItself>) -> impl Service {
         if this.depth.fetch_add(1, SeqCst) > 0 {
             return Ok(request);
         }
+
         if this.release {
             ctx.release();
         }
+
         let own = this.own.get().unwrap();
         let result = own.quorum_call(&ECHO, request).all().await;
         if let Err(error) = &result {
@@ -251,7 +272,7 @@ fn calls_itself(state: Arc<CallsItself>) -> impl Service {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_local_handler_that_calls_itself_learns_how_to_release() {
+async fn local_self_call_without_release_fails_with_a_hint() {
     for release in [true, false] {
         let error = Arc::<Mutex<String>>::default();
         let service = CallsItself {
@@ -264,25 +285,27 @@ async fn a_local_handler_that_calls_itself_learns_how_to_release() {
         let services = calls_itself(service.clone());
         let configuration = Configuration::builder().local_node(1, services).connect_lazy().unwrap();
         service.own.set(configuration.clone()).ok().unwrap();
+
         let started = Instant::now();
         let result = configuration.quorum_call(&ECHO, text("x")).timeout(2 * SECOND).all().await;
         if release {
             assert_eq!(result.unwrap().text, "x");
         } else {
             assert_eq!(result.unwrap_err().kind(), QuorumErrorKind::Incomplete);
-            assert!(started.elapsed() < SECOND, "at once");
+            assert!(started.elapsed() < SECOND, "the call should fail immediately");
             let error = error.lock().unwrap().clone();
             assert!(error.contains("call `ctx.release()` first"), "{error}");
             assert!(error.contains("the handler of test.Test.Echo waits"), "{error}");
-            assert_eq!(service.depth.load(SeqCst), 1, "withdrawn");
+            assert_eq!(service.depth.load(SeqCst), 1, "the nested request should be withdrawn");
             configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
         }
+
         assert_eq!(configuration.pending(), 0);
         configuration.close().await;
     }
 }
 
-/// Writes to two of three nodes, and waits until its caller goes.
+/// A handler that writes to two of three nodes, and is still waiting for the third when its caller cancels.
 struct Writer {
     nodes: Configuration,
     with_grace: bool,
@@ -305,14 +328,15 @@ impl Writer {
     }
 }
 
-/// G5: what has succeeded goes to all nodes, also to those that are away, although nobody waits any more for the handler
-/// that has made the call.
+/// G5: a successful write is still delivered to every node, including one that is temporarily down, even
+/// after the outer caller has cancelled.
 #[tokio::test(start_paused = true)]
-async fn a_write_that_has_succeeded_outlives_the_caller() {
+async fn successful_nested_write_outlives_the_outer_call() {
     for with_grace in [false, true] {
         let (mut inner, tests) = faulty(Transport::Memory, 3).await;
         let nodes = connect(&mut inner).await;
         inner.stop(3).await;
+
         let (results, mut ended) = mpsc::unbounded_channel();
         let writer = Writer { nodes, with_grace, results };
         let service = answering(&OuterMethods::CALL, writer, async |writer, ctx, request| {
@@ -320,21 +344,24 @@ async fn a_write_that_has_succeeded_outlives_the_caller() {
         });
         let mut outer = cluster_of(&[service]).await;
         let client = outer.configuration();
+
         let call = client.call(text("x")).timeout(50 * SECOND).send();
         tokio::time::sleep(SECOND).await;
         assert!(tests[..2].iter().all(|test| *test.seen.texts.lock().unwrap() == ["x"]));
+
         drop(call);
         tokio::time::sleep(SECOND).await;
         inner.start(3).await;
-        assert_eq!(within("the end", ended.recv()).await.unwrap(), "Ok(\"x\")");
-        eventually("the third node", || *tests[2].seen.texts.lock().unwrap() == ["x"]).await;
+        assert_eq!(within("the handler ends", ended.recv()).await.unwrap(), "Ok(\"x\")");
+        eventually("node 3 receives the write", || *tests[2].seen.texts.lock().unwrap() == ["x"]).await;
+
         drop(client);
         outer.finish().await;
         inner.finish().await;
     }
 }
 
-/// A handler that calls other nodes, and sends a message to its own.
+/// Returns a service that calls other nodes, and then sends a one-way message to its own node.
 fn calls_others(others: Configuration, own: Arc<std::sync::OnceLock<Configuration>>) -> impl Service {
     let state = Arc::new((others, own));
     service_fn(move |methods| {
@@ -349,17 +376,19 @@ fn calls_others(others: Configuration, own: Arc<std::sync::OnceLock<Configuratio
     })
 }
 
-/// Only a call that waits for the turn of its own handler is one that waits for itself.
+/// A call is reported as a deadlock only if it waits for the turn that its own handler holds.
 #[tokio::test(start_paused = true)]
-async fn a_local_handler_that_keeps_its_turn_may_call_others() {
+async fn local_handler_can_call_other_nodes_without_releasing_its_turn() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let known = Arc::new(std::sync::OnceLock::new());
     let service = calls_others(cluster.configuration(), known.clone());
     let own = Configuration::builder().local_node(1, service).connect_lazy().unwrap();
     known.set(own.clone()).ok().unwrap();
+
     for _ in 0..3 {
         assert_eq!(own.quorum_call(&ECHO, text("x")).all().await.unwrap().text, "x");
     }
+
     own.close().await;
     drop((own, known));
     cluster.finish().await;

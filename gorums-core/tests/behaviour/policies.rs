@@ -1,4 +1,4 @@
-//! What may be said about calls: retries, priorities, and options of configurations.
+//! Call policies: retries, order keys, and per-configuration options.
 
 mod ambiguity;
 mod options;
@@ -15,15 +15,15 @@ use gorums_core::testing::Cluster;
 use gorums_core::{Methods, Server, Service, Status};
 use tokio::sync::Notify;
 
-/// A service that fails the first so many times that it is called.
+/// A service that fails a configurable number of calls before it starts succeeding.
 #[derive(Clone, Default)]
 struct Flaky {
     id: u64,
     failures: Arc<AtomicU32>,
     status: Arc<Mutex<Option<Status>>>,
-    /// What it was asked.
-    asked: Arc<Mutex<Vec<String>>>,
-    /// What holds up the answer to `then hang`, once there is one.
+    /// The text of each request received.
+    requests: Arc<Mutex<Vec<String>>>,
+    /// Delays the reply to a successful `then hang` request until it is notified.
     gate: Arc<Notify>,
 }
 
@@ -33,12 +33,12 @@ impl Flaky {
         *self.status.lock().unwrap() = Some(status);
     }
 
-    fn times_asked(&self) -> usize {
-        self.asked.lock().unwrap().len()
+    fn request_count(&self) -> usize {
+        self.requests.lock().unwrap().len()
     }
 
     fn answer(&self, request: &Text) -> Result<Text, Status> {
-        self.asked.lock().unwrap().push(request.text.clone());
+        self.requests.lock().unwrap().push(request.text.clone());
         let fails =
             self.failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         match fails {
@@ -56,15 +56,17 @@ impl Service for Flaky {
         for method in [&ECHO, &SAFE] {
             methods.two_way(method, &inner, |inner, ctx, request: Text| async move {
                 if request.text == "hang" {
-                    inner.asked.lock().unwrap().push(request.text);
+                    inner.requests.lock().unwrap().push(request.text);
                     ctx.cancelled().await;
                     return Err(Status::cancelled("gone"));
                 }
+
                 let hangs = request.text == "then hang";
                 let tenant = ctx.metadata().get("tenant").map(|value| value.to_str().unwrap().to_owned());
                 let text =
                     tenant.map_or(request.text.clone(), |tenant| format!("{} of {tenant}", request.text));
                 let answer = inner.answer(&Text { text, ..request })?;
+
                 if hangs {
                     ctx.release();
                     inner.gate.notified().await;
@@ -75,12 +77,12 @@ impl Service for Flaky {
     }
 }
 
-/// Flaky nodes in memory.
+/// Starts an in-memory cluster of `Flaky` nodes.
 async fn flaky(size: u32) -> (Cluster, Vec<Flaky>) {
     let nodes: Vec<_> = (1..=u64::from(size)).map(|id| Flaky { id, ..Flaky::default() }).collect();
     (cluster_of(&nodes).await, nodes)
 }
 
-fn asked(nodes: &[Flaky]) -> Vec<usize> {
-    nodes.iter().map(Flaky::times_asked).collect()
+fn request_counts(nodes: &[Flaky]) -> Vec<usize> {
+    nodes.iter().map(Flaky::request_count).collect()
 }

@@ -1,4 +1,5 @@
-//! Handlers that go on after an await: they use all threads, and hold up neither their stream nor finished replies.
+//! Handlers that continue after an await can use all threads, and delay neither their stream nor finished
+//! replies.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -14,10 +15,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, OnConfiguration, Text, answering, number, spawn, spawn_at, within};
 
-/// More calls than those beside which a reply is written at once.
+/// Enough concurrent calls that replies are batched instead of being written immediately.
 const MANY: u64 = 40;
 
-/// Runs a function for each request, with its number.
+/// Returns a service that calls `function` with each request's number.
 fn handler<Fut>(function: impl Fn(ServerContext, u64) -> Fut + Send + Sync + 'static) -> impl Service
 where
     Fut: Future<Output = ()> + Send + 'static,
@@ -35,7 +36,7 @@ async fn serve(service: impl Service) -> (Configuration, ServerHandle) {
     (builder.connect().await.unwrap(), handle)
 }
 
-/// Sends all calls at once, and returns a future for the number in each reply.
+/// Sends one call per number without waiting, and returns a future for the number in each reply.
 fn send(
     node: &Configuration,
     numbers: impl Iterator<Item = u64>,
@@ -44,27 +45,33 @@ fn send(
     numbers.map(call).map(|reply| async { reply.await.map(|reply| reply.number) }).collect()
 }
 
-/// A counter for which threads can block.
+/// A counter that threads can block on.
 #[derive(Default)]
-struct Latch(Mutex<u64>, Condvar);
+struct Latch {
+    count: Mutex<u64>,
+    changed: Condvar,
+}
 
 impl Latch {
     fn count_up(&self) {
-        *self.0.lock().unwrap() += 1;
-        self.1.notify_all();
+        *self.count.lock().unwrap() += 1;
+        self.changed.notify_all();
     }
 
-    /// Blocks the current task and its thread. Tokio is told, or else the timers and deferred tasks of this thread might never run.
+    /// Blocks the current thread until the counter reaches `count`. Without `block_in_place`, this thread's
+    /// timers and deferred tasks might never run.
     fn block_until(&self, count: u64) {
         let limit = Duration::from_secs(60);
-        let wait = || self.1.wait_timeout_while(self.0.lock().unwrap(), limit, |now| *now < count).unwrap().1;
+        let wait = || {
+            self.changed.wait_timeout_while(self.count.lock().unwrap(), limit, |now| *now < count).unwrap().1
+        };
         let waited = tokio::task::block_in_place(wait);
-        assert!(!waited.timed_out(), "the count has not reached {count}");
+        assert!(!waited.timed_out(), "the counter did not reach {count}");
     }
 }
 
-/// Sleeps so that the handler is really suspended. On a busy machine, a short timer can expire before its first poll, and the
-/// handler would then go on in the task of its stream.
+/// Sleeps until the handler has actually been suspended. On a busy machine, a short timer can expire before
+/// its first poll, and the handler would then continue in its stream's task.
 async fn suspend() {
     let mut was_suspended = false;
     while !was_suspended {
@@ -79,7 +86,7 @@ async fn suspend() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn handlers_of_one_client_compute_on_several_threads() {
+async fn handlers_for_one_client_run_on_several_threads() {
     let latch = Arc::<Latch>::default();
     let (node, _) = serve(handler(move |ctx: ServerContext, round| {
         let latch = latch.clone();
@@ -91,14 +98,15 @@ async fn handlers_of_one_client_compute_on_several_threads() {
         }
     }))
     .await;
-    // From the second round on, tasks are used again.
+
+    // Every round after the first reuses the worker tasks.
     for round in 1..=5 {
         assert_eq!(try_join_all(send(&node, [round; 2].into_iter())).await.unwrap(), [round; 2]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
+async fn handler_that_blocks_after_await_does_not_delay_other_replies() {
     for is_concurrent in [false, true] {
         let latch = Arc::<Latch>::default();
         let blocking = latch.clone();
@@ -117,11 +125,13 @@ async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
             }
         }))
         .await;
+
         let mut replies: Vec<_> = send(&node, 0..2 * MANY).into_iter().zip(0..).collect();
         let waits = |value| value == MANY || value > MANY && !is_concurrent;
         for (reply, value) in replies.extract_if(.., |(_, value)| !waits(*value)) {
-            assert_eq!(within("a reply beside the blocked handler", reply).await.unwrap(), value);
+            assert_eq!(within("a reply from an unblocked handler", reply).await.unwrap(), value);
         }
+
         latch.count_up();
         for (reply, value) in replies {
             assert_eq!(reply.await.unwrap(), value);
@@ -130,13 +140,14 @@ async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finished_reply_does_not_wait_for_a_slow_successor() {
+async fn finished_reply_does_not_wait_for_next_handler() {
     let pause = Duration::from_millis(10);
     let (node, _) = serve(handler(move |ctx, _| async move {
         sleep(pause).await;
         drop(ctx);
     }))
     .await;
+
     let start = Instant::now();
     for (reply, handlers) in send(&node, 0..MANY).into_iter().zip(1..) {
         reply.await.unwrap();
@@ -145,7 +156,7 @@ async fn a_finished_reply_does_not_wait_for_a_slow_successor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_tasks_of_handlers_end_when_their_stream_rests() {
+async fn handler_tasks_exit_when_stream_is_idle() {
     let (node, _) = serve(handler(|ctx: ServerContext, _| {
         ctx.release();
         sleep(Duration::from_millis(1))
@@ -153,16 +164,18 @@ async fn the_tasks_of_handlers_end_when_their_stream_rests() {
     .await;
     let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     sleep(Duration::from_secs(30)).await;
-    let at_rest = alive();
+    let idle_tasks = alive();
+
     for _ in 0..3 {
         try_join_all(send(&node, 0..MANY)).await.unwrap();
     }
     sleep(Duration::from_secs(30)).await;
-    assert_eq!(alive(), at_rest);
+
+    assert_eq!(alive(), idle_tasks);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_abort_drops_handlers_whose_tasks_have_served_others() {
+async fn abort_drops_handlers_running_in_reused_tasks() {
     struct Dropped(Arc<AtomicU64>);
     impl Drop for Dropped {
         fn drop(&mut self) {
@@ -181,16 +194,20 @@ async fn an_abort_drops_handlers_whose_tasks_have_served_others() {
         }
     }))
     .await;
+
     try_join_all(send(&node, (0..MANY).map(|_| 1))).await.unwrap();
     let _hanging = send(&node, (0..MANY).map(|_| 1_000));
     sleep(Duration::from_secs(1)).await;
-    assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (MANY as usize, MANY));
+    assert_eq!(server.stats().handlers, MANY as usize);
+    assert_eq!(dropped.load(SeqCst), MANY);
+
     server.abort().await;
-    assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (0, 2 * MANY));
+    assert_eq!(server.stats().handlers, 0);
+    assert_eq!(dropped.load(SeqCst), 2 * MANY);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() {
+async fn request_burst_yields_to_task_that_handlers_wait_for() {
     let (jobs, mut inbox) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
     let (node, _) = serve(handler(move |ctx: ServerContext, _| {
         let (done, finished) = oneshot::channel();
@@ -199,6 +216,7 @@ async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() 
         async { finished.await.unwrap() }
     }))
     .await;
+
     let actor = spawn(async move {
         let mut longest_queue = 0;
         for _ in 0..1_000 {
@@ -207,7 +225,8 @@ async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() 
         }
         longest_queue
     });
+
     assert_eq!(try_join_all(send(&node, 0..1_000)).await.unwrap(), (0..1_000).collect::<Vec<_>>());
     let longest_queue = actor.await.unwrap();
-    assert!(longest_queue < 64, "{longest_queue} handlers have started before the first could finish");
+    assert!(longest_queue < 64, "{longest_queue} handlers started before the first one could finish");
 }

@@ -1,4 +1,4 @@
-//! The wire format against the recorded bytes of Go Gorums, and against what is nearly, or not at all, it.
+//! Tests the wire format against bytes recorded from Go Gorums, and against corrupted and arbitrary input.
 
 use bytes::{BufMut, Bytes};
 use gorums_core::wire::{Cut, DecodeError, Entry, Envelope, FrameError, Messages, RpcStatus};
@@ -11,8 +11,8 @@ use crate::vectors::{Payload, Vector, recorded};
 
 const LIMIT: usize = 4 << 20;
 
-/// The message behind the prefix of a vector.
-fn cut(vector: &Vector) -> Bytes {
+/// Passes a vector through the frame reader, and returns the message without its length prefix.
+fn unframe(vector: &Vector) -> Bytes {
     let mut messages = Messages::new(LIMIT);
     messages.add(vector.framed().into());
     let message = messages.next_message().unwrap().unwrap();
@@ -27,13 +27,15 @@ fn entries(vector: &Vector) -> Vec<Entry> {
 }
 
 #[test]
-fn the_recording_is_whole() {
+fn recording_is_complete() {
     let vectors = recorded();
     assert_eq!(vectors.len(), 55);
+
     let mut sections: Vec<_> = vectors.iter().map(|vector| vector.section).collect();
     sections.dedup();
     let without_messages = [1, 16, 17, 22, 24];
     assert_eq!(sections, (1..=24).filter(|section| !without_messages.contains(section)).collect::<Vec<_>>());
+
     assert_eq!(vectors.iter().filter(|vector| vector.by_client).count(), 28);
     assert_eq!(vectors.iter().map(|vector| vector.bytes.len()).max(), Some(40_049));
 }
@@ -41,16 +43,19 @@ fn the_recording_is_whole() {
 #[test]
 fn every_recorded_message_decodes_to_its_fields() {
     for vector in recorded() {
-        let envelope = Envelope::from_message(cut(&vector)).unwrap();
+        let envelope = Envelope::from_message(unframe(&vector)).unwrap();
         assert_eq!(envelope.message_seq_no, vector.seq, "{vector:?}");
         assert_eq!(envelope.method_name(), vector.method);
+
         let status = envelope.status.as_ref().map(|status| {
             assert_eq!(status.details, Vec::<Bytes>::new());
             (status.code, String::from_utf8(status.message.to_vec()).unwrap())
         });
         assert_eq!(status, vector.status);
+
         assert_eq!(envelope.entry, entries(&vector));
         assert_eq!(envelope.timeout(), None);
+
         match &vector.payload {
             None => assert!(envelope.payload.is_empty()),
             Some(text) => {
@@ -70,7 +75,7 @@ fn sender(vector: &Vector) -> Initiator {
 #[test]
 fn every_recorded_message_encodes_to_its_bytes() {
     for vector in recorded() {
-        let bytes = cut(&vector);
+        let bytes = unframe(&vector);
         let decoded = Envelope::from_message(bytes.clone()).unwrap();
         let built = Envelope {
             message_seq_no: vector.seq,
@@ -83,8 +88,10 @@ fn every_recorded_message_encodes_to_its_bytes() {
             entry: entries(&vector),
             payload: decoded.payload.clone(),
         };
+
         assert_eq!(built, decoded);
         assert_eq!(built.encode_to_vec(), vector.bytes);
+
         let mut framed = vec![0];
         framed.put_u32(built.encoded_len() as u32);
         built.encode(&mut framed).unwrap();
@@ -93,19 +100,22 @@ fn every_recorded_message_encodes_to_its_bytes() {
 }
 
 #[test]
-fn decoding_copies_no_payload() {
+fn decoding_does_not_copy_payload() {
     for vector in recorded().iter().filter(|vector| vector.payload.is_some()) {
         let framed = Bytes::from(vector.framed());
         let range = framed.as_ptr_range();
         let mut messages = Messages::new(LIMIT);
         messages.add(framed.clone());
+
         let envelope = Envelope::from_message(messages.next_message().unwrap().unwrap()).unwrap();
-        assert!(range.contains(&envelope.payload.as_ptr()) && range.contains(&envelope.method.as_ptr()));
+
+        assert!(range.contains(&envelope.payload.as_ptr()));
+        assert!(range.contains(&envelope.method.as_ptr()));
     }
 }
 
 #[test]
-fn recorded_statuses_are_statuses() {
+fn recorded_statuses_round_trip() {
     let mut codes = Vec::new();
     for vector in recorded() {
         let envelope = Envelope::from_message(vector.bytes.clone()).unwrap();
@@ -115,91 +125,102 @@ fn recorded_statuses_are_statuses() {
         assert_eq!(RpcStatus::from_status(&status), rpc_status);
         codes.push(status.code());
     }
+
     let numbers: Vec<_> = codes.into_iter().map(|code: Code| code as i32).collect();
     assert_eq!(numbers, [5, 2, 12, 12, 2, 5, 5]);
 }
 
 #[test]
-fn a_status_keeps_its_details() {
+fn status_details_round_trip() {
     let details = vec![Bytes::from_static(b"\x0a\x03a/b\x12\x01x"), Bytes::from_static(b"\x0a\x03c/d")];
     let status = RpcStatus { code: 9, message: "no".into(), details };
     assert_eq!(RpcStatus::from_status(&status.to_status()), status);
 }
 
 #[test]
-fn recorded_entries_are_metadata() {
-    let of = |section| {
+fn recorded_entries_convert_to_metadata() {
+    let metadata_in = |section| {
         let vector =
             recorded().into_iter().find(|vector| vector.section == section && !vector.entries.is_empty());
         Envelope::metadata(&Envelope::from_message(vector.unwrap().bytes).unwrap().entry)
     };
-    assert_eq!(of(14).get_all("x-trace").iter().collect::<Vec<_>>(), ["abc", "def"]);
-    assert_eq!(of(21).get("x-back").unwrap(), "yes");
+
+    assert_eq!(metadata_in(14).get_all("x-trace").iter().collect::<Vec<_>>(), ["abc", "def"]);
+    assert_eq!(metadata_in(21).get("x-back").unwrap(), "yes");
 }
 
 #[test]
-fn many_metadata_entries() {
+fn many_metadata_entries_do_not_panic() {
     let entries: Vec<Entry> =
         (0..40_000).map(|n| Entry { key: format!("k{n}").into(), value: "v".into() }).collect();
     let _ = Envelope::metadata(&entries);
 }
 
 #[test]
-fn ids_tell_who_called() {
+fn message_id_identifies_initiator() {
     for vector in recorded() {
-        let back = vector.seq >= 1 << 63;
-        let initiator = if back { Initiator::Server } else { Initiator::Client };
+        let is_callback = vector.seq >= 1 << 63;
+        let initiator = if is_callback { Initiator::Server } else { Initiator::Client };
         let id = MessageId::from_wire(vector.seq);
-        assert_eq!((id.initiator(), id.to_wire()), (initiator, vector.seq));
+        assert_eq!(id.initiator(), initiator);
+        assert_eq!(id.to_wire(), vector.seq);
     }
 }
 
 #[test]
-fn what_the_format_allows_is_read() {
+fn accepts_unusual_but_valid_encodings() {
     let decode = |bytes: &'static [u8]| Envelope::from_message(Bytes::from_static(bytes));
     assert_eq!(decode(b"").unwrap(), Envelope::default());
-    // Fields in another order, the last of a repeated scalar, and fields of a later version.
+
+    // Fields may be out of order, the last value of a repeated scalar wins, and unknown fields are ignored.
     let envelope = decode(b"\x2a\x01x\x12\x01m\x08\x01\x08\x02\x32\x01?\x38\x07\x3d\0\0\0\0").unwrap();
-    assert_eq!((envelope.message_seq_no, envelope.method_name(), &*envelope.payload), (2, "m", &b"x"[..]));
-    // An OK status that is there, as at the end of a streaming call, is not an absent one.
+    assert_eq!(envelope.message_seq_no, 2);
+    assert_eq!(envelope.method_name(), "m");
+    assert_eq!(&*envelope.payload, &b"x"[..]);
+
+    // An explicit OK status, which ends a streaming call, is distinct from a missing status.
     let end = decode(b"\x08\x01\x1a\0").unwrap();
     assert_eq!(end.status, Some(RpcStatus::default()));
     assert_eq!(end.encode_to_vec(), b"\x08\x01\x1a\0");
-    // A code that gRPC does not know.
+
+    // A code that gRPC does not define becomes `Unknown`.
     assert_eq!(decode(b"\x1a\x02\x08\x63").unwrap().status.unwrap().to_status().code(), Code::Unknown);
 }
 
 #[test]
-fn an_empty_message_is_a_message() {
+fn reads_empty_messages() {
     let read = read_stream([Bytes::from_static(&[0, 0, 0, 0, 0, 0, 0, 0, 0]), Bytes::from_static(&[0])]);
     assert_eq!(read, Ok(vec![Bytes::new(), Bytes::new()]));
 }
 
 #[test]
-fn what_is_no_envelope_is_refused() {
+fn rejects_malformed_envelopes() {
     let cases: [(&str, &[u8]); 9] = [
         ("a field number of 0", b"\x00\x01"),
-        ("an id that is text", b"\x0a\x01x"),
-        ("a method that is a number", b"\x10\x01"),
-        ("a length beyond the end", b"\x2a\x05xx"),
+        ("an id encoded as a string", b"\x0a\x01x"),
+        ("a method encoded as a number", b"\x10\x01"),
+        ("a length past the end", b"\x2a\x05xx"),
         ("a length of 2^64 - 1", b"\x2a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"),
-        ("a varint without an end", b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"),
-        ("the end of a group that did not begin", b"\x0c"),
-        ("a group without an end", b"\x3b"),
-        ("a status that is none", b"\x1a\x02\x0a\x05"),
+        ("an unterminated varint", b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"),
+        ("an unmatched end of group", b"\x0c"),
+        ("an unterminated group", b"\x3b"),
+        ("a malformed status", b"\x1a\x02\x0a\x05"),
     ];
     for (what, bytes) in cases {
         let decoded = Envelope::from_message(Bytes::from_static(bytes));
         assert!(matches!(decoded, Err(DecodeError::Malformed(_))), "{what}: {decoded:?}");
     }
+
     let decoded = Envelope::from_message(Bytes::from_static(b"\x12\x02\xff\xfe"));
     assert_eq!(decoded, Err(DecodeError::Method));
-    // Deeply nested groups end in an error, not in a stack overflow.
+
+    // Deeply nested groups cause an error rather than a stack overflow.
     assert!(Envelope::from_message(vec![0x3b; 1 << 20].into()).is_err());
 }
 
-/// Reads a message in every way the runtime does. True if it is an envelope.
-fn is_read(message: Bytes) -> bool {
+/// Decodes a message and accesses it in every way that the runtime does. Returns whether it is a valid
+/// envelope.
+fn try_decode(message: Bytes) -> bool {
     let Ok(envelope) = Envelope::from_message(message) else {
         return false;
     };
@@ -207,27 +228,31 @@ fn is_read(message: Bytes) -> bool {
     if let Some(status) = &envelope.status {
         let _ = RpcStatus::from_status(&status.to_status());
     }
-    // What was read can be written, and is the same when it is read again.
+
+    // A decoded envelope survives being encoded and decoded again.
     assert_eq!(Envelope::from_message(envelope.encode_to_vec().into()), Ok(envelope));
     true
 }
 
-/// The messages in pieces of a stream.
-/// A message that is too long is skipped, wherever the data is cut, and those around it are read.
+/// An oversized message is skipped and its neighbours are still read, however the stream is split into
+/// pieces.
 #[test]
-fn what_is_too_long_is_skipped() {
+fn oversized_message_is_skipped() {
     let framed = |len: usize, byte: u8| {
         let mut data = vec![0];
         data.extend_from_slice(&(len as u32).to_be_bytes());
         data.resize(5 + len, byte);
         data
     };
+
     let limit = 100;
     let stream =
         [framed(3, 1), framed(limit + 1, 2), framed(limit, 3), framed(1_000, 4), framed(0, 0)].concat();
+
     for piece in [1, 4, 5, 6, 69, 70, 71, 200, 5_000] {
         let mut messages = Messages::new(limit);
-        let (mut whole, mut skipped) = (Vec::new(), Vec::new());
+        let mut whole = Vec::new();
+        let mut skipped = Vec::new();
         for data in stream.chunks(piece) {
             messages.add(Bytes::copy_from_slice(data));
             while let Some(cut) = messages.next_cut().unwrap() {
@@ -238,17 +263,17 @@ fn what_is_too_long_is_skipped() {
                 }
             }
         }
-        assert_eq!(
-            (whole, skipped),
-            (vec![3, 100, 0], vec![(64, 2, 101), (64, 4, 1_000)]),
-            "pieces of {piece}"
-        );
+
+        assert_eq!(whole, [3, 100, 0], "pieces of {piece}");
+        assert_eq!(skipped, [(64, 2, 101), (64, 4, 1_000)], "pieces of {piece}");
     }
+
     let mut messages = Messages::new(2);
     messages.add(framed(7, 9).into());
     let cut = messages.next_cut().unwrap().unwrap();
     assert_eq!(cut, Cut::TooLong { head: Bytes::from_static(&[9; 7]), len: 7, limit: 2 });
     assert_eq!(messages.next_cut(), Ok(None));
+
     messages.add(framed(128, 0).into());
     assert_eq!(messages.next_cut(), Err(FrameError::TooLong { len: 128, limit: 2 }));
 }
@@ -267,7 +292,7 @@ fn read_stream(pieces: impl IntoIterator<Item = Bytes>) -> Result<Vec<Bytes>, Fr
 
 fn short_vectors() -> impl Strategy<Value = Vector> {
     select(recorded()).prop_map(|mut vector| {
-        // The long message only makes a failing case hard to look at.
+        // Truncate the long message, which would only make a failing case hard to read.
         vector.bytes.truncate(vector.bytes.len().min(200));
         vector.prefix[1..].copy_from_slice(&(vector.bytes.len() as u32).to_be_bytes());
         vector
@@ -302,7 +327,8 @@ impl Mutation {
                 bytes.remove(at.index(bytes.len()));
             }
             Self::Double(from, to) => {
-                let (from, to) = (from.index(bytes.len()), to.index(bytes.len()));
+                let from = from.index(bytes.len());
+                let to = to.index(bytes.len());
                 let part = bytes[from.min(to)..=from.max(to)].to_vec();
                 bytes.splice(to..to, part);
             }
@@ -322,11 +348,12 @@ fn mutations() -> impl Strategy<Value = Vec<Mutation>> {
 }
 
 #[test]
-fn every_truncation_is_an_error_or_an_envelope() {
-    let (mut envelopes, mut errors) = (0, 0);
+fn truncated_message_decodes_or_fails_cleanly() {
+    let mut envelopes = 0;
+    let mut errors = 0;
     for vector in recorded() {
         for len in 0..vector.bytes.len().min(300) {
-            if is_read(vector.bytes.slice(..len)) { envelopes += 1 } else { errors += 1 }
+            if try_decode(vector.bytes.slice(..len)) { envelopes += 1 } else { errors += 1 }
         }
         for len in 0..vector.framed().len().min(300) {
             assert_eq!(
@@ -336,19 +363,22 @@ fn every_truncation_is_an_error_or_an_envelope() {
             );
         }
     }
-    // A cut between fields leaves an envelope: each message has some such places and more others.
-    assert!(envelopes > 100 && errors > 10 * envelopes, "{envelopes} {errors}");
+
+    // Truncating between two fields leaves a valid envelope. Each message has a few such positions, and many
+    // more that are invalid.
+    assert!(envelopes > 100, "{envelopes} {errors}");
+    assert!(errors > 10 * envelopes, "{envelopes} {errors}");
 }
 
 #[test]
-fn every_single_bit_error_is_an_error_or_an_envelope() {
+fn single_bit_errors_do_not_panic() {
     for vector in recorded() {
         for bit in 0..8 * vector.framed().len().min(300) {
             let mut framed = vector.framed();
             framed[bit / 8] ^= 1 << (bit % 8);
             if let Ok(messages) = read_stream([framed.into()]) {
                 for message in messages {
-                    is_read(message);
+                    try_decode(message);
                 }
             }
         }
@@ -357,16 +387,16 @@ fn every_single_bit_error_is_an_error_or_an_envelope() {
 
 proptest! {
     #[test]
-    fn a_mutated_message_is_an_error_or_an_envelope(vector in short_vectors(), mutations in mutations()) {
+    fn mutated_message_does_not_panic(vector in short_vectors(), mutations in mutations()) {
         let mut bytes = vector.bytes.to_vec();
         for mutation in &mutations {
             mutation.apply(&mut bytes);
         }
-        is_read(bytes.into());
+        try_decode(bytes.into());
     }
 
     #[test]
-    fn a_mutated_stream_is_an_error_or_messages(
+    fn mutated_stream_reads_the_same_however_it_is_split(
         vectors in prop::collection::vec(short_vectors(), 1..5),
         mutations in mutations(),
         cuts in prop::collection::vec(1..300_usize, 1..10),
@@ -375,19 +405,21 @@ proptest! {
         for mutation in &mutations {
             mutation.apply(&mut stream);
         }
+
         let whole = read_stream([Bytes::from(stream.clone())]);
         let pieces = read_stream(cut_up(stream.into(), &cuts));
         if let Ok(messages) = &whole {
             for message in messages {
-                is_read(message.clone());
+                try_decode(message.clone());
             }
         }
-        // However it came, the same is read, and the same is wrong.
+
+        // The messages and errors do not depend on how the stream was split.
         prop_assert_eq!(whole, pieces);
     }
 
     #[test]
-    fn however_the_recording_is_cut_the_same_messages_come_out(
+    fn recording_reads_the_same_however_it_is_split(
         by_client: bool,
         cuts in prop::collection::vec(prop_oneof![1..20_usize, 1..200_usize, 1..20_000_usize], 1..40),
     ) {
@@ -398,8 +430,8 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_an_error_or_an_envelope(bytes: Vec<u8>) {
-        is_read(bytes.into());
+    fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
+        try_decode(bytes.into());
     }
 }
 

@@ -1,4 +1,4 @@
-//! A forwarded status keeps the doubt of its call, and leaves out gorums' own details.
+//! A forwarded status preserves the ambiguity of its call, and omits gorums' internal details.
 
 use gorums::testing::Cluster;
 use gorums::wire::RpcStatus;
@@ -20,17 +20,18 @@ impl Log for Result<(), Status> {
     }
 }
 
-/// The error of a caller whose handler returns this status.
+/// Returns the error that a caller gets when the handler fails with `status`.
 async fn error_of(status: Status, route: Route) -> NodeError {
     let world = World::start(&TEXTS, route, &MetadataMap::new()).await;
     world.fail_with(status);
     world.call(CallType::Rpc, String::new(), &MetadataMap::new()).await.unwrap_err()
 }
 
-/// Forwards the status of one node from a quorum call that has run on another.
+/// Returns `status` as forwarded from a quorum call that failed with it on one node and ran on another.
 async fn after_partial_write(status: Status) -> Status {
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(LogServer::new(Ok(())))).await;
     let nodes = cluster.configure(|builder| builder.local_node(2, LogServer::new(Err(status)))).unwrap();
+
     // The call waits for node 1, and fails because it rejects that reply.
     let call = nodes
         .append(())
@@ -46,26 +47,30 @@ fn with_detail(status: &Status, name: &str, len: usize) -> Status {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hint_is_ambiguous_only_if_its_call_was() {
+async fn forwarded_hint_is_ambiguous_only_if_its_call_was() {
     let hint = Status::with_details(Code::FailedPrecondition, "not the leader", "node 3".into());
     for route in ROUTES {
         assert!(!error_of(hint.clone(), route).await.is_ambiguous());
+
         let error = error_of(after_partial_write(hint.clone()).await, route).await;
-        assert!(error.is_ambiguous() && error.status().unwrap().details() == b"node 3", "{route:?}");
+        assert!(error.is_ambiguous(), "{route:?}");
+        assert_eq!(error.status().unwrap().details(), b"node 3", "{route:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_doubt_outlives_details_that_are_too_long() {
-    let (plain, lengthen) = (Status::aborted(""), |status: &Status| with_detail(status, "Hint", 65 << 10));
+async fn ambiguity_is_preserved_when_oversized_details_are_dropped() {
+    let plain = Status::aborted("");
+    let lengthen = |status: &Status| with_detail(status, "Hint", 65 << 10);
     for status in [after_partial_write(lengthen(&plain)).await, lengthen(&after_partial_write(plain).await)] {
         let error = error_of(status, Route::Remote).await;
-        assert!(error.is_ambiguous() && error.status().unwrap().details().len() < 1 << 10);
+        assert!(error.is_ambiguous());
+        assert!(error.status().unwrap().details().len() < 1 << 10);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_details_of_gorums_are_left_out() {
+async fn internal_details_are_not_forwarded() {
     let world = World::start(&TEXTS, Route::Remote, &MetadataMap::new()).await;
     let unsent = NodeTarget::rpc(world.node(), &TEXTS.unary, "x".repeat(5 << 20)).await.unwrap_err();
     assert!(!unsent.status().unwrap().details().is_empty());

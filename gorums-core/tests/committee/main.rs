@@ -1,4 +1,4 @@
-//! Pinned keys, proofs of identity, committees that change, and the containment of a bad peer.
+//! Tests for pinned keys, identity verification, committee changes, and containing a misbehaving peer.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 extern crate gorums_core as gorums;
@@ -6,8 +6,6 @@ extern crate gorums_core as gorums;
 mod bans;
 mod changes;
 mod formats;
-#[path = "../common/kit.rs"]
-mod kit;
 mod limits;
 mod metrics;
 mod openssl;
@@ -16,15 +14,13 @@ mod pinned;
 mod proofs;
 mod rates;
 mod resumption;
-#[path = "../common/seeds.rs"]
-mod seeds;
 mod service;
 mod world;
 
-use kit::{MIB, MS, SECOND};
+use test_support::{MIB, MS, SECOND};
 
 #[track_caller]
-fn assert_says(error: impl std::fmt::Display, text: &str) {
-    let said = format!("{error:#}");
-    assert!(said.contains(text), "{said:?} lacks {text:?}");
+fn assert_contains(error: impl std::fmt::Display, text: &str) {
+    let message = format!("{error:#}");
+    assert!(message.contains(text), "{message:?} does not contain {text:?}");
 }

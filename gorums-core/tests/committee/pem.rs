@@ -1,16 +1,16 @@
-//! Every key and certificate in a PEM file arrives, or the file is refused with the cause.
+//! Every key and certificate in a PEM file is loaded, or the file is rejected with the cause.
 
 use fastrand::Rng;
 use gorums::{ClientTls, NodeError, PrivateKey, PublicKey, Server, ServerTls, TlsError};
 use rcgen::{BasicConstraints, IsCa};
+use test_support::seeds;
 
-use crate::assert_says;
+use crate::assert_contains;
 use crate::proofs::{Certified, certify};
-use crate::seeds::seeds;
 use crate::service::{CallsNodeClient, CallsServer, Journal};
 use crate::world::{World, address};
 
-/// Makes one call to node 1.
+/// Starts node 1 with the `server` settings, and calls it once with the `client` settings.
 pub async fn call(client: ClientTls, server: ServerTls) -> Result<(), NodeError> {
     let world = World::default();
     let server = Server::builder().tls(server).add_service(CallsServer::new(Journal::default()));
@@ -27,7 +27,7 @@ fn prefixed(prefix: &str, text: &str) -> String {
     text.lines().flat_map(|line| [prefix, line, "\n"]).collect()
 }
 
-/// Saves each block as some editor or shell would, and joins the files.
+/// Reformats each block as a random editor or shell might save it, and concatenates the results.
 fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
     const TITLES: [&str; 4] = [
         "",
@@ -35,6 +35,7 @@ fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
         "Bag Attributes\n  localKeyID: 01\n",
         "Copy from -----BEGIN CERTIFICATE----- on:\n",
     ];
+
     let save = |block: &String| {
         let indented = prefixed(rng.choice(["", "", "  ", "\t"]).unwrap(), block);
         let line_end = rng.choice(["\n", "\r\n", "\r", " \t\n", "\n\n", " ", "", "\\n"]).unwrap();
@@ -48,31 +49,37 @@ fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
             rng.choice(["", "\n", "\r\n\x1a"]).unwrap(),
         ]
         .concat();
+
         match rng.u8(..4) {
             0 => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             1 => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
             _ => text.into_bytes(),
         }
     };
+
     blocks.iter().flat_map(save).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_block_arrives_however_it_was_saved() {
-    let (root, other) = (authority(7, None), authority(8, None));
+    let root = authority(7, None);
+    let other = authority(8, None);
     let intermediate = authority(9, Some(&root));
     let own = certify(1, IsCa::NoCa, Some(&intermediate));
     let public = PublicKey::from_bytes(own.der()).unwrap();
     let [cas_file, own_file] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+
     for seed in seeds(25) {
         let rng = &mut Rng::with_seed(seed);
         let mut cas = [root.pem(), other.pem(), other.pem()];
         rng.shuffle(&mut cas);
         let mut identity = vec![own.pem(), intermediate.pem()];
         identity.insert(rng.usize(..=2), own.key().serialize_pem());
-        let (cas, identity) = (saved(&cas, rng), saved(&identity, rng));
+        let cas = saved(&cas, rng);
+        let identity = saved(&identity, rng);
         std::fs::write(&cas_file, &cas).unwrap();
         std::fs::write(&own_file, &identity).unwrap();
+
         let mut load = || {
             for key in [
                 PublicKey::from_bytes(&identity)?,
@@ -83,6 +90,7 @@ async fn every_block_arrives_however_it_was_saved() {
             ] {
                 assert_eq!(key, public, "seed {seed}");
             }
+
             let mut client = ClientTls::from_ca_file(&cas_file)?.identity_files(&own_file, &own_file)?;
             let mut server = ServerTls::from_files(&own_file, &own_file)?.client_ca_file(&cas_file)?;
             match rng.u8(..4) {
@@ -99,14 +107,15 @@ async fn every_block_arrives_however_it_was_saved() {
             }
             Ok::<_, TlsError>((client, server))
         };
+
         let (client, server) = load().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         call(client, server).await.unwrap_or_else(|error| panic!("seed {seed}: {error:#}"));
     }
 }
 
-/// Copies of a block that have lost their start, their end, a line or their markers.
+/// Returns copies of `block` with the start, the end or one line missing, or with corrupted markers.
 fn damaged(block: &str) -> Vec<String> {
-    // Dashes alone may be a separator.
+    // A run of dashes could be just a separator, so keep at least one letter of the marker.
     let starts = ("-----B".len()..block.trim_end().len()).map(|len| block[..len].to_owned());
     let ends = (1..block.find("\n-----END").unwrap()).map(|len| block[len..].to_owned());
     let gaps = block.lines().map(|line| block.replace(&format!("{line}\n"), ""));
@@ -115,30 +124,40 @@ fn damaged(block: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_damaged_block_is_never_skipped() {
-    let (own, other) = (certify(1, IsCa::NoCa, None), authority(2, None));
-    let (key, intact) = (own.key().serialize_pem(), other.pem());
+fn damaged_block_is_never_silently_skipped() {
+    let own = certify(1, IsCa::NoCa, None);
+    let other = authority(2, None);
+    let key = own.key().serialize_pem();
+    let intact = other.pem();
     for block in damaged(&own.pem()) {
-        let (first, last) = (format!("{block}\n{intact}"), own.pem() + &block);
-        assert_says(PublicKey::from_bytes(&first).expect_err(&first), "line");
-        assert_says(ServerTls::from_pem(&last, &key).expect_err(&last), "line");
+        let first = format!("{block}\n{intact}");
+        let last = own.pem() + &block;
+        assert_contains(PublicKey::from_bytes(&first).expect_err(&first), "line");
+        assert_contains(ServerTls::from_pem(&last, &key).expect_err(&last), "line");
         for file in [first, last, block + &intact] {
-            assert_says(ClientTls::from_ca_pem(&file).expect_err(&file), "line");
+            assert_contains(ClientTls::from_ca_pem(&file).expect_err(&file), "line");
         }
     }
+
     for block in damaged(&own.key().public_key_pem()) {
         PublicKey::from_bytes(format!("{block}\n{intact}")).expect_err(&block);
     }
+
     for block in damaged(&key) {
         let file = format!("{block}\n{}", other.key().serialize_pem());
         let error = PrivateKey::from_bytes(file).expect_err(&block).to_string();
-        assert!(error.contains("line") && !error.contains(&key.lines().nth(1).unwrap()[..8]), "{error}");
+        assert!(error.contains("line"), "{error}");
+
+        // The error must not leak any key material.
+        let key_material = &key.lines().nth(1).unwrap()[..8];
+        assert!(!error.contains(key_material), "{error}");
     }
-    assert_says(ClientTls::from_ca_pem([intact.as_bytes(), own.der()].concat()).unwrap_err(), "DER");
+
+    assert_contains(ClientTls::from_ca_pem([intact.as_bytes(), own.der()].concat()).unwrap_err(), "DER");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_block_that_is_commented_out_is_not_trusted() {
+async fn commented_out_block_is_not_trusted() {
     let [old, new] = [(); 2].map(|()| certify(1, IsCa::NoCa, None));
     let pem = old.pem();
     for comment in [prefixed("# ", &pem), prefixed("// ", &pem), prefixed(";", &pem), format!("#{pem}")] {
@@ -151,10 +170,12 @@ async fn a_block_that_is_commented_out_is_not_trusted() {
 }
 
 #[test]
-fn text_that_loses_nothing_is_ignored() {
+fn harmless_trailing_text_is_ignored() {
     let own = certify(1, IsCa::NoCa, None);
-    let (pem, key) = (own.pem(), own.key().serialize_pem());
+    let pem = own.pem();
+    let key = own.key().serialize_pem();
     let prose = "Paste all from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE----- here.";
+
     for rest in ["-----", "-----END CERTIFICATE-----", "END CERTIFICATE LIST", prose, &key[40..]] {
         ClientTls::from_ca_pem(format!("{pem}{rest}")).expect(rest);
     }

@@ -1,12 +1,9 @@
-//! A service by hand, and clusters of it.
+//! A handwritten test service, and clusters that run it.
 #![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
 
-mod kit;
-pub mod log;
 pub mod rng;
 pub mod talk;
 
-use std::future::IntoFuture;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,9 +13,7 @@ use gorums_core::{
     CallType, Configuration, Method, Methods, Multicast, NodeTarget, QuorumCall, QuorumTarget, Rpc, Server,
     ServerContext, ServerHandle, Service, Status, StreamingCall, Unicast, Updates, Versioned,
 };
-
-#[allow(unused_imports)]
-pub use self::kit::*;
+pub use test_support::*;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Text {
@@ -50,7 +45,7 @@ pub const UNKNOWN: Method<Text, Text> = Method::prost("test.Test.Unknown", CallT
 pub const NOTE: Method<Text, ()> = Method::prost("test.Test.Note", CallType::Multicast);
 pub const COUNT: Method<Text, Text> = Method::prost("test.Test.Count", CallType::StreamingQuorumCall);
 
-/// Calls without generated code.
+/// Makes calls on a configuration without generated code.
 pub trait OnConfiguration: QuorumTarget {
     fn quorum_call<Req, Resp>(
         &self,
@@ -75,7 +70,7 @@ pub trait OnConfiguration: QuorumTarget {
 
 impl<T: QuorumTarget> OnConfiguration for T {}
 
-/// Calls without generated code.
+/// Makes calls on a node without generated code.
 pub trait OnNode: NodeTarget {
     fn rpc<Req, Resp>(&self, method: &'static Method<Req, Resp>, request: Req) -> Rpc<Req, Resp> {
         NodeTarget::rpc(self, method, request)
@@ -88,7 +83,7 @@ pub trait OnNode: NodeTarget {
 
 impl<T: NodeTarget> OnNode for T {}
 
-/// What the handlers saw, in order.
+/// A record of the requests that the handlers received, in order, and of what the handlers did.
 #[derive(Default)]
 pub struct Seen {
     pub texts: Mutex<Vec<String>>,
@@ -97,12 +92,13 @@ pub struct Seen {
     pub updates: AtomicU64,
     pub last_remaining: Mutex<Option<Duration>>,
     pub detached: AtomicBool,
-    /// Handlers that have neither returned nor released, and how often one started while there was another.
+    /// The number of handlers that have neither returned nor released their turn.
     holding: AtomicU64,
+    /// How many times a handler started while another one still held its turn.
     pub overlaps: AtomicU64,
 }
 
-/// A handler that has neither returned nor released.
+/// A guard that counts a handler until it returns or releases its turn.
 struct Holding<'a> {
     seen: &'a Seen,
     released: bool,
@@ -145,14 +141,17 @@ impl Test {
         Self { id, seen: Arc::default() }
     }
 
-    /// Commands are in the text: `sleep:<ms>`, `release-sleep:<ms>`, `detach:<ms>`, `fail`, `panic`, `hang`, `fail:<id>`, `hang:<id>`.
+    /// Runs the command in the request's text, such as `sleep:<ms>`, `release-sleep:<ms>`, `detach:<ms>`,
+    /// `fail`, `panic` or `hang`. The commands `fail:<id>` and `hang:<id>` affect only the node with that id.
     async fn echo(&self, ctx: &ServerContext, request: Text) -> Result<Text, Status> {
         let mut holding = Holding::enter(&self.seen);
         self.seen.texts.lock().unwrap().push(request.text.clone());
         self.seen.numbers.lock().unwrap().push(request.number);
         *self.seen.last_remaining.lock().unwrap() = ctx.remaining();
+
         let (command, argument) = request.text.split_once(':').unwrap_or((&request.text, ""));
-        let here = argument.is_empty() || argument == self.id.to_string();
+        let is_target = argument.is_empty() || argument == self.id.to_string();
+
         match command {
             "sleep" => tokio::time::sleep(Duration::from_millis(argument.parse().unwrap())).await,
             "release-sleep" => {
@@ -160,7 +159,8 @@ impl Test {
                 tokio::time::sleep(Duration::from_millis(argument.parse().unwrap())).await;
             }
             "detach" => {
-                let (seen, time) = (self.seen.clone(), Duration::from_millis(argument.parse().unwrap()));
+                let seen = self.seen.clone();
+                let time = Duration::from_millis(argument.parse().unwrap());
                 drop(ctx.detach(Duration::from_secs(3), async move {
                     tokio::time::sleep(time).await;
                     seen.detached.store(true, Ordering::SeqCst);
@@ -171,10 +171,10 @@ impl Test {
                 holding.release(ctx);
                 tokio::task::yield_now().await;
             }
-            "fail" if here => return Err(Status::failed_precondition("told to fail")),
+            "fail" if is_target => return Err(Status::failed_precondition("told to fail")),
             "panic" => panic!("told to panic"),
             "long" => return Ok(Text { text: "x".repeat(argument.parse().unwrap()), number: self.id }),
-            "hang" if here => {
+            "hang" if is_target => {
                 ctx.cancelled().await;
                 self.seen.cancelled.fetch_add(1, Ordering::SeqCst);
                 return Err(Status::cancelled("gone"));
@@ -193,6 +193,7 @@ impl Test {
             }
             _ => {}
         }
+
         Ok(Text { text: request.text, number: self.id })
     }
 
@@ -204,6 +205,7 @@ impl Test {
     ) -> Result<(), Status> {
         let mut holding = Holding::enter(&self.seen);
         self.seen.numbers.lock().unwrap().push(request.number);
+
         match request.text.as_str() {
             "yield" => tokio::task::yield_now().await,
             "yield-release" => {
@@ -212,12 +214,14 @@ impl Test {
             }
             _ => {}
         }
+
         let limit = if request.number == 0 { u64::MAX } else { request.number };
         for number in 1..=limit {
             self.seen.updates.fetch_add(1, Ordering::SeqCst);
             updates.send(Text { text: self.id.to_string(), number }).await?;
             tokio::task::yield_now().await;
         }
+
         if request.text == "fail" { Err(Status::aborted("told to fail")) } else { Ok(()) }
     }
 }
@@ -238,7 +242,7 @@ impl Service for Test {
     }
 }
 
-/// What carries the bytes between the nodes of a test.
+/// The transport that connects the nodes in a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
     Memory,
@@ -254,18 +258,20 @@ impl Transport {
     }
 }
 
-/// Servers behind faulty links, and their services. What the services have seen outlives a restart.
+/// Starts a cluster whose links support fault injection, and returns it with each node's service. A service
+/// keeps its records when its server restarts.
 pub async fn faulty(transport: Transport, size: u32) -> (gorums_core::testing::Cluster, Vec<Test>) {
     let nodes: Vec<_> = (1..=u64::from(size)).map(Test::new).collect();
     (transport.cluster(size, servers(Server::builder, &nodes)).await, nodes)
 }
 
-/// How often each test is run: `GORUMS_REPEAT`, or once.
+/// Returns how many times to run each test: `GORUMS_REPEAT` if it is set, and once otherwise.
 pub fn repetitions() -> u32 {
-    std::env::var("GORUMS_REPEAT").map_or(1, |times| times.parse().expect("GORUMS_REPEAT is a number"))
+    std::env::var("GORUMS_REPEAT").map_or(1, |times| times.parse().expect("GORUMS_REPEAT should be a number"))
 }
 
-/// Makes tests of async functions that take a [`Transport`]: in memory and over TCP, on two threads and on one.
+/// Generates three tests for each async function that takes a [`Transport`]: in memory on two threads, over
+/// TCP on two threads, and over TCP on one thread.
 #[allow(unused_macros)]
 macro_rules! on_each_transport {
     ($($name:ident),+ $(,)?) => {$(
@@ -298,7 +304,9 @@ macro_rules! on_each_transport {
 #[allow(unused_imports)]
 pub(crate) use on_each_transport;
 
-/// Makes tests that such functions end within a limit. They run in memory on a paused clock, which a busy machine does not move.
+/// Generates a test for each async function that takes a [`Transport`], checking that the function finishes
+/// within `$limit`. These tests run in memory with a paused clock, so the load on the machine does not affect
+/// them.
 #[allow(unused_macros)]
 macro_rules! end_within {
     ($limit:ident: $($name:ident),+ $(,)?) => {
@@ -307,7 +315,7 @@ macro_rules! end_within {
             async fn $name() {
                 let start = tokio::time::Instant::now();
                 super::$name(crate::common::Transport::Memory).await;
-                assert!(start.elapsed() < super::$limit, "it took {:?}", start.elapsed());
+                assert!(start.elapsed() < super::$limit, "the test took {:?}", start.elapsed());
             }
         )+}
     };
@@ -340,28 +348,5 @@ impl Cluster {
 
     pub fn seen(&self, index: usize) -> Vec<u64> {
         self.nodes[index].seen.numbers.lock().unwrap().clone()
-    }
-}
-
-/// Waits until a condition holds. The limit only turns a hang into a failure.
-pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::task::yield_now().await;
-        }
-    };
-    within(what, wait).await;
-}
-
-pub async fn within<T>(what: &str, future: impl IntoFuture<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), future).await.unwrap_or_else(|_| panic!("{what}: hangs"))
-}
-
-/// Looks every few milliseconds whether a condition holds, for up to `limit`.
-pub async fn soon(what: &str, limit: Duration, condition: impl Fn() -> bool) {
-    let start = std::time::Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < limit, "{what}: not within {limit:?}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

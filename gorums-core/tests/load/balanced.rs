@@ -1,4 +1,5 @@
-//! Balanced stages under load. Each goal is tested with one shape, and by an ignored test with twelve.
+//! Balanced stages under load. Each goal has a quick test with one cluster shape, and an ignored test with
+//! twelve.
 #![allow(clippy::print_stdout, reason = "`--nocapture` shows the measured figures")]
 
 mod replicas;
@@ -6,14 +7,14 @@ mod replicas;
 use std::time::Duration;
 
 use gorums_core::QuorumTarget;
+use test_support::{MS, SECOND, spawn};
 use tokio::time::sleep;
 
 use self::replicas::{Behaviour, Choice, READ_TIME, Replicas, Shape, WRITE};
-use crate::kit::{MS, SECOND, spawn};
 
 const QUICK_SHAPE: Shape = Shape { needed: 2, nodes: 5, clients: 10 };
 
-/// The hedge budget allows 1.05. The rest is for each client's free hedge, and for last hedges.
+/// The hedge budget allows 1.05. The remainder covers each client's free hedge, and last-resort hedges.
 const MAX_READS_PER_NEEDED_REPLY: f64 = 1.15;
 
 fn all_shapes() -> impl Iterator<Item = Shape> {
@@ -44,7 +45,7 @@ with_each_shape!(
     keeps_up_with_rotation_at_high_load,
     quick_writes_cause_no_hedges,
     avoids_a_slow_node,
-    survives_a_faulty_node_and_returns_to_it,
+    tolerates_faulty_node_and_uses_it_again_after_recovery,
     prefers_near_nodes_at_light_load,
     uses_distant_nodes_at_high_load,
     keeps_its_goodput_under_overload,
@@ -100,7 +101,7 @@ async fn avoids_a_slow_node(shape: Shape) {
     assert!(balanced.percentile(99) < rotated.percentile(99), "{shape:?}");
 }
 
-async fn survives_a_faulty_node_and_returns_to_it(shape: Shape) {
+async fn tolerates_faulty_node_and_uses_it_again_after_recovery(shape: Shape) {
     let rate = 0.6 * shape.capacity_of(shape.nodes as f64 - 1.0);
     // `None` stands for a crash.
     for fault in [Some(Behaviour::Hangs), Some(Behaviour::Fails), None] {
@@ -131,7 +132,7 @@ async fn survives_a_faulty_node_and_returns_to_it(shape: Shape) {
     }
 }
 
-/// Exactly as many nodes as a call needs are near.
+/// Starts a cluster in which exactly as many nodes are nearby as a call needs. The others are distant.
 async fn near_and_distant(shape: Shape) -> Replicas {
     let distant_nodes = shape.nodes - shape.needed;
     Replicas::at_distances(shape, |index| if index < distant_nodes { 80 * MS } else { MS }).await

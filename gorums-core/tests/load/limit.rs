@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::join_all;
 use gorums_core::testing::Cluster;
 use gorums_core::{CallType, Method, Next, NodeTarget, Server, ServerCall};
+use test_support::{ServiceFn, service_fn};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::kit::{ServiceFn, service_fn};
 use crate::world::{MS, SECOND};
 
-/// All take a second.
+/// The handlers of all three methods take one second.
 static LIMITED: Method<u64, ()> = Method::prost("limit.Node.Limited", CallType::Rpc).concurrent();
 static FREE: Method<u64, ()> = Method::prost("limit.Node.Free", CallType::Rpc).concurrent();
 static NOTE: Method<u64, ()> = Method::prost("limit.Node.Note", CallType::Unicast).concurrent();
@@ -52,16 +52,18 @@ async fn start(is_intercepted: bool) -> (Cluster, Started) {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn requests_of_all_clients_wait_in_one_line() {
+async fn requests_from_all_clients_share_one_queue() {
     for is_intercepted in [false, true] {
         let (mut cluster, started) = start(is_intercepted).await;
-        let (clients, begin) = ([(); 3].map(|()| cluster.configuration()), Instant::now());
+        let clients = [(); 3].map(|()| cluster.configuration());
+        let begin = Instant::now();
         let call = async |number: u32| {
             sleep(number * 10 * MS).await;
             let method = if number == 6 { &FREE } else { &LIMITED };
             NodeTarget::rpc(&clients[number as usize % 3].nodes()[0], method, number.into()).await.unwrap();
             begin.elapsed().as_secs()
         };
+
         assert_eq!(join_all((0..7).map(call)).await, [1, 1, 2, 2, 3, 3, 1]);
         assert_eq!(*started.lock().unwrap(), [0, 1, 6, 2, 3, 4, 5]);
     }
@@ -69,18 +71,18 @@ async fn requests_of_all_clients_wait_in_one_line() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn requests_that_nobody_waits_for_are_dropped() {
+async fn expired_and_cancelled_requests_are_dropped() {
     for is_intercepted in [false, true] {
         let (mut cluster, started) = start(is_intercepted).await;
         let nodes = cluster.configuration();
         let call = |number| NodeTarget::rpc(&nodes.nodes()[0], &LIMITED, number);
-        let (first, second, expired, cancelled, last) = (
-            call(0).send(),
-            call(1).send(),
-            call(2).timeout(SECOND / 2).send(),
-            timeout(SECOND / 2, call(3).send()),
-            call(4).send(),
-        );
+
+        let first = call(0).send();
+        let second = call(1).send();
+        let expired = call(2).timeout(SECOND / 2).send();
+        let cancelled = timeout(SECOND / 2, call(3).send());
+        let last = call(4).send();
+
         let ends = tokio::join!(first, second, expired, cancelled, last);
         assert!(matches!(ends, (Ok(()), Ok(()), Err(_), Err(_), Ok(()))), "{ends:?}");
         assert_eq!(*started.lock().unwrap(), [0, 1, 4]);
@@ -89,14 +91,16 @@ async fn requests_that_nobody_waits_for_are_dropped() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn one_way_messages_still_run_after_their_sender_has_gone() {
+async fn one_way_messages_still_run_after_sender_disconnects() {
     let (mut cluster, started) = start(false).await;
     let nodes = cluster.configuration();
+
     for number in 0..3 {
         NodeTarget::unicast(&nodes.nodes()[0], &NOTE, number).await.unwrap();
     }
     sleep(10 * MS).await;
     cluster.faults(1).reset();
     sleep(3 * SECOND).await;
+
     assert_eq!(*started.lock().unwrap(), [0, 1, 2]);
 }

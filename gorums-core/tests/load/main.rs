@@ -1,4 +1,5 @@
-//! Useful work at any load and any distance, with default options. Time is virtual, and arrivals are seeded.
+//! Checks that the default options sustain useful work at any load and any network latency. The tests use
+//! virtual time and seeded arrivals.
 #![allow(
     missing_docs,
     unreachable_pub,
@@ -10,13 +11,9 @@
 mod balanced;
 mod deadlines;
 mod distance;
-#[path = "../common/kit.rs"]
-mod kit;
 mod limit;
 mod operations;
 mod overload;
-#[path = "../common/seeds.rs"]
-mod seeds;
 mod shapes;
 mod slow_minority;
 mod slow_node;

@@ -1,4 +1,4 @@
-//! Nodes with a known capacity, and callers that do not wait for one call before the next.
+//! Nodes with a known capacity, and open-loop callers that start calls without waiting for earlier ones.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
@@ -8,11 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use gorums_core::testing::{Faults, Network};
 use gorums_core::{CallType, Configuration, Method, QuorumCall, QuorumTarget, Server, Service};
+use test_support::service_fn;
+pub use test_support::{MS, SECOND};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-
-use crate::kit::service_fn;
-pub use crate::kit::{MS, SECOND};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Work {
@@ -22,15 +21,16 @@ pub struct Work {
     pub data: Bytes,
 }
 
-/// The reply is the time that was left, in milliseconds.
+/// A method whose reply is the time that was left until the deadline when its handler started, in
+/// milliseconds.
 pub type Kind = Method<Work, u64>;
-/// Keeps its turn.
+/// The handler holds its turn, so each client's requests run one at a time.
 pub static SERIAL: Kind = Method::prost("load.Node.Serial", CallType::QuorumCall).idempotent();
-/// Needs one of four workers.
+/// The handler needs one of the node's four workers.
 pub static SHARED: Kind = Method::prost("load.Node.Shared", CallType::QuorumCall);
-/// Only waits.
+/// The handler only sleeps, so any number of requests can run concurrently.
 pub static PARALLEL: Kind = Method::prost("load.Node.Parallel", CallType::QuorumCall);
-/// The same, and may be retried.
+/// Like `PARALLEL`, but may be retried.
 pub static IDEMPOTENT: Kind = Method::prost("load.Node.Idempotent", CallType::QuorumCall).idempotent();
 
 pub struct Node {
@@ -46,6 +46,7 @@ fn service(node: Arc<Node>) -> impl Service {
         {
             methods.two_way(method, &node, move |node, ctx, work| async move {
                 let left = ctx.remaining().unwrap().as_millis() as u64;
+
                 if releases {
                     ctx.release();
                 }
@@ -53,6 +54,7 @@ fn service(node: Arc<Node>) -> impl Service {
                 if work.millis > 0 {
                     sleep(work.millis * node.slowdown.load(Relaxed) * MS).await;
                 }
+
                 node.handled.fetch_add(1, Relaxed);
                 Ok(left)
             });
@@ -109,19 +111,37 @@ pub fn call(nodes: &Configuration, method: &'static Kind, millis: u32, len: usiz
     QuorumTarget::quorum_call(nodes, method, Work { millis, data: ZEROS.slice(..len) })
 }
 
+/// A range of seconds that covers the whole run, for tests that last less than 99 s.
+pub const WHOLE_RUN: Range<u64> = 0..99;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Ok,
-    Refused,
+    Rejected,
     Failed,
 }
 
-/// When each call ended, how, and how long it took.
+/// The number of calls with each outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Counts {
+    pub succeeded: usize,
+    pub rejected: usize,
+    pub failed: usize,
+}
+
+struct Record {
+    /// When the call ended, relative to the start of the log.
+    ended_at: Duration,
+    outcome: Outcome,
+    latency: Duration,
+}
+
+/// Runs calls, and records the end time, outcome and latency of each.
 #[derive(Clone)]
 pub struct Log {
     start: Instant,
     patience: Duration,
-    calls: Arc<Mutex<Vec<(Duration, Outcome, Duration)>>>,
+    calls: Arc<Mutex<Vec<Record>>>,
 }
 
 impl Log {
@@ -129,7 +149,7 @@ impl Log {
         Self { start: Instant::now(), patience: Duration::MAX, calls: Arc::default() }
     }
 
-    /// Drops each call after this time.
+    /// Makes the log drop each call that is still running after `patience`.
     pub fn giving_up_after(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
@@ -139,17 +159,20 @@ impl Log {
         let outcome = match timeout(self.patience, call.majority()).await {
             Ok(Ok(_)) => Outcome::Ok,
             Ok(Err(error)) if error.is_overloaded() => {
-                assert!(
-                    error.is_transient() && !error.is_ambiguous() && error.to_string().contains("overloaded")
-                );
-                Outcome::Refused
+                assert!(error.is_transient());
+                assert!(!error.is_ambiguous());
+                assert!(error.to_string().contains("overloaded"));
+                Outcome::Rejected
             }
             Ok(Err(_)) | Err(_) => Outcome::Failed,
         };
-        self.calls.lock().unwrap().push((self.start.elapsed(), outcome, start.elapsed()));
+
+        let record = Record { ended_at: self.start.elapsed(), outcome, latency: start.elapsed() };
+        self.calls.lock().unwrap().push(record);
     }
 
-    /// Starts calls for so many seconds, each in a task: at a fixed rate, or with a seed at random times.
+    /// Starts `rate` calls per second for the given number of seconds, each in its own task. The calls are
+    /// evenly spaced, or arrive at random times if there is a `seed`.
     pub async fn offer(
         &self,
         rate: f64,
@@ -157,10 +180,14 @@ impl Log {
         seed: Option<u64>,
         mut call: impl FnMut() -> QuorumCall<Work, u64>,
     ) {
-        let (mut next, mut rng) = (Instant::now(), seed.map(fastrand::Rng::with_seed));
+        let mut next = Instant::now();
+        let mut rng = seed.map(fastrand::Rng::with_seed);
         let end = next + seconds * SECOND;
+
         loop {
-            next += SECOND.mul_f64(rng.as_mut().map_or(1.0, |rng| -(1.0 - rng.f64()).ln()) / rate);
+            // Exponentially distributed gaps give Poisson arrivals.
+            let gap = rng.as_mut().map_or(1.0, |rng| -(1.0 - rng.f64()).ln());
+            next += SECOND.mul_f64(gap / rate);
             sleep_until(next.min(end)).await;
             if next > end {
                 return;
@@ -169,18 +196,31 @@ impl Log {
         }
     }
 
-    /// The sorted latencies of the calls that ended in this way, within these seconds.
+    /// Returns the sorted latencies of the calls that ended with `outcome` during the given seconds.
     pub fn latencies(&self, outcome: Outcome, seconds: Range<u64>) -> Vec<Duration> {
         let calls = self.calls.lock().unwrap();
-        let calls = calls.iter().filter(|call| call.1 == outcome && seconds.contains(&call.0.as_secs()));
-        let mut latencies: Vec<_> = calls.map(|call| call.2).collect();
+        let calls =
+            calls.iter().filter(|call| call.outcome == outcome && seconds.contains(&call.ended_at.as_secs()));
+        let mut latencies: Vec<_> = calls.map(|call| call.latency).collect();
         latencies.sort_unstable();
         latencies
     }
 
-    /// How many calls succeeded, were refused, and failed within these seconds.
-    pub fn counts(&self, seconds: Range<u64>) -> [usize; 3] {
-        [Outcome::Ok, Outcome::Refused, Outcome::Failed]
-            .map(|outcome| self.latencies(outcome, seconds.clone()).len())
+    /// Counts the calls that ended during the given seconds, by outcome.
+    pub fn counts(&self, seconds: Range<u64>) -> Counts {
+        let count = |outcome| self.latencies(outcome, seconds.clone()).len();
+        Counts {
+            succeeded: count(Outcome::Ok),
+            rejected: count(Outcome::Rejected),
+            failed: count(Outcome::Failed),
+        }
+    }
+
+    /// Asserts that no call was rejected or failed during the given seconds.
+    #[track_caller]
+    pub fn assert_no_errors(&self, seconds: Range<u64>) {
+        let counts = self.counts(seconds);
+        assert_eq!(counts.rejected, 0, "{counts:?}");
+        assert_eq!(counts.failed, 0, "{counts:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Makes one call of a plan, as a user would write it, and records what the caller learns.
+//! Executes a planned call the way an application would, and records what the caller observes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +16,18 @@ use tokio::time::{sleep, timeout};
 use crate::messages::{Done, LogMethods, Work, padding};
 use crate::plan::call::{Call, Caller, Interceptor, Retries, Shape, Source, Then, Timeout, Wait};
 use crate::plan::rule::{Rule, Terminal, ids};
-use crate::record::{CallResult, Called, Scene, Told};
+use crate::record::{CallRecord, CallResult, NodeResult, Scenario};
 use crate::service::{CALL_NUMBER, METADATA_PADDING};
 use crate::{MS, oracle};
 
-/// Ends a quorum call, a quorum upload or `each` with a terminal. They share these methods, but no trait.
+/// Finishes a quorum call, a quorum upload or an `each` call with a terminal. This is a macro because those
+/// types have the same methods but no common trait.
 macro_rules! decide {
     ($calling:ident, $call:expr, $terminal:expr) => {{
         let Terminal { rule, grace, reads_stragglers } = $terminal;
-        let nodes = $calling.scene.plan.swarm.nodes;
-        // `$replies` lists the replies in the output of the rule.
+        let nodes = $calling.scenario.plan.swarm.nodes;
+
+        // `$replies` extracts the replies from the rule's output.
         macro_rules! finish {
             ($future:expr, $replies:expr) => {{
                 let future = match ($future, grace) {
@@ -45,6 +47,7 @@ macro_rules! decide {
                 }
             }};
         }
+
         let call = $call;
         match rule {
             Rule::First | Rule::Majority | Rule::All | Rule::Threshold(_) => {
@@ -83,7 +86,7 @@ macro_rules! decide {
     }};
 }
 
-/// Replies, each with the node that it is said to come from.
+/// A list of replies, each paired with the node that it is attributed to.
 type Listed = Vec<(u32, Done)>;
 
 fn one(done: Done) -> Listed {
@@ -102,27 +105,28 @@ fn call_of(done: &Done) -> u64 {
     done.call
 }
 
-/// One call in progress.
+/// A call in progress.
 #[derive(Clone)]
-pub struct Calling {
-    pub scene: Arc<Scene>,
+pub struct RunningCall {
+    pub scenario: Arc<Scenario>,
     pub nodes: Configuration,
     pub number: usize,
 }
 
-impl Calling {
-    /// Starts the call in its first poll, and ends when the caller is done with it.
+impl RunningCall {
+    /// Runs the call until the caller is done with it. The call starts on the first poll.
     pub async fn run(self) {
         sim::note(format_args!("starts call {}: {:?}", self.number, self.call()));
         sim::reached(&format!("{:?}", self.call().kind));
-        let now = self.scene.record().now();
-        self.update(|called| called.started = Some(now));
+        let now = self.scenario.record().now();
+        self.update(|observed| observed.started = Some(now));
+
         let mut running = Box::pin(self.make());
         match self.call().caller {
             Caller::Waits => running.await,
             Caller::DropsAfter(after) => {
                 let was_dropped = timeout(after, running).await.is_err();
-                self.update(|called| called.was_dropped |= was_dropped);
+                self.update(|observed| observed.was_dropped |= was_dropped);
             }
             Caller::Stalls(from, until) => {
                 if timeout(from, &mut running).await.is_err() {
@@ -132,21 +136,27 @@ impl Calling {
                 }
             }
         }
+
         sim::note(format_args!("is done with call {}", self.number));
-        let now = self.scene.record().now();
-        self.update(|called| called.ended = Some(now));
-        self.scene.record().read_missed(self.call().client, &self.nodes);
-        oracle::check_counters(&self.scene, &self.nodes, self.call().client);
+        let now = self.scenario.record().now();
+        self.update(|observed| observed.ended = Some(now));
+
+        self.scenario.record().read_missed(self.call().client, &self.nodes);
+        oracle::check_counters(&self.scenario, &self.nodes, self.call().client);
     }
 
     async fn make(&self) {
-        let (call, work, options, log) = (self.call(), self.work(), self.options(), self.methods());
+        let call = self.call();
+        let work = self.work();
+        let options = self.options();
+        let log = self.methods();
         let quorum_call = |work| {
             let described: gorums::QuorumCall<Work, Done> =
                 QuorumTarget::quorum_call(&self.nodes, self.quorum_method(), work);
             let described = described.options(options.clone());
             if call.is_uncancellable { described.uncancellable() } else { described }
         };
+
         match call.shape {
             Shape::Rpc { node, fails_over, hint_step } => {
                 let node = self.node(node);
@@ -156,6 +166,7 @@ impl Calling {
                 if let Some(step) = hint_step {
                     return Box::pin(self.follow_hints(rpc, step)).await;
                 }
+
                 let result = if fails_over { rpc.failover(&self.nodes) } else { rpc }.await;
                 self.answered(
                     result.map(|done| vec![(if fails_over { done.node } else { node.id().get() }, done)]),
@@ -181,7 +192,8 @@ impl Calling {
                 self.decided(result.map(unlisted));
             }
             Shape::Quorum { terminal, is_staged, interceptor } => {
-                let (mut described, this) = (quorum_call(work), self.clone());
+                let mut described = quorum_call(work);
+                let this = self.clone();
                 described = match interceptor {
                     None => described,
                     Some(Interceptor::Skip(skipped)) => {
@@ -193,6 +205,7 @@ impl Calling {
                         }
                     }),
                 };
+
                 decide!(self, if is_staged { described.staged(self.stage()) } else { described }, terminal);
             }
             Shape::Replies { read, then } => self.read_some(quorum_call(work).send(), read, then).await,
@@ -220,21 +233,25 @@ impl Calling {
     }
 
     async fn follow_hints(&self, rpc: Rpc<Work, Done>, step: u32) {
-        let hint_of = |node: NodeId| NodeId::new((node.get() + step) % (self.scene.plan.swarm.nodes + 2));
-        let (mut answered, started) = (Vec::new(), sim::elapsed());
+        let hint_of = |node: NodeId| NodeId::new((node.get() + step) % (self.scenario.plan.swarm.nodes + 2));
+        let mut answered = Vec::new();
+        let started = sim::elapsed();
         let hint = |error: &NodeError| {
-            // A request that cannot be encoded fails for all nodes at once, and none of them is asked.
+            // A request that cannot be encoded fails for every node without being sent.
             if !matches!(error.kind(), gorums::NodeErrorKind::Encode) {
                 answered.push(error.node());
             }
             hint_of(error.node())
         };
+
         let result = rpc.failover_with(&self.nodes, hint).await;
         answered.extend(result.as_ref().map(|(node, _)| *node));
+
         let call = self.call();
         let times = |node, answers: &[NodeId]| answers.iter().filter(|other| **other == node).count();
-        // Without admission control there is no retry budget, so only the deadline can cut the rounds of such a call short.
-        let has_all_rounds = !self.scene.plan.has_admission_control()
+        // Without admission control there is no retry budget, so only the deadline can stop a non-idempotent
+        // call from making all its rounds.
+        let has_all_rounds = !self.scenario.plan.has_admission_control()
             && !call.is_idempotent
             && call.timeout().is_none_or(|timeout| sim::elapsed() + oracle::SLACK < started + timeout);
         if let Err(error) = &result
@@ -243,25 +260,31 @@ impl Calling {
             && times(error.node(), &answered) != call.attempts()
         {
             let how = format_args!("call {} was answered by {answered:?}", self.number);
-            self.scene.violation("a failover makes all its rounds", how);
+            self.scenario.violation("a failover makes all its rounds", how);
         }
+
         for (position, &node) in answered.iter().enumerate().skip(1) {
             let earlier = &answered[..position];
             let hinted = hint_of(earlier[position - 1]).filter(|id| self.nodes.node(*id).is_some());
             let due = hinted.filter(|id| times(*id, earlier) == 0);
-            // An idempotent call passes silent nodes, so their answers may come in any order.
+
+            // An idempotent call moves on from unresponsive nodes, so their replies may arrive in any order.
             let is_ignored = due.is_some_and(|due| due != node) && !call.is_idempotent;
             if is_ignored || times(node, earlier) >= call.attempts() {
                 let how = format_args!("call {} was answered by {answered:?}", self.number);
-                self.scene.violation("a failover follows hints, and asks each node once in a round", how);
+                self.scenario.violation("a failover follows hints, and asks each node once in a round", how);
             }
             sim::reached(if due == Some(node) { "a hint was followed" } else { "a hint was of no use" });
         }
+
         self.answered(result.map(|(node, done)| vec![(node.get(), done)]));
     }
 
     async fn upload(&self, source: Source, options: CallOptions, terminal: Terminal) {
-        let (method, chunks, ids) = (&self.methods().put, self.chunks(source), self.scene.plan.nodes());
+        let method = &self.methods().put;
+        let chunks = self.chunks(source);
+        let ids = self.scenario.plan.nodes();
+
         let upload: gorums::QuorumUpload<Done> = if source.is_scattered {
             let stripe =
                 move |work: Work| ids.clone().map(|node| Work { node, ..work.clone() }).collect::<Vec<_>>();
@@ -269,10 +292,12 @@ impl Calling {
         } else {
             QuorumTarget::quorum_upload(&self.nodes, method, chunks)
         };
+
         let mut upload = upload.options(options);
         if let Some(patience) = source.patience {
             upload = upload.patience(patience);
         }
+
         decide!(self, upload, terminal);
     }
 
@@ -285,12 +310,13 @@ impl Calling {
                 match &result {
                     Ok(done) => this.replied(node.id().get(), done),
                     Err(error) => {
-                        this.update(|called| called.step_errors.push((sim::elapsed(), error.clone())));
+                        this.update(|observed| observed.step_errors.push((sim::elapsed(), error.clone())));
                     }
                 }
                 result
             }
         };
+
         let mut each = self.nodes.each(step).essential(self.call().options.is_essential);
         each = match self.call().options.timeout {
             Timeout::Default => each,
@@ -300,17 +326,19 @@ impl Calling {
         if let Some(retries) = self.call().options.retry {
             each = each.retry(retry(retries));
         }
+
         decide!(self, if is_staged { each.staged(self.stage()) } else { each }, terminal);
     }
 
     async fn read_some(&self, mut replies: Replies<Done>, read: usize, then: Then) {
         for _ in 0..read {
-            replies.next().await.into_iter().for_each(|reply| self.told(reply));
+            replies.next().await.into_iter().for_each(|reply| self.record_reply(reply));
         }
+
         match then {
             Then::Threshold(needed) => self.decided(replies.threshold(needed).await.map(one)),
             Then::Detach => replies.detach().await,
-            Then::Drop => self.update(|called| called.was_dropped = true),
+            Then::Drop => self.update(|observed| observed.was_dropped = true),
         }
     }
 
@@ -318,50 +346,57 @@ impl Calling {
         let may_skip = matches!(self.call().options.mailbox, Some((_, MailboxOverflow::KeepNewest)));
         for _ in 0..read {
             let Some(reply) = updates.next().await else { return self.set_result(CallResult::StreamEnded) };
+
             if let Ok(done) = &reply.result {
-                let (part, mut expected) = (done.part as usize, 0);
-                self.update(|called| {
-                    expected = called.updates.insert(reply.node.get(), part + 1).unwrap_or(0);
+                let part = done.part as usize;
+                let mut expected = 0;
+                self.update(|observed| {
+                    expected = observed.updates.insert(reply.node.get(), part + 1).unwrap_or(0);
                 });
                 if part < expected || part > expected && !may_skip {
                     let how = format!(
                         "call {}: update {part} of node {} came as {expected}",
                         self.number, reply.node
                     );
-                    self.scene.violation("G1 order of updates", how);
+                    self.scenario.violation("G1 order of updates", how);
                 }
             }
-            self.told(reply);
+
+            self.record_reply(reply);
             if !pause.is_zero() {
                 sleep(pause).await;
             }
         }
-        self.update(|called| called.was_dropped = true);
+
+        self.update(|observed| observed.was_dropped = true);
     }
 
     async fn read_stragglers(&self, stragglers: impl Stream<Item = NodeReply<Done>>) {
         let mut stragglers = std::pin::pin!(stragglers);
         while let Some(reply) = stragglers.next().await {
             sim::reached("a straggler was read");
-            self.told(reply);
+            self.record_reply(reply);
         }
     }
 
     fn chunks(&self, source: Source) -> impl Stream<Item = Result<Work, std::io::Error>> + Send + use<> {
-        let (call, size) = (self.number as u64, self.call().size);
-        let too_long = self.scene.plan.swarm.limits.server_message + 1;
+        let call = self.number as u64;
+        let size = self.call().size;
+        let too_long = self.scenario.plan.swarm.limits.server_message + 1;
         let chunk = move |part: usize| async move {
             let is_after_gap = part == source.too_long_from.unwrap_or(source.chunks / 2);
             let pause = source.pause + if is_after_gap { source.gap } else { Duration::ZERO };
             if !pause.is_zero() {
                 sleep(pause).await;
             }
+
             let size = if source.too_long_from.is_some_and(|from| part >= from) { too_long } else { size };
             Ok(Work { call, part: part as u64, padding: padding(size), node: 0 })
         };
+
         let end = source.breaks.then(|| Err(std::io::Error::other("the file cannot be read")));
         let this = self.clone();
-        let note = move |_: &_| this.update(|called| called.chunks_offered.push(sim::elapsed()));
+        let note = move |_: &_| this.update(|observed| observed.chunks_offered.push(sim::elapsed()));
         stream::iter(0..source.chunks).then(chunk).inspect(note).chain(stream::iter(end))
     }
 
@@ -394,13 +429,15 @@ impl Calling {
             Timeout::After(timeout) => CallOptions::new().timeout(timeout),
             Timeout::Never => CallOptions::new().no_timeout(),
         };
-        // The handler of an upload has to know its call before the first chunk.
+
+        // An upload handler needs the call number before the first chunk arrives.
         if planned.has_metadata || planned.metadata_size > 0 || self.call().source().is_some() {
             let mut metadata = MetadataMap::new();
             metadata.insert(METADATA_PADDING, "x".repeat(planned.metadata_size).parse().unwrap());
             metadata.insert(CALL_NUMBER, (self.number as u64).into());
             options = options.metadata(metadata);
         }
+
         if planned.waits_for_ready {
             options = options.wait_for_ready(true);
         }
@@ -419,7 +456,7 @@ impl Calling {
         options
     }
 
-    /// Records the result of a call on one node.
+    /// Records the result of a call to a single node.
     fn answered(&self, result: Result<Listed, NodeError>) {
         match result {
             Ok(replies) => self.decided(Ok(replies)),
@@ -430,7 +467,7 @@ impl Calling {
         }
     }
 
-    /// Records the result of a call on several nodes.
+    /// Records the result of a call to multiple nodes.
     fn decided(&self, result: Result<Listed, QuorumError>) {
         match result {
             Ok(replies) => {
@@ -446,7 +483,7 @@ impl Calling {
         }
     }
 
-    fn told(&self, reply: NodeReply<Done>) {
+    fn record_reply(&self, reply: NodeReply<Done>) {
         match reply.result {
             Ok(done) => self.replied(reply.node.get(), &done),
             Err(error) => self.failed(&error),
@@ -455,42 +492,45 @@ impl Calling {
 
     fn replied(&self, node: u32, done: &Done) {
         if done.node != node {
-            self.scene.violation(
+            self.scenario.violation(
                 "G10 the right server",
                 format_args!("node {node} has the reply of {}", done.node),
             );
         }
         if done.call as usize != self.number {
-            self.scene.violation(
+            self.scenario.violation(
                 "I1 the right call",
                 format_args!("call {} has a reply to {}", self.number, done.call),
             );
         }
         if done.padding != padding(self.call().handler.reply_size) {
-            self.scene.violation(oracle::NOT_EQUAL, format_args!("a reply to call {}", self.number));
+            self.scenario.violation(oracle::NOT_EQUAL, format_args!("a reply to call {}", self.number));
         }
-        self.update(|called| drop(called.nodes.insert(node, Told::Replied)));
+
+        self.update(|observed| drop(observed.nodes.insert(node, NodeResult::Replied)));
     }
 
     fn failed(&self, error: &NodeError) {
-        self.update(|called| drop(called.nodes.insert(error.node().get(), Told::Failed(error.clone()))));
+        self.update(|observed| {
+            observed.nodes.insert(error.node().get(), NodeResult::Failed(error.clone()));
+        });
     }
 
     fn set_result(&self, result: CallResult) {
-        let now = self.scene.record().now();
-        self.update(|called| called.result = Some((now, result)));
+        let now = self.scenario.record().now();
+        self.update(|observed| observed.result = Some((now, result)));
     }
 
-    fn update(&self, change: impl FnOnce(&mut Called)) {
-        change(&mut self.scene.record().calls[self.number]);
+    fn update(&self, change: impl FnOnce(&mut CallRecord)) {
+        change(&mut self.scenario.record().calls[self.number]);
     }
 
     fn call(&self) -> &Call {
-        &self.scene.plan.calls[self.number]
+        &self.scenario.plan.calls[self.number]
     }
 
     fn methods(&self) -> &'static LogMethods {
-        self.scene.plan.swarm.codec.methods()
+        self.scenario.plan.swarm.codec.methods()
     }
 
     fn quorum_method(&self) -> &'static gorums::Method<Work, Done> {

@@ -1,5 +1,5 @@
-//! A tonic client that makes plain gRPC calls beside the gorums clients, and the service that it calls. Such calls have no order
-//! and no retries, so each is judged on the spot.
+//! A tonic client that makes plain gRPC calls concurrently with the gorums clients, and the service that it
+//! calls. These calls are neither ordered nor retried, so each is checked as soon as it ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use gorums::testing::catalog::ServerSetting;
 use gorums::testing::sim::{self, Host};
 use gorums::{Code, Requests, ServerContext, ServiceError, Status, Updates};
+use test_support::tonic_client;
 use tokio::time::{sleep, timeout};
 use tonic::Request;
 use tonic::transport::Channel;
@@ -17,16 +18,17 @@ use crate::draw::{chance, millis, number, one_of};
 use crate::messages::Refusal;
 use crate::oracle::{INCOMPLETE_STREAM, NOT_EQUAL, UNEXPLAINED};
 use crate::plan::BUSY;
-use crate::record::Scene;
+use crate::record::Scenario;
 use crate::resets::ResetFilter;
-use crate::{MS, SECOND, tonic_client};
+use crate::{MS, SECOND};
 
 pub const PLAIN_CALLS: usize = 8;
-/// The messages of a stream or an upload, and the time that each takes.
+/// The number of messages in a stream or upload.
 const PARTS: u64 = 3;
+/// The time that each message takes.
 const PAUSE: Duration = Duration::from_millis(80);
-/// Enough for all calls, one after the other.
-const PATIENT: Duration = Duration::from_secs(4);
+/// A timeout long enough for all calls to run sequentially.
+const LONG_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Default)]
 pub struct PlainCall {
@@ -35,7 +37,7 @@ pub struct PlainCall {
     is_complete: bool,
 }
 
-/// Each request is the number of its call.
+/// A service for plain gRPC calls. Each request contains its call number.
 #[gorums_macros::service(package = "simulation")]
 pub trait Front {
     async fn get(&self, ctx: &ServerContext, call: u64) -> Result<u64, Refusal>;
@@ -47,24 +49,26 @@ pub trait Front {
     async fn store(&self, ctx: &ServerContext, chunks: Requests<u64>) -> Result<u64, Status>;
 }
 
-pub struct Clerk(pub Arc<Scene>);
+pub struct FrontService(pub Arc<Scenario>);
 
-impl Clerk {
+impl FrontService {
     async fn work(&self, ctx: &ServerContext, call: u64) -> Result<u64, Refusal> {
         self.0.record().plain_calls[call as usize].runs += 1;
         if self.0.record().plain_calls[call as usize].runs > 1 {
             self.0.violation("G5 no silent repeat", format_args!("plain call {call} ran twice"));
         }
+
         if timeout(PAUSE, ctx.cancelled()).await.is_ok() {
             sim::reached("a plain handler learned of a cancellation");
         }
+
         let record = &mut self.0.record().plain_calls[call as usize];
         record.is_complete = !record.is_refused;
         if record.is_refused { Err(Refusal { call, is_busy: false }) } else { Ok(call) }
     }
 }
 
-impl Front for Clerk {
+impl Front for FrontService {
     async fn get(&self, ctx: &ServerContext, call: u64) -> Result<u64, Refusal> {
         self.work(ctx, call).await
     }
@@ -93,14 +97,14 @@ impl Front for Clerk {
     }
 }
 
-pub async fn run(host: &Host, scene: &Scene) -> sim::Result {
-    let node = number(1..=scene.plan.routes.len()) as u32;
-    let channel = tonic_client::channel(ResetFilter::connector(host), &scene.plan.address(node));
-    join_all((0..PLAIN_CALLS as u64).map(|call| call_and_judge(scene, &channel, call))).await;
+pub async fn run(host: &Host, scenario: &Scenario) -> sim::Result {
+    let node = number(1..=scenario.plan.routes.len()) as u32;
+    let channel = tonic_client::channel(ResetFilter::connector(host), &scenario.plan.address(node));
+    join_all((0..PLAIN_CALLS as u64).map(|call| call_and_judge(scenario, &channel, call))).await;
     Ok(())
 }
 
-async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
+async fn call_and_judge(scenario: &Scenario, channel: &Channel, call: u64) {
     sleep(millis(0..=BUSY.saturating_sub(SECOND).as_millis() as u64)).await;
     let (method, expected) = one_of(&[
         ("Get", vec![call]),
@@ -109,11 +113,14 @@ async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
         ("Store", vec![call]),
     ]);
     let is_refused = method != "Tell" && chance(0.25);
-    scene.record().plain_calls[call as usize].is_refused = is_refused;
-    let [deadline, patience] = [(); 2].map(|()| if chance(0.2) { millis(1..=300) } else { PATIENT });
-    let (path, start) = (format!("/simulation.Front/{method}"), sim::elapsed());
+    scenario.record().plain_calls[call as usize].is_refused = is_refused;
+
+    let [deadline, patience] = [(); 2].map(|()| if chance(0.2) { millis(1..=300) } else { LONG_TIMEOUT });
+    let path = format!("/simulation.Front/{method}");
+    let start = sim::elapsed();
     let mut request = Request::new(vec![call]);
     request.set_timeout(deadline);
+
     let calling = async {
         if method != "Store" {
             return tonic_client::call(channel, &path, request).await;
@@ -125,9 +132,11 @@ async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
         tonic_client::open(channel, &path, request.map(|_| chunks)).await?.try_collect().await
     };
     let result = timeout(patience, calling).await.unwrap_or_else(|_| Err(Status::cancelled("dropped")));
-    let violation = |rule| scene.violation(rule, format_args!("plain call {call} of {method}: {result:?}"));
-    let is_complete = scene.record().plain_calls[call as usize].is_complete;
-    let has_run = scene.record().plain_calls[call as usize].runs > 0;
+
+    let violation =
+        |rule| scenario.violation(rule, format_args!("plain call {call} of {method}: {result:?}"));
+    let is_complete = scenario.record().plain_calls[call as usize].is_complete;
+    let has_run = scenario.record().plain_calls[call as usize].runs > 0;
     match &result {
         Ok(replies) if *replies != expected => violation(INCOMPLETE_STREAM),
         Ok(_) if !is_complete => violation("G5 a reply needs a handler"),
@@ -139,13 +148,15 @@ async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
             }
         }
         Err(status) => {
-            let (plan, limit) = (&scene.plan, deadline.min(patience));
-            let is_late = limit < PATIENT && sim::elapsed() + MS >= start + limit;
+            let plan = &scenario.plan;
+            let limit = deadline.min(patience);
+            let is_late = limit < LONG_TIMEOUT && sim::elapsed() + MS >= start + limit;
             let is_limited =
                 status.code() == Code::ResourceExhausted && plan.swarm.limits.requests_per_second.is_some();
-            // Neither tonic nor the simulated proxy repeats a call that meets the end of an idle connection.
-            let can_meet_end = plan.swarm.limits.servers_have(ServerSetting::IdleTimeout) && !has_run;
-            if plan.is_prompt() && !is_late && !is_limited && !can_meet_end {
+            // Neither tonic nor the simulated proxy retries a call that races with an idle connection being
+            // closed.
+            let may_hit_idle_close = plan.swarm.limits.servers_have(ServerSetting::IdleTimeout) && !has_run;
+            if plan.is_prompt() && !is_late && !is_limited && !may_hit_idle_close {
                 violation(UNEXPLAINED);
             }
         }

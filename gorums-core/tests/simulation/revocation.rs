@@ -1,7 +1,8 @@
-//! Nodes with SPIFFE certificates that revoke one member at different times, while hosts crash and links fail.
+//! Simulates nodes with SPIFFE certificates that revoke one member at different times, while hosts crash and
+//! links fail.
 //!
-//! Once a node has banned that member, it must neither handle its requests nor get its replies. The same holds from the start for a
-//! member that was deployed with the wrong certificate.
+//! Once a node has banned that member, it must neither handle the member's requests nor accept its replies.
+//! The same applies from the start to a member that was deployed with the wrong certificate.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -12,7 +13,7 @@ use gorums::{
     Backoff, CallOptions, ClientTls, Configuration, NodeId, PeerCertificates, Server, ServerContext,
     ServerTls, Status,
 };
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PKCS_ED25519, SanType};
+use test_support::Ca;
 use tokio::time::sleep;
 
 use crate::draw::{chance, millis, one_of};
@@ -28,7 +29,7 @@ const PREFIX: &str = "spiffe://simulation/node/";
 const BUSY: Duration = Duration::from_secs(2);
 /// By this time, nodes 1 and 2 must have reached each other again.
 const LIMIT: Duration = Duration::from_secs(6);
-/// The timeout of calls and connections, short enough for several reconnects per run.
+/// The timeout for calls and connections. It is short enough to allow several reconnects per run.
 const TIMEOUT: Duration = Duration::from_millis(200);
 const RARE_STATES: [&str; 4] = [
     "a vote before the ban",
@@ -66,35 +67,31 @@ fn revoked_and_misidentified_nodes_never_vote() {
 }
 
 async fn script(sim: Sim) {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(params, new_key()).unwrap();
+    let ca = Ca::ed25519("ca");
     let run = Arc::<Mutex<Run>>::default();
     let hosts = NODES.map(|id| {
         let name = if id == MISCONFIGURED { one_of(&["1", "web"]).to_owned() } else { id.to_string() };
-        let (tls, voter) = (issue(&ca, &name), Voter { id, run: run.clone() });
+        let tls = issue(&ca, &name);
+        let voter = Voter { id, run: run.clone() };
         sim.node(id, async move |host| voter.serve(&host, tls.clone()).await)
     });
+
     sim.nemesis(Nemesis::during(BUSY).longest(300 * MS)).await;
     hosts.iter().for_each(Host::start);
+
+    // Wait until the two healthy nodes can reach each other again.
     run.lock().unwrap().reached.clear();
     while !run.lock().unwrap().reached.is_superset(&[(1, 2), (2, 1)].into()) {
         sleep(SECOND / 10).await;
     }
 }
 
-/// Ed25519 signatures have a fixed length, so random keys do not change the course of a seed.
-fn new_key() -> KeyPair {
-    KeyPair::generate_for(&PKCS_ED25519).unwrap()
-}
+fn issue(ca: &Ca, name: &str) -> (ServerTls, ClientTls) {
+    // The default serial number is derived from the random key, so its length could vary between runs.
+    let issued = ca.issue_with(&[&format!("{PREFIX}{name}")], |params| params.serial_number = Some(1.into()));
 
-fn issue(ca: &CertifiedIssuer<'_, KeyPair>, name: &str) -> (ServerTls, ClientTls) {
-    let (mut params, key) = (CertificateParams::default(), new_key());
-    params.serial_number = Some(1.into());
-    params.subject_alt_names = vec![SanType::URI(format!("{PREFIX}{name}").try_into().unwrap())];
-    let pem = params.signed_by(&key, ca).unwrap().pem() + &key.serialize_pem();
-    let server = ServerTls::from_pem(&pem, &pem).unwrap().client_ca_pem(ca.pem()).unwrap();
-    let client = ClientTls::from_ca_pem(ca.pem()).unwrap().identity_pem(&pem, &pem).unwrap();
+    let server = issued.server().client_ca_pem(&ca.pem).unwrap();
+    let client = ca.client_as(&issued);
     (server.identify(node_id), client.identify(node_id).skip_hostname_check())
 }
 
@@ -109,17 +106,20 @@ impl Voter {
             Configuration::builder().tls(client).keepalive(TIMEOUT, TIMEOUT).connect_timeout(TIMEOUT);
         let dialler = dialler.backoff(Backoff { initial: 50 * MS, max: TIMEOUT });
         let bound = host.system_with(|builder| builder.server(server).configuration(dialler))?;
+
         let revoked = NodeId::new(REVOKED).unwrap();
         if self.rejects(REVOKED) {
             bound.server().ban(revoked, Duration::MAX);
             sim::reached("a restart after the ban");
         }
+
         let system = bound.add_service(BallotServer::new(self.clone())).serve();
         loop {
             sleep(millis(1..=15)).await;
             if self.id != REVOKED && chance(0.02) && self.run.lock().unwrap().banning.insert(self.id) {
                 system.server().ban(revoked, Duration::MAX);
             }
+
             let nodes = if chance(0.3) {
                 system.peers()
             } else {
@@ -132,8 +132,9 @@ impl Voter {
     async fn call(&self, nodes: &Configuration, target: u32) {
         let Some(node) = nodes.node(target).filter(|_| target != self.id) else { return };
         let is_ok = node.cast(self.id).timeout(TIMEOUT).await.is_ok();
+
         if self.rejects(target) {
-            assert!(!is_ok, "node {target} has voted for node {}", self.id);
+            assert!(!is_ok, "node {target} voted for node {}", self.id);
             sim::reached(if target == REVOKED {
                 "a call after the ban"
             } else {
@@ -152,7 +153,7 @@ impl Voter {
 
 impl Ballot for Voter {
     async fn cast(&self, ctx: &ServerContext, sender: u32) -> Result<(), Status> {
-        assert!(!self.rejects(sender), "node {} has handled a request from node {sender}", self.id);
+        assert!(!self.rejects(sender), "node {} handled a request from node {sender}", self.id);
         assert_eq!(ctx.peer_certificates().unwrap().node_ids(), NodeId::new(sender).as_slice());
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A service whose handlers do what the plan says, and record it.
+//! A service whose handlers follow the plan and record what they do.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,32 +18,32 @@ use tokio::time::sleep;
 use crate::MIB;
 use crate::builders::{DEFAULT_OPTION, TENANT, TRACE};
 use crate::messages::{Done, Refusal, Work, padding};
-use crate::nested::{self, PROMPT};
+use crate::nested::{self, PROMPT_LIMIT};
 use crate::oracle::{LIMIT_IGNORED, NOT_EQUAL};
 use crate::plan::Feature;
 use crate::plan::call::{Call, Caller, Outcome, Shape};
-use crate::record::{Run, Scene, parse_stream_name};
+use crate::record::{Run, Scenario, parse_stream_name};
 
-/// The key of the metadata that has the number of a call.
+/// The metadata key that carries the call number.
 pub const CALL_NUMBER: &str = "call";
-/// The key of the metadata that only takes room.
+/// The metadata key that carries padding.
 pub const METADATA_PADDING: &str = "padding";
-/// The codes with which handlers refuse. Nothing else in the system uses them for a two-way call.
+/// The status codes that handlers use to reject requests. Nothing else returns them for a two-way call.
 pub const REFUSALS: [Code; 2] = [Code::FailedPrecondition, Code::Aborted];
 /// A streaming handler is at most 16 MiB ahead of its reader, plus one message.
 const MAX_UNREAD: usize = 21 * MIB;
 
-/// The number of the call that a request belongs to.
+/// Returns the number of the call that a request belongs to.
 pub fn number_of(metadata: &MetadataMap, work: &Work) -> usize {
     metadata.get(CALL_NUMBER).map_or(work.call as usize, |number| number.to_str().unwrap().parse().unwrap())
 }
 
 pub struct Replica {
     node: u32,
-    scene: Arc<Scene>,
+    scenario: Arc<Scenario>,
     peers: Configuration,
     lock: tokio::sync::Mutex<()>,
-    /// How many handlers run, by method.
+    /// The number of running handlers for each method.
     running: Mutex<BTreeMap<&'static str, usize>>,
 }
 
@@ -52,9 +52,10 @@ impl Service for Replica {
 
     fn register(self, methods: &mut Methods) {
         let this = Arc::new(self);
-        let swarm = &this.scene.plan.swarm;
+        let swarm = &this.scenario.plan.swarm;
         let log = swarm.codec.methods();
         let drawn = |name| if swarm.parallel.contains(&name) { swarm.codec.parallel_methods() } else { log };
+
         for method in [
             &drawn(log.add_one.name()).add_one,
             &drawn(log.set_one.name()).set_one,
@@ -70,15 +71,15 @@ impl Service for Replica {
             methods.upload(method, &this, async |this, ctx, chunks| this.receive(&ctx, chunks).await);
         }
         methods.streaming(&drawn(log.scan.name()).scan, &this, async |this, ctx, work, updates| {
-            let handling = this.start(&ctx, &work);
-            handling.check_padding(&work);
-            handling.run(handling.send_updates(updates)).await
+            let handler = this.start(&ctx, &work);
+            handler.check_padding(&work);
+            handler.run(handler.send_updates(updates)).await
         });
     }
 }
 
-/// A handler at work. Dropping it records its end.
-struct Handling<'a> {
+/// A running handler. Dropping it records that the handler has ended.
+struct RunningHandler<'a> {
     replica: &'a Replica,
     ctx: &'a ServerContext,
     number: usize,
@@ -87,21 +88,23 @@ struct Handling<'a> {
 }
 
 impl Replica {
-    pub fn new(node: u32, scene: &Arc<Scene>, peers: Configuration) -> Self {
+    pub fn new(node: u32, scenario: &Arc<Scenario>, peers: Configuration) -> Self {
         Self {
             node,
-            scene: scene.clone(),
+            scenario: scenario.clone(),
             peers,
             lock: tokio::sync::Mutex::default(),
             running: Mutex::default(),
         }
     }
 
-    fn start<'a>(&'a self, ctx: &'a ServerContext, work: &Work) -> Handling<'a> {
+    fn start<'a>(&'a self, ctx: &'a ServerContext, work: &Work) -> RunningHandler<'a> {
         let number = number_of(ctx.metadata(), work);
         sim::note(format_args!("handles call {number}"));
-        let mut record = self.scene.record();
-        let (started, run) = (record.now(), record.runs.len());
+
+        let mut record = self.scenario.record();
+        let started = record.now();
+        let run = record.runs.len();
         record.calls[number].runs.push(run);
         record.runs.push(Run {
             call: number,
@@ -109,7 +112,7 @@ impl Replica {
             stream: parse_stream_name(&nested::stream_name(ctx)),
             started,
             deadline: ctx.remaining().map(|remaining| started.time + remaining),
-            is_parallel: self.scene.plan.swarm.parallel.contains(&ctx.method()),
+            is_parallel: self.scenario.plan.swarm.parallel.contains(&ctx.method()),
             passed_turn: None,
             cancelled: None,
             ended: None,
@@ -117,39 +120,42 @@ impl Replica {
             completed: None,
         });
         drop(record);
-        let handling = Handling { replica: self, ctx, number, call: &self.scene.plan.calls[number], run };
-        handling.take_place();
-        handling.check_metadata();
-        handling
+
+        let handler =
+            RunningHandler { replica: self, ctx, number, call: &self.scenario.plan.calls[number], run };
+        handler.count_as_running();
+        handler.check_metadata();
+        handler
     }
 
     async fn answer(&self, ctx: &ServerContext, work: &Work) -> Result<Done, Status> {
-        let handling = self.start(ctx, work);
-        handling.check_padding(work);
+        let handler = self.start(ctx, work);
+        handler.check_padding(work);
+
         let work = async {
-            handling.update(|run| run.has_effect = true);
-            handling.pause().await?;
-            Ok(handling.done(0))
+            handler.update(|run| run.has_effect = true);
+            handler.pause().await?;
+            Ok(handler.done(0))
         };
-        handling.run(work).await
+        handler.run(work).await
     }
 
     async fn receive(&self, ctx: &ServerContext, chunks: Requests<Work>) -> Result<Done, Status> {
-        let handling = self.start(ctx, &Work::default());
+        let handler = self.start(ctx, &Work::default());
         let work = async {
-            let read = handling.read_chunks(chunks).await;
-            // Chunks that arrive meanwhile find nobody reading.
-            if !handling.call.handler.flush.is_zero() {
-                sleep(handling.call.handler.flush).await;
+            let read = handler.read_chunks(chunks).await;
+            // Chunks that arrive during this delay are never read.
+            if !handler.call.handler.flush.is_zero() {
+                sleep(handler.call.handler.flush).await;
             }
-            read.map(|()| handling.done(0))
+            read.map(|()| handler.done(0))
         };
-        handling.run(work).await
+        handler.run(work).await
     }
 }
 
-impl Handling<'_> {
-    /// Does `work` amid all else that the plan says.
+impl RunningHandler<'_> {
+    /// Runs `work` along with the rest of the planned handler behavior.
     async fn run<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let handler = self.call.handler;
         let all = async {
@@ -159,12 +165,14 @@ impl Handling<'_> {
             }
             self.refuse_or_panic()?;
             let _locked = if handler.locks { Some(self.replica.lock.lock().await) } else { None };
+
             self.call_others().await;
             let output = work.await?;
-            let now = self.replica.scene.record().now();
+            let now = self.replica.scenario.record().now();
             self.update(|run| run.completed = Some(now));
             Ok(output)
         };
+
         tokio::select! {
             biased;
             never = self.watch_cancellation() => match never {},
@@ -181,7 +189,8 @@ impl Handling<'_> {
     fn refuse_or_panic(&self) -> Result<(), Status> {
         let node = self.replica.node;
         let is_first =
-            self.replica.scene.record().runs_of(self.number).filter(|run| run.node == node).count() == 1;
+            self.replica.scenario.record().runs_of(self.number).filter(|run| run.node == node).count() == 1;
+
         match self.call.handler.outcome {
             Outcome::Refuses => Err(self.refusal(false)),
             Outcome::IsBusyOnce if is_first => Err(self.refusal(true)),
@@ -196,7 +205,7 @@ impl Handling<'_> {
 
     fn refusal(&self, is_busy: bool) -> Status {
         let refusal = Refusal { call: self.number as u64, is_busy };
-        if self.replica.scene.plan.swarm.has(Feature::TypedErrors) {
+        if self.replica.scenario.plan.swarm.has(Feature::TypedErrors) {
             refusal.to_status()
         } else {
             Status::new(refusal.code(), refusal.to_string())
@@ -204,30 +213,33 @@ impl Handling<'_> {
     }
 
     async fn call_others(&self) {
-        let scene = &self.replica.scene;
+        let scenario = &self.replica.scenario;
         let report = |(rule, how): nested::Violation| self.violation(rule, &how);
         if let Some(call) = self.call.handler.nested {
-            nested::call_nodes(scene, self.ctx, &self.replica.peers, call).await.unwrap_or_else(report);
+            nested::call_nodes(scenario, self.ctx, &self.replica.peers, call).await.unwrap_or_else(report);
         }
         if self.call.handler.calls_back {
-            nested::call_back(&scene.plan, self.ctx).await.unwrap_or_else(report);
+            nested::call_back(&scenario.plan, self.ctx).await.unwrap_or_else(report);
         }
     }
 
-    fn take_place(&self) {
+    fn count_as_running(&self) {
         let mut running = self.replica.running.lock().unwrap();
         let count = *running.entry(self.ctx.method()).and_modify(|count| *count += 1).or_insert(1);
-        let Some(limit) = self.replica.scene.plan.swarm.limits.handlers_per_method else { return };
+        let Some(limit) = self.replica.scenario.plan.swarm.limits.handlers_per_method else { return };
         sim::count("a method had all of its handlers", (count == limit).into());
         if count > limit {
             self.violation(LIMIT_IGNORED, &format!("it is handler {count} of {limit}"));
         }
     }
 
-    /// The metadata of the call and of its configuration has arrived, and is within the limit.
+    /// Checks that the metadata from both the call and its configuration arrived, and is within the size
+    /// limit.
     fn check_metadata(&self) {
-        let (limits, metadata) = (&self.replica.scene.plan.swarm.limits, self.ctx.metadata());
+        let limits = &self.replica.scenario.plan.swarm.limits;
+        let metadata = self.ctx.metadata();
         let size = metadata.get(METADATA_PADDING).map_or(0, gorums::MetadataValue::len);
+
         let is_equal = size == self.call.options.metadata_size
             && limits.clients_have(ConfigurationSetting::Metadata)
                 == self.ctx.connection_metadata().contains_key(TENANT)
@@ -237,17 +249,19 @@ impl Handling<'_> {
         if !is_equal {
             self.violation(NOT_EQUAL, &format!("its metadata is {metadata:?}"));
         }
+
         if size > limits.metadata {
             self.violation(LIMIT_IGNORED, &format!("its metadata has {size} bytes"));
         }
     }
 
-    /// A request or a chunk has arrived as it was sent, and is within the limit.
+    /// Checks that a request or chunk arrived intact and is within the size limit.
     fn check_padding(&self, work: &Work) {
-        let swarm = &self.replica.scene.plan.swarm;
+        let swarm = &self.replica.scenario.plan.swarm;
         let too_long_from = self.call.source().and_then(|source| source.too_long_from);
         let is_too_long = too_long_from.is_some_and(|from| work.part as usize >= from);
         let size = if is_too_long { swarm.limits.server_message + 1 } else { self.call.size };
+
         if work.padding != padding(size) {
             self.violation(NOT_EQUAL, &format!("part {} has other bytes", work.part));
         }
@@ -256,13 +270,14 @@ impl Handling<'_> {
         }
     }
 
-    /// Does one piece of work.
+    /// Simulates one unit of work.
     async fn pause(&self) -> Result<(), Status> {
-        let slow_disk = self.replica.scene.record().slow_disks.get(&self.replica.node).copied();
+        let slow_disk = self.replica.scenario.record().slow_disks.get(&self.replica.node).copied();
         let pause = self.call.handler.pause + slow_disk.unwrap_or_default();
         if pause.is_zero() {
             return Ok(());
         }
+
         tokio::select! {
             biased;
             () = self.ctx.cancelled(), if self.call.handler.heeds_cancellation => {
@@ -276,6 +291,7 @@ impl Handling<'_> {
     async fn read_chunks(&self, mut chunks: Requests<Work>) -> Result<(), Status> {
         let source = self.call.source().unwrap();
         self.pass_turn();
+
         for part in 0.. {
             let waits_since = sim::elapsed();
             let next = chunks.message().await;
@@ -289,6 +305,7 @@ impl Handling<'_> {
                 }
                 break;
             };
+
             if (chunk.call as usize, chunk.part as usize) != (self.number, part) {
                 self.violation("G1 order of chunks", &format!("chunk {} came as number {part}", chunk.part));
             }
@@ -297,22 +314,25 @@ impl Handling<'_> {
                 self.violation(NOT_EQUAL, &format!("chunk {part} is that of node {}", chunk.node));
             }
             self.check_padding(&chunk);
+
             self.update(|run| run.has_effect = true);
             self.pause().await?;
         }
+
         self.update(|run| run.has_effect = true);
         Ok(())
     }
 
-    /// A chunk that the caller has given to gorums does not wait behind other requests.
+    /// Checks that a chunk is not delayed by other requests once the caller has passed it to gorums.
     fn check_chunk_was_prompt(&self, part: usize, waits_since: Duration) {
-        let offered = self.replica.scene.record().calls[self.number].chunks_offered.get(part).copied();
+        let offered = self.replica.scenario.record().calls[self.number].chunks_offered.get(part).copied();
         let waited = offered.map(|offered| sim::elapsed().saturating_sub(offered.max(waits_since)));
-        // A large upload to several nodes goes at the pace of the slowest.
+
+        // A large upload to multiple nodes is limited by the slowest node.
         let waits_for_others = self.call.kind == CallKind::QuorumUpload && self.call.size > 100;
         let is_judged =
-            self.replica.scene.plan.is_prompt() && self.call.caller == Caller::Waits && !waits_for_others;
-        if is_judged && waited.is_some_and(|waited| waited > PROMPT) {
+            self.replica.scenario.plan.is_prompt() && self.call.caller == Caller::Waits && !waits_for_others;
+        if is_judged && waited.is_some_and(|waited| waited > PROMPT_LIMIT) {
             self.violation(crate::oracle::STUCK, &format!("chunk {part} took {waited:?}"));
         }
     }
@@ -320,10 +340,12 @@ impl Handling<'_> {
     async fn send_updates(&self, mut out: Updates<Done>) -> Result<(), Status> {
         let Shape::Stream { updates, .. } = self.call.shape else { unreachable!("only streams call `scan`") };
         self.update(|run| run.has_effect = true);
+
         for part in 0..updates {
             if self.pause().await.is_err() {
                 return Ok(());
             }
+
             let mut sending = pin!(out.send(self.done(part)));
             if let Some(sent) = poll_immediate(&mut sending).await {
                 sent?;
@@ -338,9 +360,9 @@ impl Handling<'_> {
     }
 
     fn check_unread(&self, sent: usize) {
-        let read = self.replica.scene.record().calls[self.number].updates.get(&self.replica.node).copied();
+        let read = self.replica.scenario.record().calls[self.number].updates.get(&self.replica.node).copied();
         // Replies are decompressed only when they are read.
-        let size = self.replica.scene.plan.swarm.codec.wire_len(self.call.handler.reply_size);
+        let size = self.replica.scenario.plan.swarm.codec.wire_len(self.call.handler.reply_size);
         let unread = sent.saturating_sub(read.unwrap_or(0)) * size;
         if unread > MAX_UNREAD && self.call.options.mailbox.is_none() {
             self.violation("G6 unread replies are bounded", &format!("{unread} bytes are unread"));
@@ -353,26 +375,26 @@ impl Handling<'_> {
     }
 
     fn pass_turn(&self) {
-        let now = self.replica.scene.record().now();
+        let now = self.replica.scenario.record().now();
         self.update(|run| run.passed_turn = run.passed_turn.or(Some(now)));
     }
 
     fn update(&self, change: impl FnOnce(&mut Run)) {
-        change(&mut self.replica.scene.record().runs[self.run]);
+        change(&mut self.replica.scenario.record().runs[self.run]);
     }
 
     fn violation(&self, rule: &'static str, how: &str) {
         self.replica
-            .scene
+            .scenario
             .violation(rule, format_args!("call {} at node {}: {how}", self.number, self.replica.node));
     }
 }
 
-impl Drop for Handling<'_> {
+impl Drop for RunningHandler<'_> {
     fn drop(&mut self) {
         self.pass_turn();
         self.replica.running.lock().unwrap().entry(self.ctx.method()).and_modify(|count| *count -= 1);
-        let now = self.replica.scene.record().now();
+        let now = self.replica.scenario.record().now();
         self.update(|run| run.ended = Some(now));
     }
 }

@@ -1,4 +1,4 @@
-//! Increments of a counter while connections are reset at random moments.
+//! Callers increment a counter while their connection is reset at random moments.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -8,6 +8,8 @@ use futures_util::future::join_all;
 use gorums_core::testing::{Cluster, Faults};
 use gorums_core::{Backoff, Node, NodeErrorKind, Server};
 use rand::Rng;
+use test_support::soak::{alone, length, report};
+use test_support::{MS, SECOND};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
@@ -15,34 +17,34 @@ use crate::common::{OnNode, Transport, soon, within};
 use crate::tools::*;
 
 const CALLERS: u32 = 8;
-/// Calls that a caller makes before it waits for them.
+/// The number of calls that a caller starts before it waits for them.
 const BATCH: u64 = 10;
-/// A run proves something only with more connections than this, and with a call that was lost.
+/// A run is meaningful only if it uses more connections than this, and loses at least one call.
 const CONNECTIONS: u64 = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn increments_under_resets_over_tcp() {
+async fn increments_run_at_most_once_under_resets_over_tcp() {
     let _alone = alone().await;
     increments(Transport::Tcp, length(12, 1_250)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn increments_under_resets_in_memory() {
+async fn increments_run_at_most_once_under_resets_in_memory() {
     let _alone = alone().await;
     increments(Transport::Memory, length(12, 1_250)).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn increments_under_resets_on_one_thread() {
+async fn increments_run_at_most_once_under_resets_on_one_thread() {
     let _alone = alone().await;
     increments(Transport::Tcp, length(12, 1_250)).await;
 }
 
-/// What became of the requests of one caller. Odd numbers are increments, which must not be repeated; even ones are of
-/// a method that may be.
+/// The outcomes of one caller's requests. Odd numbers are increments, which must not be repeated, and even
+/// numbers are idempotent requests.
 #[derive(Default)]
 struct Outcome {
     made: usize,
@@ -51,22 +53,24 @@ struct Outcome {
     never_sent: Vec<u64>,
 }
 
-/// G1 and G5: what was acknowledged ran once, what was lost at most once, what was never sent not at all; what may be
-/// repeated succeeds. In order.
+/// G1 and G5: an acknowledged increment ran exactly once, a lost one at most once, and an unsent one never.
+/// Idempotent requests always succeed, and all requests run in order.
 async fn increments(transport: Transport, batches: u64) {
-    let soak = Soak::keeping();
+    let soak = Soak::recording_all();
     let service = soak.clone();
     let server = move |_| Server::builder().add_service(service.clone());
     let mut cluster = match transport {
         Transport::Memory => Cluster::in_memory(1, server).await,
         Transport::Tcp => Cluster::over_tcp(1, server).await,
     };
+
     let backoff = Backoff { initial: 2 * MS, max: 20 * MS };
     let configure =
         |builder: gorums_core::ConfigurationBuilder| builder.backoff(backoff).timeout(60 * SECOND);
     let configuration = cluster.configure(configure).unwrap();
     configuration.wait_connected().await.unwrap();
     let node = configuration.nodes()[0].clone();
+
     let answered = Arc::<AtomicBool>::default();
     let callers =
         (0..CALLERS).map(|caller| tokio::spawn(call(node.clone(), caller, 2 * batches, answered.clone())));
@@ -76,22 +80,25 @@ async fn increments(transport: Transport, batches: u64) {
     let outcomes: Vec<_> = calling.await.into_iter().map(Result::unwrap).collect();
     resetting.abort();
     let _ = resetting.await;
-    // What is left of broken streams is handled before this, or with it.
+
+    // Any requests left over from broken streams are handled before this call or concurrently with it.
     node.rpc(&SAFE, item(CALLERS, 1)).wait_for_ready(true).await.unwrap();
-    let handlers = || cluster.server(1).unwrap().stats().streams <= 1;
-    soon("the streams that broke have ended", 5 * SECOND, handlers).await;
+    let old_streams_ended = || cluster.server(1).unwrap().stats().streams <= 1;
+    soon("the broken streams have ended", 5 * SECOND, old_streams_ended).await;
 
     let runs = soak.handled.lock().unwrap().all.take().unwrap();
     let mut ran_lost = 0;
     for (caller, outcome) in (0..CALLERS).zip(&outcomes) {
-        let of_caller: Vec<_> = runs.iter().filter(|run| run.0 == caller).map(|run| run.1).collect();
-        ran_lost += assert_at_most_once(&of_caller, outcome);
-        assert_order(&of_caller);
+        let numbers: Vec<_> = runs.iter().filter(|run| run.0 == caller).map(|run| run.1).collect();
+        ran_lost += assert_at_most_once(&numbers, outcome);
+        assert_order(&numbers);
     }
+
     let count =
         |of: fn(&Outcome) -> &Vec<u64>| outcomes.iter().map(|outcome| of(outcome).len()).sum::<usize>();
-    let (acknowledged, lost, never_sent) =
-        (count(|o| &o.acknowledged), count(|o| &o.lost), count(|o| &o.never_sent));
+    let acknowledged = count(|outcome| &outcome.acknowledged);
+    let lost = count(|outcome| &outcome.lost);
+    let never_sent = count(|outcome| &outcome.never_sent);
     let made: usize = outcomes.iter().map(|outcome| outcome.made).sum();
     let connections = node.stats().connections;
     report(
@@ -102,21 +109,25 @@ async fn increments(transport: Transport, batches: u64) {
             made / 2
         ),
     );
+
     assert_eq!(acknowledged + lost + never_sent, made);
     assert!(made as u64 >= 2 * u64::from(CALLERS) * batches * BATCH, "only {made} calls");
     assert!(
-        connections > CONNECTIONS && lost > 0,
+        connections > CONNECTIONS,
         "{connections} connections, {lost} lost: not enough to prove anything"
     );
+    assert!(lost > 0, "{connections} connections, {lost} lost: not enough to prove anything");
     assert_counters_add_up(&configuration);
     assert_eq!(configuration.pending(), 0);
+
     drop((configuration, node));
     cluster.finish().await;
 }
 
-/// Cuts the connections now and then, and once in a while for long enough for the node to be known as down.
+/// Resets the connections at random intervals, occasionally for long enough that the node is marked as down.
 ///
-/// The pauses grow until a call is `answered`: on a slow machine, no connection would otherwise live to carry a reply.
+/// The intervals grow until a call is `answered`. Otherwise, on a slow machine, no connection would last long
+/// enough to carry a reply.
 async fn reset_at_random(faults: Faults, answered: Arc<AtomicBool>) {
     let mut longest = MS;
     loop {
@@ -124,6 +135,7 @@ async fn reset_at_random(faults: Faults, answered: Arc<AtomicBool>) {
         let pause = longest.mul_f64(rand::rng().random_range(0.0..1.0));
         sleep(pause).await;
         faults.reset();
+
         if rand::rng().random_ratio(1, 10) {
             let until = Instant::now() + 10 * MS;
             while Instant::now() < until {
@@ -134,7 +146,8 @@ async fn reset_at_random(faults: Faults, answered: Arc<AtomicBool>) {
     }
 }
 
-/// Makes at least so many batches. How many resets they meet depends on the machine, so it goes on until there were enough.
+/// Makes at least `batches` batches of calls. The number of resets that they hit depends on the machine, so
+/// it continues until there have been enough.
 async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) -> Outcome {
     let mut outcome = Outcome::default();
     let latest = Instant::now() + 30 * SECOND;
@@ -143,6 +156,7 @@ async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) 
         if batch >= batches && (is_enough() || Instant::now() > latest) {
             break;
         }
+
         outcome.made += BATCH as usize;
         let numbers = batch * BATCH + 1..=(batch + 1) * BATCH;
         let calls: Vec<_> = numbers
@@ -153,15 +167,16 @@ async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) 
                 (number, node.rpc(method, item(caller, number)).wait_for_ready(waits).send())
             })
             .collect();
+
         for (number, call) in calls {
             match within("increment", call).await {
                 Ok(reply) => {
-                    assert_eq!(reply.number, number, "the reply to another call");
+                    assert_eq!(reply.number, number, "the reply belongs to another call");
                     answered.store(true, Relaxed);
                     outcome.acknowledged.push(number);
                 }
                 Err(error) => match error.kind() {
-                    _ if number % 2 == 0 => panic!("a call that may be repeated: {error}"),
+                    _ if number % 2 == 0 => panic!("an idempotent call failed: {error}"),
                     NodeErrorKind::ConnectionLost => outcome.lost.push(number),
                     other => {
                         assert!(!error.is_ambiguous(), "{other}");
@@ -174,13 +189,14 @@ async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) 
     outcome
 }
 
-/// Gives how many of the lost ones ran.
+/// Checks how often each request ran, and returns how many of the lost requests did run.
 fn assert_at_most_once(runs: &[u64], outcome: &Outcome) -> usize {
     let mut counts: HashMap<u64, u32> = HashMap::new();
     for number in runs {
         *counts.entry(*number).or_default() += 1;
     }
     let count = |number: &u64| counts.get(number).copied().unwrap_or(0);
+
     for number in &outcome.acknowledged {
         let ran = count(number);
         assert!(ran == 1 || number % 2 == 0 && ran > 1, "acknowledged {number} ran {ran} times");
@@ -189,14 +205,16 @@ fn assert_at_most_once(runs: &[u64], outcome: &Outcome) -> usize {
         assert!(count(number) <= 1, "lost {number} ran {} times", count(number));
     }
     for number in &outcome.never_sent {
-        assert_eq!(count(number), 0, "{number} ran, and the error says that it was never sent");
+        assert_eq!(count(number), 0, "{number} ran, although its error says that it was never sent");
     }
+
     outcome.lost.iter().filter(|number| count(number) == 1).count()
 }
 
-/// The first runs of a caller's requests are in the order of its calls, those of the lost ones too.
+/// Asserts that a caller's requests, including the lost ones, first ran in the order in which they were made.
 fn assert_order(runs: &[u64]) {
-    let (mut seen, mut last) = (HashSet::new(), 0);
+    let mut seen = HashSet::new();
+    let mut last = 0;
     for &number in runs.iter().filter(|number| seen.insert(**number)) {
         assert!(number > last, "{number} ran after {last}");
         last = number;

@@ -1,4 +1,5 @@
-//! A node that does not keep up is left behind: it sets nobody's pace, and what it misses is known.
+//! A node that cannot keep up is left behind. It does not slow the callers down, and every call that it
+//! misses is accounted for.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -7,83 +8,107 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums_core::{Configuration, NodeErrorKind, NodeState, Server};
+use test_support::soak::{alone, length, median, report, take_peak_mib};
+use test_support::{MS, SECOND};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{OnConfiguration, soon, spawn_tcp, within};
 use crate::healthy::{Store, WRITE, value};
-use crate::tools::{MS, SECOND, alone, length, median, report, take_peak_mib};
 
 const CALLERS: usize = 64;
-/// A block with the slow node is this many times as long as one without it.
+/// A measurement block with the slow node lasts this many times as long as one without it.
 const LONGER: u32 = 3;
 
-/// Serves `store` on a free port, and gives the address.
+/// Serves `store` on a free port, and returns the address.
 async fn serve(store: Store) -> String {
     spawn_tcp(Server::builder().add_service(store)).await.0.to_string()
 }
 
-/// Callers that write for a while, each one value after the other, to so many nodes of a configuration. Gives how many were
-/// written, and the longest time that one took.
-async fn write(configuration: &Configuration, needed: usize, len: usize, time: Duration) -> (u64, Duration) {
+#[derive(Default)]
+struct Writes {
+    count: u64,
+    /// The latency of the slowest write.
+    longest: Duration,
+}
+
+/// Runs callers that write one value after another for the given time. Each write waits for `needed` replies.
+async fn write(configuration: &Configuration, needed: usize, len: usize, time: Duration) -> Writes {
     let end = Instant::now() + time;
     let caller = || {
-        let (configuration, value) = (configuration.clone(), value(len));
+        let configuration = configuration.clone();
+        let value = value(len);
         tokio::spawn(async move {
-            let (mut written, mut longest) = (0, Duration::ZERO);
+            let mut writes = Writes::default();
             while Instant::now() < end {
                 let start = Instant::now();
                 configuration.quorum_call(&WRITE, value.clone()).threshold(needed).await.unwrap();
-                (written, longest) = (written + 1, longest.max(start.elapsed()));
+                writes.count += 1;
+                writes.longest = writes.longest.max(start.elapsed());
             }
-            (written, longest)
+            writes
         })
     };
+
     let callers = join_all((0..CALLERS).map(|_| caller())).await.into_iter().map(Result::unwrap);
-    callers.fold((0, Duration::ZERO), |all, one| (all.0 + one.0, all.1.max(one.1)))
+    callers.fold(Writes::default(), |all, one| Writes {
+        count: all.count + one.count,
+        longest: all.longest.max(one.longest),
+    })
 }
 
-/// G2: one of three nodes needs 5 ms for each request. Calls are as fast as without it; it is shown as lagging, and each
-/// call was handled by it or is counted as missed; when it has caught up, it is a node like the others.
+/// G2: one of three nodes takes 5 ms per request. Calls are as fast as they are without it. The node is
+/// reported as lagging, and each call is either handled by it or counted as missed. Once it catches up, it is
+/// treated like the other nodes again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
+async fn permanently_slow_node_barely_reduces_throughput() {
     let _alone = alone().await;
     take_peak_mib();
     let stores: [Store; 3] = [Store::default(), Store::default(), Store::slow(5 * MS)];
     let addresses = join_all(stores.iter().map(|store| serve(store.clone()))).await;
     let all = Configuration::builder().nodes(addresses).connect().await.unwrap();
-    let (others, slow) = (all.only([1, 2]), all.node(3).unwrap().clone());
-    // The short form fills the queue with larger requests.
+    let others = all.only([1, 2]);
+    let slow = all.node(3).unwrap().clone();
+
+    // The short version uses larger requests, to fill the queue sooner.
     let (len, runs, blocks) = length((64 << 10, 3, 3), (100, 5, 60));
     let block = 100 * MS;
-    let (mut succeeded, mut ratios, mut rates) = (0, Vec::new(), Vec::new());
+    let mut succeeded = 0;
     within("the state `Lagging`", async {
         while slow.state() != NodeState::Lagging {
-            succeeded += write(&all, 2, len, block).await.0;
+            succeeded += write(&all, 2, len, block).await.count;
         }
     })
     .await;
+
+    let mut ratios = Vec::new();
+    let mut rates = Vec::new();
     for _ in 0..runs {
-        // Short blocks in turns, because the speed of a machine changes within a second. Sums, so that each pause counts.
-        // The slow node is tried again whenever its requests have expired. All of those trials fall into the blocks with it. These
-        // get most of the time, so that a trial weighs only a little more here than under a steady load.
-        let (mut with_slow, mut without) = (0, 0);
+        // Alternate short blocks, because a machine's speed varies within a second, and sum them so that
+        // every pause counts. The slow node is probed again whenever its requests expire, and all of those
+        // probes fall in the blocks that include it. These blocks get most of the time, so that a probe
+        // weighs only slightly more here than under a steady load.
+        let mut with_slow = 0;
+        let mut without = 0;
         for _ in 0..blocks {
-            with_slow += write(&all, 2, len, LONGER * block).await.0;
-            without += write(&others, 2, len, block).await.0;
+            with_slow += write(&all, 2, len, LONGER * block).await.count;
+            without += write(&others, 2, len, block).await.count;
         }
         succeeded += with_slow;
         rates.push(with_slow);
         ratios.push(with_slow as f64 / f64::from(LONGER) / without as f64);
     }
-    report("of the calls without the slow node", &format!("{ratios:.3?}"));
+
+    report("throughput relative to that without the slow node", &format!("{ratios:.3?}"));
     let known = || stores[2].written.load(Relaxed) + slow.stats().missed;
     soon("all is accounted for", 20 * SECOND, || known() >= succeeded).await;
     let caught_up = Instant::now();
-    soon("an ordinary node again", SECOND, || slow.state() == NodeState::Connected).await;
-    let (stats, ratio) = (slow.stats(), median(&mut ratios));
+    soon("the node stops lagging", SECOND, || slow.state() == NodeState::Connected).await;
+    let stats = slow.stats();
+    let ratio = median(&mut ratios);
+
     report(
         "one of three nodes takes 5 ms for each request",
         &format!(
@@ -97,28 +122,29 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
             take_peak_mib(),
         ),
     );
+
     assert_eq!(known(), succeeded, "{stats:?}");
     assert!(stats.missed > 0, "{stats:?}");
     assert!(ratio >= length(0.5, 0.95), "{ratio}");
     all.abort().await;
 }
 
-/// Set for the process that is a node and gets frozen.
+/// The environment variable that is set in the child process, which runs the node to be frozen.
 const NODE: &str = "GORUMS_FROZEN_NODE";
 
-/// No test: the other process of the next one.
+/// Not a real test. This is the entry point of the child process that `node_process` starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_node_in_a_process_of_its_own() {
+async fn child_process_runs_a_node() {
     if std::env::var_os(NODE).is_some() {
         println!("\nlistens on {}", serve(Store::default()).await);
         std::future::pending::<()>().await;
     }
 }
 
-/// Starts a node in a process of its own, and gives its address.
+/// Starts a node in a child process, and returns the process and the node's address.
 async fn node_process() -> (Child, String) {
-    let test = "lagging::a_node_in_a_process_of_its_own";
+    let test = "lagging::child_process_runs_a_node";
     let mut process = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--include-ignored", "--nocapture"])
         .env(NODE, "1")
@@ -126,6 +152,7 @@ async fn node_process() -> (Child, String) {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
+
     let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
     while let Some(line) = lines.next_line().await.unwrap() {
         if let Some(address) = line.strip_prefix("listens on ") {
@@ -134,7 +161,7 @@ async fn node_process() -> (Child, String) {
             return (process, address);
         }
     }
-    panic!("the node has not started");
+    panic!("the node did not start");
 }
 
 async fn signal(process: &Child, signal: &str) {
@@ -142,10 +169,11 @@ async fn signal(process: &Child, signal: &str) {
     assert!(Command::new("kill").args([signal, &id]).status().await.unwrap().success());
 }
 
-/// G2: a process that stops for two seconds and goes on costs one short pause, and each call that it has missed is named.
+/// G2: a process that freezes for two seconds causes one short pause, and every call that it misses is
+/// reported.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn a_frozen_process_costs_one_short_pause() {
+async fn frozen_process_causes_one_short_pause() {
     let _alone = alone().await;
     take_peak_mib();
     let (process, frozen) = node_process().await;
@@ -154,6 +182,7 @@ async fn a_frozen_process_costs_one_short_pause() {
     let node = configuration.node(3).unwrap().clone();
     let len = length(8 << 10, 1 << 10);
     let without = write(&configuration, 2, len, 2 * SECOND).await;
+
     let freezing = async {
         sleep(500 * MS).await;
         signal(&process, "-STOP").await;
@@ -161,22 +190,24 @@ async fn a_frozen_process_costs_one_short_pause() {
         signal(&process, "-CONT").await;
     };
     let (with, ()) = tokio::join!(write(&configuration, 2, len, 4 * SECOND), freezing);
-    soon("an ordinary node again", 10 * SECOND, || node.state() == NodeState::Connected).await;
+    soon("the node stops lagging", 10 * SECOND, || node.state() == NodeState::Connected).await;
+
     let missed = node.stats().missed;
     report(
         "one of three nodes is frozen for 2 s",
         &format!(
             "longest call {:?}, {:?} without that; it missed {missed} of {} requests; at most {:?} MiB",
-            with.1,
-            without.1,
-            with.0,
+            with.longest,
+            without.longest,
+            with.count,
             take_peak_mib()
         ),
     );
-    assert!(missed > 0);
-    assert!(with.1 < length(500 * MS, 150 * MS) + without.1, "{:?}", with.1);
 
-    // Now with somebody who wants to know what it misses.
+    assert!(missed > 0);
+    assert!(with.longest < length(500 * MS, 150 * MS) + without.longest, "{:?}", with.longest);
+
+    // Freeze the node again, this time reading the stragglers to see which calls it misses.
     let before = node.stats().missed;
     let named = Arc::new(AtomicU64::new(0));
     signal(&process, "-STOP").await;
@@ -186,18 +217,21 @@ async fn a_frozen_process_costs_one_short_pause() {
         let calls = (0..CALLERS)
             .map(|_| configuration.quorum_call(&WRITE, value(64 << 10)).majority().with_stragglers());
         for call in join_all(calls).await {
-            let (mut replies, named) = (call.unwrap().1, named.clone());
+            let ((), mut replies) = call.unwrap();
+            let named = named.clone();
             stragglers.spawn(async move {
                 while let Some(reply) = replies.next().await {
                     if let Err(error) = reply.result {
                         assert!(matches!(error.kind(), NodeErrorKind::Lagging), "{error}");
-                        assert!(reply.node.get() == 3 && !error.is_ambiguous());
+                        assert_eq!(reply.node.get(), 3);
+                        assert!(!error.is_ambiguous());
                         named.fetch_add(1, Relaxed);
                     }
                 }
             });
         }
     }
+
     signal(&process, "-CONT").await;
     within("the stragglers", stragglers.join_all()).await;
     let missed = node.stats().missed - before;

@@ -1,4 +1,4 @@
-//! The settings of the builder, and what it writes.
+//! The builder's settings and output files.
 
 use std::fs;
 
@@ -20,7 +20,7 @@ const TWO_PACKAGES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn each_package_is_a_file() {
+fn writes_one_file_per_package() {
     let project = Project::new(TWO_PACKAGES);
     project.compile(configure()).unwrap();
     assert_eq!(project.outputs(), ["acme.storage.v1.rs", "ids.rs"]);
@@ -29,36 +29,37 @@ fn each_package_is_a_file() {
     assert!(code.contains("-> ::gorums::codegen::QuorumCall<Entry, super::super::super::ids::Id, __Quorum>"));
 }
 
-/// As `include_proto!` describes it.
+/// The documentation of `include_proto!` promises this file name.
 #[test]
-fn a_keyword_in_a_package_is_raw_in_the_name_of_the_file() {
+fn keyword_in_package_becomes_raw_identifier_in_file_name() {
     let project = Project::new(&[("test.proto", "syntax = \"proto3\"; package game.match; message M {}")]);
     project.compile(configure()).unwrap();
     assert_eq!(project.outputs(), ["game.r#match.rs"]);
 }
 
-/// As `include_proto!` describes it.
+/// The documentation of `include_proto!` promises this file name.
 #[test]
-fn the_name_of_the_file_is_in_snake_case() {
+fn output_file_name_is_snake_case() {
     let project = Project::new(&[("test.proto", "syntax = \"proto3\"; package MyCo.KvStore; message M {}")]);
     project.compile(configure()).unwrap();
     assert_eq!(project.outputs(), ["my_co.kv_store.rs"]);
 }
 
 #[test]
-fn without_a_package_the_file_has_the_name_of_the_proto() {
+fn output_without_package_is_named_after_proto_file() {
     let plain =
         |imports: &str, message: &str| format!("syntax = \"proto3\"; {imports} message {message} {{}}");
-    let (store, imported) = (plain("import \"used.proto\";", "User"), plain("", "Used"));
+    let store = plain("import \"used.proto\";", "User");
+    let imported = plain("", "Used");
     let project = Project::new(&[("store.proto", &store), ("used.proto", &imported)]);
+
     project.compile_files(configure(), &["store.proto"]).unwrap();
     assert_eq!(project.outputs(), ["_.rs", "store.rs"]);
     assert!(project.output("_.rs").ends_with("include!(\"store.rs\");\n"));
-    assert!(
-        project.output("store.rs").contains("struct Used")
-            && project.output("store.rs").contains("struct User")
-    );
-    // Unless a package has it.
+    assert!(project.output("store.rs").contains("struct Used"));
+    assert!(project.output("store.rs").contains("struct User"));
+
+    // If a package already uses that name, the code without a package goes to `_.rs` instead.
     let packaged = imported.replace("message", "package store; message");
     let project = Project::new(&[("store.proto", &store), ("used.proto", &packaged)]);
     project.compile_files(configure(), &["store.proto"]).unwrap();
@@ -66,34 +67,37 @@ fn without_a_package_the_file_has_the_name_of_the_proto() {
 }
 
 #[test]
-fn the_earlier_file_name_does_not_replace_code_of_the_same_build() {
+fn legacy_file_name_does_not_overwrite_code_from_same_build() {
     let project = Project::new(&[("a.proto", "message A {}"), ("b.proto", "message B {}")]);
     project.compile_files(configure().config(prost_build::Config::new()), &["a.proto"]).unwrap();
     project.compile_files(configure(), &["b.proto"]).unwrap();
     assert!(project.output("_.rs").contains("struct A"));
 }
 
-/// A file with a service of gorums, and one of tonic, which share their messages.
+/// A file with a gorums service and two plain gRPC services, all of which share one message.
 const WITH_GRPC: &str = "syntax = \"proto3\"; package test; import \"gorums.proto\"; message M {}
 service Storage { rpc Read(M) returns (M) { option (gorums.quorumcall) = true; } rpc One(M) returns (M); }
 service Uploads { rpc Put(stream M) returns (M); rpc Size(M) returns (M); }
 service Admin { rpc Watch(M) returns (stream M); }";
 
 #[test]
-fn ordinary_grpc_services_are_left_out() {
+fn plain_grpc_services_are_skipped() {
     let project = Project::new(&[("test.proto", WITH_GRPC)]);
     project.compile(configure().grpc_service("test.Admin")).unwrap();
     let code = project.output("test.rs");
-    assert!(code.contains("struct M") && code.contains("trait StorageClient"));
-    assert!(!code.contains("Uploads") && !code.contains("Admin"), "{code}");
-    // A package may have no others.
+    assert!(code.contains("struct M"));
+    assert!(code.contains("trait StorageClient"));
+    assert!(!code.contains("Uploads"), "{code}");
+    assert!(!code.contains("Admin"), "{code}");
+
+    // A package may contain only plain gRPC services.
     let only = "syntax = \"proto3\"; package only; import \"google/protobuf/empty.proto\";
         service Uploads { rpc Put(stream google.protobuf.Empty) returns (google.protobuf.Empty); }";
     Project::new(&[("test.proto", only)]).compile(configure()).unwrap();
 }
 
 #[test]
-fn ordinary_grpc_services_are_generated_by_another_generator() {
+fn plain_grpc_services_are_passed_to_grpc_generator() {
     struct Names;
     impl ServiceGenerator for Names {
         fn generate(&mut self, service: Service, buf: &mut String) {
@@ -108,29 +112,33 @@ fn ordinary_grpc_services_are_generated_by_another_generator() {
             buf.push_str("pub struct EndOfPackage;");
         }
     }
+
     let project = Project::new(&[("test.proto", WITH_GRPC)]);
     project.compile(configure().grpc_service("test.Admin").grpc_generator(Box::new(Names))).unwrap();
+
     let code = project.output("test.rs");
     for item in ["UploadsOfTonic", "AdminOfTonic", "EndOfFile", "EndOfPackage"] {
         assert_eq!(code.matches(&format!("pub struct {item};")).count(), 1, "{item} in\n{code}");
     }
-    assert!(code.contains("trait StorageClient") && !code.contains("StorageOfTonic"));
+    assert!(code.contains("trait StorageClient"));
+    assert!(!code.contains("StorageOfTonic"));
 }
 
 #[test]
-fn files_with_features_for_go() {
+fn accepts_go_features() {
     let source = "edition = \"2023\"; package test;
 import \"google/protobuf/go_features.proto\";
 option features.(pb.go).api_level = API_OPAQUE;
 message M { string a = 1; }
 enum E { option features.(pb.go).strip_enum_prefix = STRIP_ENUM_PREFIX_STRIP; E_ZERO = 0; }";
+
     let project = Project::new(&[("test.proto", source)]);
     project.compile(configure()).unwrap();
     assert_eq!(project.outputs(), ["test.rs"]);
 }
 
 #[test]
-fn messages_are_as_the_settings_say() {
+fn message_settings_are_applied() {
     let project = Project::new(TWO_PACKAGES);
     let builder = configure()
         .bytes("Entry.value")
@@ -144,7 +152,9 @@ fn messages_are_as_the_settings_say() {
         .boxed("Entry.id")
         .prost_path("::my::prost")
         .include_file("all.rs");
+
     project.compile(builder).unwrap();
+
     assert_eq!(project.outputs(), ["acme.storage.v1.rs", "all.rs"]);
     let code = project.output("acme.storage.v1.rs");
     let parts = [
@@ -162,7 +172,7 @@ fn messages_are_as_the_settings_say() {
 }
 
 #[test]
-fn a_configuration_of_prost_is_a_base_in_any_order() {
+fn builder_settings_override_prost_config_set_later() {
     let project = Project::new(TWO_PACKAGES);
     let mut config = prost_build::Config::new();
     config.retain_enum_prefix().default_package_filename("root").include_file("base.rs");
@@ -192,40 +202,40 @@ fn descriptor_sets_keep_the_call_types() {
 }
 
 #[test]
-fn bytes_that_are_no_descriptor_set() {
+fn rejects_invalid_descriptor_set() {
     let error = configure().compile_fds(b"\xff\xff").expect_err("not a descriptor set");
     assert_eq!(error.kind(), ErrorKind::Proto);
     assert!(error.to_string().starts_with("this is not a descriptor set: "), "{error}");
 }
 
 #[test]
-fn a_file_that_is_missing() {
+fn missing_proto_file_is_an_error() {
     let project = Project::new(&[]);
-    let error = project.compile(configure()).expect_err("there is no file");
+    let error = project.compile(configure()).expect_err("the file is missing");
     assert_eq!(error.kind(), ErrorKind::Proto);
     assert!(error.to_string().contains("test.proto' is not in any include path"), "{error}");
 }
 
 #[test]
-fn a_folder_that_is_missing() {
+fn missing_output_directory_is_an_error() {
     let project = Project::with_methods("");
     fs::remove_dir(project.out_dir()).unwrap();
-    let error = project.compile(configure()).expect_err("there is no folder");
+    let error = project.compile(configure()).expect_err("the output directory is missing");
     assert_eq!(error.kind(), ErrorKind::Output);
     assert!(error.to_string().starts_with("cannot write the code: "), "{error}");
 }
 
 #[test]
-fn one_proto_with_the_defaults() {
-    // `compile_protos` writes to cargo's OUT_DIR, which only a build script has.
+fn compile_protos_requires_out_dir() {
+    // `compile_protos` writes to `OUT_DIR`, which cargo sets only for build scripts.
     let project = Project::with_methods("");
     let error = gorums_gen::compile_protos(project.path().join("test.proto")).expect_err("no OUT_DIR");
     assert_eq!(error.to_string(), "cannot write the code: OUT_DIR environment variable is not set");
 }
 
-/// The files of Gorums for Go are of an edition.
+/// Gorums for Go writes its `.proto` files in editions syntax.
 #[test]
-fn files_of_an_edition_without_presence() {
+fn supports_edition_with_implicit_presence() {
     let source = "// A comment.
 edition = \"2024\";
 package test;
@@ -242,11 +252,13 @@ message M {
   repeated int32 expanded = 5 [features.repeated_field_encoding = EXPANDED];
   oneof choice { string left = 6; int32 right = 7; }
 }";
-    // Go's own copy of the options, which is found but not taken.
+
+    // Go's copy of the options is on the include path, but the built-in copy takes precedence.
     let options = "edition = \"2023\"; package gorums; import \"google/protobuf/descriptor.proto\";
         option features.field_presence = IMPLICIT;
         extend google.protobuf.MethodOptions { bool quorumcall = 50004; }";
     let project = Project::new(&[("test.proto", source), ("gorums.proto", options)]);
+
     project.compile(configure()).unwrap();
     let code = project.output("test.rs");
     let parts = [
@@ -264,7 +276,7 @@ message M {
 }
 
 #[test]
-fn files_of_an_edition_with_presence() {
+fn supports_edition_with_explicit_presence() {
     let source = "edition = \"2023\"; package test;
 message M {
   string maybe = 1;
@@ -274,6 +286,7 @@ message M {
   message Inner { int32 deep = 1; }
 }";
     let project = Project::new(&[("test.proto", source)]);
+
     project.compile(configure()).unwrap();
     let code = project.output("test.rs");
     let parts = [
@@ -289,7 +302,7 @@ message M {
 }
 
 #[test]
-fn features_in_braces() {
+fn accepts_features_in_braces() {
     let source = "edition = \"2023\"; package test;
 option features = { field_presence: IMPLICIT, repeated_field_encoding: EXPANDED };
 message M {
@@ -298,6 +311,7 @@ message M {
   repeated int32 expanded = 3;
 }";
     let project = Project::new(&[("test.proto", source)]);
+
     project.compile(configure()).unwrap();
     let code = project.output("test.rs");
     let parts = [
@@ -316,15 +330,17 @@ fn maps_are_never_groups() {
 message M { map<string, M> inner = 1; }";
     let project = Project::new(&[("test.proto", source)]);
     let set = project.path().join("set.bin");
+
     project.compile(configure().file_descriptor_set_path(&set)).unwrap();
     assert!(project.output("test.rs").contains("#[prost(map = \"string, message\", tag = \"1\")]"));
+
     let set = prost_types::FileDescriptorSet::decode(fs::read(set).unwrap().as_slice()).unwrap();
     let file = set.file.iter().find(|file| file.name() == "test.proto").unwrap();
     assert_eq!(file.message_type[0].field[0].r#type(), Type::Message);
 }
 
 #[test]
-fn a_presence_that_does_not_exist() {
+fn rejects_unknown_field_presence() {
     let source = "edition = \"2023\"; message M { string a = 1 [features.field_presence = MAYBE]; }";
     assert_eq!(
         Project::new(&[("test.proto", source)]).mistakes(),
@@ -333,7 +349,7 @@ fn a_presence_that_does_not_exist() {
 }
 
 #[test]
-fn groups_of_editions_need_protoc() {
+fn delimited_encoding_in_editions_requires_protoc() {
     let source = "edition = \"2023\"; message M { M m = 1 [features.message_encoding = DELIMITED]; }";
     assert_eq!(
         Project::new(&[("test.proto", source)]).mistakes(),
@@ -343,7 +359,7 @@ fn groups_of_editions_need_protoc() {
 }
 
 #[test]
-fn methods_get_the_last_codec_that_matches() {
+fn last_matching_codec_wins() {
     let project = Project::with_methods("rpc A(M) returns (M); rpc B(M) returns (google.protobuf.Empty);");
     project.compile(configure().codec(".test.S", "Own").codec("S.B", "Zstd<Own>")).unwrap();
     let code = project.output("test.rs");

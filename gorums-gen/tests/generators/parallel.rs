@@ -1,4 +1,4 @@
-//! The ways to make a method parallel, and other things of that name.
+//! Marking methods as parallel, and unrelated items that are also named `parallel`.
 
 use gorums_gen::configure;
 
@@ -13,7 +13,7 @@ service S {
   rpc Concurrent(M) returns (M) { option (gorums.concurrent) = true; }
 }";
 
-/// The names of the constants that are parallel.
+/// Returns the names of the method constants that are marked parallel.
 fn parallel_constants(code: &str) -> Vec<&str> {
     let constants = code.split("pub const ").filter_map(|rest| Some(rest.split_once(';')?.0));
     let parallel = constants.filter(|constant| constant.contains(".parallel()"));
@@ -21,7 +21,7 @@ fn parallel_constants(code: &str) -> Vec<&str> {
 }
 
 #[test]
-fn an_option_or_a_setting_makes_a_method_parallel() {
+fn option_or_setting_makes_method_parallel() {
     let project = Project::with_items(SERVICE);
     project.compile(configure().parallel("S.Named")).unwrap();
     assert_eq!(parallel_constants(&project.output("test.rs")), ["MARKED", "NAMED"]);
@@ -32,13 +32,13 @@ fn an_option_or_a_setting_makes_a_method_parallel() {
 }
 
 #[test]
-fn a_path_that_matches_no_method_is_an_error() {
+fn rejects_path_that_matches_no_method() {
     let error = Project::with_items(SERVICE).compile(configure().parallel("S")).unwrap_err();
     assert_eq!(error.messages(), ["parallel: no method matches `S`"]);
 }
 
 #[test]
-fn a_file_may_have_its_own_option_of_that_name() {
+fn unrelated_option_named_parallel_is_ignored() {
     let project = Project::with_items(
         "import \"google/protobuf/descriptor.proto\";
          extend google.protobuf.MethodOptions { bool parallel = 50105; }
@@ -46,6 +46,8 @@ fn a_file_may_have_its_own_option_of_that_name() {
          service S { rpc Parallel(M) returns (M) { option (parallel) = true; } }",
     );
     project.compile(configure()).unwrap();
+
     let code = project.output("test.rs");
-    assert!(code.contains("pub const PARALLEL:") && parallel_constants(&code).is_empty(), "{code}");
+    assert!(code.contains("pub const PARALLEL:"), "{code}");
+    assert!(parallel_constants(&code).is_empty(), "{code}");
 }

@@ -1,4 +1,4 @@
-//! Real Raft groups on this network, and its parts against scripted peers.
+//! Tests the network adapter with real Raft groups, and its components against scripted peers.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 mod cluster;
@@ -21,7 +21,4 @@ mod snapshots;
 mod stable;
 mod store;
 
-use std::time::Duration;
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
+use test_support::{MS, SECOND};

@@ -1,5 +1,5 @@
-//! Keywords, deprecation, a private trait, names of the prelude's traits where they do not clash,
-//! the crate under another name, and types that a `macro_rules!` passes on.
+//! Edge cases for the service macro: keywords, deprecation, a private trait, prelude method names that do not
+//! clash, a renamed crate, and types passed through `macro_rules!`.
 #![deny(warnings)]
 
 use gorums as other;
@@ -69,11 +69,11 @@ impl Passed for Implementation {
 
 #[allow(deprecated)]
 #[test]
-fn compiles() {
+fn unusual_names_and_macro_types_compile() {
     let _ = (KeptServer::new(Implementation), PassedServer::new(Implementation));
 }
 
-/// Rust's own attributes.
+/// Built-in Rust attributes on services and methods.
 mod attributes {
     use gorums::{CallType, ServerContext, Status};
 
@@ -107,14 +107,15 @@ mod attributes {
     }
 
     #[test]
-    fn conditions_choose_methods_and_their_attributes() {
+    fn cfg_attributes_select_methods_and_options() {
         let read = ConditionalMethods::READ;
-        assert_eq!((read.name(), read.call_type()), ("Conditional.Chosen", CallType::QuorumCall));
+        assert_eq!(read.name(), "Conditional.Chosen");
+        assert_eq!(read.call_type(), CallType::QuorumCall);
         assert_eq!(ConditionalMock::default().readOld.calls(), 0);
     }
 }
 
-/// A method's only argument keeps its name, even one that the generated code uses itself.
+/// A method's only argument keeps its name, even if the generated code uses that name itself.
 #[deny(non_snake_case)]
 mod only_arguments {
     use gorums::{Configuration, ServerContext, Status, Updates};
@@ -130,11 +131,12 @@ mod only_arguments {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reach_their_handlers() {
+    async fn single_argument_reaches_handler_whatever_its_name() {
         let mock = NamesMock::default();
         for method in [&mock.a, &mock.b, &mock.c, &mock.d] {
             method.answers(|number| Ok(number + 1));
         }
+
         let nodes = Configuration::builder().local_node(1, NamesServer::new(mock)).connect_lazy().unwrap();
         let node = &nodes.nodes()[0];
         for call in [node.a(1), node.b(1), node.c(1), node.d(1)] {

@@ -1,4 +1,4 @@
-// Trials for the page "Membership changes". Its doctests include this file, and pass in their own code.
+// Tests for the "Membership changes" page. Its doctests include this file, and pass in their own code.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +8,14 @@ use futures_util::stream;
 use gorums::membership::{Change, Member, Members, Memory, View};
 use gorums::testing::{Network, Traffic};
 use gorums::{
-    BoundSystem, CallType, ClientTls, Code, Configuration, ConfigurationBuilder, Method, Node, NodeErrorKind, NodeTarget,
-    QuorumError, Server, ServerBuilder, ServerTls, System, SystemBuilder,
+    BoundSystem, CallType, Code, Configuration, ConfigurationBuilder, Method, Node, NodeErrorKind,
+    NodeTarget, QuorumError, Server, ServerBuilder, ServerTls, System, SystemBuilder,
 };
 use guide::{RegisterClient, RegisterServer, value};
 use hyper_util::rt::TokioIo;
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
+use test_support::{Ca, Issued, MINUTE, node_uri};
 use tokio::time::{sleep, timeout};
 
-const MINUTE: Duration = Duration::from_secs(60);
 const VIEW: Method<(), ()> = Method::prost("gorums.Membership.View", CallType::Rpc);
 static GUARDED: [Method<(), ()>; 4] = [
     Method::prost("gorums.Membership.Change", CallType::Rpc),
@@ -31,22 +30,27 @@ type Transfer = fn(Members) -> BoxFuture<'static, Result<(), QuorumError>>;
 enum Fault {
     Dead,
     Hung,
-    /// Also with the member dead, like the next two.
+    /// Member 1 is dead, and the caller abandons its first attempt.
     CallerGivesUp,
+    /// Member 1 is dead, and many callers request the same change concurrently.
     ManyCallers,
-    /// A member requests the change, on its own configuration.
+    /// Member 1 is dead, and another member requests the change through its own configuration.
     MemberAsks,
 }
 
-/// Replaces member 1 of three in each kind of outage, while a client without a node id reads and writes.
+/// Replaces the first of three members under each kind of fault, and checks that a client without a node id
+/// can still read and write.
 pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
     for fault in [Fault::Dead, Fault::Hung, Fault::CallerGivesUp, Fault::ManyCallers, Fault::MemberAsks] {
         guide::trial::run(async {
             let world = World::new();
             let mut systems: Vec<_> = (1..=4).map(|id| world.member(id, server(), transfer)).collect();
-            let (client, operator) = (Members::new(world.seeds(None)), Members::new(world.seeds(Some(9))));
+            let client = Members::new(world.seeds(None));
+            let operator = Members::new(world.seeds(Some(9)));
+
             client.call(|nodes| nodes.write(value("before", 1))).majority().await?;
             sleep(MINUTE).await;
+
             if fault == Fault::Hung {
                 for other in [2, 3, 4].map(address).into_iter().chain(["client".into()]) {
                     world.network.between(&address(1), &other).set_both(Traffic::Hold);
@@ -54,19 +58,32 @@ pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
             } else {
                 drop(systems.remove(0));
             }
-            // With this delay, a change lasts long enough to be given up.
-            world.network.between(&address(2), &address(3)).set_both(Traffic::Delay(Duration::from_millis(20)));
-            let operator =
-                if fault == Fault::MemberAsks { Members::new(systems[0].configuration().clone()) } else { operator };
+
+            // Slow down the change, so that a caller can abandon it halfway.
+            world
+                .network
+                .between(&address(2), &address(3))
+                .set_both(Traffic::Delay(Duration::from_millis(20)));
+
+            let operator = if fault == Fault::MemberAsks {
+                Members::new(systems[0].configuration().clone())
+            } else {
+                operator
+            };
             let replace = || operator.change(Change::replace(1, 4, address(4)), MINUTE);
             if fault == Fault::CallerGivesUp {
-                assert!(timeout(Duration::from_millis(100), replace()).await.is_err(), "the change was too fast");
+                assert!(
+                    timeout(Duration::from_millis(100), replace()).await.is_err(),
+                    "the change was too fast"
+                );
             }
+
             let callers = if fault == Fault::ManyCallers { 20 } else { 1 };
             for view in join_all((0..callers).map(|_| replace())).await {
                 let view = view.map_err(|error| format!("{fault:?}: {error:#}"))?;
                 assert_eq!(ids(&view), [2, 3, 4], "{fault:?}");
             }
+
             let newest = client.call(|nodes| nodes.read(())).newest(|value| value.version).await?;
             assert_eq!(newest.value.text, "before", "{fault:?}");
             client.call(|nodes| nodes.write(value("after", 2))).majority().await?;
@@ -75,17 +92,19 @@ pub fn replace_a_member(server: fn() -> ServerBuilder, transfer: Transfer) {
     }
 }
 
-/// Tries the guarded methods as a caller without a node's certificate, in each way in which a request can reach a member.
+/// Checks that a caller without a node certificate cannot use the guarded methods, whichever path its
+/// requests take to a member.
 pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
     guide::trial::run(async {
         let world = World::new();
         let systems: Vec<_> = (1..=4).map(|id| world.member(id, server(), transfer)).collect();
         let seeds = world.seeds(None);
         let node = seeds.node(1).unwrap();
-        assert_refused("a client", node).await;
-        assert_refused("another order key", &node.with_order_key(1)).await;
+
+        assert_rejected("a client", node).await;
+        assert_rejected("another order key", &node.with_order_key(1)).await;
         let listening = world.dialling(None, "client").node(1, address(1)).serve_callbacks(register());
-        assert_refused("a client that offers services", &listening.connect_lazy()?.nodes()[0]).await;
+        assert_rejected("a client that offers services", &listening.connect_lazy()?.nodes()[0]).await;
 
         let stranger = Server::builder().tls(world.server_tls("stranger", None)).membership(9, [1, 9])?;
         let stranger = stranger.with_incoming(world.network.listen("stranger:1"));
@@ -93,7 +112,7 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         tokio::spawn(stranger.serve());
         let dialled = systems[0].configuration().extend([(9, "stranger:1")])?;
         dialled.wait_connected().await?;
-        assert_refused("a server that the member has dialled", handle.peers().node(1).unwrap()).await;
+        assert_rejected("a server that the member has dialled", handle.peers().node(1).unwrap()).await;
 
         let members = Members::new(seeds);
         members.change(Change::replace(1, 4, address(4)), MINUTE).await.unwrap_err();
@@ -101,93 +120,105 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         assert_eq!(ids(&members.view()), [1, 2, 3]);
         Ok(())
     });
-    // On these ways, a stranger has neither a certificate nor an address, just like the member itself.
+
+    // On these paths, an outsider has neither a certificate nor an address, just like a member that calls
+    // itself.
     guide::trial::run(async {
         let network = Network::new();
         let lone = || System::builder().own(1).node(1, "lone:1").server(server().plain_grpc(true));
-        let _system = serve(lone().with_incoming(network.listen("lone:1"))?, vec![(1, "lone:1".into())], transfer);
+        let _system =
+            serve(lone().with_incoming(network.listen("lone:1"))?, vec![(1, "lone:1".into())], transfer);
+
         let dialling = || Configuration::builder().connector(network.clone());
-        assert_refused("a client without TLS", &dialling().nodes(["lone:1"]).connect_lazy()?.nodes()[0]).await;
+        assert_rejected("a client without TLS", &dialling().nodes(["lone:1"]).connect_lazy()?.nodes()[0])
+            .await;
         let claiming = System::builder().own(2).nodes(["lone:1", "liar:1"]).configuration(dialling());
         let claiming = claiming.with_incoming(network.listen("liar:1"))?;
-        assert_refused("a client that claims an id", claiming.configuration().node(1).unwrap()).await;
+        assert_rejected("a client that claims an id", claiming.configuration().node(1).unwrap()).await;
+
         assert_not_offered_as_plain_grpc(network.clone(), "lone:1").await?;
 
         let (bound, mounted) = lone().mount()?;
         let _system = serve(bound, vec![(1, "lone:1".into())], transfer);
         let (connect, mut connections) = tokio::sync::mpsc::unbounded_channel();
         let connections = stream::poll_fn(move |cx| connections.poll_recv(cx));
-        tokio::spawn(tonic::transport::Server::builder().add_service(mounted).serve_with_incoming(connections));
+        tokio::spawn(
+            tonic::transport::Server::builder().add_service(mounted).serve_with_incoming(connections),
+        );
+
         let connector = move |_: Arc<str>| {
             let (near, far) = tokio::io::duplex(64 << 10);
             connect.send(std::io::Result::Ok(far)).unwrap();
             std::future::ready(Ok(near))
         };
+
         let hosted = Configuration::builder().nodes(["host:1"]).connector(connector).connect_lazy()?;
-        assert_refused("a client of a mount", &hosted.nodes()[0]).await;
+        assert_rejected("a client of a mount", &hosted.nodes()[0]).await;
         Ok(())
     });
 }
 
-async fn assert_refused(way: &str, node: &Node) {
-    NodeTarget::rpc(node, &VIEW, ()).await.expect(way);
+async fn assert_rejected(path: &str, node: &Node) {
+    NodeTarget::rpc(node, &VIEW, ()).await.expect(path);
     for method in &GUARDED {
-        let error = NodeTarget::rpc(node, method, ()).await.expect_err(way);
-        let is_denied = matches!(error.kind(), NodeErrorKind::Status(status) if status.code() == Code::PermissionDenied);
-        assert!(is_denied, "{way}, {}: {error:#}", method.name());
+        let error = NodeTarget::rpc(node, method, ()).await.expect_err(path);
+        let is_denied =
+            matches!(error.kind(), NodeErrorKind::Status(status) if status.code() == Code::PermissionDenied);
+        assert!(is_denied, "{path}, {}: {error:#}", method.name());
     }
 }
 
-async fn assert_not_offered_as_plain_grpc(network: Network, address: &'static str) -> Result<(), Box<dyn std::error::Error>> {
+async fn assert_not_offered_as_plain_grpc(
+    network: Network,
+    address: &'static str,
+) -> Result<(), Box<dyn std::error::Error>> {
     let connector = tower::service_fn(move |_| {
         let connecting = gorums::Connector::connect(&network, address.into());
         async { connecting.await.map(TokioIo::new) }
     });
-    let channel = tonic::transport::Endpoint::from_static("http://node").connect_with_connector_lazy(connector);
+    let channel =
+        tonic::transport::Endpoint::from_static("http://node").connect_with_connector_lazy(connector);
     let mut client = tonic::client::Grpc::new(channel);
+
     for method in &GUARDED {
         let path = method.name().replace("gorums.Membership.", "/gorums.Membership/").parse()?;
         client.ready().await?;
-        let answer = client.unary(tonic::Request::new(()), path, tonic_prost::ProstCodec::<(), ()>::default()).await;
+        let answer =
+            client.unary(tonic::Request::new(()), path, tonic_prost::ProstCodec::<(), ()>::default()).await;
         assert_eq!(answer.unwrap_err().code(), Code::Unimplemented);
     }
     Ok(())
 }
 
-/// A network, and the CA of all who are on it.
+/// A network, and the CA that issues certificates for all its hosts.
 struct World {
     network: Network,
-    ca: String,
-    issuer: Issuer<'static, KeyPair>,
+    ca: Ca,
 }
 
 impl World {
     fn new() -> Self {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "ca");
-        Self { network: Network::new(), ca: params.self_signed(&key).unwrap().pem(), issuer: Issuer::new(params, key) }
+        Self { network: Network::new(), ca: Ca::new("ca") }
     }
 
-    /// A certificate and its key.
-    fn issue(&self, host: &str, id: Option<u32>) -> (String, String) {
-        let (mut params, key) = (CertificateParams::new([host.into()]).unwrap(), KeyPair::generate().unwrap());
-        params.subject_alt_names.extend(id.map(|id| SanType::URI(format!("gorums://node/{id}").try_into().unwrap())));
-        (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
+    /// Issues a certificate for `host`. If `id` is given, the certificate also identifies that node.
+    fn issue(&self, host: &str, id: Option<u32>) -> Issued {
+        match id {
+            Some(id) => self.ca.issue(&[host, &node_uri(id)]),
+            None => self.ca.issue(&[host]),
+        }
     }
 
     fn server_tls(&self, host: &str, id: Option<u32>) -> ServerTls {
-        let (certificate, key) = self.issue(host, id);
-        ServerTls::from_pem(certificate, key).unwrap().client_ca_pem(&self.ca).unwrap()
+        self.issue(host, id).server().client_ca_pem(&self.ca.pem).unwrap()
     }
 
     fn dialling(&self, id: Option<u32>, from: &str) -> ConfigurationBuilder {
-        let (certificate, key) = self.issue("client", id);
-        let tls = ClientTls::from_ca_pem(&self.ca).unwrap().identity_pem(certificate, key).unwrap();
+        let tls = self.ca.client_as(&self.issue("client", id));
         Configuration::builder().tls(tls).connector(self.network.from(from)).jitter_seed(1)
     }
 
-    /// The founders, for a client whose certificate has this node id.
+    /// Returns a configuration of the initial members, for a client whose certificate contains `id`.
     fn seeds(&self, id: Option<u32>) -> Configuration {
         self.dialling(id, "client").node_map(founders()).connect_lazy().unwrap()
     }
@@ -203,7 +234,8 @@ impl World {
 fn serve(bound: BoundSystem, founders: Vec<(u32, String)>, transfer: Transfer) -> System {
     let is_founder = founders.iter().any(|(id, _)| *id == bound.id().get());
     let first = if is_founder { View::first(founders) } else { View::default() };
-    let member = Member::open(bound.id(), Members::new(bound.configuration().clone()), Memory::default(), first);
+    let member =
+        Member::open(bound.id(), Members::new(bound.configuration().clone()), Memory::default(), first);
     bound.add_service(register()).add_service(member.unwrap().transfer(transfer)).serve()
 }
 
@@ -223,7 +255,7 @@ fn ids(view: &View) -> Vec<u32> {
     view.members().map(|(id, _)| id.get()).collect()
 }
 
-/// For a block of the page that has no `transfer` of its own.
+/// A no-op state transfer, for blocks that do not define their own `transfer`.
 pub fn no_transfer(_: Members) -> BoxFuture<'static, Result<(), QuorumError>> {
     Box::pin(async { Ok(()) })
 }

@@ -1,4 +1,4 @@
-//! Troubles that every program has to report, tried on a cluster of one node.
+//! Checks, on a single-node cluster, for problems that every example program must report.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,73 +13,85 @@ use crate::processes::free_addresses;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A node of one of the programs, with a temporary directory.
+/// A single-node cluster of an example program, with a temporary data directory.
 #[derive(Debug)]
 pub struct LoneNode {
     _process: Process,
     program: fn() -> Command,
     nodes: String,
-    pages: String,
+    http_address: String,
     data: PathBuf,
     _directory: TempDir,
 }
 
 impl LoneNode {
-    /// Starts the node under a umask that hides nothing, and waits until it is ready.
+    /// Starts the node with a umask of 0, and waits until it is ready.
     pub fn start(program: fn() -> Command, options: &[String]) -> Self {
-        let (directory, mut serve) = (TempDir::new().unwrap(), program());
-        let [address, pages] = free_addresses(2).unwrap().try_into().unwrap();
-        let (nodes, data) = (format!("--nodes=1={address}"), directory.path().join("new/data"));
+        let directory = TempDir::new().unwrap();
+        let [address, http_address] = free_addresses(2).unwrap().try_into().unwrap();
+        let nodes = format!("--nodes=1={address}");
+        let data = directory.path().join("new/data");
+
+        let mut serve = program();
         serve
-            .args([&nodes, "serve", "--id=1", "--until-stdin-closes", "--http", &pages, "--data"])
+            .args([&nodes, "serve", "--id=1", "--until-stdin-closes", "--http", &http_address, "--data"])
             .arg(&data)
             .args(options);
-        let process = Process(limited(&serve, "umask 0").spawn().unwrap());
-        let node = Self { _process: process, program, nodes, pages, data, _directory: directory };
+        let process = Process::spawn(&mut limited(&serve, "umask 0"));
+
+        let node = Self { _process: process, program, nodes, http_address, data, _directory: directory };
         node.wait_for_page("/ready", 200);
         node
     }
 
-    /// Runs a command of the client.
+    /// Runs a client command.
     pub fn run(&self, arguments: &[&str]) -> Output {
         (self.program)().args([&self.nodes, "--timeout=20s"]).args(arguments).output().unwrap()
     }
 
-    /// Checks that the directory is private. Then deletes it, and checks that the node says so.
+    /// Checks that only the owner can access the data directory. Then deletes it, and checks that the node
+    /// reports the loss.
     pub fn lose_directory(&self) {
         let files = self.data.read_dir().unwrap().map(|file| file.unwrap().path());
         for path in files.chain([self.data.clone()]) {
             assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
         }
+
         fs::remove_dir_all(&self.data).unwrap();
+
         for page in ["/ready", "/health"] {
             assert!(self.wait_for_page(page, 503).contains(".redb was deleted"));
         }
         self.assert_status(&[], ".redb was deleted");
     }
 
-    /// Checks that a store without its directory refuses writes, and that the command `read` still prints the value of key `k`.
+    /// Checks that a store rejects writes after losing its directory, and that the `read` command still
+    /// prints the value of key `k`.
     pub fn lose_stored_data(&self, read: &[&str]) {
         assert!(self.run(&["put", "k", "saved"]).status.success());
         self.lose_directory();
+
         for write in [&["put", "k", "lost"][..], &["delete", "k"]] {
-            let refused = self.run(write);
-            assert!(
-                !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("was deleted"),
-                "{refused:?}"
-            );
+            let rejected = self.run(write);
+            assert!(!rejected.status.success(), "{rejected:?}");
+            assert!(String::from_utf8_lossy(&rejected.stderr).contains("was deleted"), "{rejected:?}");
         }
+
         let read = self.run(read);
-        assert!(read.status.success() && String::from_utf8_lossy(&read.stdout).contains("saved"), "{read:?}");
+        assert!(read.status.success(), "{read:?}");
+        assert!(String::from_utf8_lossy(&read.stdout).contains("saved"), "{read:?}");
     }
 
-    /// Checks that `get-file` returns exactly what `put-file` has stored, and leaves its file alone if there is no value.
+    /// Checks that `get-file` returns exactly what `put-file` stored, and leaves the output file unchanged if
+    /// the key has no value.
     pub fn round_trip_files(&self) {
         let directory = TempDir::new().unwrap();
         let [source, copy] = ["source", "copy"].map(|name| directory.path().join(name).display().to_string());
+
         for value in [(0..=255).collect(), Vec::new(), b"line\r\n".to_vec()] {
             fs::write(&source, &value).unwrap();
             assert!(self.run(&["put-file", "file", &source]).status.success());
+
             assert_eq!(self.run(&["get-file", "file", "-"]).stdout, value);
             assert!(self.run(&["get-file", "file", &copy]).status.success());
             assert!(!self.run(&["get-file", "missing", &copy]).status.success());
@@ -88,11 +100,11 @@ impl LoneNode {
     }
 
     fn wait_for_page(&self, path: &str, expected: u16) -> String {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            match http(&self.pages, path) {
+            match http(&self.http_address, path) {
                 Some((code, text)) if code == expected => return text,
-                other => assert!(begun.elapsed() < 60 * SECOND, "{path}: {other:?}"),
+                other => assert!(started.elapsed() < 60 * SECOND, "{path}: {other:?}"),
             }
             std::thread::sleep(50 * MS);
         }
@@ -100,7 +112,8 @@ impl LoneNode {
 
     #[track_caller]
     fn assert_status(&self, options: &[String], cause: &str) {
-        let output = self.run(&options.iter().map(String::as_str).chain(["status"]).collect::<Vec<_>>());
+        let arguments: Vec<_> = options.iter().map(String::as_str).chain(["status"]).collect();
+        let output = self.run(&arguments);
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(
             text.lines().any(|line| line.starts_with("node 1") && line.contains(cause)),
@@ -109,28 +122,30 @@ impl LoneNode {
     }
 }
 
-/// Checks what `status` and the metrics with this prefix say about certificates, and that errors of TLS advise flags.
+/// Checks that `status` and the metrics report certificate expiry, and that TLS errors suggest the missing
+/// flags. `prefix` is the program's metric prefix.
 pub fn check_certificates(program: fn() -> Command, prefix: &str) {
     let directory = TempDir::new().unwrap();
     let issuer = Certificates::new(directory.path());
-    let (client, now) = (issuer.options("client", None), SystemTime::now());
-    let start = |end: SystemTime| {
-        LoneNode::start(
-            program,
-            &issuer.options_with("node", Some(1), |params| params.not_after = end.into()),
-        )
+    let client = issuer.options("client", None);
+    let now = SystemTime::now();
+    let start = |expiry: SystemTime| {
+        let options = issuer.options_with("node", Some(1), |params| params.not_after = expiry.into());
+        LoneNode::start(program, &options)
     };
+
     start(now - DAY).assert_status(&client, "certificate expired");
 
     let node = start(now + DAY);
     node.assert_status(&client, "the certificate expires at");
     node.assert_status(&[], "give --tls-ca, --tls-cert and --tls-key");
+
     let metrics = node.wait_for_page("/metrics", 200);
     let sample = |name| -> u64 {
         let name = format!("{prefix}_{name} ");
         metrics.lines().find_map(|line| line.strip_prefix(&name)).expect(&name).parse().unwrap()
     };
-    let end = (now + DAY).duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    assert_eq!(sample("certificate_expiry_timestamp_seconds"), end.as_secs());
+    let expiry = (now + DAY).duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    assert_eq!(sample("certificate_expiry_timestamp_seconds"), expiry.as_secs());
     assert!(sample("disk_sync_seconds_count") > 0);
 }

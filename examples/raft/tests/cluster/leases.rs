@@ -1,4 +1,5 @@
-//! A lease ends before another leader is elected, whatever election timeouts the nodes have, or had before a restart.
+//! A lease must expire before another leader is elected, regardless of the election timeouts that the nodes
+//! use now or used before a restart.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +22,7 @@ struct Mixed {
 }
 
 impl Mixed {
-    /// Starts a node for each timeout. Node 1 leads.
+    /// Starts one node per timeout, with node 1 as the leader.
     async fn start(timeouts: &[Duration]) -> Self {
         let builder = Cluster::builder(timeouts.len() as u32);
         let timeouts = Arc::new(Mutex::new(timeouts.to_vec()));
@@ -30,6 +31,7 @@ impl Mixed {
             options.election_timeout = current.lock().unwrap()[options.id as usize - 1];
             options
         });
+
         let cluster = builder.start().await;
         sleep(SECOND).await;
         assert_eq!(cluster.leader().await, 1);
@@ -42,23 +44,26 @@ impl Mixed {
         self.cluster.start(id).await;
     }
 
-    /// A restart heals the links to the restarted node, so call this again afterwards.
+    /// Cuts node 1 off from its peers. A restart heals the links to the restarted node, so call this again
+    /// afterwards.
     fn isolate_leader(&self) {
         self.cluster.links().set_around(1, Traffic::Drop);
     }
 
     /// Waits until another node has replaced node 1 and committed a write. Node 1 must have given up its lease by then.
     async fn assert_lease_ends_first(&self) {
-        let (old, begun) = (self.cluster.node(1), Instant::now());
+        let old = self.cluster.node(1);
+        let started = Instant::now();
         let new = loop {
             if let Some(new) = self.cluster.nodes().skip(1).find(|node| node.is_confirmed()) {
                 break new;
             }
-            assert!(begun.elapsed() < 6 * LONG, "no other node is elected");
+            assert!(started.elapsed() < 6 * LONG, "no other node was elected");
             sleep(5 * MS).await;
         };
         new.write(Write::new(Put { key: "k".into(), value: "new".into() }), None).await.unwrap();
-        assert!(!old.is_confirmed(), "two nodes are confirmed after {:?}", begun.elapsed());
+
+        assert!(!old.is_confirmed(), "two nodes are confirmed after {:?}", started.elapsed());
         assert!(!old.leadership().borrow().is_leading());
         let read = old.linearize(Consistency::Lease, Some(Instant::now() + MS)).await;
         assert!(matches!(read, Err(Error::Unconfirmed)), "{read:?}");
@@ -66,7 +71,7 @@ impl Mixed {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_ends_before_followers_with_shorter_timeouts_elect_a_leader() {
+async fn lease_expires_before_followers_with_shorter_timeouts_elect_leader() {
     for timeouts in [&[LONG, SHORT, SHORT][..], &[LONG, LONG, SHORT, SHORT, SHORT]] {
         let mixed = Mixed::start(timeouts).await;
         mixed.isolate_leader();
@@ -75,7 +80,7 @@ async fn a_lease_ends_before_followers_with_shorter_timeouts_elect_a_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_minority_with_a_shorter_timeout_does_not_shorten_the_lease() {
+async fn minority_with_shorter_timeout_does_not_shorten_lease() {
     let mixed = Mixed::start(&[LONG, LONG, SHORT]).await;
     mixed.isolate_leader();
     sleep(LONG * 9 / 10).await;
@@ -83,85 +88,96 @@ async fn a_minority_with_a_shorter_timeout_does_not_shorten_the_lease() {
     mixed.assert_lease_ends_first().await;
 }
 
-/// The lease rests on node 2 alone. Node 3 would give it a vote, and asks for one.
+/// The lease depends on node 2 alone. Node 3 is ready to vote for node 2, and also campaigns for its vote.
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_restarts_with_a_shorter_timeout_neither_votes_nor_campaigns() {
+async fn follower_restarted_with_shorter_timeout_neither_votes_nor_campaigns() {
     for (first_timeout, restarts) in [(LONG, 1), (SHORT, 1), (LONG, 2)] {
         let mut mixed = Mixed::start(&[LONG, first_timeout, SHORT]).await;
         mixed.restart(2, LONG).await;
         sleep(2 * SECOND).await;
+
         for _ in 0..restarts {
             mixed.restart(2, SHORT).await;
             mixed.isolate_leader();
             sleep(2 * SHORT).await;
         }
+
         assert!(mixed.cluster.node(1).is_confirmed());
         mixed.assert_lease_ends_first().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_old_timeout_delays_elections_only_once() {
+async fn old_timeout_delays_elections_only_once() {
     let mut mixed = Mixed::start(&[LONG; 3]).await;
     for expected in [LONG..LONG + 2 * SECOND, SHORT..2 * SECOND] {
-        let begun = Instant::now();
+        let started = Instant::now();
         for id in 1..=3 {
             mixed.restart(id, SHORT).await;
         }
+
         mixed.cluster.leader().await;
-        assert!(expected.contains(&begun.elapsed()), "{:?} is not in {expected:?}", begun.elapsed());
+        assert!(expected.contains(&started.elapsed()), "{:?} is not in {expected:?}", started.elapsed());
         sleep(SECOND).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_old_timeout_delays_neither_a_transfer_nor_a_sole_voter() {
+async fn old_timeout_does_not_delay_transfer_or_sole_voter() {
     let mut mixed = Mixed::start(&[LONG; 3]).await;
     for id in [2, 3] {
         mixed.restart(id, SHORT).await;
     }
-    let begun = Instant::now();
+
+    let started = Instant::now();
     sleep(SECOND).await;
     mixed.cluster.node(1).hand_over().await;
     assert_ne!(mixed.cluster.leader().await, 1);
-    assert!(begun.elapsed() < 2 * SECOND, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < 2 * SECOND, "{:?}", started.elapsed());
 
     let mut alone = Mixed::start(&[LONG]).await;
     alone.restart(1, SHORT).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     alone.cluster.leader().await;
-    assert!(begun.elapsed() < SHORT, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < SHORT, "{:?}", started.elapsed());
 }
 
 /// A sole voter elects itself without waiting for any timeout.
 #[tokio::test(start_paused = true)]
-async fn a_leader_has_no_lease_once_another_node_is_the_sole_voter() {
+async fn leader_loses_lease_when_another_node_becomes_sole_voter() {
     let mixed = Mixed::start(&[LONG; 3]).await;
     mixed.cluster.links().link(1, 2).unwrap().set_both(Traffic::Delay(20 * MS));
+
     let leader = mixed.cluster.node(1).clone();
     spawn(async move { leader.set_voters([2].into()).await });
-    let begun = Instant::now();
+    let started = Instant::now();
     while mixed.cluster.node(2).status().peers.iter().any(|peer| peer.voter) {
-        assert!(begun.elapsed() < SECOND, "the voters do not change");
+        assert!(started.elapsed() < SECOND, "the voters did not change");
         sleep(MS).await;
     }
+
     mixed.isolate_leader();
     mixed.assert_lease_ends_first().await;
 }
 
-/// A rolling restart lowers the heartbeat interval together with the timeout, and the leader's turn has not come yet.
+/// Simulates a rolling restart that has lowered the timeout and heartbeat interval on the followers, but not
+/// yet on the leader.
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_is_shorter_than_the_heartbeat_interval_is_renewed_in_time() {
+async fn lease_shorter_than_heartbeat_interval_is_renewed_in_time() {
     let builder = Cluster::builder(3).options(|mut options| {
         options.election_timeout = if options.id == 1 { LONG } else { SHORT };
         options.heartbeat_interval = options.election_timeout / 10;
         options
     });
+
     let cluster = builder.start().await;
     sleep(2 * SECOND).await;
+
     let leadership = cluster.node(1).leadership();
     let before = leadership.borrow().clone();
     sleep(LONG).await;
-    assert!(before.is_leading() && *leadership.borrow() == before, "{before:?}, then {leadership:?}");
+
+    assert!(before.is_leading(), "{before:?}");
+    assert_eq!(*leadership.borrow(), before);
     assert!(cluster.nodes().all(Node::is_ready));
 }

@@ -1,4 +1,5 @@
-//! A node on a copy that lacks writes never takes part once a peer can tell. Other slips with a directory do no harm.
+//! A node restored from a copy that lacks writes stops participating as soon as a peer can detect this. Other
+//! mistakes with data directories are harmless.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -21,11 +22,13 @@ async fn assert_value(cluster: &Cluster, expected: &str) {
     assert_eq!(client.get("k", Consistency::Linearizable).await.unwrap().value.unwrap(), expected);
 }
 
-/// Nodes 1, the leader, and 2 have acknowledged a write while node 3 was down. Then one of them is down, and has lost it.
+/// Returns a cluster in which nodes 1 (the leader) and 2 acknowledged a write while node 3 was down. Node
+/// `id` was then stopped and rolled back to before that write.
 async fn rolled_back(id: u32) -> Cluster {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
     assert_eq!(cluster.leader().await, 1);
+
     let copy = cluster.copy_disks(id);
     cluster.stop(3).await;
     put(&cluster, "acknowledged").await;
@@ -33,20 +36,23 @@ async fn rolled_back(id: u32) -> Cluster {
     cluster
 }
 
-async fn assert_found_out(node: &Node, seconds: u32) {
-    let reason = timeout(seconds * SECOND, node.failed()).await.expect("it finds out");
-    assert!(reason.contains("gone back in time") && reason.contains("member replace"), "{reason}");
+async fn assert_detects_rollback(node: &Node, seconds: u32) {
+    let reason = timeout(seconds * SECOND, node.failed()).await.expect("the rollback was not detected");
+    assert!(reason.contains("gone back in time"), "{reason}");
+    assert!(reason.contains("member replace"), "{reason}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_a_follower_nor_the_leader_gets_to_vote() {
+async fn rolled_back_follower_or_leader_never_votes() {
     for (restored, witness) in [(2, 1), (1, 2)] {
         let mut cluster = rolled_back(restored).await;
-        assert_found_out(&cluster.start(restored).await, 1).await;
+        assert_detects_rollback(&cluster.start(restored).await, 1).await;
+
         cluster.stop(witness).await;
         cluster.start(3).await;
         sleep(10 * SECOND).await;
         assert!(!cluster.nodes().any(Node::is_ready));
+
         cluster.start(witness).await;
         assert_value(&cluster, "acknowledged").await;
 
@@ -54,47 +60,58 @@ async fn neither_a_follower_nor_the_leader_gets_to_vote() {
         let storage = Storage::on(log.backend(), state.backend()).unwrap();
         let links = cluster.links().from(restored);
         let options = Options::new(restored, Links::address(restored));
-        let again =
+        let restarted =
             Node::start(options, storage, move |builder| builder.connector(links.clone()), NoApplication)
                 .await;
-        assert!(again.unwrap_err().to_string().contains("gone back in time"), "a restart does not hide it");
+        assert!(
+            restarted.unwrap_err().to_string().contains("gone back in time"),
+            "the error must survive a restart"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_later_leader_tells_a_node_that_started_out_of_reach() {
+async fn later_leader_reveals_rollback_to_node_that_started_isolated() {
     let mut cluster = rolled_back(2).await;
     for id in [3, 1] {
         cluster.stop(id).await;
         cluster.start(id).await;
         sleep(10 * SECOND).await;
     }
+
     cluster.links().set_around(2, Traffic::Hold);
     let restored = cluster.start(2).await;
     sleep(3 * SECOND).await;
     cluster.links().set_around(2, Traffic::Forward);
-    assert_found_out(&restored, 10).await;
+
+    assert_detects_rollback(&restored, 10).await;
 }
 
-/// The followers alone can commit an entry. If the leader then loses it, it has broken no promise.
+/// The followers can commit an entry on their own. If the leader then loses that entry, it has lost nothing
+/// that it acknowledged.
 #[tokio::test(start_paused = true)]
-async fn a_leader_may_lose_a_committed_entry_that_it_has_not_synced() {
+async fn leader_may_lose_committed_entry_it_has_not_synced() {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
-    let (copy, log) = (cluster.copy_disks(1), cluster.node(1).disk().files().remove(0));
+
+    let copy = cluster.copy_disks(1);
+    let log = cluster.node(1).disk().files().remove(0);
     let committed = cluster.node(2).status().committed;
     spawn(async move { log.hang(4 * SECOND).await });
     put(&cluster, "new").await;
     assert!(cluster.node(2).status().committed > committed);
+
     cluster.restore(1, copy).await;
     cluster.start(1).await;
+
     sleep(10 * SECOND).await;
     assert!(cluster.nodes().all(Node::is_ready));
 }
 
-/// Before the engine installs a snapshot that conflicts with its log, it removes all entries that it does not know to be committed.
+/// Before openraft installs a snapshot that conflicts with its log, it removes every entry that it does not
+/// know to be committed.
 #[tokio::test(start_paused = true)]
-async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
+async fn crash_during_snapshot_install_is_not_treated_as_rollback() {
     let holds_entries = Arc::new(AtomicBool::new(false));
     let holds = holds_entries.clone();
     let hold = move |call: ServerCall, next: Next| {
@@ -102,6 +119,7 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
         let is_held = holds.load(Relaxed) && call.method().ends_with("Append") && !is_heartbeat;
         async move { if is_held { std::future::pending().await } else { next.run(call).await } }
     };
+
     let keep_nothing = |mut options: Options| {
         options.keep_entries = 0;
         options
@@ -110,7 +128,8 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
     let mut cluster = builder.server(move |_, server| server.interceptor(hold.clone())).start().await;
     put(&cluster, "old").await;
 
-    // The leader appends entries that nobody else gets. The first one is committed only after its last sync.
+    // The leader appends entries that no other node receives. Only the first is replicated, and it is
+    // committed after the leader's last sync.
     for id in [2, 3] {
         let log = cluster.node(id).disk().files().remove(0);
         spawn(async move { log.hang(SECOND / 2).await });
@@ -124,7 +143,7 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
     cluster.kill(1).await;
     holds_entries.store(false, Relaxed);
 
-    // The next leader overwrites them, and purges its log.
+    // The next leader overwrites those entries, and purges its log.
     let leader = cluster.node(cluster.leader().await).clone();
     for _ in 0..256 {
         leader.propose("".into(), None).await.unwrap();
@@ -137,32 +156,40 @@ async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
     cluster.restore(1, (log, state.clone())).await;
     let installing = cluster.start(1).await;
     state.fail_after_syncs(0);
-    timeout(10 * SECOND, installing.failed()).await.expect("the snapshot is not saved");
+    timeout(10 * SECOND, installing.failed()).await.expect("saving the snapshot should have failed");
     cluster.kill(1).await;
+
     let restarted = cluster.start(1).await;
-    assert!(restarted.status().last_index < before.committed, "it has removed an acknowledged entry");
+    assert!(
+        restarted.status().last_index < before.committed,
+        "the node should have removed an acknowledged entry"
+    );
     assert_eq!(timeout(5 * SECOND, restarted.failed()).await.ok(), None);
     cluster.caught_up(1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_id_of_a_removed_node_may_come_back_with_a_new_directory() {
+async fn removed_node_id_can_rejoin_with_new_directory() {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
     let client = cluster.client_of([1]);
+
     client.remove(3).await.unwrap();
     cluster.wipe(3).await;
     sleep(SECOND).await;
+
     cluster.start(3).await;
     client.add_learner(3, Links::address(3)).await.unwrap();
     client.promote(3).await.unwrap();
+
     cluster.kill(3).await;
     cluster.start(3).await;
     sleep(3 * SECOND).await;
     assert!(cluster.nodes().all(Node::is_ready));
 }
 
-/// A copy of the directory runs through an election. Then the node is down, and has its original directory again.
+/// Returns a cluster in which node `id` ran on a copy of its directory through an election, with no writes.
+/// The node is now stopped, and has its original directory back.
 async fn after_idle_trial(id: u32) -> Cluster {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
@@ -170,18 +197,21 @@ async fn after_idle_trial(id: u32) -> Cluster {
     cluster.node(1).transfer(2).await.unwrap();
     sleep(SECOND).await;
     cluster.restore(id, original).await;
+
     cluster
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_lacks_no_write_catches_up() {
-    // During the trial, node 1 follows and node 2 leads.
+async fn restored_node_missing_no_writes_catches_up() {
+    // While the copy runs, node 1 is a follower and node 2 is the leader.
     for id in [1, 2] {
         let mut cluster = after_idle_trial(id).await;
+
         sleep(5 * SECOND).await;
         put(&cluster, "while it was down").await;
         let original = cluster.start(id).await;
         assert_eq!(timeout(5 * SECOND, original.failed()).await.ok(), None);
+
         cluster.stop(id % 3 + 1).await;
         sleep(5 * SECOND).await;
         put(&cluster, "new").await;
@@ -189,52 +219,61 @@ async fn a_copy_that_lacks_no_write_catches_up() {
     }
 }
 
-/// Nodes 1 and 2 have committed the first entry of a term. Node 3 never had it, and node 1 has lost it.
+/// Nodes 1 and 2 committed the first entry of a term. Node 3 never received that entry, and node 1 has lost
+/// it.
 #[tokio::test(start_paused = true)]
-async fn until_it_has_caught_up_it_elects_no_leader_that_lacks_its_entries() {
+async fn restored_node_does_not_elect_leader_missing_its_acknowledged_entries() {
     let is_cut_off = Arc::new(AtomicBool::new(false));
-    let refuses = is_cut_off.clone();
-    let refuse = move |call: ServerCall, next: Next| {
-        let is_refused = refuses.load(Relaxed) && call.method().starts_with("raft.Peer.");
-        async move { if is_refused { Err(Status::unavailable("cut off")) } else { next.run(call).await } }
+    let switch = is_cut_off.clone();
+    let reject = move |call: ServerCall, next: Next| {
+        let is_rejected = switch.load(Relaxed) && call.method().starts_with("raft.Peer.");
+        async move { if is_rejected { Err(Status::unavailable("cut off")) } else { next.run(call).await } }
     };
     let mut cluster =
-        Cluster::builder(3).server(move |_, server| server.interceptor(refuse.clone())).start().await;
+        Cluster::builder(3).server(move |_, server| server.interceptor(reject.clone())).start().await;
+
     put(&cluster, "old").await;
+
     let original = cluster.copy_disks(1);
     cluster.stop(3).await;
     cluster.node(1).transfer(2).await.unwrap();
     sleep(SECOND).await;
     cluster.restore(1, original).await;
 
-    // Node 1 only gets to ask node 2 what it has acknowledged.
+    // Let node 1 learn from node 2 what it has acknowledged, but keep it from catching up.
     is_cut_off.store(true, Relaxed);
     let original = cluster.start(1).await;
     sleep(SECOND / 2).await;
     cluster.stop(2).await;
     is_cut_off.store(false, Relaxed);
+
     cluster.start(3).await;
     assert_eq!(timeout(15 * SECOND, original.failed()).await.ok(), None);
     assert!(!cluster.nodes().any(Node::is_ready));
+
     cluster.start(2).await;
     sleep(10 * SECOND).await;
     assert!(cluster.nodes().all(Node::is_ready));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_directory_belongs_to_a_node_only_once_it_has_taken_part() {
-    let [log, state] = [Disk::new(), Disk::new()];
+async fn directory_is_bound_to_node_id_only_after_participating() {
+    let log = Disk::new();
+    let state = Disk::new();
     let start = async |id| {
         let storage = Storage::on(log.backend(), state.backend()).unwrap();
         Node::start(Options::new(id, Links::address(id)), storage, |builder| builder, NoApplication).await
     };
+
     start(1).await.unwrap().shutdown().await;
     [&log, &state].into_iter().for_each(Disk::lose_power);
+
     let node = start(2).await.unwrap();
     node.initialize([(2, Links::address(2))].into()).await.unwrap();
     node.leadership().wait_for(raft::Leadership::is_leading).await.unwrap();
     node.shutdown().await;
     [&log, &state].into_iter().for_each(Disk::lose_power);
+
     let error = start(1).await.unwrap_err().to_string();
     assert!(error.contains("the data of node 2, not of node 1"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! A node that has lost its directory never takes part under its old id.
+//! A node that has lost its directory never participates again under its old id.
 
 use std::io;
 use std::sync::Arc;
@@ -13,19 +13,25 @@ use tokio::time::{sleep, timeout};
 
 use crate::common::{SECOND, spawn};
 
-/// Restarts a node on empty disks: as one of these founders, or without any, to wait for a cluster.
+/// Restarts a node with empty disks, as one of the initial members in `founders`. If that list is empty, the
+/// node waits to be added to a cluster.
 async fn restart_empty(cluster: &mut Cluster, id: u32, founders: &[u32]) -> Node {
     cluster.wipe(id).await;
     if founders.is_empty() { cluster.start(id).await } else { cluster.found(id, founders).await }
 }
 
 async fn assert_lost(node: &Node) {
-    let reason = timeout(20 * SECOND, node.failed()).await.expect("it finds out");
-    assert!(reason.contains("its data is gone") && reason.contains("member replace"), "{reason}");
-    assert_eq!((node.is_ready(), node.status().term, node.status().last_index), (false, 0, 0));
+    let reason = timeout(20 * SECOND, node.failed()).await.expect("the loss was not detected");
+    assert!(reason.contains("its data is gone"), "{reason}");
+    assert!(reason.contains("member replace"), "{reason}");
+
+    assert!(!node.is_ready());
+    assert_eq!(node.status().term, 0);
+    assert_eq!(node.status().last_index, 0);
 }
 
-/// All of them have enrolled, as the nodes of the program do.
+/// Bootstraps a cluster with the initial members `founders`, of which only `started` run. Each node enrolls
+/// with its peers, as it does under `raft serve`.
 async fn founded(founders: &[u32], started: &[u32]) -> Cluster {
     let mut cluster = Cluster::builder(0).spare(6).start().await;
     for id in started {
@@ -36,18 +42,22 @@ async fn founded(founders: &[u32], started: &[u32]) -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_cannot_make_a_quorum_that_lacks_an_acknowledged_write() {
+async fn wiped_node_cannot_form_quorum_missing_acknowledged_write() {
     for founders in [&[1, 2, 3][..], &[]] {
         let mut cluster = founded(&[1, 2, 3], &[1, 2, 3]).await;
         let client = cluster.client_of([1, 2, 3]);
         client.transfer(1).await.unwrap();
+
         cluster.stop(2).await;
         client.put("k", "acknowledged").await.unwrap();
         cluster.stop(1).await;
+
         let wiped = restart_empty(&mut cluster, 3, founders).await;
         cluster.start(2).await;
         sleep(20 * SECOND).await;
-        assert!(!cluster.node(2).is_confirmed() && wiped.status().term == 0);
+        assert!(!cluster.node(2).is_confirmed());
+        assert_eq!(wiped.status().term, 0);
+
         cluster.start(1).await;
         assert_lost(&wiped).await;
         cluster.leader().await;
@@ -56,31 +66,36 @@ async fn it_cannot_make_a_quorum_that_lacks_an_acknowledged_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_that_has_never_met_it_does_not_vouch_for_it() {
+async fn peer_that_never_met_wiped_node_does_not_vouch_for_it() {
     let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
-    // Node 3 starts late, and is welcome. Node 2 has only enrolled with node 1.
+
+    // Node 3 starts late and is admitted. Node 2 has enrolled only with node 1.
     cluster.found(3, &[1, 2, 3]).await;
     cluster.caught_up(3).await;
+
     cluster.stop(1).await;
     let wiped = restart_empty(&mut cluster, 2, &[1, 2, 3]).await;
     sleep(20 * SECOND).await;
-    assert!(!cluster.node(3).is_confirmed() && wiped.status().term == 0);
+    assert!(!cluster.node(3).is_confirmed());
+    assert_eq!(wiped.status().term, 0);
+
     cluster.start(1).await;
     assert_lost(&wiped).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_founder_needs_a_majority_of_the_others() {
+async fn late_initial_member_joins_with_majority_of_peers() {
     let mut cluster = founded(&[1, 2, 3, 4, 5], &[1, 2, 3]).await;
     cluster.found(4, &[1, 2, 3, 4, 5]).await;
     cluster.caught_up(4).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_joined_later_is_found_out_and_replaced() {
+async fn wiped_node_that_joined_later_is_detected_and_replaced() {
     for founders in [&[1, 2, 3, 4][..], &[]] {
         let mut cluster = founded(&[1, 2, 3], &[1, 2, 3]).await;
         let client = cluster.client_of([1, 2, 3]);
+
         for (id, replaced) in [(4, None), (5, Some(4))] {
             if let Some(lost) = replaced {
                 assert_lost(&restart_empty(&mut cluster, lost, founders).await).await;
@@ -90,41 +105,46 @@ async fn a_node_that_joined_later_is_found_out_and_replaced() {
             leader.add_learner(id, Links::address(id)).await.unwrap();
             leader.promote(id, replaced).await.unwrap();
         }
+
         client.put("k", "new").await.unwrap();
         cluster.caught_up(5).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_empty_founder_that_answers_first_does_not_decide() {
+async fn wipe_is_detected_even_if_empty_peer_answers_first() {
     let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
     cluster.wipe(2).await;
+
     cluster.links().set_around(1, Traffic::Hold);
     cluster.found(3, &[1, 2, 3]).await;
     let wiped = cluster.found(2, &[1, 2, 3]).await;
     sleep(SECOND / 4).await;
     cluster.links().set_around(1, Traffic::Forward);
+
     assert_lost(&wiped).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiting_founder_remembers_that_the_cluster_has_begun() {
+async fn waiting_initial_member_remembers_that_cluster_has_started() {
     let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
     cluster.wipe(2).await;
     cluster.found(3, &[1, 2, 3]).await;
     sleep(5 * SECOND).await;
+
     cluster.stop(1).await;
     cluster.kill(3).await;
     cluster.found(3, &[1, 2, 3]).await;
     let wiped = cluster.found(2, &[1, 2, 3]).await;
     sleep(20 * SECOND).await;
     assert!(cluster.nodes().all(|node| node.status().term == 0));
+
     cluster.start(1).await;
     assert_lost(&wiped).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_of_an_old_release_does_not_vouch_for_it() {
+async fn peer_from_old_release_does_not_vouch_for_wiped_node() {
     let builder = Cluster::builder(0).spare(3).server(|id, server| {
         server.interceptor(move |call: ServerCall, next: Next| async move {
             if id == 3 && call.method().starts_with("raft.Roster.") {
@@ -133,12 +153,14 @@ async fn a_node_of_an_old_release_does_not_vouch_for_it() {
             next.run(call).await
         })
     });
+
     let mut cluster = builder.start().await;
     for id in 1..=3 {
         cluster.found(id, &[1, 2, 3]).await;
         sleep(5 * SECOND).await;
     }
     cluster.caught_up(3).await;
+
     cluster.stop(1).await;
     let wiped = restart_empty(&mut cluster, 2, &[1, 2, 3]).await;
     sleep(20 * SECOND).await;
@@ -146,7 +168,8 @@ async fn a_node_of_an_old_release_does_not_vouch_for_it() {
     assert_lost(&wiped).await;
 }
 
-/// Nodes 1 and 2 of three founders, with a key. Nodes that start while the switch is on get `--first-start`.
+/// Starts nodes 1 and 2 of three initial members, and writes a key. Nodes that start while the returned flag
+/// is set get `--first-start`.
 async fn founded_without_node_3() -> (Cluster, Arc<AtomicBool>) {
     let first_start = Arc::new(AtomicBool::new(false));
     let switch = first_start.clone();
@@ -154,6 +177,7 @@ async fn founded_without_node_3() -> (Cluster, Arc<AtomicBool>) {
         options.is_first_start = switch.load(SeqCst);
         options
     });
+
     let mut cluster = builder.start().await;
     for id in [1, 2] {
         cluster.found(id, &[1, 2, 3]).await;
@@ -163,7 +187,7 @@ async fn founded_without_node_3() -> (Cluster, Arc<AtomicBool>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_founder_restores_the_quorum_by_following_its_error() {
+async fn rejected_initial_member_restores_quorum_with_first_start() {
     let (mut cluster, first_start) = founded_without_node_3().await;
     for (old, new) in [(1, 4), (2, 5)] {
         cluster.start(new).await;
@@ -171,6 +195,7 @@ async fn a_refused_founder_restores_the_quorum_by_following_its_error() {
         cluster.stop(old).await;
         cluster.leader().await;
     }
+
     cluster.kill(5).await;
     let late = cluster.found(3, &[3, 4, 5]).await;
     assert_lost(&late).await;
@@ -181,18 +206,19 @@ async fn a_refused_founder_restores_the_quorum_by_following_its_error() {
     cluster.found(3, &[3, 4, 5]).await;
     cluster.leader().await;
     let client = cluster.client_of([3]);
+
     assert_eq!(client.get("k", Consistency::Linearizable).await.unwrap().value.unwrap(), "old");
     client.put("k", "new").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_start_does_not_overrule_a_peer_that_knows_an_earlier_directory() {
+async fn first_start_does_not_override_peer_that_knows_earlier_directory() {
     let (mut cluster, first_start) = founded_without_node_3().await;
     first_start.store(true, SeqCst);
     assert_lost(&restart_empty(&mut cluster, 2, &[1, 2, 3]).await).await;
 }
 
-/// Reaches `node1` under the name `alias1`, and so on.
+/// A connector that treats `aliasN` as another name for `nodeN`.
 #[derive(Clone, Debug)]
 struct Aliases(raft::testing::From);
 
@@ -203,22 +229,27 @@ impl Connector for Aliases {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_with_other_spellings_is_let_in_unless_it_has_lost_its_data() {
+async fn initial_member_with_aliased_addresses_joins_unless_wiped() {
     for started in [&[1, 2][..], &[1, 2, 3]] {
         let mut cluster = founded(&[1, 2, 3], started).await;
         cluster.wipe(3).await;
+
         let aliases = Aliases(cluster.links().from(3));
         let connect = move |builder: ConfigurationBuilder| builder.connector(aliases.clone());
-        let (options, storage) = (Options::new(3, "alias3:1"), Storage::in_memory().unwrap());
+        let options = Options::new(3, "alias3:1");
+        let storage = Storage::in_memory().unwrap();
         let node = Node::start(options, storage, connect, NoApplication).await.unwrap();
         node.initialize((1..=3).map(|id| (id, format!("alias{id}:1"))).collect()).await.unwrap();
         let bound = node.add_services(Server::builder(), false).with_incoming(cluster.links().listen(3));
         spawn(async { bound.serve().await.unwrap() });
+
         if started.contains(&3) {
             assert_lost(&node).await;
         } else {
             let committed = cluster.node(cluster.leader().await).status().committed;
-            assert!(timeout(20 * SECOND, node.wait_applied(committed)).await.expect("it catches up"));
+            assert!(
+                timeout(20 * SECOND, node.wait_applied(committed)).await.expect("the node did not catch up")
+            );
         }
     }
 }

@@ -1,19 +1,14 @@
-//! What the tests share.
+//! Helpers shared by the tests.
 #![allow(missing_docs, unreachable_pub, dead_code, unused_imports, clippy::unwrap_used)]
 
 pub use ::common::testing::{MS, Process, SECOND, alone, alone_blocking, length, percentile, report};
-use futures_util::FutureExt;
 use raft::Node;
-use tokio::task::JoinHandle;
+pub use test_support::spawn;
 
-/// Spawns a task in a box, so that tokio's code is compiled once for each output type instead of each task.
-pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(task.boxed())
-}
-
-/// A metric of a node, by its name in the text and with its labels.
+/// Returns the value of a node's metric. `name` must match the exported text, including any labels.
 pub fn metric(node: &Node, name: &str) -> u64 {
     let text = node.metrics().unwrap();
     let line = text.lines().find(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(' ')));
-    line.unwrap_or_else(|| panic!("no {name} in\n{text}")).rsplit(' ').next().unwrap().parse().unwrap()
+    let line = line.unwrap_or_else(|| panic!("no {name} in\n{text}"));
+    line.rsplit(' ').next().unwrap().parse().unwrap()
 }

@@ -1,5 +1,5 @@
-//! Timestamps only grow, whatever happens to nodes, links, disks and clocks. `GORUMS_SEEDS=2000` runs that many seeds.
-//! A seed repeats only with `RUSTFLAGS="--cfg tokio_unstable"`, because of openraft.
+//! Timestamps always increase, whatever happens to nodes, links, disks and clocks. `GORUMS_SEEDS=2000` runs
+//! 2,000 seeds. Because of openraft, a seed is reproducible only with `RUSTFLAGS="--cfg tokio_unstable"`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -19,46 +19,50 @@ use crate::clocks::YEAR_MS;
 const FAULTS_END: Duration = Duration::from_secs(6);
 /// How long one bad machine may delay a call: five election timeouts to notice a hung disk, and then an election.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(4);
-/// Longer than an outage may be.
+/// The duration of a sustained fault, which must exceed `LONGEST_OUTAGE`.
 const LASTING_FAULT: Duration = Duration::from_millis(4_500);
-/// Long enough for faults that outlast an election.
+/// The duration of the mixed faults, which is long enough for some of them to outlast an election.
 const MIXED_FAULTS: Duration = Duration::from_secs(4);
 
-/// A failover by a crash and one by a partition, and timestamps that grow through both.
+/// Forces one failover with a crash, and another with a partition.
 #[test]
-fn many_failovers_in_a_row() {
+fn timestamps_increase_across_consecutive_failovers() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         let oracle = Oracle::start(&sim);
-        let asked = Rc::new(Cell::new(0));
-        let next = async || {
-            let (oracle, name) = (oracle.clone(), format!("client{}", asked.replace(asked.get() + 1)));
+        let clients = Rc::new(Cell::new(0));
+        let get_from_new_client = async || {
+            let oracle = oracle.clone();
+            let name = format!("client{}", clients.replace(clients.get() + 1));
             sim.client(name, async move |host| Ok(oracle.get(&client(&host, 20 * SECOND)?, 4).await?))
                 .finished()
                 .await;
         };
         oracle.add_client(&sim, "steady", 20 * SECOND, 2 * SECOND);
-        next().await;
+        get_from_new_client().await;
+
         let leader = oracle.serving(None).await;
         leader.crash();
-        next().await;
+        get_from_new_client().await;
         leader.start();
-        next().await;
+        get_from_new_client().await;
+
         let leader = oracle.serving(None).await;
         sim.partition([&leader], oracle.cluster.hosts().iter().filter(|host| **host != leader));
         oracle.serving(Some(&leader)).await;
         let old = oracle.nodes[leader.id().get() as usize - 1].borrow().clone().unwrap();
         assert!(
             leader.spawn(async move { old.grant(1).is_err() }).await.unwrap(),
-            "it is not confirmed any more"
+            "the deposed leader granted a timestamp"
         );
-        next().await;
+
+        get_from_new_client().await;
         sim.heal();
-        next().await;
+        get_from_new_client().await;
     });
 }
 
 #[test]
-fn timestamps_grow_under_all_faults_of_hosts_and_links() {
+fn timestamps_increase_under_host_and_link_faults() {
     Simulation::new().realistic_disks().seeds(1).run(async |sim| {
         let oracle = Oracle::start(&sim);
         for name in ["first", "second"] {
@@ -69,7 +73,7 @@ fn timestamps_grow_under_all_faults_of_hosts_and_links() {
 }
 
 #[test]
-fn timestamps_grow_under_all_faults_with_unequal_election_timeouts() {
+fn timestamps_increase_under_faults_with_unequal_election_timeouts() {
     Simulation::new().realistic_disks().seeds(1).run(async |sim| {
         let oracle = Oracle::start_with(&sim, Machine::options_with_random_timeout);
         for name in ["first", "second"] {
@@ -80,22 +84,24 @@ fn timestamps_grow_under_all_faults_with_unequal_election_timeouts() {
 }
 
 #[test]
-fn a_replaced_leader_grants_nothing_while_restarts_change_the_election_timeouts() {
+fn deposed_leader_grants_nothing_while_restarts_change_election_timeouts() {
     for restarts_first in [true, false] {
         Simulation::new().realistic_disks().seeds(2).run(async move |sim| {
             let oracle = Oracle::start_with(&sim, Machine::options_with_random_timeout);
             oracle.serving(None).await;
+
             let leader = oracle.cluster.isolate_leader_amid_restarts(&sim, restarts_first).await;
             oracle.serving(Some(&leader)).await;
+
             let old = oracle.nodes[leader.id().get() as usize - 1].borrow().clone().unwrap();
             let granted = leader.spawn(async move { old.grant(1) }).await.unwrap();
-            assert!(matches!(granted, Err(Error::NotServing { .. })), "two nodes serve: {granted:?}");
+            assert!(matches!(granted, Err(Error::NotServing { .. })), "two nodes are serving: {granted:?}");
         });
     }
 }
 
 #[test]
-fn one_bad_disk_or_clock_stops_nothing() {
+fn oracle_makes_progress_with_one_bad_disk_or_clock() {
     let totals = Simulation::new().realistic_disks().seeds(6).run(async |sim| {
         let oracle = Oracle::start(&sim);
         let victim = oracle.cluster.settled_victim().await;
@@ -105,11 +111,13 @@ fn one_bad_disk_or_clock_stops_nothing() {
             LONGEST_OUTAGE,
             elapsed() + LASTING_FAULT + MIXED_FAULTS + 2 * SECOND,
         );
-        let faults = oracle.cluster.machine_faults().with("a wrong clock", async move |host, lasts| {
+
+        let faults = oracle.cluster.machine_faults().with("a wrong clock", async move |host, duration| {
             host.clock().set_offset_ms([YEAR_MS, -YEAR_MS, 5_000, -600_000][random(0..4) as usize]);
-            sleep(lasts).await;
+            sleep(duration).await;
             host.clock().set_offset_ms(0);
         });
+
         sleep(Duration::from_millis(random(0..800))).await;
         faults.run(&sim, &victim, LASTING_FAULT, MIXED_FAULTS).await;
     });
@@ -117,10 +125,11 @@ fn one_bad_disk_or_clock_stops_nothing() {
 }
 
 #[test]
-fn the_oracle_tolerates_one_failed_node() {
+fn oracle_tolerates_one_failed_node() {
     Simulation::new().realistic_disks().seeds(2).run(async |sim| {
         let oracle = Oracle::start(&sim);
         oracle.serving(None).await;
+
         let workload = Workload::<Stateless>::new().write(|_| ()).clients(2);
         sim.workload(workload.nemesis(oracle.cluster.nemesis(2 * SECOND)).tolerates(1), async move |user| {
             let client = client(user.host(), SECOND)?;
@@ -151,10 +160,10 @@ impl Clock for HostClock {
 
 struct Oracle {
     cluster: Rc<Simulated>,
-    /// The Unix time at which the oracle has started, with the run.
+    /// The Unix time at the start of the simulation.
     started: Duration,
     nodes: Rc<[RefCell<Option<TsoNode>>; 3]>,
-    /// The timestamps that clients have got.
+    /// The timestamps that clients have received.
     granted: RefCell<BTreeSet<u64>>,
 }
 
@@ -167,8 +176,10 @@ impl Oracle {
         let nodes = Rc::<[RefCell<_>; 3]>::default();
         let running = nodes.clone();
         let cluster = Simulated::start(sim, 3, async move |machine| {
-            let (place, storage) = (machine.host().id().get() as usize - 1, machine.storage()?);
-            let (options, clock) = (Options::default(), Arc::new(HostClock(machine.host().clock())));
+            let index = machine.host().id().get() as usize - 1;
+            let storage = machine.storage()?;
+            let options = Options::default();
+            let clock = Arc::new(HostClock(machine.host().clock()));
             let node = TsoNode::start_with_clock(
                 raft_options(&machine),
                 storage,
@@ -178,9 +189,11 @@ impl Oracle {
                 clock,
             )
             .await?;
-            running[place].replace(Some(node.clone()));
+
+            running[index].replace(Some(node.clone()));
             machine.serve(node.raft(), node.add_services(machine.server(), false, false)).await
         });
+
         let started = cluster.hosts()[0].clock().unix_time();
         Rc::new(Self { cluster, started, nodes, granted: RefCell::default() })
     }
@@ -189,12 +202,12 @@ impl Oracle {
         (self.started + elapsed()).as_millis() as u64
     }
 
-    /// Waits until a node serves, other than `not`.
-    async fn serving(&self, not: Option<&Host>) -> Host {
+    /// Waits until a node other than `except` is serving, and returns its host.
+    async fn serving(&self, except: Option<&Host>) -> Host {
         loop {
             for (host, node) in self.cluster.hosts().iter().zip(&*self.nodes) {
                 let serves = |node: &TsoNode| matches!(*node.phase().borrow(), Phase::Serving { .. });
-                if host.is_up() && Some(host) != not && node.borrow().as_ref().is_some_and(serves) {
+                if host.is_up() && Some(host) != except && node.borrow().as_ref().is_some_and(serves) {
                     return host.clone();
                 }
             }
@@ -202,7 +215,8 @@ impl Oracle {
         }
     }
 
-    /// Adds a client that gets timestamps until a time. Each of its calls has to succeed within the timeout.
+    /// Adds a client that requests timestamps until the time `until`. Each call must succeed within
+    /// `timeout`.
     fn add_client(self: &Rc<Self>, sim: &Sim, name: &str, timeout: Duration, until: Duration) {
         let oracle = self.clone();
         sim.client(name, async move |host| {
@@ -215,12 +229,15 @@ impl Oracle {
         });
     }
 
-    /// Gets timestamps. They have to be new, above all that any client had before, and near the true time.
+    /// Requests timestamps, and checks that they are unique, greater than any that a client had already
+    /// received, and close to the true time.
     async fn get(&self, client: &Client, count: u32) -> std::result::Result<(), Error> {
-        let (before, asked_ms) = (self.granted.borrow().last().copied(), self.true_ms());
+        let before = self.granted.borrow().last().copied();
+        let asked_ms = self.true_ms();
         for stamp in client.get_batch(count).await?.iter() {
             assert!(Some(stamp.raw()) > before, "{stamp} after {before:?}");
             assert!(self.granted.borrow_mut().insert(stamp.raw()), "{stamp} was granted twice");
+
             // Each failover may skip a window.
             assert!(
                 (asked_ms - 2_000..self.true_ms() + 30_000).contains(&stamp.physical()),

@@ -1,4 +1,4 @@
-//! An error type of the user is an ordinary status detail to Go, in both directions.
+//! Go sees a user-defined error type as an ordinary status detail, in both directions.
 
 use gorums_core::wire::Envelope;
 use gorums_core::{Code, Next, Prost, Server, ServerCall, ServiceError};
@@ -52,7 +52,7 @@ struct GoStatus {
     details: Vec<Any>,
 }
 
-/// The reply of a Go handler that has added a `NotLeader` to its status with `WithDetails`.
+/// Returns the reply that a Go handler sends after adding a `NotLeader` to its status with `WithDetails`.
 fn refusal(id: u64) -> GoReply {
     let detail = Any { type_url: "type.googleapis.com/proto.NotLeader".into(), value: vec![8, 3] };
     let status = GoStatus { code: 9, message: "the leader is 3".into(), details: vec![detail] };
@@ -60,21 +60,19 @@ fn refusal(id: u64) -> GoReply {
 }
 
 #[tokio::test]
-async fn a_go_client_finds_our_error_in_the_details() {
+async fn go_client_finds_our_error_in_status_details() {
     let refuse = async |_: ServerCall, _: Next| Err(NotLeader { leader: 3 }.to_status());
     let server = Server::builder().add_service(Storage::default()).interceptor(refuse);
     let (address, _) = spawn_tcp(server).await;
     let mut peer = GoClient::open(address, &[]).await;
-    peer.send(
-        &Envelope { message_seq_no: 1, method: READ_RPC.name().into(), ..Envelope::default() }
-            .encode_to_vec(),
-    )
-    .await;
+
+    let request = Envelope { message_seq_no: 1, method: READ_RPC.name().into(), ..Envelope::default() };
+    peer.send(&request.encode_to_vec()).await;
     assert_eq!(GoReply::decode(peer.next().await.unwrap()).unwrap(), refusal(1));
 }
 
 #[tokio::test]
-async fn our_client_reads_the_detail_of_a_go_server() {
+async fn our_client_decodes_error_from_go_status_details() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
     let answer = async {
@@ -83,7 +81,9 @@ async fn our_client_reads_the_detail_of_a_go_server() {
         peer.send(&refusal(id).encode_to_vec()).await;
         peer
     };
+
     let (result, _peer) = tokio::join!(configuration.node(1).unwrap().rpc(&READ_RPC, read("k")), answer);
     let error = result.unwrap_err();
-    assert_eq!((error.service_error(), error.is_ambiguous()), (Some(NotLeader { leader: 3 }), false));
+    assert_eq!(error.service_error::<NotLeader>(), Some(NotLeader { leader: 3 }));
+    assert!(!error.is_ambiguous());
 }

@@ -1,11 +1,11 @@
-//! What our server logs about Go callers, which do not learn of these problems themselves.
+//! Warnings that our server logs about problems that Go callers cannot see for themselves.
 
 use gorums_core::wire::{Entry, Envelope};
 use gorums_core::{CallType, Method, Server};
 use prost::Message;
+use test_support::Log;
 use tracing::Level;
 
-use crate::common::log::Log;
 use crate::common::{answering, spawn_tcp};
 use crate::go_peer::bad_bytes;
 use crate::go_peer::client::GoClient;
@@ -28,9 +28,10 @@ async fn count(peer: &mut GoClient, entries: &[(&'static str, &'static str)]) ->
 }
 
 #[tokio::test]
-async fn the_log_of_refusals_says_why_a_stream_cannot_be_read() {
+async fn logs_why_stream_is_unreadable() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
+
     let [(_, compressed), _, _, (_, malformed), _] = bad_bytes();
     for (headers, bytes, reason) in [
         (&[("grpc-encoding", "gzip")][..], &compressed, "\"gzip\", which the node stream does not support"),
@@ -40,39 +41,48 @@ async fn the_log_of_refusals_says_why_a_stream_cannot_be_read() {
         let mut peer = GoClient::open(address, headers).await;
         peer.send_bytes(bytes.clone()).await;
         peer.trailers().await;
-        let lines = log.lines("refused a connection");
-        assert!(lines.len() == 1 && lines[0].contains(reason) && lines[0].contains("127.0.0.1"), "{lines:?}");
+
+        let lines = log.take_lines("refused a connection");
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        assert!(lines[0].contains(reason), "{lines:?}");
+        assert!(lines[0].contains("127.0.0.1"), "{lines:?}");
     }
 }
 
 #[tokio::test]
-async fn metadata_that_is_left_out_is_logged_without_its_value() {
+async fn dropped_metadata_is_logged_without_its_value() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
     let mut peer = GoClient::open(address, &[]).await;
+
     assert_eq!(count(&mut peer, &[("tenant", "a"), ("proof", "b")]).await, 2);
-    assert_eq!(log.lines(""), [""; 0]);
-    for (key, value, shown) in [
+    assert_eq!(log.take_lines(""), [""; 0]);
+
+    for (key, value, logged_key) in [
         ("example.org/tenant", "secret", "example.org/tenant"),
         ("proof", "secret\nlines", "proof"),
         ("ballot-bin", "secret\0", "ballot-bin"),
         ("forged\nline", "secret", "forged\\nline"),
     ] {
         assert_eq!(count(&mut peer, &[("tenant", "a"), (key, value)]).await, 1);
-        let lines = log.lines("");
-        assert!(lines.len() == 1 && lines[0].contains(shown) && !lines[0].contains("secret"), "{lines:?}");
+        let lines = log.take_lines("");
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        assert!(lines[0].contains(logged_key), "{lines:?}");
+        assert!(!lines[0].contains("secret"), "{lines:?}");
     }
 }
 
 #[tokio::test]
-async fn warnings_about_metadata_are_limited_across_connections() {
+async fn metadata_warnings_are_rate_limited_across_connections() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
+
     for _ in 0..10 {
         let mut peer = GoClient::open(address, &[]).await;
         for _ in 0..10 {
             assert_eq!(count(&mut peer, &[("a/b", "c")]).await, 0);
         }
     }
-    assert_eq!(log.lines("left out metadata").len(), 20);
+
+    assert_eq!(log.take_lines("left out metadata").len(), 20);
 }

@@ -1,4 +1,4 @@
-//! A gRPC service by hand, as tonic generates them, and its client.
+//! A handwritten gRPC service, modelled on tonic's generated code, and a client for it.
 
 use std::convert::Infallible;
 use std::future::{Future, pending, ready};
@@ -20,21 +20,21 @@ use tonic_prost::ProstCodec;
 
 use crate::common::{Text, spawn};
 
-/// More than any message here.
+/// A message size limit that no test reaches.
 const LIMIT: usize = 64 << 20;
 
-/// What the handlers have seen.
+/// The events that the handlers have recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     running: AtomicUsize,
     pub(crate) sent: AtomicUsize,
-    /// How the body ended for a task that a handler had given it to.
+    /// The error code that a detached task received when it read the request body.
     pub(crate) detached: Mutex<Option<Code>>,
     pub(crate) peers: Mutex<Vec<GrpcPeer>>,
 }
 
 impl Seen {
-    /// Handlers, and streams of theirs, that are still there.
+    /// Returns the number of live handlers and reply streams.
     pub(crate) fn running(&self) -> usize {
         self.running.load(SeqCst)
     }
@@ -64,12 +64,13 @@ impl Echo {
         (Self(seen.clone()), seen)
     }
 
-    /// Commands are in the text, as with [`Test`](crate::common::Test).
+    /// Echoes the request, unless its text is a command, as in [`Test`](crate::common::Test).
     async fn unary(self, request: Request<Text>) -> Result<Response<Text>, Status> {
         let _running = self.0.enter();
         self.0.peers.lock().unwrap().extend(request.extensions().get::<GrpcPeer>().cloned());
-        let said = request.into_inner();
-        match said.text.as_str() {
+
+        let message = request.into_inner();
+        match message.text.as_str() {
             "fail" => {
                 let mut status = Status::failed_precondition("told to fail");
                 status.metadata_mut().insert("why", "because".parse().unwrap());
@@ -77,41 +78,45 @@ impl Echo {
             }
             "panic" => panic!("told to panic"),
             "hang" => pending().await,
-            _ => Ok(Response::new(said)),
+            _ => Ok(Response::new(message)),
         }
     }
 
-    /// As many replies as the number says.
+    /// Streams as many replies as the request's `number` specifies.
     fn count(self, request: Request<Text>) -> Response<Replies> {
-        let (running, said) = (self.0.enter(), request.into_inner());
-        let replies = stream::iter(1..=said.number).map(move |number| {
+        let running = self.0.enter();
+        let message = request.into_inner();
+
+        let replies = stream::iter(1..=message.number).map(move |number| {
             running.0.sent.fetch_add(1, SeqCst);
-            Ok(Text { text: said.text.clone(), number })
+            Ok(Text { text: message.text.clone(), number })
         });
         Response::new(replies.boxed())
     }
 
-    /// Echoes what is said, until it is told to fail, to panic, or to leave what is said to nobody.
+    /// Echoes each request until it receives a command to fail, panic, hang, or pass the request stream to a
+    /// detached task.
     fn chat(self, request: Request<Streaming<Text>>) -> Response<Replies> {
         let running = self.0.enter();
-        let said = request.into_inner();
-        let replies = stream::unfold((said, running), async |(mut said, running)| {
-            let reply = match said.next().await? {
+        let requests = request.into_inner();
+
+        let replies = stream::unfold((requests, running), async |(mut requests, running)| {
+            let reply = match requests.next().await? {
                 Ok(text) if text.text == "fail" => Err(Status::aborted("told to fail")),
                 Ok(text) if text.text == "panic" => panic!("told to panic"),
                 Ok(text) if text.text == "hang" => pending().await,
                 Ok(text) if text.text == "detach" => {
                     let seen = running.0.clone();
                     spawn(async move {
-                        let end = said.next().await;
+                        let end = requests.next().await;
                         *seen.detached.lock().unwrap() =
                             end.and_then(Result::err).map(|status| status.code());
                     });
                     return pending().await;
                 }
-                said => said,
+                other => other,
             };
-            Some((reply, (said, running)))
+            Some((reply, (requests, running)))
         });
         Response::new(replies.boxed())
     }
@@ -133,6 +138,7 @@ impl tower_service::Service<http::Request<Body>> for Echo {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let echo = self.clone();
         let mut grpc = Grpc::new(ProstCodec::<Text, Text>::default()).max_decoding_message_size(LIMIT);
+
         Box::pin(async move {
             Ok(match request.uri().path() {
                 "/test.Echo/Unary" => {
@@ -152,9 +158,9 @@ impl tower_service::Service<http::Request<Body>> for Echo {
     }
 }
 
-/// Makes a call with one reply.
-pub(crate) async fn unary(channel: Channel, path: &'static str, said: Text) -> Result<Text, Status> {
-    unary_with(channel, path, said.into_request()).await
+/// Makes a unary call.
+pub(crate) async fn unary(channel: Channel, path: &'static str, message: Text) -> Result<Text, Status> {
+    unary_with(channel, path, message.into_request()).await
 }
 
 pub(crate) async fn unary_with(
@@ -167,24 +173,25 @@ pub(crate) async fn unary_with(
     client.unary(request, PathAndQuery::from_static(path), codec).await.map(Response::into_inner)
 }
 
-pub(crate) async fn count(channel: Channel, said: Text) -> Result<Streaming<Text>, Status> {
+pub(crate) async fn count(channel: Channel, message: Text) -> Result<Streaming<Text>, Status> {
     let mut client = client(channel).await;
     let codec = ProstCodec::<Text, Text>::default();
     let path = PathAndQuery::from_static("/test.Echo/Count");
-    client.server_streaming(said.into_request(), path, codec).await.map(Response::into_inner)
+    client.server_streaming(message.into_request(), path, codec).await.map(Response::into_inner)
 }
 
 pub(crate) async fn chat<M: prost::Message + Default + 'static>(
     channel: Channel,
     path: &'static str,
-    said: impl IntoStreamingRequest<Message = M>,
+    requests: impl IntoStreamingRequest<Message = M>,
 ) -> Result<Streaming<M>, Status> {
     let mut client = client(channel).await;
     let codec = ProstCodec::<M, M>::default();
     let path = PathAndQuery::from_static(path);
-    // With the box, tonic's client is compiled once for each type of message.
-    let said = said.into_streaming_request().map(StreamExt::boxed);
-    client.streaming(said, path, codec).await.map(Response::into_inner)
+
+    // Box the stream, so that tonic's client is compiled only once per message type.
+    let requests = requests.into_streaming_request().map(StreamExt::boxed);
+    client.streaming(requests, path, codec).await.map(Response::into_inner)
 }
 
 async fn client(channel: Channel) -> Client<Channel> {
@@ -193,10 +200,10 @@ async fn client(channel: Channel) -> Client<Channel> {
     client
 }
 
-/// A chat, and what to say in it.
+/// Opens a `Chat` call, and returns its request sender and its reply stream.
 pub(crate) async fn talk(channel: &Channel) -> (mpsc::Sender<Text>, Streaming<Text>) {
-    let (say, said) = mpsc::channel(1);
-    let said = stream::unfold(said, async |mut said| Some((said.recv().await?, said)));
-    let replies = chat(channel.clone(), "/test.Echo/Chat", Request::new(said.boxed())).await.unwrap();
-    (say, replies)
+    let (sender, receiver) = mpsc::channel(1);
+    let requests = stream::unfold(receiver, async |mut receiver| Some((receiver.recv().await?, receiver)));
+    let replies = chat(channel.clone(), "/test.Echo/Chat", Request::new(requests.boxed())).await.unwrap();
+    (sender, replies)
 }

@@ -1,4 +1,4 @@
-//! Plain gRPC calls of a gorums service, each on a server of its own and on a mounted one.
+//! Plain gRPC calls to a gorums service, tested against both a standalone server and a mounted one.
 
 mod connections;
 mod downloads;
@@ -7,8 +7,6 @@ mod input;
 mod like_tonic;
 mod parallel;
 mod termination;
-#[path = "../../common/tonic_client.rs"]
-pub(crate) mod tonic_client;
 mod twin;
 
 use std::sync::{Arc, Mutex};
@@ -25,6 +23,7 @@ use gorums_core::{
 use h2::SendStream;
 use h2::client::ResponseFuture;
 use prost::Message;
+use test_support::tonic_client;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream, copy, duplex, sink, split};
 use tokio::time::sleep;
 use tonic::Request;
@@ -39,7 +38,7 @@ const MANY: &str = "/plain.Desk/Many";
 const JOIN: &str = "/plain.Desk/Join";
 const PATHS: [&str; 4] = [ONE, NOTE, MANY, JOIN];
 
-/// A service that does what its requests say, and logs it.
+/// A service that logs the command in each request and then executes it.
 #[derive(Clone, Default)]
 struct Desk(Arc<Mutex<Vec<String>>>);
 
@@ -48,9 +47,9 @@ impl Desk {
         self.0.lock().unwrap().push(event.to_owned());
     }
 
-    async fn obey(&self, ctx: &ServerContext, order: String) -> Result<String, Status> {
-        self.log(&order);
-        match &*order {
+    async fn execute(&self, ctx: &ServerContext, command: String) -> Result<String, Status> {
+        self.log(&command);
+        match &*command {
             "sleep" => {
                 sleep(10 * SECOND).await;
                 self.log("woke");
@@ -64,7 +63,7 @@ impl Desk {
             "panic" => std::panic::resume_unwind(Box::new("told to panic")),
             _ => {}
         }
-        Ok(order)
+        Ok(command)
     }
 }
 
@@ -79,29 +78,30 @@ impl Service for Desk {
         static MANY: Method<String, String> = Method::prost("plain.Desk.Many", CallType::StreamingQuorumCall);
         static JOIN: UploadMethod<String, String> =
             UploadMethod::with_codec::<Prost>("plain.Desk.Join", CallType::Upload);
+
         let desk = &Arc::new(self);
         for method in [&ONE, &CBOR, &SHADOWED] {
-            methods.two_way(method, desk, async |desk, ctx, order| desk.obey(&ctx, order).await);
+            methods.two_way(method, desk, async |desk, ctx, command| desk.execute(&ctx, command).await);
         }
-        methods.one_way(&NOTE, desk, async |desk, ctx, order| drop(desk.obey(&ctx, order).await));
-        methods.streaming(&MANY, desk, async |desk, ctx, order, mut updates| {
-            let replies = match &*order {
+        methods.one_way(&NOTE, desk, async |desk, ctx, command| drop(desk.execute(&ctx, command).await));
+        methods.streaming(&MANY, desk, async |desk, ctx, command, mut updates| {
+            let replies = match &*command {
                 "flood" => 1_000,
                 "alternate" => 3,
                 _ => 1,
             };
             for index in 0..replies {
-                if order == "alternate" {
+                if command == "alternate" {
                     ctx.grpc().unwrap().compress_replies(index % 2 == 0);
                 }
-                let Ok(reply) = desk.obey(&ctx, order.clone()).await else { break };
+                let Ok(reply) = desk.execute(&ctx, command.clone()).await else { break };
                 updates.send(reply).await?;
             }
             Ok(())
         });
         methods.upload(&JOIN, desk, async |desk, ctx, chunks| {
-            let order: Result<String, _> = chunks.into_stream().try_collect().await;
-            desk.obey(&ctx, order.inspect_err(|_| desk.log("broken"))?).await
+            let command: Result<String, _> = chunks.into_stream().try_collect().await;
+            desk.execute(&ctx, command.inspect_err(|_| desk.log("broken"))?).await
         });
     }
 }
@@ -115,18 +115,22 @@ struct World {
 }
 
 impl World {
-    /// A server of its own, and one that is mounted in tonic.
+    /// Starts a standalone server, and then one that is mounted in tonic.
     fn both(options: impl Fn(ServerBuilder) -> ServerBuilder) -> impl Iterator<Item = Self> {
         [false, true].into_iter().map(move |is_mounted| Self::start(is_mounted, &options))
     }
 
-    /// It is not generic, because each copy would compile all of tonic's server again.
+    /// Starts one server. Takes a trait object, because each generic instantiation would recompile tonic's
+    /// entire server.
     fn start(is_mounted: bool, options: &dyn Fn(ServerBuilder) -> ServerBuilder) -> Self {
         eprintln!("mounted: {is_mounted}");
-        let (network, desk) = (Network::new(), Desk::default());
+        let network = Network::new();
+        let desk = Desk::default();
+
         let builder = options(Server::builder().add_service(desk.clone()).plain_grpc(true));
         let listener = network.listen(ADDRESS);
         let faults = listener.faults();
+
         let server;
         if is_mounted {
             let mounted = builder.mount().unwrap();
@@ -138,11 +142,12 @@ impl World {
             server = bound.handle();
             spawn(bound.serve());
         }
+
         Self { channel: tonic_client::channel(network.clone(), ADDRESS), network, faults, desk, server }
     }
 
-    async fn call(&self, path: &str, order: &str) -> Result<Vec<String>, Status> {
-        tonic_client::call(&self.channel, path, Request::new(vec![order.to_owned()])).await
+    async fn call(&self, path: &str, command: &str) -> Result<Vec<String>, Status> {
+        tonic_client::call(&self.channel, path, Request::new(vec![command.to_owned()])).await
     }
 
     async fn open(&self, path: &str, headers: &[(&str, &str)]) -> (ResponseFuture, SendStream<Bytes>) {
@@ -156,7 +161,9 @@ impl World {
     }
 
     async fn code(&self, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Code {
-        read(self.send(path, headers, body).await).await.1.code()
+        let response = self.send(path, headers, body).await;
+        let (_, status) = read(response).await;
+        status.code()
     }
 
     fn take_log(&self) -> Vec<String> {
@@ -166,27 +173,32 @@ impl World {
     async fn assert_idle(&self) {
         sleep(SECOND).await;
         let stats = self.server.stats();
-        assert_eq!((stats.handlers, stats.grpc_calls, stats.peer_memory), (0, 0, 0));
+        assert_eq!(stats.handlers, 0);
+        assert_eq!(stats.grpc_calls, 0);
+        assert_eq!(stats.peer_memory, 0);
     }
 }
 
-/// The connections of a listener as byte streams that tonic knows. The last bytes of a server that closes one still arrive.
+/// Converts a listener's connections into byte streams that tonic accepts. Data that the server writes just
+/// before closing a connection still reaches the client.
 fn relayed(listener: Listener) -> impl Stream<Item = std::io::Result<DuplexStream>> {
     async fn pass_on(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
-        // Each step fails if its end has closed.
+        // Ignore errors, which only mean that one end has closed.
         let _ = copy(&mut from, &mut to).await;
         let _ = to.shutdown().await;
         let _ = copy(&mut from, &mut sink()).await;
     }
+
     listener.map_ok(|connection| {
         let (near, far) = duplex(64 << 10);
-        let ((from_client, to_client), (from_server, to_server)) = (split(connection.into_io()), split(far));
+        let (from_client, to_client) = split(connection.into_io());
+        let (from_server, to_server) = split(far);
         spawn(join(pass_on(from_client, to_server), pass_on(from_server, to_client)));
         near
     })
 }
 
-/// Opens a call with bare HTTP/2, which has no timer and reads nothing by itself.
+/// Opens a call with a bare HTTP/2 client, which neither enforces the deadline nor consumes the response.
 async fn open(
     network: &Network,
     path: &str,
@@ -195,21 +207,24 @@ async fn open(
     let io = network.connect(ADDRESS.into()).await.unwrap();
     let (mut client, connection) = h2::client::handshake(io).await.unwrap();
     spawn(connection);
+
     let head = http::Request::post(format!("http://{ADDRESS}{path}"));
     let head = headers.iter().fold(head, |head, (key, value)| head.header(*key, *value));
     client.send_request(head.body(()).unwrap(), false).unwrap()
 }
 
-/// The body and the status of a response.
+/// Reads a response to the end, and returns its body and status.
 async fn read(response: ResponseFuture) -> (Vec<u8>, Status) {
     read_response(response.await.unwrap()).await
 }
 
 async fn read_response(response: http::Response<h2::RecvStream>) -> (Vec<u8>, Status) {
-    let ((head, mut body), mut all) = (response.into_parts(), Vec::new());
+    let (head, mut body) = response.into_parts();
+    let mut all = Vec::new();
     if let Some(status) = Status::from_header_map(&head.headers) {
         return (all, status);
     }
+
     while let Some(data) = body.data().await.transpose().unwrap() {
         body.flow_control().release_capacity(data.len()).unwrap();
         all.extend_from_slice(&data);
@@ -217,10 +232,12 @@ async fn read_response(response: http::Response<h2::RecvStream>) -> (Vec<u8>, St
     (all, Status::from_header_map(&body.trailers().await.unwrap().unwrap()).unwrap())
 }
 
+/// Prepends the gRPC prefix, which consists of the compression flag and the length.
 fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
     [&[flag][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }
 
-fn order(text: &str) -> Vec<u8> {
+/// Encodes `text` as an uncompressed gRPC message.
+fn command(text: &str) -> Vec<u8> {
     framed(0, &text.to_owned().encode_to_vec())
 }

@@ -1,9 +1,10 @@
-//! The standard reflection service, in both of its versions.
+//! The standard gRPC reflection service, in versions `v1` and `v1alpha`.
 
 use futures_util::stream;
 use gorums_core::{Code, Health, Server, ServerError};
 use prost::Message;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
+use test_support::Log;
 use tonic::Status;
 use tonic::transport::Channel;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
@@ -12,14 +13,13 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 use tracing::Level;
 
-use crate::common::log::Log;
-use crate::grpc::scene::Scene;
+use crate::grpc::scene::Fixture;
 
-fn described(package: &str) -> Vec<u8> {
+fn describe_storage(package: &str) -> Vec<u8> {
     describe(package, "Storage")
 }
 
-/// A set that describes a service without methods.
+/// Returns an encoded file descriptor set for a service that has no methods.
 fn describe(package: &str, service: &str) -> Vec<u8> {
     let service = prost_types::ServiceDescriptorProto { name: Some(service.into()), ..Default::default() };
     let file = FileDescriptorProto {
@@ -43,20 +43,23 @@ async fn names(channel: &Channel) -> Vec<String> {
     let MessageResponse::ListServicesResponse(list) =
         ask(channel, MessageRequest::ListServices(String::new())).await.unwrap()
     else {
-        panic!("no list")
+        panic!("expected a list of services")
     };
+
     let mut names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
     names.sort();
     names
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_node_offers_is_listed_and_described() {
-    let (one, other) = (described("one"), described("other"));
+async fn lists_and_describes_services() {
+    let one = describe_storage("one");
+    let other = describe_storage("other");
     let both: [&[u8]; 2] = [&one, &other];
-    let scene = Scene::new(|builder| builder.reflection(&both).unwrap().health(&Health::new()));
-    let channel = scene.channel();
-    let asked = async {
+    let fixture = Fixture::new(|builder| builder.reflection(&both).unwrap().health(&Health::new()));
+    let channel = fixture.channel();
+
+    let queries = async {
         let listed = names(&channel).await;
         let expected = [
             "grpc.health.v1.Health",
@@ -66,51 +69,58 @@ async fn what_a_node_offers_is_listed_and_described() {
             "stream.Gorums",
         ];
         assert_eq!(listed, expected);
+
         for symbol in ["stream.Gorums", "stream.Gorums.NodeStream", "stream.Message.payload", "one.Storage"] {
             let found = ask(&channel, MessageRequest::FileContainingSymbol(symbol.into())).await.unwrap();
             let MessageResponse::FileDescriptorResponse(found) = found else { panic!("{symbol}: {found:?}") };
             let file = FileDescriptorProto::decode(&*found.file_descriptor_proto[0]).unwrap();
             assert_eq!(file.package(), symbol.split('.').next().unwrap());
         }
+
         let missing = ask(&channel, MessageRequest::FileContainingSymbol("no.Symbol".into())).await;
         assert_eq!(missing.unwrap_err().code(), Code::NotFound);
     };
-    scene.undisturbed(asked).await;
+    fixture.undisturbed(queries).await;
+
     drop(channel);
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_older_version_too() {
+async fn supports_v1alpha() {
     use tonic_reflection::pb::v1alpha::ServerReflectionRequest;
     use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient;
     use tonic_reflection::pb::v1alpha::server_reflection_request::MessageRequest;
-    let scene = Scene::new(|builder| builder.reflection(&[]).unwrap());
-    let channel = scene.channel();
+
+    let fixture = Fixture::new(|builder| builder.reflection(&[]).unwrap());
+    let channel = fixture.channel();
+
     let what = MessageRequest::FileContainingSymbol("stream.Gorums".into());
     let request = ServerReflectionRequest { message_request: Some(what), ..Default::default() };
     let mut client = ServerReflectionClient::new(channel.clone());
     let answers = client.server_reflection_info(stream::iter([request])).await.unwrap();
     assert!(answers.into_inner().message().await.unwrap().is_some());
+
     drop((client, channel));
-    scene.finish().await;
+    fixture.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_without_descriptors_is_warned_of() {
+async fn warns_about_service_without_descriptors() {
     let (log, _guard) = Log::capture(Level::WARN);
     for (service, warnings) in [("Storage", 1), ("Test", 0)] {
-        let scene = Scene::new(|builder| builder.reflection(&[&describe("test", service)]).unwrap());
-        let lines = log.lines("reflection");
+        let fixture = Fixture::new(|builder| builder.reflection(&[&describe("test", service)]).unwrap());
+        let lines = log.take_lines("reflection");
         assert_eq!(lines.len(), warnings, "{lines:?}");
-        assert!(lines.iter().all(|line| line.contains("test.Test") && line.contains(".proto")), "{lines:?}");
-        scene.finish().await;
+        assert!(lines.iter().all(|line| line.contains("test.Test")), "{lines:?}");
+        assert!(lines.iter().all(|line| line.contains(".proto")), "{lines:?}");
+        fixture.finish().await;
     }
 }
 
 #[test]
-fn what_is_no_set_is_an_error() {
-    let error = Server::builder().reflection(&[&described("one"), b"\x0a\xffnot a set"]).unwrap_err();
+fn rejects_invalid_descriptor_set() {
+    let error = Server::builder().reflection(&[&describe_storage("one"), b"\x0a\xffnot a set"]).unwrap_err();
     assert!(matches!(error, ServerError::BadDescriptors { .. }));
     assert!(
         error.to_string().starts_with("the file descriptor set for reflection cannot be read: "),

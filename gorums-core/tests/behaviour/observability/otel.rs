@@ -1,4 +1,5 @@
-//! With OpenTelemetry, calls and handlers of all processes are one trace. The propagator is the one of the guide.
+//! With OpenTelemetry, calls and handlers in all processes form a single trace. The propagator here is the
+//! one from the guide.
 
 use gorums_core::{
     Configuration, MetadataMap, Next, Propagator, QuorumErrorKind, Reply, ServerCall, TraceHandlers,
@@ -8,6 +9,7 @@ use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
 use opentelemetry::trace::{FutureExt, SpanKind, Status, TraceContextExt, TracerProvider};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
+use test_support::allow_scoped_subscribers;
 use tracing::{Instrument, Level, info_span};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::Layer;
@@ -63,15 +65,15 @@ fn propagator() -> OpenTelemetry {
     OpenTelemetry(TraceContextPropagator::new())
 }
 
-/// Exports the spans of gorums, and not those of the HTTP/2 connection under it.
+/// Returns a subscriber that exports gorums spans, but not spans from the underlying HTTP/2 connection.
 fn exporting(provider: &SdkTracerProvider) -> impl tracing::Subscriber + Send + Sync {
-    share_spans();
+    allow_scoped_subscribers();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
     tracing_subscriber::registry().with(layer.with_filter(Targets::new().with_target("gorums", Level::DEBUG)))
 }
 
 fn names(spans: &[SpanData]) -> Vec<String> {
-    let shown = |span: &SpanData| {
+    let describe = |span: &SpanData| {
         format!(
             "{:?} {} {} of {}",
             span.span_kind,
@@ -80,7 +82,7 @@ fn names(spans: &[SpanData]) -> Vec<String> {
             span.parent_span_id
         )
     };
-    spans.iter().map(shown).collect()
+    spans.iter().map(describe).collect()
 }
 
 fn of_kind(spans: &[SpanData], kind: &SpanKind) -> Vec<SpanData> {
@@ -90,26 +92,33 @@ fn of_kind(spans: &[SpanData], kind: &SpanKind) -> Vec<SpanData> {
 }
 
 #[tokio::test]
-async fn calls_and_handlers_of_all_processes_are_one_trace() {
+async fn calls_and_handlers_across_processes_form_one_trace() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let guard = tracing::subscriber::set_default(exporting(&provider));
+
     let handlers = || Server::builder().interceptor(TraceHandlers::new().propagator(propagator()));
     let (mut cluster, next) = relay(handlers).await;
     let configuration = cluster.configure(|builder| builder.propagator(propagator())).unwrap();
     next.set(configuration.only([2])).unwrap();
+
     let trace = configuration.only([1]).quorum_call(&ECHO, text("x")).all().await.unwrap().text;
     drop((configuration, next));
     cluster.finish().await;
+
     let spans = exporter.get_finished_spans().unwrap();
-    let (calls, handlers) = (of_kind(&spans, &SpanKind::Client), of_kind(&spans, &SpanKind::Server));
-    assert_eq!((calls.len(), handlers.len()), (2, 2), "{:#?}", names(&spans));
-    // Call, handler, call, handler: each is the child of the one before it.
+    let calls = of_kind(&spans, &SpanKind::Client);
+    let handlers = of_kind(&spans, &SpanKind::Server);
+    assert_eq!(calls.len(), 2, "{:#?}", names(&spans));
+    assert_eq!(handlers.len(), 2, "{:#?}", names(&spans));
+
+    // The spans alternate between calls and handlers, and each is a child of the previous one.
     let chain = [&calls[0], &handlers[0], &calls[1], &handlers[1]];
     for pair in chain.windows(2) {
         assert_eq!(pair[1].parent_span_id, pair[0].span_context.span_id(), "{:#?}", names(&spans));
         assert_eq!(pair[1].span_context.trace_id(), pair[0].span_context.trace_id());
     }
+
     assert!(trace.contains(&calls[1].span_context.span_id().to_string()), "{trace}");
     assert!(spans.iter().all(|span| span.name == "test.Test.Echo"), "{:#?}", names(&spans));
     assert_eq!(calls[0].status, Status::Ok);
@@ -118,7 +127,7 @@ async fn calls_and_handlers_of_all_processes_are_one_trace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_fails_is_an_error_that_says_how() {
+async fn failed_call_span_has_error_status_and_outcome() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let _guard = tracing::subscriber::set_default(exporting(&provider));
@@ -127,8 +136,10 @@ async fn a_call_that_fails_is_an_error_that_says_how() {
         .connector(gorums_core::testing::Network::new())
         .connect_lazy()
         .unwrap();
+
     let error = configuration.quorum_call(&ECHO, text("x")).majority().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
+
     let spans = exporter.get_finished_spans().unwrap();
     assert_eq!(spans.len(), 1);
     assert!(matches!(spans[0].status, Status::Error { .. }), "{:#?}", names(&spans));
@@ -138,17 +149,19 @@ async fn a_call_that_fails_is_an_error_that_says_how() {
 }
 
 #[tokio::test]
-async fn a_handler_that_fails_is_an_error_and_both_tell_who_has_called() {
+async fn handler_spans_record_status_and_peer_address() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let guard = tracing::subscriber::set_default(exporting(&provider));
     let server = |_| Server::builder().interceptor(TraceHandlers::new()).add_service(Test::new(1));
     let mut cluster = Cluster::over_tcp(1, server).await;
     let configuration = cluster.configuration();
+
     assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
     assert!(configuration.quorum_call(&ECHO, text("fail")).all().await.is_err());
     drop(configuration);
     cluster.finish().await;
+
     let handlers = of_kind(&exporter.get_finished_spans().unwrap(), &SpanKind::Server);
     let found: Vec<_> = handlers.iter().map(|span| &span.status).collect();
     assert!(matches!(found[..], [Status::Ok, Status::Error { .. }]), "{found:#?}");
@@ -164,17 +177,19 @@ async fn a_handler_that_fails_is_an_error_and_both_tell_who_has_called() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn spans_have_the_current_names_of_the_conventions_beside_the_old_ones() {
+async fn spans_have_both_current_and_legacy_semantic_convention_attributes() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let _guard = tracing::subscriber::set_default(exporting(&provider));
     let server = |_| Server::builder().interceptor(TraceHandlers::new()).add_service(Test::new(1));
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
+
     assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
     assert!(configuration.quorum_call(&ECHO, text("fail")).all().await.is_err());
     drop(configuration);
     cluster.finish().await;
+
     let spans = exporter.get_finished_spans().unwrap();
     for (kind, name, expected) in [
         (SpanKind::Client, "rpc.system", ["gorums", "gorums"]),
@@ -194,13 +209,15 @@ async fn spans_have_the_current_names_of_the_conventions_beside_the_old_ones() {
     }
 }
 
-/// Answers with the `traceparent` that reaches the last node. The first node forwards the request in the way that its text names.
+/// Returns a service that replies with the `traceparent` that reaches the last node. The request's text
+/// selects how the first node forwards it.
 fn instrumented(next: Arc<OnceLock<Configuration>>) -> ServiceFn {
     answering(&ECHO, next, |next, ctx, request| async move {
         let Some(next) = next.get().cloned() else {
             let _span = info_span!("last").entered();
             return Ok(text(ctx.metadata().get("traceparent").map_or("", |value| value.to_str().unwrap())));
         };
+
         let call = async move { next.quorum_call(&ECHO, text("x")).all().await };
         Ok(match request.text.as_str() {
             "directly" => call.await,
@@ -211,9 +228,10 @@ fn instrumented(next: Arc<OnceLock<Configuration>>) -> ServiceFn {
     })
 }
 
-/// Sends a request through two nodes. Returns the exported spans from the last node's up to the root.
+/// Sends a request through two nodes, and returns the chain of exported spans from the last node's span up to
+/// the root.
 async fn ancestry(log: Level, traces: Level, way: &str) -> Vec<String> {
-    share_spans();
+    allow_scoped_subscribers();
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let filter = |level| Targets::new().with_default(Level::INFO).with_target("gorums", level);
@@ -250,7 +268,7 @@ async fn ancestry(log: Level, traces: Level, way: &str) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_trace_stays_connected_at_any_level_of_the_two_layers() {
+async fn trace_stays_connected_for_all_log_and_trace_levels() {
     const LEVELS: [Level; 2] = [Level::INFO, Level::DEBUG];
     for (log, traces) in LEVELS.into_iter().flat_map(|log| LEVELS.map(|traces| (log, traces))) {
         for way in ["directly", "in a span", "detached", "detached in a span"] {
@@ -266,12 +284,13 @@ async fn a_trace_stays_connected_at_any_level_of_the_two_layers() {
 }
 
 #[test]
-fn these_tests_use_the_documented_setup() {
+fn test_setup_matches_the_documented_example() {
     let code = |file: &'static str, start| -> Vec<_> {
         let lines = file.lines().map(|line| line.trim_start_matches("/// "));
         let item = lines.skip_while(|line| !line.starts_with(start)).take_while(|line| *line != "}");
         item.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).collect()
     };
+
     for start in ["impl Propagator for OpenTelemetry", "async fn join_trace"] {
         let documented = code(include_str!("../../../src/observe/propagator.rs"), start);
         assert!(!documented.is_empty(), "{start}");

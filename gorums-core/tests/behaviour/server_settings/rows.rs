@@ -1,4 +1,5 @@
-//! For each setting of a server, a value and the effect that it should have. A new setting does not compile without its row.
+//! A test value and the expected effect for each server setting. Adding a setting without a row is a compile
+//! error.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use gorums_core::{
 };
 
 use super::effect::Effect;
-use super::scene::{Way, server_key};
+use super::scene::{RequestPath, server_key};
 use super::work::{HAS_SENDER, TOKEN, WORK, Work};
 use crate::common::{KIB, MINUTE, MS, SECOND};
 
@@ -22,17 +23,18 @@ pub struct Row {
     pub setting: Option<ServerSetting>,
     pub effect: Effect,
     pub on_server: OnServer,
-    /// The setting of the same name on the member's configuration, if there is one.
+    /// Applies the equivalent setting to the member's configuration, if there is one.
     pub on_configuration: Option<OnConfiguration>,
-    /// The cell for a way that shows the effect even without the setting; `None` if that would be a mistake.
+    /// The cell's text for a request path that shows the effect even without the setting. If this is `None`,
+    /// such a path fails the test.
     pub if_seen_anyway: Option<&'static str>,
-    /// Other settings that this one needs.
-    pub base: fn(ServerBuilder, Way) -> ServerBuilder,
-    /// Clients, and the host of a mount, use TLS. Clients show no certificate.
+    /// Applies the other settings that this one depends on.
+    pub base: fn(ServerBuilder, RequestPath) -> ServerBuilder,
+    /// Whether clients, and the host server of a mount, use TLS. Clients present no certificate.
     pub uses_tls: bool,
-    /// Clients claim to be a member.
+    /// Whether clients claim to be a member.
     pub claims_id: bool,
-    /// The delay of the network, in each direction.
+    /// The network delay in each direction.
     pub delay: Option<Duration>,
 }
 
@@ -61,30 +63,31 @@ impl Row {
     }
 }
 
-/// The rows of a setting: one for each thing that it decides.
+/// Returns the rows for a setting, one for each behaviour that it controls.
 pub fn of(setting: ServerSetting) -> Vec<Row> {
     let mut rows = vec![main_row(setting)];
     if setting == ServerSetting::HandshakeTimeout {
-        let row = Row::new("`handshake_timeout`, for hooks", Effect::Refused, rows[0].on_server);
+        let row = Row::new("`handshake_timeout`, for hooks", Effect::Rejected, rows[0].on_server);
         rows.push(Row { base: with_slow_hook, ..row });
     }
     rows.into_iter().map(|row| Row { setting: Some(setting), ..row }).collect()
 }
 
-/// The rows of the page on security: the checks, and what a check can know of a request.
+/// Returns the rows of the table on the security page: the access checks, and the request details that a
+/// check can use.
 pub fn of_checks() -> Vec<Row> {
     use ServerSetting::{Interceptor, Membership, OnConnect, Tls};
     let regardless = |label, effect| Row::new(label, effect, |server, _| server).if_seen_anyway("yes");
     let mut rows = Vec::from([Tls, OnConnect, Interceptor, Membership].map(main_row));
     rows.extend([
-        regardless("`ban`", Effect::RefusedAfterBan),
-        regardless("`ctx.sender()`", Effect::Knows(HAS_SENDER)),
-        regardless("`ctx.connection_metadata()`", Effect::Knows(TOKEN)),
+        regardless("`ban`", Effect::RejectedAfterBan),
+        regardless("`ctx.sender()`", Effect::ReplyContains(HAS_SENDER)),
+        regardless("`ctx.connection_metadata()`", Effect::ReplyContains(TOKEN)),
     ]);
     rows
 }
 
-#[expect(clippy::too_many_lines, reason = "a table")]
+#[expect(clippy::too_many_lines, reason = "a table with one entry per setting")]
 fn main_row(setting: ServerSetting) -> Row {
     use Effect::*;
     use ServerSetting as S;
@@ -108,7 +111,7 @@ fn main_row(setting: ServerSetting) -> Row {
             Row::new("`metrics` of handlers", Counted, |server, _| server.metrics("member", MINUTE))
         }
 
-        S::Tls => Row::new("`tls`", Refused, |server, _| server.tls(tls_for_any_client()))
+        S::Tls => Row::new("`tls`", Rejected, |server, _| server.tls(tls_for_any_client()))
             .or_configuration(|nodes| nodes.tls(ClientTls::pinned_anonymous(&PinnedKeys::default()))),
         S::AllowAnonymousClients => Row {
             base: |server, _| server.tls(ServerTls::pinned(&server_key(), &PinnedKeys::default())),
@@ -117,29 +120,33 @@ fn main_row(setting: ServerSetting) -> Row {
                 .if_seen_anyway("no")
         },
         S::TrustClaimedIds => Row {
-            base: |server, way| if way == Way::Mount { server } else { server.tls(tls_for_any_client()) },
+            base: |server, path| {
+                if path == RequestPath::Mount { server } else { server.tls(tls_for_any_client()) }
+            },
             uses_tls: true,
             claims_id: true,
             ..Row::new("`trust_claimed_ids`", Answered, |server, _| server.trust_claimed_ids())
                 .if_seen_anyway("no")
         },
-        S::OnConnect => Row::new("`on_connect`", Refused, |server, _| {
+        S::OnConnect => Row::new("`on_connect`", Rejected, |server, _| {
             server.on_connect(async |_| Err(Status::permission_denied("nobody")))
         }),
-        S::Interceptor => Row::new("`interceptor`", Refused, |server, _| {
+        S::Interceptor => Row::new("`interceptor`", Rejected, |server, _| {
             server.interceptor(|_: ServerCall, _: Next| async { Err(Status::permission_denied("nobody")) })
         }),
-        S::Membership => Row::new("`MembersOnly`, with `membership`", Refused, |server, work| {
+        S::Membership => Row::new("`MembersOnly`, with `membership`", Rejected, |server, work| {
             server.membership(1, [1]).unwrap().add_service(MembersOnly(work.gorums_service()))
         }),
-        S::NodeId => Row::new("`node_id`", Refused, |server, _| server.node_id(NodeId::new(7).unwrap())),
-        S::ClusterId => Row::new("`cluster_id`", Refused, |server, _| server.cluster_id(ClusterId::random())),
-
-        S::MaxMessageSize => {
-            Row::new("`max_message_size`", LongRequestRefused, |server, _| server.max_message_size(256 * KIB))
-                .or_configuration(|nodes| nodes.max_message_size(256 * KIB))
+        S::NodeId => Row::new("`node_id`", Rejected, |server, _| server.node_id(NodeId::new(7).unwrap())),
+        S::ClusterId => {
+            Row::new("`cluster_id`", Rejected, |server, _| server.cluster_id(ClusterId::random()))
         }
-        S::MaxMetadataSize => Row::new("`max_metadata_size`", LongMetadataRefused, |server, _| {
+
+        S::MaxMessageSize => Row::new("`max_message_size`", LongRequestRejected, |server, _| {
+            server.max_message_size(256 * KIB)
+        })
+        .or_configuration(|nodes| nodes.max_message_size(256 * KIB)),
+        S::MaxMetadataSize => Row::new("`max_metadata_size`", LongMetadataRejected, |server, _| {
             server.max_metadata_size(2 * KIB)
         }),
         S::MaxConcurrentRequests => {
@@ -163,26 +170,26 @@ fn main_row(setting: ServerSetting) -> Row {
                 .or_configuration(|nodes| nodes.drain_timeout(5 * SECOND))
         }
 
-        S::RequestsPerSecond => Row::new("`peer_limits`: requests", BurstRefused, |server, _| {
+        S::RequestsPerSecond => Row::new("`peer_limits`: requests", BurstRejected, |server, _| {
             server.peer_limits(PeerLimits::new().requests_per_second(5))
         }),
         S::BytesPerSecond => Row::new("`peer_limits`: bytes", LongRequestDelayed, |server, _| {
             server.peer_limits(PeerLimits::new().bytes_per_second(128 << 10))
         }),
-        S::PeerConnections => Row::new("`peer_limits`: connections", RefusedAsSecond, |server, _| {
+        S::PeerConnections => Row::new("`peer_limits`: connections", RejectedAsSecond, |server, _| {
             server.peer_limits(PeerLimits::new().connections(1))
         }),
         S::MaxPeerMemory => {
-            Row::new("`max_peer_memory`", LongRequestRefused, |server, _| server.max_peer_memory(512 * KIB))
+            Row::new("`max_peer_memory`", LongRequestRejected, |server, _| server.max_peer_memory(512 * KIB))
         }
 
         S::MaxConnections => {
-            Row::new("`max_connections`", RefusedAsSecond, |server, _| server.max_connections(1))
+            Row::new("`max_connections`", RejectedAsSecond, |server, _| server.max_connections(1))
         }
         S::MaxStreams => Row::new("`max_streams`", NotConcurrent([0, 1]), |server, _| server.max_streams(1)),
         S::HandshakeTimeout => Row {
             delay: Some(200 * MS),
-            ..Row::new("`handshake_timeout`, for handshakes", Refused, |server, _| {
+            ..Row::new("`handshake_timeout`, for handshakes", Rejected, |server, _| {
                 server.handshake_timeout(100 * MS)
             })
         },
@@ -204,7 +211,7 @@ fn tls_for_any_client() -> ServerTls {
     ServerTls::from_rustls(server_key().server_config(), |_| None)
 }
 
-fn with_slow_hook(server: ServerBuilder, _: Way) -> ServerBuilder {
+fn with_slow_hook(server: ServerBuilder, _: RequestPath) -> ServerBuilder {
     server.on_connect(async |_| {
         tokio::time::sleep(SECOND).await;
         Ok(())

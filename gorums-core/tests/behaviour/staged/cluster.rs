@@ -1,4 +1,4 @@
-//! Nodes that answer when they are told to.
+//! A cluster in which each test controls how and when the nodes respond.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -13,18 +13,18 @@ use crate::common::{ServiceFn, answering, cluster_of, connect};
 
 pub const READ: Method<String, u64> = Method::prost("test.Staged.Read", CallType::QuorumCall);
 
-/// What a node does with a request.
+/// How a node responds to a request.
 #[derive(Clone, Copy, Debug)]
-pub enum Does {
+pub enum Action {
     Reply(Duration),
     Fail(Duration),
-    /// Answers with this status at once.
-    Says(Code),
-    /// Until it is told that nobody waits any more.
+    /// Fails immediately with this status code.
+    FailWith(Code),
+    /// Waits until the request is cancelled.
     Hang,
 }
 
-/// What came to a node.
+/// A request that a node received.
 #[derive(Clone, Debug)]
 pub struct Asked {
     pub at: Instant,
@@ -33,19 +33,19 @@ pub struct Asked {
     pub trace: Option<String>,
 }
 
-/// A node, as its tests see it.
+/// A test's handle for controlling a node and inspecting its requests.
 #[derive(Clone)]
 pub struct Peer {
     id: u64,
-    pub does: Arc<Mutex<Does>>,
+    pub action: Arc<Mutex<Action>>,
     pub asked: Arc<Mutex<Vec<Asked>>>,
-    pub told: Arc<AtomicU64>,
+    pub cancellations: Arc<AtomicU64>,
 }
 
 impl Peer {
     fn new(id: u64) -> Self {
-        let does = Arc::new(Mutex::new(Does::Reply(id as u32 * MS)));
-        Self { id, does, asked: Arc::default(), told: Arc::default() }
+        let action = Arc::new(Mutex::new(Action::Reply(id as u32 * MS)));
+        Self { id, action, asked: Arc::default(), cancellations: Arc::default() }
     }
 
     fn into_service(self) -> ServiceFn {
@@ -54,24 +54,26 @@ impl Peer {
 
     async fn read(&self, ctx: ServerContext, request: String) -> Result<u64, Status> {
         ctx.release();
+
         let trace = ctx.metadata().get("x-trace").map(|value| value.to_str().unwrap().to_owned());
-        let asked =
-            Asked { at: Instant::now(), remaining: ctx.remaining().unwrap_or(Duration::MAX), request, trace };
-        self.asked.lock().unwrap().push(asked);
-        let does = *self.does.lock().unwrap();
-        match does {
-            Does::Reply(after) => {
+        let at = Instant::now();
+        let remaining = ctx.remaining().unwrap_or(Duration::MAX);
+        self.asked.lock().unwrap().push(Asked { at, remaining, request, trace });
+
+        let action = *self.action.lock().unwrap();
+        match action {
+            Action::Reply(after) => {
                 tokio::time::sleep(after).await;
                 Ok(self.id)
             }
-            Does::Fail(after) => {
+            Action::Fail(after) => {
                 tokio::time::sleep(after).await;
                 Err(Status::failed_precondition("told to fail"))
             }
-            Does::Says(code) => Err(Status::new(code, "told to say so")),
-            Does::Hang => {
+            Action::FailWith(code) => Err(Status::new(code, "told to say so")),
+            Action::Hang => {
                 ctx.cancelled().await;
-                self.told.fetch_add(1, SeqCst);
+                self.cancellations.fetch_add(1, SeqCst);
                 Err(Status::cancelled("gone"))
             }
         }
@@ -85,7 +87,8 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Connected nodes that nobody has called yet. Node `n` answers after `n` milliseconds.
+    /// Starts and connects to `size` nodes, without measuring their latencies. Node `n` replies after `n`
+    /// milliseconds.
     pub async fn unmeasured(size: u32) -> Self {
         let peers: Vec<_> = (1..=u64::from(size)).map(Peer::new).collect();
         let services: Vec<_> = peers.iter().cloned().map(Peer::into_service).collect();
@@ -94,11 +97,11 @@ impl Nodes {
         Self { cluster, configuration, peers }
     }
 
-    /// The same, each measured with what it takes.
+    /// Like [`Self::unmeasured`], but also makes one call to measure each node's latency.
     pub async fn measured(size: u32) -> Self {
         let nodes = Self::unmeasured(size).await;
         nodes.call().all().await.unwrap();
-        nodes.forget();
+        nodes.clear_requests();
         nodes
     }
 
@@ -106,37 +109,38 @@ impl Nodes {
         QuorumTarget::quorum_call(&self.configuration, &READ, "read".to_owned()).timeout(1_000 * MS)
     }
 
-    pub fn set(&self, id: usize, does: Does) {
-        *self.peers[id - 1].does.lock().unwrap() = does;
+    pub fn set(&self, id: usize, action: Action) {
+        *self.peers[id - 1].action.lock().unwrap() = action;
     }
 
-    pub fn forget(&self) {
+    pub fn clear_requests(&self) {
         self.peers.iter().for_each(|peer| peer.asked.lock().unwrap().clear());
     }
 
-    /// When each node was asked since, in milliseconds; of one that was asked twice, the last time.
+    /// Returns when each node received its latest request, in milliseconds since `start`.
     pub fn asked_after(&self, start: Instant) -> Vec<Option<u128>> {
         let when =
             |peer: &Peer| peer.asked.lock().unwrap().last().map(|asked| (asked.at - start).as_millis());
         self.peers.iter().map(when).collect()
     }
 
-    /// How many requests the nodes have got.
+    /// Returns the total number of requests that the nodes have received.
     pub fn requests(&self) -> usize {
         self.peers.iter().map(|peer| peer.asked.lock().unwrap().len()).sum()
     }
 
-    pub fn told(&self) -> Vec<u64> {
-        self.peers.iter().map(|peer| peer.told.load(SeqCst)).collect()
+    pub fn cancellations(&self) -> Vec<u64> {
+        self.peers.iter().map(|peer| peer.cancellations.load(SeqCst)).collect()
     }
 
-    /// Nothing is in flight, and every request is accounted for.
+    /// Asserts that nothing is in flight, and that every request is accounted for.
     pub fn assert_idle(&self) {
         assert_eq!(self.configuration.pending(), 0, "calls in flight");
         for node in &self.configuration {
             let queue = node.stats().queue;
-            assert_eq!(node.pending(), 0, "{node} owes a reply");
-            assert_eq!((queue.queued, queue.queued_bytes), (0, 0), "{node}");
+            assert_eq!(node.pending(), 0, "{node} has a pending request");
+            assert_eq!(queue.queued, 0, "{node}");
+            assert_eq!(queue.queued_bytes, 0, "{node}");
             assert_eq!(queue.offered, queue.sent + queue.dropped + queue.failed, "{node}: {queue:?}");
         }
     }

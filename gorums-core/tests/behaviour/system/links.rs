@@ -1,4 +1,4 @@
-//! Members in a `testing::Cluster`, with faults between two of them.
+//! Tests members in a `testing::Cluster`, with faults on the links between them.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, MS, NOTE, OnConfiguration, OnNode, Test, Text, answering, number, spawn, text};
 
-/// Answers with the members that have answered this one within 100 ms.
+/// Calls all members, and returns the ids of those that reply within 100 ms.
 const REACH: Method<Text, Text> = Method::prost("test.Reach.Reach", CallType::QuorumCall);
 
 fn reach_service(nodes: Configuration) -> impl Service {
@@ -23,7 +23,8 @@ fn reach_service(nodes: Configuration) -> impl Service {
     })
 }
 
-/// Members that can be asked whom they reach, and what each has seen, also before a restart.
+/// Starts members that serve [`REACH`]. Also returns their test services, which keep their records across a
+/// restart.
 async fn cluster(size: u32) -> (Cluster, Vec<Test>) {
     let tests: Vec<_> = (1..=u64::from(size)).map(Test::new).collect();
     let services = tests.clone();
@@ -35,60 +36,64 @@ async fn cluster(size: u32) -> (Cluster, Vec<Test>) {
     (Cluster::of_systems(size, services).await, tests)
 }
 
-/// Whom each member reaches.
+/// Returns, for each member, the list of members that it can reach.
 async fn reached(clients: &Configuration) -> Vec<String> {
     let mut reached = Vec::new();
     for node in clients {
-        reached.push(
-            node.rpc(&REACH, text("")).await.map_or_else(|error| error.to_string(), |reply| reply.text),
-        );
+        let result = node.rpc(&REACH, text("")).await;
+        reached.push(result.map_or_else(|error| error.to_string(), |reply| reply.text));
     }
     reached
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_between_two_members_leave_the_others_alone() {
+async fn fault_between_two_members_does_not_affect_others() {
     let (mut cluster, _) = cluster(3).await;
     let client = cluster.configuration();
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
+
     cluster.between(2, 1).set_both(Traffic::Drop);
     assert_eq!(reached(&client).await, ["[1, 3]", "[2, 3]", "[1, 2, 3]"]);
+
     cluster.between(1, 2).set_both(Traffic::Forward);
     sleep(30_000 * MS).await;
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
 
-    // A node that is cut off is cut off from everybody, whoever has connected.
+    // A fault on a node isolates it from all others, regardless of which side opened the connection.
     cluster.faults(3).set_both(Traffic::Hold);
     let others = client.without([3]);
     assert_eq!(reached(&others).await, ["[1, 2]"; 2]);
     assert!(client.node(3).unwrap().rpc(&REACH, text("")).timeout(500 * MS).await.is_err());
+
     cluster.faults(3).set_both(Traffic::Forward);
     drop((client, others));
     cluster.finish().await;
 }
 
-/// Whoever has connected, what the first sends to the second is held, and nothing else.
+/// Only traffic from the first member to the second is held, regardless of which side opened the connection.
 #[tokio::test(start_paused = true)]
-async fn a_fault_may_have_one_direction() {
+async fn fault_can_affect_one_direction_only() {
     let (cluster, tests) = cluster(2).await;
     for id in [1, 2] {
         cluster.system(id).wait_for_peers(|peers| peers.len() == 2).await.unwrap();
     }
+
     cluster.between(1, 2).set(Direction::ToServer, Traffic::Hold);
-    let tell = async |from: u32, to: u32, note| {
+    let send_notes = async |from: u32, to: u32, note| {
         let system = cluster.system(from);
-        for (way, note) in [(system.configuration(), note), (&system.peers(), note + 1)] {
-            way.node(to).unwrap().unicast(&NOTE, number(note)).await.unwrap();
+        for (nodes, note) in [(system.configuration(), note), (&system.peers(), note + 1)] {
+            nodes.node(to).unwrap().unicast(&NOTE, number(note)).await.unwrap();
         }
         sleep(MS).await;
         let mut seen = tests[to as usize - 1].seen.numbers.lock().unwrap().clone();
         seen.sort_unstable();
         seen
     };
-    assert_eq!(tell(2, 1, 10).await, [10, 11]);
-    assert!(tell(1, 2, 20).await.is_empty());
+
+    assert_eq!(send_notes(2, 1, 10).await, [10, 11]);
+    assert!(send_notes(1, 2, 20).await.is_empty());
     cluster.between(2, 1).set(Direction::ToClient, Traffic::Forward);
-    assert_eq!(tell(1, 2, 30).await, [20, 21, 30, 31]);
+    assert_eq!(send_notes(1, 2, 30).await, [20, 21, 30, 31]);
 
     cluster.between(1, 2).set(Direction::ToServer, Traffic::Delay(40 * MS));
     for (id, other) in [(1, 2), (2, 1)] {
@@ -100,10 +105,11 @@ async fn a_fault_may_have_one_direction() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_restarts_is_made_anew() {
+async fn killed_member_is_recreated_on_restart() {
     let (mut cluster, tests) = cluster(3).await;
     let client = cluster.configuration();
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
+
     let hangs = client.node(2).unwrap().rpc(&ECHO, text("hang")).send();
     while !tests[1].seen.texts.lock().unwrap().contains(&"hang".to_owned()) {
         sleep(MS).await;
@@ -111,18 +117,20 @@ async fn a_member_that_restarts_is_made_anew() {
     cluster.kill(2).await;
     assert!(hangs.await.is_err());
     assert_eq!(reached(&client.without([2])).await, ["[1, 3]"; 2]);
+
     cluster.start(2).await;
     cluster.system(2).wait_for_peers(|peers| peers.len() == 3).await.unwrap();
     sleep(10_000 * MS).await;
     assert_eq!(reached(&client).await, ["[1, 2, 3]"; 3]);
+
     cluster.stop(1).await;
     assert!(cluster.server(1).is_none());
     drop(client);
     cluster.finish().await;
 }
 
-/// What happens, and when, while links fail and recover.
-async fn course() -> Vec<(Duration, String)> {
+/// Breaks and restores links between members, and returns a timestamped log of the resulting events.
+async fn event_log() -> Vec<(Duration, String)> {
     let log = Arc::new(Mutex::new(Vec::new()));
     let start = Instant::now();
     let options = |_: NodeId, builder: SystemBuilder| {
@@ -130,9 +138,11 @@ async fn course() -> Vec<(Duration, String)> {
         let configuration = Configuration::builder().keepalive(300 * MS, 300 * MS).timeout(200 * MS);
         builder.server(server).configuration(configuration)
     };
-    let seen = log.clone();
+
+    let shared_log = log.clone();
     let services = move |member: BoundSystem| {
-        let (id, seen) = (member.id(), seen.clone());
+        let id = member.id();
+        let log = shared_log.clone();
         let changes = member.configuration().iter().map(|node| {
             let other = node.id();
             node.states().map(move |state| format!("{id} finds {other} {state:?}"))
@@ -140,22 +150,26 @@ async fn course() -> Vec<(Duration, String)> {
         let mut changes = futures_util::stream::select_all(changes);
         spawn(async move {
             while let Some(change) = changes.next().await {
-                seen.lock().unwrap().push((start.elapsed(), change));
+                log.lock().unwrap().push((start.elapsed(), change));
             }
         });
         let reach = reach_service(member.configuration().clone());
         member.add_service(Test::new(id.get().into())).add_service(reach)
     };
+
     let mut cluster = Cluster::of_systems_with(4, options, services).await;
     let client = cluster.configuration();
+
     for round in 0..12_u32 {
-        let (one, other) = (round % 4 + 1, (round + 1 + round / 4) % 4 + 1);
+        let one = round % 4 + 1;
+        let other = (round + 1 + round / 4) % 4 + 1;
         cluster.between(one, other).set_both(Traffic::Drop);
         sleep(1_000 * MS).await;
         let reached = reached(&client).await.join(" ");
         log.lock().unwrap().push((start.elapsed(), reached));
         cluster.between(one, other).set_both(Traffic::Forward);
     }
+
     drop(client);
     for id in 1..=4 {
         cluster.stop(id).await;
@@ -164,11 +178,12 @@ async fn course() -> Vec<(Duration, String)> {
 }
 
 #[test]
-fn a_test_takes_the_same_course_each_time() {
+fn in_memory_cluster_is_deterministic() {
     let run = || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_time().start_paused(true).build().unwrap().block_on(course())
+        runtime.enable_time().start_paused(true).build().unwrap().block_on(event_log())
     };
+
     let first = run();
     assert!(first.iter().filter(|(_, event)| event.contains("Unreachable")).count() > 20, "{first:#?}");
     for _ in 0..5 {

@@ -1,15 +1,15 @@
-//! What a server bounds.
+//! Tests a server's limits on metadata, requests, streams and idle connections.
 
 use std::time::Duration;
 
 use gorums_core::testing::Cluster;
 use gorums_core::{Code, Connector, MetadataMap};
+use test_support::Ca;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, NOTE, OnNode, Test, eventually, number, spawn, text};
-use crate::tls::pki::Ca;
-use crate::tls::scene::{Scene, failure};
+use crate::tls::scene::{Fixture, failure};
 
 fn metadata(entries: usize, len: usize) -> MetadataMap {
     let mut metadata = MetadataMap::new();
@@ -20,10 +20,12 @@ fn metadata(entries: usize, len: usize) -> MetadataMap {
 }
 
 #[tokio::test(start_paused = true)]
-async fn metadata_of_a_request() {
-    let scene = Scene::new(|builder| builder, |builder| builder).await;
-    let node = scene.healthy();
-    // 7 bytes of key, 4 of encoding, 32 for the entry; the deadline takes some too.
+async fn rejects_oversized_request_metadata() {
+    let fixture = Fixture::new(|builder| builder, |builder| builder).await;
+    let node = fixture.healthy();
+
+    // Each entry also counts 7 bytes for its key, 4 for its encoding and 32 of fixed overhead. The deadline
+    // takes some space too.
     for (entries, len, fits) in [(1, 16_000, true), (1, 16_384, false), (350, 0, true), (400, 0, false)] {
         let call = node.rpc(&ECHO, text("x")).metadata(metadata(entries, len));
         match call.await {
@@ -35,31 +37,34 @@ async fn metadata_of_a_request() {
             }
         }
     }
-    // A one-way message is dropped, and what follows is handled.
+
+    // An oversized one-way message is dropped, and the next request is still handled.
     node.unicast(&NOTE, number(7)).metadata(metadata(400, 0)).await.unwrap();
     node.rpc(&ECHO, text("x")).await.unwrap();
     assert_eq!(node.stats().connections, 1);
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn metadata_of_a_connection() {
-    let scene = Scene::new(|builder| builder.max_metadata_size(1000), |builder| builder).await;
-    let told = "the metadata of the configuration is larger than the server's `max_metadata_size`";
-    let mut scene = scene;
-    let refused = scene.configure(|builder| builder.metadata(metadata(1, 1000)));
-    let error = scene.undisturbed(failure(refused.node(1).unwrap())).await;
-    assert!(format!("{error:#}").contains(told), "{error}");
-    let fits = scene.configure(|builder| builder.metadata(metadata(1, 300)));
+async fn rejects_oversized_connection_metadata() {
+    let mut fixture = Fixture::new(|builder| builder.max_metadata_size(1000), |builder| builder).await;
+
+    let reported = "the metadata of the configuration is larger than the server's `max_metadata_size`";
+    let refused = fixture.configure(|builder| builder.metadata(metadata(1, 1000)));
+    let error = fixture.undisturbed(failure(refused.node(1).unwrap())).await;
+    assert!(format!("{error:#}").contains(reported), "{error}");
+
+    let fits = fixture.configure(|builder| builder.metadata(metadata(1, 300)));
     fits.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
     let call = fits.node(1).unwrap().rpc(&ECHO, text("x")).metadata(metadata(1, 1000));
     assert_eq!(call.await.unwrap_err().status().unwrap().code(), Code::OutOfRange);
+
     drop((refused, fits));
-    scene.cluster.finish().await;
+    fixture.cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_in_progress() {
+async fn max_concurrent_requests_limits_running_handlers() {
     let test = Test::new(1);
     let service = test.clone();
     let mut cluster = Cluster::in_memory(1, move |_| {
@@ -68,26 +73,29 @@ async fn requests_in_progress() {
     .await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();
+
     let calls: Vec<_> = (0..9).map(|_| node.rpc(&ECHO, text("release-sleep:1000")).send()).collect();
     sleep(Duration::from_millis(500)).await;
+
     for expected in [3, 6, 9] {
         assert_eq!(test.seen.texts.lock().unwrap().len(), expected);
         assert_eq!(cluster.server(1).unwrap().stats().handlers, 3);
         sleep(Duration::from_secs(1)).await;
     }
+
     for call in calls {
         call.await.unwrap();
     }
     cluster.finish().await;
 }
 
-/// A byte stream to the server of a scene.
+/// Opens a raw byte stream to the server at `node1:1`.
 async fn dial(network: &gorums_core::testing::Network) -> gorums_core::BoxedIo {
     network.connect("node1:1".into()).await.unwrap()
 }
 
-/// Serves on a network in memory, with TLS or without.
-fn served(
+/// Starts a server on an in-memory network, with or without TLS.
+fn start_server(
     tls: bool,
 ) -> (gorums_core::testing::Network, gorums_core::ServerHandle, tokio::task::JoinHandle<()>) {
     let network = gorums_core::testing::Network::new();
@@ -101,8 +109,8 @@ fn served(
     (network, handle, serving)
 }
 
-/// The time until the server ends a connection on which these bytes were sent.
-async fn lasts(io: &mut gorums_core::BoxedIo, sent: &[u8]) -> Duration {
+/// Writes `sent` to the connection, and returns how long the server takes to close it.
+async fn time_until_closed(io: &mut gorums_core::BoxedIo, sent: &[u8]) -> Duration {
     let start = Instant::now();
     io.write_all(sent).await.unwrap();
     let mut received = Vec::new();
@@ -114,22 +122,24 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
 #[tokio::test(start_paused = true)]
-async fn connections_that_come_to_nothing_end_soon() {
+async fn stalled_connections_are_closed_after_timeout() {
     let hello = [0x16, 3, 1, 2, 0];
     let begun = [PREFACE, SETTINGS].concat();
     for (tls, sent) in [
         (false, &b""[..]),
         (false, &PREFACE[..10]),
-        // HTTP/2, and then nothing: not even answers to pings, which is known after 6 s.
+        // The client starts HTTP/2 and then goes silent. Its unanswered pings are detected after 6 s.
         (false, &begun),
         (true, &b""[..]),
         (true, &hello),
     ] {
-        let (network, handle, serving) = served(tls);
+        let (network, handle, serving) = start_server(tls);
         let mut io = dial(&network).await;
-        let took = lasts(&mut io, sent).await;
+        let took = time_until_closed(&mut io, sent).await;
+
         let bound = Duration::from_secs(5)..Duration::from_millis(6100);
         assert!(bound.contains(&took), "{took:?} for {sent:?}, TLS {tls}");
+
         drop(io);
         handle.abort().await;
         serving.await.unwrap();
@@ -137,11 +147,12 @@ async fn connections_that_come_to_nothing_end_soon() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_client_does_not_hold_up_a_shutdown() {
+async fn silent_client_does_not_delay_shutdown() {
     for tls in [false, true] {
-        let (network, handle, serving) = served(tls);
+        let (network, handle, serving) = start_server(tls);
         let _silent = dial(&network).await;
         eventually("the connection", || handle.stats().connections == 1).await;
+
         let start = Instant::now();
         handle.shutdown().await;
         assert_eq!(start.elapsed(), Duration::ZERO, "TLS {tls}");
@@ -149,31 +160,37 @@ async fn a_silent_client_does_not_hold_up_a_shutdown() {
     }
 }
 
-/// A client that is refused is read out, so that what it still sends does not tear away the reason; but not for long.
+/// The server briefly drains a rejected client's input, because closing with unread data could discard the
+/// TLS alert that explains the rejection.
 #[tokio::test(start_paused = true)]
-async fn a_refused_client_is_read_out() {
-    let (network, handle, serving) = served(true);
+async fn rejected_connection_is_drained_briefly_before_closing() {
+    let (network, handle, serving) = start_server(true);
     let mut io = dial(&network).await;
+
     io.write_all(PREFACE).await.unwrap();
     sleep(Duration::from_millis(500)).await;
     io.write_all(&vec![0; 1 << 20]).await.unwrap();
+
     let mut alert = Vec::new();
     io.read_to_end(&mut alert).await.unwrap();
     assert_eq!(alert.first(), Some(&0x15), "{alert:?}");
     assert_eq!(handle.stats().connections, 1);
+
     sleep(Duration::from_millis(600)).await;
     assert_eq!(handle.stats().connections, 0);
+
     handle.abort().await;
     serving.await.unwrap();
 }
 
-/// Requests for something else than a node stream do not keep a connection.
+/// Only node streams keep a connection open. Requests for other paths do not.
 #[tokio::test(start_paused = true)]
-async fn requests_for_nothing_do_not_keep_a_connection() {
-    let (network, handle, serving) = served(false);
+async fn unimplemented_requests_do_not_keep_connection_open() {
+    let (network, handle, serving) = start_server(false);
     let (mut requests, connection) = h2::client::handshake(dial(&network).await).await.unwrap();
+
     let start = Instant::now();
-    let asks = async {
+    let send_requests = async {
         loop {
             sleep(Duration::from_secs(1)).await;
             let request = http::Request::post("http://node1:1/test.Test/Echo");
@@ -183,35 +200,40 @@ async fn requests_for_nothing_do_not_keep_a_connection() {
             assert_eq!(response.headers()["grpc-status"], "12");
         }
     };
-    let _ = tokio::join!(connection, asks);
+
+    let _ = tokio::join!(connection, send_requests);
     assert!(start.elapsed() < Duration::from_secs(7), "{:?}", start.elapsed());
     handle.abort().await;
     serving.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_of_a_connection() {
+async fn max_streams_is_advertised_to_client() {
     let network = gorums_core::testing::Network::new();
     let server = gorums_core::Server::builder().max_streams(3).with_incoming(network.listen("node1:1"));
     let handle = server.handle();
     let serving = spawn(async move { server.serve().await.unwrap() });
+
     let (_requests, mut connection) = h2::client::handshake(dial(&network).await).await.unwrap();
-    let told = tokio::time::timeout(Duration::from_secs(1), &mut connection).await;
-    assert!(told.is_err(), "the connection has ended");
+    let ended = tokio::time::timeout(Duration::from_secs(1), &mut connection).await;
+
+    assert!(ended.is_err(), "the connection should stay open");
     assert_eq!(connection.max_concurrent_send_streams(), 3);
+
     handle.abort().await;
     serving.await.unwrap();
 }
 
-/// 10,000 connections that come to nothing, while another client works.
+/// A healthy client keeps working while 10,000 other connections stall in the TLS handshake.
 #[tokio::test(start_paused = true)]
-async fn half_open_connections_disturb_nobody() {
+async fn half_open_connections_do_not_affect_other_clients() {
     let ca = Ca::new("ca");
     let network = gorums_core::testing::Network::new();
     let builder = gorums_core::Server::builder().add_service(Test::new(1)).tls(ca.server(&["node1"]));
     let server = builder.with_incoming(network.listen("node1:1"));
     let handle = server.handle();
     let serving = spawn(async move { server.serve().await.unwrap() });
+
     let configuration = gorums_core::Configuration::builder()
         .nodes(["node1:1"])
         .connector(network.clone())
@@ -220,20 +242,23 @@ async fn half_open_connections_disturb_nobody() {
         .await
         .unwrap();
     let node = configuration.node(1).unwrap();
+
     let mut open = Vec::new();
-    for each in 0..10_000 {
+    for index in 0..10_000 {
         let mut io = dial(&network).await;
         io.write_all(&[0x16, 3, 1, 2, 0]).await.unwrap();
         open.push(io);
-        if each % 100 == 0 {
+        if index % 100 == 0 {
             node.rpc(&ECHO, text("x")).timeout(Duration::from_secs(1)).await.unwrap();
         }
     }
+
     assert!(handle.stats().connections > 9_000, "{:?}", handle.stats());
     sleep(Duration::from_secs(7)).await;
     node.rpc(&ECHO, text("x")).await.unwrap();
     assert_eq!(handle.stats().connections, 1);
     assert_eq!(node.stats().connections, 1);
+
     drop(open);
     configuration.close().await;
     handle.shutdown().await;

@@ -1,22 +1,23 @@
-//! Errors in certificates and keys say what is wrong, and where.
+//! Errors about certificates and keys describe the problem and name the input that has it.
 
 use gorums_core::{ClientTls, ServerTls, TlsError};
-
-use crate::tls::pki::Ca;
+use test_support::Ca;
 
 fn server_error(certificates: &str, key: &str) -> TlsError {
     ServerTls::from_pem(certificates, key).unwrap_err()
 }
 
 #[test]
-fn what_is_wrong_and_where() {
+fn errors_name_problem_and_input() {
     let ca = Ca::new("ca");
-    let (one, two) = (ca.issue(&["one"]), ca.issue(&["two"]));
+    let one = ca.issue(&["one"]);
+    let two = ca.issue(&["two"]);
     let damaged = one.certificate.replacen("MII", "!!!", 1);
     let cut = one.certificate.replace("-----END CERTIFICATE-----", "");
     let no_certificate = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     let bad_key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
     let encrypted = one.key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+
     for (error, expected) in [
         (server_error("", &one.key), "the PEM given as certificate contains no certificate"),
         (server_error(&one.key, &one.key), "the PEM given as certificate contains no certificate"),
@@ -48,7 +49,7 @@ fn what_is_wrong_and_where() {
     }
 }
 
-/// The certificate of a key on the curve P-256, and the key as Go's `x509.MarshalECPrivateKey` encodes it.
+/// A certificate for a P-256 key. [`SEC1`] holds that key, as encoded by Go's `x509.MarshalECPrivateKey`.
 const CERTIFICATE: &str = "\
 -----BEGIN CERTIFICATE-----
 MIIBcTCCARegAwIBAgIUHwjudXxFqtrvWH1XtxQ1mFG3NMMwCgYIKoZIzj0EAwIw
@@ -66,15 +67,16 @@ MHcCAQEEIGq75bOLe0teL/aurQyFhSRBiqE24VK/VHbFNA+rwXqmoAoGCCqGSM49
 AwEHoUQDQgAEN29Egbx3ji7ishuPtKHrVIl8jD5Q3536dsVb95cmd1DUzMcHXxAn
 n2oE9JKmDt/WF09pNOv7x/78dSqJQOpY1Q==";
 
-/// Go's tools label keys in more ways than one, and its servers take each key for what it is.
+/// Go's tools use several PEM labels for keys, and Go servers detect the format from the key's contents.
 #[test]
-fn a_key_may_have_any_label() {
+fn accepts_key_with_any_pem_label() {
     let issued = Ca::new("ca").issue(&["one"]);
     for label in ["PRIVATE KEY", "EC PRIVATE KEY", "ECDSA PRIVATE KEY"] {
         for end in ["\n", "\r\n"] {
             let key = format!("-----BEGIN {label}-----\n{SEC1}\n-----END {label}-----\n").replace('\n', end);
             assert!(ServerTls::from_pem(CERTIFICATE, &key).is_ok(), "{label}");
-            // In PKCS #8.
+
+            // The same labels also work for a PKCS #8 key.
             let key = issued.key.replace("PRIVATE KEY", label).replace('\n', end);
             assert!(ServerTls::from_pem(&issued.certificate, &key).is_ok(), "{label}");
         }
@@ -82,7 +84,7 @@ fn a_key_may_have_any_label() {
 }
 
 #[test]
-fn keys_are_not_shown() {
+fn errors_and_debug_output_do_not_leak_keys() {
     let ca = Ca::new("ca");
     let issued = ca.issue(&["one"]);
     let secret = issued.key.lines().nth(1).unwrap();
@@ -94,6 +96,8 @@ fn keys_are_not_shown() {
         let error = server_error(&issued.certificate, key);
         assert!(!format!("{error} {error:?}").contains(&secret[8..24]), "{error:?}");
     }
-    let (server, client) = (issued.server(), ca.client_as(&issued));
+
+    let server = issued.server();
+    let client = ca.client_as(&issued);
     assert!(!format!("{server:?} {client:?}").contains(&secret[8..24]));
 }

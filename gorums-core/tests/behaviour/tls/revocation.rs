@@ -1,4 +1,5 @@
-//! The guide's procedure for revoking a node, on every request path, for standalone and mounted servers.
+//! Tests the guide's procedure for revoking a node on every request path, with both standalone and mounted
+//! servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -12,6 +13,7 @@ use gorums_core::{
     ServerContext, Status, System, Updates,
 };
 use hyper_util::rt::TokioIo;
+use test_support::{Ca, Issued, tonic_client};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::Request;
@@ -20,8 +22,6 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::common::{SECOND, for_tonic};
-use crate::grpc::plain::tonic_client;
-use crate::tls::pki::{Ca, Issued};
 
 /// Longer than any reconnect backoff.
 const MINUTE: Duration = Duration::from_secs(60);
@@ -82,25 +82,30 @@ impl World {
 
     /// Starts a node. Nodes 1 to 3 are the initial members.
     fn start(&self, id: u32, revoked: Option<NodeId>) -> System {
-        let (own, listener) = (self.certificate(id), self.network.listen(address(id)));
+        let identity = self.certificate(id);
+        let listener = self.network.listen(address(id));
         let nodes = |last: u32| (1..=last).map(|id| (id, address(id)));
         let builder = System::builder().own(id).node_map(nodes(id.max(3))).configuration(self.dialler(id));
         let server = Server::builder().plain_grpc(true);
+
         let bound = if self.is_mounted {
             let (bound, mounted) = builder.server(server).mount().unwrap();
-            let tls = ServerTlsConfig::new().identity(Identity::from_pem(own.certificate, own.key));
+            let tls = ServerTlsConfig::new().identity(Identity::from_pem(identity.certificate, identity.key));
             let host = transport::Server::builder()
                 .tls_config(tls.client_ca_root(Certificate::from_pem(&self.ca.pem)));
             let host = host.unwrap().add_service(mounted.plain_service::<ReplicaServer<Activity>>());
             tokio::spawn(host.add_service(mounted).serve_with_incoming(for_tonic(listener)));
             bound
         } else {
-            let server = server.health(&Health::new()).tls(own.server().client_ca_pem(&self.ca.pem).unwrap());
+            let server =
+                server.health(&Health::new()).tls(identity.server().client_ca_pem(&self.ca.pem).unwrap());
             builder.server(server).with_incoming(listener).unwrap()
         };
+
         if let Some(revoked) = revoked {
             bound.server().ban(revoked, Duration::MAX);
         }
+
         let view = if id <= 3 { View::first(nodes(3)) } else { View::default() };
         let member = Member::open(id, Members::new(bound.configuration().clone()), Memory::default(), view);
         bound
@@ -109,7 +114,7 @@ impl World {
             .serve()
     }
 
-    /// Every gorums path that node 1 or node 2 can open to the other.
+    /// Returns a configuration for every gorums path that nodes 1 and 2 can open to each other.
     fn dialled_paths(&self, first: &System, second: &System) -> Vec<Configuration> {
         let client = || self.dialler(1).node(2, address(2));
         let paths = [
@@ -124,12 +129,13 @@ impl World {
             .collect()
     }
 
-    /// A plain gRPC channel to node 2, with node 1's identity.
+    /// Returns a plain gRPC channel to node 2 that uses node 1's identity.
     fn grpc_channel(&self) -> Channel {
-        let (own, network) = (self.certificate(1), self.network.clone());
+        let identity = self.certificate(1);
+        let network = self.network.clone();
         let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&self.ca.pem));
         let endpoint = Endpoint::from_static("https://node2:1")
-            .tls_config(tls.identity(Identity::from_pem(own.certificate, own.key)));
+            .tls_config(tls.identity(Identity::from_pem(identity.certificate, identity.key)));
         let connector = tower::service_fn(move |_| network.connect(address(2).into()).map_ok(TokioIo::new));
         endpoint.unwrap().connect_with_connector_lazy(connector)
     }
@@ -137,16 +143,19 @@ impl World {
     async fn assert_closed(&self, paths: &[Configuration], channel: &Channel) {
         let before = self.activity.0.load(SeqCst);
         sleep(MINUTE).await;
+
         for (index, path) in paths.iter().enumerate() {
             assert!(path.vote(()).all().await.is_err(), "path {index} is open");
         }
+
         let vote = tonic_client::call(channel, "/test.Replica/Vote", Request::new(vec![()])).await;
         assert_eq!(vote.unwrap_err().code(), Code::PermissionDenied);
         if !self.is_mounted {
             let check = HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await;
             assert_eq!(check.unwrap_err().code(), Code::PermissionDenied);
         }
-        assert_eq!(self.activity.0.load(SeqCst), before, "a handler has run");
+
+        assert_eq!(self.activity.0.load(SeqCst), before, "no handler should have run");
     }
 }
 
@@ -158,19 +167,21 @@ fn revoke_first(system: &System) {
     system.server().ban(NodeId::new(1).unwrap(), Duration::MAX);
 }
 
-/// Reads a streaming call until it ends.
+/// Starts a streaming call, and spawns a task that reads it to the end.
 fn open_stream(path: &Configuration) -> JoinHandle<usize> {
     tokio::spawn(StreamExt::count(path.tail(()).no_timeout().send()))
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ban_ends_open_streams_and_closes_every_path() {
+async fn ban_ends_open_streams_and_closes_every_path() {
     for world in World::standalone_and_mounted() {
         let [first, second, third] = [1, 2, 3].map(|id| world.start(id, None));
-        let (mut paths, channel) = (world.dialled_paths(&first, &second), world.grpc_channel());
+        let mut paths = world.dialled_paths(&first, &second);
+        let channel = world.grpc_channel();
         for path in &paths {
             path.vote(()).all().await.unwrap();
         }
+
         paths.extend([first.peers().only([2]), second.peers().only([1]), second.server().clients()]);
         let mut streams: Vec<_> = paths.iter().map(open_stream).collect();
         let plain =
@@ -187,39 +198,43 @@ async fn a_ban_ends_open_streams_and_closes_every_path() {
 
         second.configuration().vote(()).majority().await.unwrap();
         third.stop().await.unwrap();
-        second.configuration().vote(()).majority().await.expect_err("the revoked node has voted");
+        second.configuration().vote(()).majority().await.expect_err("the revoked node should not vote");
         let separate = world.dialler(2).node(1, address(1)).connect_lazy().unwrap();
-        separate.vote(()).all().await.expect("a ban does not cover other configurations");
+        separate.vote(()).all().await.expect("a ban should not affect other configurations");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_banned_at_startup_stays_out_and_can_be_replaced() {
+async fn node_banned_at_startup_stays_out_and_can_be_replaced() {
     for world in World::standalone_and_mounted() {
         let first = world.start(1, None);
         let [second, _third, _fourth] = [2, 3, 4].map(|id| world.start(id, NodeId::new(1)));
-        let (paths, channel) = (world.dialled_paths(&first, &second), world.grpc_channel());
+        let paths = world.dialled_paths(&first, &second);
+        let channel = world.grpc_channel();
         world.assert_closed(&paths, &channel).await;
 
         let members = Members::new(second.configuration().clone());
         members.change(Change::replace(1, 4, address(4)), MINUTE).await.unwrap();
         members.call(|nodes| nodes.vote(())).majority().await.unwrap();
         world.assert_closed(&paths, &channel).await;
-        assert!(first.peers().node_ids().eq([first.id()]), "a member has dialled the revoked node");
+
+        assert!(first.peers().node_ids().eq([first.id()]), "no member should dial the revoked node");
         let change = Members::new(first.configuration().clone()).change(Change::leave(2), MINUTE).await;
-        change.expect_err("the revoked node has changed the members");
+        change.expect_err("the revoked node should not be able to change the membership");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_member_keeps_its_stream_until_it_is_banned() {
+async fn removed_member_keeps_its_stream_until_banned() {
     for world in World::standalone_and_mounted() {
         let [first, second, _third] = [1, 2, 3].map(|id| world.start(id, None));
         let stream = open_stream(&first.configuration().only([2]));
         sleep(SECOND).await;
+
         Members::new(second.configuration().clone()).change(Change::leave(1), MINUTE).await.unwrap();
         sleep(MINUTE).await;
         assert!(!stream.is_finished());
+
         revoke_first(&second);
         sleep(SECOND).await;
         assert!(stream.is_finished());

@@ -1,4 +1,4 @@
-//! Error types of the user, with every code, ambiguity and size.
+//! Round trips of user-defined error types, with every code, ambiguity and size.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -9,16 +9,18 @@ use gorums::{CallType, Cbor, Code, Codec, MetadataMap, Postcard, ServiceError, Z
 use prost::Message;
 use prost_types::Any;
 use serde::{Deserialize, Serialize};
+use test_support::seeds;
 
 use super::routes::{ROUTES, Route, TEXTS, TWO_WAY, World};
-use super::shapes::{Sample, Shape, assert_none, seeds};
+use super::shapes::{Sample, Shape, assert_none};
 
-/// The documented limit of an encoded error, and the room that its name and its ambiguity may take of it.
+/// The documented size limit for an encoded error.
 const MAX_ERROR: usize = 64 << 10;
+/// How much of `MAX_ERROR` the error's name and ambiguity flag may take up.
 const OVERHEAD: usize = 256;
 
-/// The codes that leave it open whether a request has taken effect.
-const OPEN_CODES: [Code; 5] =
+/// The codes that do not reveal whether a request has taken effect.
+const AMBIGUOUS_CODES: [Code; 5] =
     [Code::Unknown, Code::Internal, Code::DeadlineExceeded, Code::Cancelled, Code::DataLoss];
 
 #[derive(Serialize, Deserialize)]
@@ -26,7 +28,7 @@ pub(super) struct Drawn<C> {
     code: i32,
     is_ambiguous: bool,
     shape: Shape,
-    /// Also the text of the error.
+    /// Pads the encoded error, and doubles as its message.
     padding: String,
     #[serde(skip)]
     codec: PhantomData<C>,
@@ -40,7 +42,8 @@ impl<C> Drawn<C> {
         } else {
             rng.usize(..9)
         };
-        let (shape, padding) = (Sample::draw(seed).intended, "x".repeat(len));
+        let shape = Sample::draw(seed).intended;
+        let padding = "x".repeat(len);
         Self { code: rng.i32(0..=16), is_ambiguous: rng.bool(), shape, padding, codec: PhantomData }
     }
 }
@@ -65,32 +68,39 @@ impl<C: Codec<Self>> ServiceError for Drawn<C> {
 }
 
 async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
-    let (mut violations, none) = (Vec::new(), MetadataMap::new());
+    let mut violations = Vec::new();
+    let no_metadata = MetadataMap::new();
     for route in ROUTES {
-        let world = World::start(&TEXTS, route, &none).await;
+        let world = World::start(&TEXTS, route, &no_metadata).await;
         for (seed, kind) in seeds(100).zip(TWO_WAY.into_iter().cycle()) {
             let sent = Drawn::<C>::new(seed);
             world.fail_with(sent.to_status());
-            let error = world.call(kind, String::new(), &none).await.unwrap_err();
-            let (status, encoded) = (error.status().unwrap(), C::encode(&sent).ok());
+            let error = world.call(kind, String::new(), &no_metadata).await.unwrap_err();
+
+            let status = error.status().unwrap();
+            let encoded = C::encode(&sent).ok();
             let is_right = if status.message().starts_with("could not encode the error law.Drawn") {
-                let may_refuse = encoded.is_none_or(|encoded| encoded.len() > MAX_ERROR - OVERHEAD);
-                may_refuse && status.code() == Code::Internal && error.is_ambiguous()
+                let may_reject = encoded.is_none_or(|encoded| encoded.len() > MAX_ERROR - OVERHEAD);
+                may_reject && status.code() == Code::Internal && error.is_ambiguous()
             } else {
-                // The tests of messages judge what a codec makes of a value.
+                // Compare with the codec's own round trip, which the `messages` tests check.
                 let read = encoded.and_then(|encoded| C::decode(&encoded).ok());
                 let values = |drawn: Drawn<C>| (drawn.code, drawn.is_ambiguous, drawn.shape, drawn.padding);
-                // An upload may have had an effect by its chunks. A handler that passes an error on is in doubt if its code is.
-                let adds_doubt = matches!(kind, CallType::Upload | CallType::QuorumUpload)
-                    || route == Route::Nested && OPEN_CODES.contains(&status.code());
-                // Only the wire cuts a text.
+
+                // An upload's chunks may already have had an effect, and a forwarded error is ambiguous if
+                // its code is.
+                let adds_ambiguity = matches!(kind, CallType::Upload | CallType::QuorumUpload)
+                    || route == Route::Nested && AMBIGUOUS_CODES.contains(&status.code());
+                // The message is truncated only when it is sent over the wire.
                 let max_text = if route == Route::OwnNode { usize::MAX } else { MAX_ERROR };
+
                 error.service_error().map(values) == read.map(values)
                     && status.code() == if sent.code == 0 { Code::Unknown } else { sent.code() }
                     && sent.padding.starts_with(status.message())
                     && status.message().len() == sent.padding.len().min(max_text)
-                    && error.is_ambiguous() == (sent.is_ambiguous || adds_doubt)
+                    && error.is_ambiguous() == (sent.is_ambiguous || adds_ambiguity)
             };
+
             if !is_right {
                 violations
                     .push(format!("seed {seed}, {route:?}, {kind:?}: arrives as {:.200}", error.to_string()));
@@ -101,18 +111,19 @@ async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_arrives_typed_with_its_code_and_its_ambiguity_or_is_refused() {
+async fn typed_error_keeps_code_and_ambiguity_or_is_rejected() {
     assert_none(violations::<Cbor>().await);
     assert_none(violations::<Postcard>().await);
     assert_none(violations::<Zstd<Cbor>>().await);
 }
 
 #[test]
-fn other_languages_find_an_error_as_the_first_detail() {
+fn typed_error_is_first_status_detail_for_other_languages() {
     for sent in seeds(300).map(Drawn::<Cbor>::new) {
         let on_wire = RpcStatus::from_status(&sent.to_status());
         let details: Vec<_> =
             on_wire.details.into_iter().map(|detail| Any::decode(detail).unwrap()).collect();
+
         match details.first() {
             Some(first) => {
                 assert_eq!(first.type_url, "type.googleapis.com/law.Drawn");

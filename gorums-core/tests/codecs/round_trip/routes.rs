@@ -1,4 +1,4 @@
-//! One handler behind every route, with a method for every call type.
+//! An echo handler that can be reached by every route and with every call type.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,8 +10,7 @@ use gorums::{
     QuorumCall, QuorumError, QuorumTarget, QuorumUpload, Server, ServerContext, Service, Status,
     UploadMethod,
 };
-
-use crate::kit::{for_tonic, spawn_at};
+use test_support::{for_tonic, spawn_at};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Route {
@@ -19,7 +18,7 @@ pub(crate) enum Route {
     OwnNode,
     CallBack,
     Mounted,
-    /// Through a handler that passes the request, its metadata and its result on.
+    /// The call passes through a handler that forwards the request, its metadata and the result.
     Nested,
 }
 
@@ -37,7 +36,7 @@ pub(crate) fn call_types() -> impl Iterator<Item = CallType> + Clone {
     TWO_WAY.into_iter().chain([CallType::Unicast, CallType::Multicast])
 }
 
-/// The methods of one codec.
+/// The echo service's methods, all using the same codec.
 pub(crate) struct Api<T: 'static> {
     pub(crate) unary: Method<T, T>,
     one_way: Method<T, ()>,
@@ -58,7 +57,7 @@ impl<T: Clone + Send + Sync> Api<T> {
 
 pub(crate) static TEXTS: Api<String> = Api::new::<gorums::Prost>();
 
-/// What the handler was given.
+/// A request as the handler received it.
 pub(crate) struct Seen<T> {
     pub(crate) message: T,
     pub(crate) metadata: MetadataMap,
@@ -69,18 +68,21 @@ pub(crate) struct World<T: 'static> {
     pub(crate) nodes: Configuration,
     pub(crate) network: Network,
     echo: Echo<T>,
-    _called_back: Option<Configuration>,
+    /// Keeps the client alive while the server calls it back.
+    _callback_client: Option<Configuration>,
 }
 
 impl<T: Clone + Send + Sync + Unpin> World<T> {
     pub(crate) async fn start(api: &'static Api<T>, route: Route, connection: &MetadataMap) -> Self {
-        let (network, echo) =
-            (Network::new(), Echo { api, next: None, seen: Arc::default(), error: Arc::default() });
+        let network = Network::new();
+        let echo = Echo { api, next: None, seen: Arc::default(), error: Arc::default() };
         let builder = || Configuration::builder().connector(network.clone()).metadata(connection.clone());
         let dial = |address| builder().nodes([address]).connect_lazy().unwrap();
         let serve =
             |address, echo| spawn_at(Server::builder().add_service(echo).plain_grpc(true), &network, address);
-        let (server, mut client) = (serve("back:1", echo.clone()), None);
+
+        let server = serve("back:1", echo.clone());
+        let mut client = None;
         let nodes = match route {
             Route::Remote => dial("back:1"),
             Route::OwnNode => builder().local_node(1, echo.clone()).connect_lazy().unwrap(),
@@ -100,7 +102,8 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
                 dial("front:1")
             }
         };
-        Self { nodes, network, echo, _called_back: client }
+
+        Self { nodes, network, echo, _callback_client: client }
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -112,12 +115,12 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
         *self.echo.error.lock().unwrap() = Some(status);
     }
 
-    /// What the handler has seen since the last look.
+    /// Returns the requests that the handler has received since the last call to this method.
     pub(crate) fn take_seen(&self) -> Vec<Seen<T>> {
         std::mem::take(&mut self.echo.seen.lock().unwrap())
     }
 
-    /// Returns the reply, if the call type has one.
+    /// Makes a call of the given type, and returns the reply if that call type has one.
     pub(crate) async fn call(
         &self,
         kind: CallType,
@@ -125,13 +128,15 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
         metadata: &MetadataMap,
     ) -> Result<Option<T>, NodeError> {
         let options = CallOptions::new().metadata(metadata.clone());
-        let (api, node, nodes) = (self.echo.api, self.node(), &self.nodes.with_options(options.clone()));
-        let only = |error: QuorumError| error.nodes()[0].clone();
+        let api = self.echo.api;
+        let node = self.node();
+        let nodes = &self.nodes.with_options(options.clone());
+        let node_error = |error: QuorumError| error.nodes()[0].clone();
         let result = match kind {
             CallType::Rpc => NodeTarget::rpc(node, &api.unary, message).options(options).await.map(Some),
             CallType::QuorumCall => {
                 let call: QuorumCall<T, T> = QuorumTarget::quorum_call(nodes, &api.unary, message);
-                call.all().await.map(Some).map_err(only)
+                call.all().await.map(Some).map_err(node_error)
             }
             CallType::StreamingQuorumCall => {
                 let mut replies = QuorumTarget::streaming_call(nodes, &api.streaming, message).send();
@@ -144,16 +149,19 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
             CallType::QuorumUpload => {
                 let call: QuorumUpload<T> =
                     QuorumTarget::quorum_upload(nodes, &api.upload, stream::iter([message]));
-                call.all().await.map(Some).map_err(only)
+                call.all().await.map(Some).map_err(node_error)
             }
             CallType::Unicast => {
                 NodeTarget::unicast(node, &api.one_way, message).options(options).await.map(|()| None)
             }
-            CallType::Multicast => {
-                QuorumTarget::multicast(nodes, &api.one_way, message).all().await.map(|()| None).map_err(only)
-            }
-            other => panic!("{other:?} is not drawn yet"),
+            CallType::Multicast => QuorumTarget::multicast(nodes, &api.one_way, message)
+                .all()
+                .await
+                .map(|()| None)
+                .map_err(node_error),
+            other => panic!("{other:?} is not covered yet"),
         };
+
         // The clock is paused, so this returns once a one-way message has been handled.
         tokio::time::sleep(Duration::from_millis(50)).await;
         result
@@ -170,11 +178,13 @@ struct Echo<T: 'static> {
 
 impl<T: Clone + Send + Sync + Unpin> Echo<T> {
     async fn handle(self: Arc<Self>, ctx: ServerContext, message: T) -> Result<T, Status> {
-        let (metadata, connection) = (ctx.metadata().clone(), ctx.connection_metadata().clone());
+        let metadata = ctx.metadata().clone();
+        let connection = ctx.connection_metadata().clone();
         if let Some(next) = &self.next {
             let call = NodeTarget::rpc(&next.nodes()[0], &self.api.unary, message).metadata(metadata);
             return call.await.map_err(NodeError::into_forwarded_status);
         }
+
         self.seen.lock().unwrap().push(Seen { message: message.clone(), metadata, connection });
         self.error.lock().unwrap().clone().map_or(Ok(message), Err)
     }
@@ -184,7 +194,8 @@ impl<T: Clone + Send + Sync + Unpin> Service for Echo<T> {
     const NAME: &'static str = "Echo";
 
     fn register(self, methods: &mut Methods) {
-        let (api, echo) = (self.api, &Arc::new(self));
+        let api = self.api;
+        let echo = &Arc::new(self);
         methods.two_way(&api.unary, echo, Self::handle);
         methods.one_way(&api.one_way, echo, |echo, ctx, message| async move {
             drop(echo.handle(ctx, message).await);

@@ -1,4 +1,4 @@
-//! The statuses of handlers and of connect hooks.
+//! Round trips of the statuses returned by handlers and connect hooks.
 
 use std::sync::Arc;
 
@@ -9,15 +9,17 @@ use gorums::{CallType, Code, MetadataMap, NodeTarget, Server, Status};
 use prost::Message;
 use prost::encoding::{bytes, uint64};
 use prost_types::Any;
+use test_support::seeds;
 
 use super::metadata::{self, has_all, names_forbidden_key, without_deadline};
 use super::routes::{ROUTES, Route, TEXTS, TWO_WAY, World};
-use super::shapes::{assert_none, seeds};
+use super::shapes::assert_none;
 
-/// The documented limit of details.
+/// The documented size limit for status details.
 const MAX_DETAILS: usize = 64 << 10;
 
-/// `google.rpc.Status`, read as strictly as in Go: texts are UTF-8, and each detail is an `Any`.
+/// A `google.rpc.Status` that is parsed as strictly as in Go: strings must be UTF-8, and each detail must be
+/// an `Any`.
 #[derive(Clone, PartialEq, Message)]
 struct GoStatus {
     #[prost(int32, tag = "1")]
@@ -28,10 +30,11 @@ struct GoStatus {
     details: Vec<Any>,
 }
 
-/// Draws a status. Also returns its typed details, if they follow gRPC's convention.
+/// Generates a random status. Also returns its typed details, if they follow the gRPC convention.
 pub(super) fn draw(seed: u64) -> (Status, Option<Vec<Any>>) {
     let rng = &mut Rng::with_seed(seed);
-    let (code, text) = (rng.i32(0..=16), rng.choice(["", "no", " grüße %41\r\n\0"]).unwrap());
+    let code = rng.i32(0..=16);
+    let text = rng.choice(["", "no", " grüße %41\r\n\0"]).unwrap();
     let mut typed = None;
     let details = match rng.u8(..16) {
         0 | 1 => Vec::new(),
@@ -45,10 +48,11 @@ pub(super) fn draw(seed: u64) -> (Status, Option<Vec<Any>>) {
         }
         _ => protobuf(rng, 2),
     };
+
     (Status::with_details_and_metadata(code.into(), text, details.into(), metadata::draw(rng)), typed)
 }
 
-/// Draws an encoded message of any schema.
+/// Generates an encoded protobuf message with a random schema.
 fn protobuf(rng: &mut Rng, depth: u8) -> Vec<u8> {
     let mut encoded = Vec::new();
     for tag in 1..=4 {
@@ -66,6 +70,7 @@ fn is_equal(sent: &Status, arrived: &Status) -> bool {
     let is_text = sent.metadata().as_ref().values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
     let mut metadata = without_deadline(arrived.metadata());
     metadata.remove("gorums-ambiguous");
+
     (sent.code(), sent.details()) == (arrived.code(), arrived.details())
         && match arrived.message().strip_prefix(sent.message()) {
             Some("") => metadata == without_deadline(sent.metadata()),
@@ -85,7 +90,7 @@ fn go_can_parse_every_status_and_finds_its_typed_details() {
 }
 
 #[test]
-fn any_details_survive_the_wire() {
+fn arbitrary_details_survive_wire_encoding() {
     let violations = seeds(3000).filter_map(|seed| {
         let (sent, _) = draw(seed);
         let arrived = RpcStatus::from_status(&sent).to_status();
@@ -95,20 +100,23 @@ fn any_details_survive_the_wire() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_handler() {
-    let (mut violations, none) = (Vec::new(), MetadataMap::new());
+async fn handler_status_round_trips() {
+    let mut violations = Vec::new();
+    let no_metadata = MetadataMap::new();
     for route in ROUTES {
-        let world = World::start(&TEXTS, route, &none).await;
+        let world = World::start(&TEXTS, route, &no_metadata).await;
         for (seed, kind) in seeds(200).zip(TWO_WAY.into_iter().cycle()) {
             let (mut sent, _) = draw(seed);
-            let is_in_doubt = seed % 3 == 0 && !sent.details().is_empty();
-            if is_in_doubt {
+            let is_ambiguous = seed % 3 == 0 && !sent.details().is_empty();
+            if is_ambiguous {
                 sent.set_source(Arc::new(h2::Error::from(h2::Reason::INTERNAL_ERROR)));
             }
+
             world.fail_with(sent.clone());
-            let result = world.call(kind, String::new(), &none).await;
+            let result = world.call(kind, String::new(), &no_metadata).await;
+
             let is_right = match &result {
-                // The code OK ends a stream, but it cannot stand in for a reply.
+                // A status with code OK can end a stream, but cannot replace a reply.
                 Ok(_) => {
                     sent.code() == Code::Ok && kind == CallType::StreamingQuorumCall && route != Route::Nested
                 }
@@ -116,7 +124,7 @@ async fn of_a_handler() {
                     error.is_ambiguous() && error.to_string().contains("code OK")
                 }
                 Err(error) => {
-                    is_equal(&sent, error.status().unwrap()) && (error.is_ambiguous() || !is_in_doubt)
+                    is_equal(&sent, error.status().unwrap()) && (error.is_ambiguous() || !is_ambiguous)
                 }
             };
             if !is_right {
@@ -125,17 +133,20 @@ async fn of_a_handler() {
             }
         }
     }
+
     assert_none(violations);
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_connect_hook() {
+async fn connect_hook_status_round_trips() {
     let mut violations = Vec::new();
     for seed in seeds(100).filter(|seed| draw(*seed).0.code() != Code::Ok) {
         let server = move |_| Server::builder().on_connect(move |_| async move { Err(draw(seed).0) });
-        let (mut cluster, (sent, _)) = (Cluster::in_memory(1, server).await, draw(seed));
+        let mut cluster = Cluster::in_memory(1, server).await;
+        let (sent, _) = draw(seed);
         let nodes = cluster.configuration();
         let error = NodeTarget::rpc(&nodes.nodes()[0], &TEXTS.unary, String::new()).await.unwrap_err();
+
         let arrived = error.stream_status().filter(|arrived| arrived.code() == sent.code());
         let is_right = arrived.is_some_and(|arrived| match arrived.message().strip_prefix(sent.message()) {
             Some("") => arrived.details() == sent.details() && has_all(arrived.metadata(), sent.metadata()),
@@ -146,5 +157,6 @@ async fn of_a_connect_hook() {
             violations.push(format!("seed {seed}: {sent:?} gave {error:?}"));
         }
     }
+
     assert_none(violations);
 }

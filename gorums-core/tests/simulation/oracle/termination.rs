@@ -1,4 +1,4 @@
-//! G3 and G8: when calls end, why they end, and that their handlers learn of it.
+//! Checks G3 and G8: calls end on time and for a valid reason, and their handlers are notified.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,39 +8,42 @@ use gorums::testing::sim;
 use gorums::{LeftBehind, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 
 use super::{Case, STUCK};
-use crate::nested::PROMPT;
+use crate::nested::PROMPT_LIMIT;
 use crate::plan::Feature;
 use crate::plan::call::{Caller, Shape};
 use crate::plan::rule::Rule;
-use crate::record::{CallResult, Moment, Run, Told};
+use crate::record::{CallResult, Moment, NodeResult, Run};
 use crate::verdict::Verdict;
 
-/// Timers count whole milliseconds.
+/// The tolerance for comparing times, since timers have millisecond resolution.
 pub const SLACK: Duration = Duration::from_millis(2);
-/// Where nothing is broken, a cancellation takes a few milliseconds, even behind a proxy.
+/// A generous bound on cancellation latency. Without faults, a cancellation takes a few milliseconds, even
+/// through a proxy.
 const CANCELLATION: Duration = Duration::from_millis(500);
 
 pub fn judge(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
-    // A call that never ends has been reported by its client.
-    let Some(ended) = case.called.ended else { return };
-    sim::count("a call was dropped", case.called.was_dropped.into());
+    // If the call never ended, its client has already reported that.
+    let Some(ended) = case.observed.ended else { return };
+    sim::count("a call was dropped", case.observed.was_dropped.into());
+
     ends_in_time(case, ended, verdict);
-    match &case.called.result {
+    match &case.observed.result {
         Some((at, CallResult::Succeeded)) => has_quorum(case, *at, verdict),
         Some((_, CallResult::QuorumFailed(error))) => is_out_of_reach(case, error, verdict),
         Some((_, CallResult::NodeFailed(_) | CallResult::StreamEnded)) | None => {}
     }
     notices_broken_streams(case, all_runs, verdict);
     for run in &case.runs {
-        deadline_travels(case, run, verdict);
+        deadline_propagates(case, run, verdict);
     }
+
     if case.plan.is_prompt() {
-        cancellation_travels(case, ended, verdict);
+        cancellation_propagates(case, ended, verdict);
         case.plan.nodes().for_each(|node| waits_only_for_handlers(case, node, ended, all_runs, verdict));
     }
 }
 
-/// Whatever the limits are, a request does not wait for long while its node runs no handler.
+/// Checks that a request never waits long while its node has no running handlers, regardless of the limits.
 fn waits_only_for_handlers(
     case: &Case<'_>,
     node: u32,
@@ -48,23 +51,23 @@ fn waits_only_for_handlers(
     all_runs: &[Run],
     verdict: &mut Verdict,
 ) {
-    let is_expired = matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if is_late(error));
+    let is_expired =
+        matches!(case.observed.nodes.get(&node), Some(NodeResult::Failed(error)) if is_late(error));
     let until = case.runs_at(node).next().map(|run| run.started).or(is_expired.then_some(ended));
-    let is_offered_at_once = case.call.is_ordered() && case.call.caller == Caller::Waits;
-    // A slow reader learns late that its request has expired.
-    let Some(until) = until.filter(|_| is_offered_at_once).map(|until| {
-        case.call.timeout().map_or(until.time, |timeout| until.time.min(case.started.time + timeout))
-    }) else {
-        return;
-    };
+    let is_sent_immediately = case.call.is_ordered() && case.call.caller == Caller::Waits;
+    let Some(until) = until.filter(|_| is_sent_immediately) else { return };
+    // Cap the wait at the deadline, because a slow reader notices the expiry late.
+    let until = case.call.timeout().map_or(until.time, |timeout| until.time.min(case.started.time + timeout));
+
     let mut busy_until = case.started.time;
     for run in all_runs.iter().filter(|run| run.node == node) {
-        if busy_until.saturating_add(PROMPT) >= until || run.started.time > busy_until + PROMPT {
+        if busy_until.saturating_add(PROMPT_LIMIT) >= until || run.started.time > busy_until + PROMPT_LIMIT {
             break;
         }
         busy_until = busy_until.max(run.ended.map_or(Duration::MAX, |ended| ended.time));
     }
-    if busy_until.saturating_add(PROMPT) < until {
+
+    if busy_until.saturating_add(PROMPT_LIMIT) < until {
         case.violates(verdict, STUCK, format_args!("waited while node {node} was idle after {busy_until:?}"));
     }
 }
@@ -77,13 +80,13 @@ pub fn is_left_behind(error: &NodeError) -> bool {
     error.find_source::<LeftBehind>().is_some()
 }
 
-/// Whether its requests may have less time than the whole call.
+/// Returns whether individual attempts can have a shorter timeout than the call as a whole.
 pub fn has_attempts(case: &Case<'_>) -> bool {
     matches!(case.call.shape, Shape::Rpc { fails_over: true, .. })
         || case.call.options.retry.is_some_and(|retries| retries.attempt_timeout.is_some())
 }
 
-/// Not later than the deadline, and not said to be late before it.
+/// Checks that the call ends by its deadline, and does not report a timeout before then.
 fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
     let took = ended.time.saturating_sub(case.started.time);
     let reads_slowly = matches!(case.call.shape, Shape::Stream { read_pause, .. } if !read_pause.is_zero());
@@ -96,8 +99,9 @@ fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
             format_args!("took {took:?} of {timeout:?}"),
         );
     }
+
     let is_call_late = matches!(
-        &case.called.result,
+        &case.observed.result,
         Some((_, CallResult::QuorumFailed(error))) if error.kind() == QuorumErrorKind::DeadlineExceeded
     );
     if (is_call_late || case.errors().any(|error| is_late(error) && !is_left_behind(error)))
@@ -112,7 +116,7 @@ fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
     }
 }
 
-/// A call that has succeeded has the replies that its rule needs.
+/// Checks that a successful call had enough replies to satisfy its rule.
 fn has_quorum(case: &Case<'_>, decided: Moment, verdict: &mut Verdict) {
     let Some(rule) = case.call.rule() else { return };
     let has_replied = |node| case.runs_at(node).any(|run| run.completed.is_some_and(|at| at < decided));
@@ -122,19 +126,22 @@ fn has_quorum(case: &Case<'_>, decided: Moment, verdict: &mut Verdict) {
     }
 }
 
-/// A call fails early only because of nodes that have failed, and its error accounts for each node.
+/// Checks that a call fails early only because nodes failed, and that its error accounts for every node.
 fn is_out_of_reach(case: &Case<'_>, error: &QuorumError, verdict: &mut Verdict) {
     let mut violates =
         |how: &str| case.violates(verdict, "G3 failure needs a cause", format_args!("{how}: {error:#}"));
+
     let named: BTreeSet<_> = error.nodes().iter().map(NodeError::node).collect();
     let size = case.plan.swarm.nodes as usize;
     if named.len() != error.nodes().len() || error.size() != size || error.replies() + named.len() != size {
         violates("does not account for each node");
     }
+
     let rule = case.call.rule().unwrap_or(Rule::Threshold(error.needed()));
     if rule.only_counts() && error.replies() >= error.needed() {
         violates("had what it needed");
     }
+
     let has_failed = |node: u32| {
         error
             .nodes()
@@ -150,6 +157,7 @@ fn is_out_of_reach(case: &Case<'_>, error: &QuorumError, verdict: &mut Verdict) 
     {
         violates("gave up too early");
     }
+
     let replied: BTreeSet<_> =
         case.runs.iter().filter(|run| run.completed.is_some()).map(|run| run.node).collect();
     if !case.call.is_one_way() && replied.len() < error.replies() {
@@ -157,9 +165,10 @@ fn is_out_of_reach(case: &Case<'_>, error: &QuorumError, verdict: &mut Verdict) 
     }
 }
 
-/// A call does not wait until its deadline for a reply on a stream that its client has long replaced.
+/// Checks that a call does not wait until its deadline for a reply on a stream that the client has already
+/// replaced.
 fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
-    // After a GOAWAY or during a shutdown, an old stream rightly lives on beside the new one.
+    // After a GOAWAY or during a shutdown, the old stream legitimately stays open alongside the new one.
     let swarm = &case.plan.swarm;
     let streams_overlap = swarm.has(Feature::GoAway) || swarm.has(Feature::Shutdown);
     let is_sent_again = case.call.may_repeat() || case.call.options.retry.is_some() || has_attempts(case);
@@ -168,14 +177,18 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
     else {
         return;
     };
-    // A caller that does not poll learns of the deadline first.
+    // A caller that stops polling sees the deadline first.
     if case.call.caller != Caller::Waits || matches!(case.call.kind, CallKind::StreamingQuorumCall) {
         return;
     }
+
     for run in &case.runs {
-        let Some(Told::Failed(error)) = case.called.nodes.get(&run.node) else { continue };
-        // An upload gives a node that it leaves behind the same kind of error, but before it has its result.
-        let result_at = case.called.result.as_ref().filter(|_| is_left_behind(error)).map(|(at, _)| at.time);
+        let Some(NodeResult::Failed(error)) = case.observed.nodes.get(&run.node) else { continue };
+
+        // An upload reports the same error kind for a node that it leaves behind, but does so before the call
+        // completes.
+        let result_at =
+            case.observed.result.as_ref().filter(|_| is_left_behind(error)).map(|(at, _)| at.time);
         let waited_until = result_at.unwrap_or(case.started.time + timeout);
         let is_newer = |other: &Run| {
             other.stream.0 == run.stream.0
@@ -192,16 +205,20 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
     }
 }
 
-/// A handler gets the deadline of its call, later only by the time that the request was on its way.
-fn deadline_travels(case: &Case<'_>, run: &Run, verdict: &mut Verdict) {
+/// Checks that the handler's deadline matches the call's, extended by no more than the request's transit
+/// time.
+fn deadline_propagates(case: &Case<'_>, run: &Run, verdict: &mut Verdict) {
     if case.call.is_one_way() || has_attempts(case) || case.call.kind == CallKind::Each {
         return;
     }
+
     let is_right = match (case.call.timeout(), run.deadline) {
         (None, None) => true,
-        (Some(timeout), Some(deadline)) => (case.started.time + timeout
-            ..=run.started.time + timeout + 2 * SLACK)
-            .contains(&(deadline + SLACK)),
+        (Some(timeout), Some(deadline)) => {
+            let earliest = case.started.time + timeout;
+            let latest = run.started.time + timeout + 2 * SLACK;
+            (earliest..=latest).contains(&(deadline + SLACK))
+        }
         (Some(_), None) | (None, Some(_)) => false,
     };
     if !is_right {
@@ -213,16 +230,17 @@ fn deadline_travels(case: &Case<'_>, run: &Run, verdict: &mut Verdict) {
     }
 }
 
-/// Handlers that still run when their caller drops the call are told so.
-fn cancellation_travels(case: &Case<'_>, dropped: Moment, verdict: &mut Verdict) {
-    // A call that has its quorum leaves the other handlers alone.
+/// Checks that running handlers are notified when the caller drops the call.
+fn cancellation_propagates(case: &Case<'_>, dropped: Moment, verdict: &mut Verdict) {
+    // A call that has reached its quorum does not cancel the remaining handlers.
     let needs_all = match case.call.shape {
         Shape::Rpc { .. } | Shape::Upload { .. } | Shape::Stream { .. } => true,
         _ => case.call.rule() == Some(Rule::All),
     };
-    if !case.called.was_dropped || !needs_all || case.call.is_uncancellable {
+    if !case.observed.was_dropped || !needs_all || case.call.is_uncancellable {
         return;
     }
+
     let due = dropped.time + CANCELLATION;
     for run in &case.runs {
         sim::count("a handler learned of a cancellation", run.cancelled.is_some().into());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster;
 
-/// Tests each call type, and the mock, with an argument of this name.
+/// Tests each call type and the mock with an argument called `$name`.
 macro_rules! test_argument_named {
     ($name:ident) => {
         #[gorums::service(mock)]
@@ -45,7 +45,7 @@ macro_rules! test_argument_named {
         }
 
         #[tokio::test(start_paused = true)]
-        async fn the_handler_gets_the_argument() {
+        async fn handler_receives_argument() {
             let mut cluster = cluster(|| StoreServer::new(())).await;
             let nodes = cluster.configuration();
             let node = &nodes.nodes()[0];
@@ -57,7 +57,7 @@ macro_rules! test_argument_named {
         }
 
         #[tokio::test(start_paused = true)]
-        async fn the_mock_gets_the_argument() {
+        async fn mock_receives_argument() {
             let mock = StoreMock::default();
 
             Store::put(&mock, 7).await;
@@ -67,7 +67,7 @@ macro_rules! test_argument_named {
     };
 }
 
-/// Runs those tests in a module that declares the given items.
+/// Runs the `test_argument_named!` tests in a module that declares the given items.
 macro_rules! with_items {
     ($module:ident, $name:ident: $($item:item)+) => {
         #[allow(dead_code, unused_imports, reason = "the items only have to be in scope")]
@@ -79,7 +79,7 @@ macro_rules! with_items {
     };
 }
 
-// With the argument's own type, the pattern would match the constant instead of causing a type error.
+// The constant has the argument's type, so a pattern would silently match it instead of causing a type error.
 with_items!(constant, key: const key: u64 = 1;);
 with_items!(static_item, key: static key: u64 = 1;);
 with_items!(unit_struct, key: struct key;);
@@ -98,7 +98,7 @@ enum Mode {
 struct ping;
 
 #[tokio::test(start_paused = true)]
-async fn an_argument_may_have_the_name_of_its_type_or_variant() {
+async fn argument_may_share_name_with_its_type_or_variant() {
     #[gorums::service(codec = "postcard", mock)]
     trait Switch {
         async fn set(&self, mode: Mode) -> Result<Mode, Status>;
@@ -123,7 +123,7 @@ async fn an_argument_may_have_the_name_of_its_type_or_variant() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn types_and_default_bodies_still_see_the_constant() {
+async fn argument_does_not_shadow_constant_in_types_or_default_bodies() {
     const length: usize = 2;
     const step: u8 = 10;
 
@@ -157,7 +157,7 @@ async fn types_and_default_bodies_still_see_the_constant() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_type_macro_still_sees_the_constant() {
+async fn argument_does_not_shadow_constant_in_type_macro() {
     const length: usize = 2;
 
     macro_rules! digest {
@@ -183,7 +183,7 @@ async fn a_type_macro_still_sees_the_constant() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_may_be_called_t() {
+async fn message_type_may_be_named_t() {
     type T = u64;
 
     #[gorums::service]

@@ -1,4 +1,4 @@
-//! The word `parallel`, as an option and as a name.
+//! `parallel` used as an option, a method name and an argument name.
 
 use gorums::Status;
 
@@ -15,8 +15,10 @@ trait Checks {
 }
 
 #[test]
-fn only_the_option_makes_a_method_parallel() {
-    assert!(ChecksMethods::VERIFY.is_parallel() && ChecksMethods::VERIFY.is_concurrent());
+fn only_parallel_option_makes_method_parallel() {
+    assert!(ChecksMethods::VERIFY.is_parallel());
+    assert!(ChecksMethods::VERIFY.is_concurrent());
     assert!(ChecksMethods::NOTE.is_parallel());
-    assert!(!ChecksMethods::PARALLEL.is_parallel() && ChecksMethods::PARALLEL.is_concurrent());
+    assert!(!ChecksMethods::PARALLEL.is_parallel());
+    assert!(ChecksMethods::PARALLEL.is_concurrent());
 }

@@ -1,4 +1,4 @@
-//! Type parameters, supertraits, default bodies and aliases; and handlers that a test calls directly.
+//! Type parameters, supertraits, default bodies, type aliases, and calling handlers directly from a test.
 
 use std::fmt::{self, Debug};
 use std::sync::Mutex;
@@ -56,16 +56,18 @@ impl<V: Value> Acceptor<V> for Slot<V> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_generic_acceptor() {
+async fn service_trait_can_be_generic() {
     let mut cluster = cluster(|| AcceptorServer::new(Slot::<String>(Mutex::default()))).await;
-    let (configuration, value) = (cluster.configuration(), "a".to_owned());
+    let configuration = cluster.configuration();
+    let value = "a".to_owned();
+
     configuration.all().accept(7, value).await.unwrap();
     let error = configuration.all().accept(6, "b".to_owned()).await.unwrap_err();
     assert_eq!(error.service_errors::<Refusal>().map(|(_, refusal)| refusal.0).max(), Some(7));
     assert_eq!(configuration.all().accepted::<String>().await.unwrap().unwrap(), "a");
 }
 
-/// Bundles types, and is neither `Clone` nor `Debug` itself.
+/// A bundle of associated types. The bundle itself is neither `Clone` nor `Debug`.
 trait Config: 'static {
     type Entry: prost::Message + Clone + Default;
 }
@@ -122,9 +124,10 @@ impl Store<u64> for Keys {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_names_only_the_type_parameters_that_it_needs() {
+async fn call_specifies_only_type_parameters_it_needs() {
     let mut cluster = cluster(|| StoreServer::new(Keys)).await;
     let nodes = cluster.configuration();
+
     assert_eq!(nodes.all().put::<u64, Texts>(1, "a".into()).await.unwrap(), b"1 a");
     assert_eq!(nodes.all().echo(2_u64).await.unwrap(), 2);
     assert!(nodes.all().echo(0_u64).await.is_err());
@@ -133,42 +136,50 @@ async fn a_call_names_only_the_type_parameters_that_it_needs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mock_needs_no_supertraits_and_overrides_default_bodies() {
+async fn mock_needs_no_supertraits_and_overrides_default_bodies() {
     let mocks = StoreMock::<u64, Texts>::nodes(1);
     mocks[0].put.answers(|(key, entry)| Ok(format!("{entry} {key}").into()));
     mocks[0].size.replies("small".into());
     let nodes = mocks.configuration();
+
     assert_eq!(nodes.all().put::<u64, Texts>(1, "a".into()).await.unwrap(), b"a 1");
     assert_eq!(nodes.all().size().await.unwrap(), "small");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_test_calls_a_handler_directly() {
+async fn handler_can_be_called_directly_with_test_context() {
     let context = TestContext::new();
     assert!(!context.is_released());
     assert_eq!(Keys.echo(&context, 3).await.unwrap(), 3);
     assert!(context.is_released());
-    assert_eq!((context.peer_id(), context.deadline(), context.metadata().len()), (None, None, 0));
+
+    assert_eq!(context.peer_id(), None);
+    assert_eq!(context.deadline(), None);
+    assert_eq!(context.metadata().len(), 0);
     assert!(context.peers().is_empty());
     assert_eq!(context.detach(Duration::from_secs(1), async { 4 }).await, Some(4));
+
     assert!(timeout(Duration::from_secs(60), context.cancelled()).await.is_err());
     context.cancel();
     timeout(Duration::ZERO, context.cancelled()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_test_chooses_what_the_context_says() {
+async fn test_context_reports_configured_values() {
     let metadata = |value: &str| {
         let mut metadata = MetadataMap::new();
         metadata.insert("user", value.parse().unwrap());
         metadata
     };
-    let (start, limit) = (Instant::now(), Duration::from_secs(2));
+    let start = Instant::now();
+    let limit = Duration::from_secs(2);
     let context = TestContext::new().with_peer(2).with_timeout(limit);
     let context = context.with_metadata(metadata("ada")).with_connection_metadata(metadata("bob"));
+
     assert_eq!(context.peer_id().unwrap().get(), 2);
     assert_eq!(context.metadata().get("user").unwrap(), "ada");
     assert_eq!(context.connection_metadata().get("user").unwrap(), "bob");
+
     context.cancelled().await;
     assert_eq!(start.elapsed(), limit);
 }

@@ -1,4 +1,5 @@
-// The recipe of first-protocol.md, the proposer of recipes.md, and the clients of examples/protocols.
+// Tests for the recipe in `first-protocol.md`, the proposer in `recipes.md`, and the clients in
+// `examples/protocols`.
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
@@ -21,14 +22,16 @@ fn ids() -> impl Fn() -> u32 {
 }
 
 #[test]
-fn the_register_of_the_first_day_is_never_stale() {
+fn tutorial_register_never_returns_stale_values() {
     harness::run(async |place| {
         let replicas: [Arc<register::Replica>; 3] = Default::default();
         let cluster = Cluster::serving(3, place, move |node, index| {
             node.add_service(register::RegisterServer::from_arc(replicas[index].clone()))
         })
         .await;
-        let (history, next_id) = (&History::default(), ids());
+
+        let history = &History::default();
+        let next_id = ids();
         let new_client = || {
             let mut client = register::Client::new(cluster.nodes.clone(), next_id().into());
             async move |number: u64| {
@@ -36,19 +39,22 @@ fn the_register_of_the_first_day_is_never_stale() {
                 Ok(history.read(client.read().map_ok(|text| text.parse().unwrap())).await?)
             }
         };
-        cluster.survive_all(new_client).await;
+
+        cluster.check_all_outages(new_client).await;
     });
 }
 
 #[test]
-fn the_abd_example_is_never_stale() {
+fn abd_example_never_returns_stale_values() {
     harness::run(async |place| {
         let replicas: [abd::Replica; 3] = Default::default();
         let cluster = Cluster::serving(3, place, move |node, index| {
             node.add_service(abd::RegisterServer::new(replicas[index].clone()))
         })
         .await;
-        let (history, next_id) = (&History::default(), ids());
+
+        let history = &History::default();
+        let next_id = ids();
         let new_client = || {
             let mut client = abd::Client::new(next_id(), cluster.nodes.clone());
             async move |number| {
@@ -56,12 +62,13 @@ fn the_abd_example_is_never_stale() {
                 Ok(history.read(client.read().map_ok(|tagged| tagged.value)).await?)
             }
         };
-        cluster.survive_all(new_client).await;
+
+        cluster.check_all_outages(new_client).await;
     });
 }
 
 #[test]
-fn the_proposers_of_the_page_agree() {
+fn guide_paxos_proposers_agree() {
     harness::run(async |place| {
         let next_round = &ids();
         proposers_agree(place, |id, nodes| {
@@ -72,7 +79,7 @@ fn the_proposers_of_the_page_agree() {
 }
 
 #[test]
-fn the_proposers_of_the_example_agree() {
+fn example_paxos_proposers_agree() {
     harness::run(async |place| {
         proposers_agree(place, |id, nodes| {
             let mut proposer = paxos::Proposer::new(id, nodes);
@@ -82,7 +89,8 @@ fn the_proposers_of_the_example_agree() {
     });
 }
 
-/// Lets each proposer repeat its attempts, with pauses that differ from those of the others, until it learns the chosen value.
+/// Checks that all proposers learn the same value. Each proposer retries with a different backoff until it
+/// succeeds.
 async fn proposers_agree<P>(place: Place, new_proposer: impl Fn(u32, Configuration) -> P)
 where
     P: AsyncFnMut(u64) -> Result<u64, QuorumError>,
@@ -92,8 +100,10 @@ where
         node.add_service(paxos::AcceptorServer::new(acceptors[index].clone()))
     })
     .await;
-    cluster.crowd = 10;
-    let (chosen, next_id) = (&OnceCell::new(), ids());
+    cluster.crowd_size = 10;
+
+    let chosen = &OnceCell::new();
+    let next_id = ids();
     let new_caller = || {
         let id = next_id();
         let mut attempt = new_proposer(id, cluster.nodes.clone());
@@ -107,7 +117,8 @@ where
             }
         }
     };
+
     for outage in cluster.outages() {
-        cluster.endure(outage, new_caller).await.assert_at_most(0, Duration::from_secs(2));
+        cluster.run_during(outage, new_caller).await.assert_at_most(0, Duration::from_secs(2));
     }
 }

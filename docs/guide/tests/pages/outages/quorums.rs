@@ -1,4 +1,4 @@
-// The recipes of quorums.md.
+// Tests for the recipes in `quorums.md`.
 
 use gorums::Status;
 use guide::{RegisterClient, RegisterNodeClient, Value, value};
@@ -6,39 +6,48 @@ use guide::{RegisterClient, RegisterNodeClient, Value, value};
 use crate::harness::{self, Cluster, History};
 
 #[test]
-fn a_quorum_function_and_rules_decide() {
+fn quorum_function_and_rules_survive_outages() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(4, place).await;
         let configuration = &cluster.nodes;
         configuration.write(value("x", 1)).all().await.unwrap();
+
         let read = async |_| {
             recipe!("quorums.md#quorum-functions");
             assert_eq!(version, 1);
+
             recipe!("quorums.md#rules");
-            assert_eq!((replies.len(), agreed.len(), version), (3, 2, Some(1)));
+            assert_eq!(replies.len(), 3);
+            assert_eq!(agreed.len(), 2);
+            assert_eq!(version, Some(1));
+
             {
                 recipe!("quorums.md#combined-rules-and-grace-periods");
-                assert!(replies.len() >= 3 && same.len() >= 3);
+                assert!(replies.len() >= 3);
+                assert!(same.len() >= 3);
             }
             Ok(())
         };
-        cluster.survive_all(|| &read).await;
+
+        cluster.check_all_outages(|| &read).await;
     });
 }
 
 #[test]
-fn the_slow_path_decides_if_the_replies_differ() {
+fn slow_path_succeeds_when_replies_differ() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(4, place).await;
         let configuration = &cluster.nodes;
         for node in configuration {
             node.write(value("x", node.id().get().into())).await.unwrap();
         }
+
         let read = async |_| {
             recipe!("quorums.md#combined-rules-and-grace-periods/2");
             Ok(())
         };
-        cluster.survive_all(|| &read).await;
+
+        cluster.check_all_outages(|| &read).await;
     });
 }
 
@@ -59,7 +68,7 @@ impl Council for Voter {
 }
 
 #[test]
-fn a_vote_is_won_against_one_refusal() {
+fn election_succeeds_despite_one_no_vote() {
     harness::run(async |place| {
         let cluster = Cluster::serving(5, place, |node, index| {
             node.add_service(CouncilServer::new(Voter { says_yes: index != 1 }))
@@ -67,8 +76,9 @@ fn a_vote_is_won_against_one_refusal() {
         .await;
         let nodes = &cluster.nodes;
         recipe!("quorums.md#counting-votes", until = "match nodes");
+
         let vote = async |_| {
-            // The recipe only prints its result.
+            // The recipe only prints its result, so override `println!` to check it.
             macro_rules! println {
                 ($text:literal) => {
                     assert_eq!(format!($text), "elected")
@@ -77,15 +87,18 @@ fn a_vote_is_won_against_one_refusal() {
             recipe!("quorums.md#counting-votes", from = "match nodes");
             Ok(())
         };
-        cluster.survive_all(|| &vote).await;
+
+        cluster.check_all_outages(|| &vote).await;
     });
 }
 
 #[test]
-fn a_read_with_write_back_is_never_stale() {
+fn read_with_write_back_is_never_stale() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
-        let (configuration, history) = (&cluster.nodes, History::default());
+        let configuration = &cluster.nodes;
+        let history = History::default();
+
         let read = async || -> Result<u64, gorums::QuorumError> {
             recipe!("quorums.md#atomic-reads-with-write-back");
             Ok(value.version)
@@ -94,15 +107,17 @@ fn a_read_with_write_back_is_never_stale() {
             history.write(number, configuration.write(value("x", number)).majority()).await?;
             Ok(history.read(read()).await?)
         };
-        cluster.survive_all(|| &write_and_read).await;
+
+        cluster.check_all_outages(|| &write_and_read).await;
     });
 }
 
 #[test]
-fn zones_and_grids_are_written_and_read() {
+fn zone_and_grid_quorums_survive_outages() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(6, place).await;
         let configuration = &cluster.nodes;
+
         let write_and_read = async |_| {
             {
                 recipe!("quorums.md#zones-and-replica-sets");
@@ -111,6 +126,7 @@ fn zones_and_grids_are_written_and_read() {
             recipe!("quorums.md#quorum-intersection");
             Ok(())
         };
-        cluster.survive_all(|| &write_and_read).await;
+
+        cluster.check_all_outages(|| &write_and_read).await;
     });
 }

@@ -1,9 +1,10 @@
-//! A Python client on grpcio, a gRPC stack that shares nothing with this one, calls nodes and is called back.
+//! A Python client calls nodes and receives callbacks. It uses grpcio, a gRPC stack that shares no code with
+//! ours.
 //!
-//! Needs `pip install -r tests/python/requirements.txt`. `PYTHON` is the interpreter, `python3` if it is not set.
+//! Requires `pip install -r tests/python/requirements.txt`. Set `PYTHON` to choose the interpreter; the
+//! default is `python3`.
 #![allow(clippy::unwrap_used)]
 
-#[path = "python/interop.rs"]
 mod interop;
 
 use std::collections::HashMap;
@@ -16,18 +17,18 @@ use std::sync::Mutex;
 use gorums::{Health, Server, ServerContext, ServerHandle, ServerTls, Status};
 use tokio::process::Command;
 
-/// What to read.
+/// The key to read.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Key {
-    /// Its name.
+    /// The key's name.
     #[prost(string, tag = "1")]
     pub key: String,
 }
 
-/// What is kept.
+/// A stored key and value.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Entry {
-    /// Its name.
+    /// The key's name.
     #[prost(string, tag = "1")]
     pub key: String,
     /// The newest value.
@@ -35,14 +36,14 @@ pub struct Entry {
     pub value: String,
 }
 
-/// What Python calls.
+/// The service that the Python client calls.
 #[gorums::service(package = "example")]
 pub trait Register {
     /// Reads from one node.
     async fn read(&self, ctx: &ServerContext, key: Key) -> Result<Entry, Status>;
     /// Writes to one node.
     async fn write(&self, ctx: &ServerContext, entry: Entry) -> Result<Key, Status>;
-    /// Writes to one node, which does not answer.
+    /// Writes to one node without waiting for a reply.
     #[unicast]
     async fn put(&self, ctx: &ServerContext, entry: Entry);
     /// Reads from a quorum.
@@ -51,13 +52,13 @@ pub trait Register {
     /// Writes to a quorum.
     #[quorumcall]
     async fn write_qc(&self, ctx: &ServerContext, entry: Entry) -> Result<Key, Status>;
-    /// What the metadata says of who calls.
+    /// Returns the `who` entry from the call's metadata.
     async fn who(&self, ctx: &ServerContext, key: Key) -> Result<Entry, Status>;
-    /// What the caller answers when it is asked.
+    /// Calls the client back with `entry`, and returns its reply.
     async fn ask_back(&self, ctx: &ServerContext, entry: Entry) -> Result<Entry, Status>;
 }
 
-/// What Python serves.
+/// The service that the Python client serves.
 #[gorums::service(package = "example")]
 pub trait Listener {
     /// Confirms an entry.
@@ -108,14 +109,16 @@ fn python() -> OsString {
     if Path::new(&python).is_file() { std::path::absolute(python).unwrap().into() } else { python }
 }
 
-/// Where the scripts are, next to what `grpc_tools` makes of the `.proto`.
-async fn scripts(folder: &str) -> PathBuf {
+/// Copies the scripts into a temporary directory called `name`, generates their stubs there with
+/// `grpc_tools`, and returns the directory.
+async fn scripts(name: &str) -> PathBuf {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/python");
-    let scripts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(folder);
+    let scripts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::create_dir_all(&scripts).unwrap();
-    for name in ["node.py", "client.py", "interop.py", "secure.py"] {
-        std::fs::copy(sources.join(name), scripts.join(name)).unwrap();
+    for file in ["node.py", "client.py", "interop.py", "secure.py"] {
+        std::fs::copy(sources.join(file), scripts.join(file)).unwrap();
     }
+
     let compiled = Command::new(python())
         .args(["-m", "grpc_tools.protoc", "register.proto", "interop.proto", "-I.", "--include_imports"])
         .arg(format!("--descriptor_set_out={}", scripts.join("descriptors.bin").display()))
@@ -125,9 +128,9 @@ async fn scripts(folder: &str) -> PathBuf {
         .stderr(Stdio::piped())
         .output()
         .await
-        .expect("there is no Python: set PYTHON");
-    let why = String::from_utf8_lossy(&compiled.stderr);
-    assert!(compiled.status.success(), "run `pip install -r tests/python/requirements.txt`: {why}");
+        .expect("Python not found: set PYTHON");
+    let stderr = String::from_utf8_lossy(&compiled.stderr);
+    assert!(compiled.status.success(), "run `pip install -r tests/python/requirements.txt`: {stderr}");
     scripts
 }
 
@@ -137,24 +140,28 @@ async fn serve() -> (String, ServerHandle) {
     health.set_not_serving("example.Shard");
     let server = server.health(&health).reflection(&[]).unwrap();
     let server = server.bind("127.0.0.1:0").await.unwrap();
-    let (address, handle) = (server.local_addr().to_string(), server.handle());
+
+    let address = server.local_addr().to_string();
+    let handle = server.handle();
     tokio::spawn(server.serve());
     (address, handle)
 }
 
 #[tokio::test]
 #[ignore = "needs Python with grpcio"]
-async fn a_python_client_makes_every_kind_of_call() {
+async fn python_client_makes_every_kind_of_call() {
     let scripts = scripts("python").await;
     let nodes = [serve().await, serve().await, serve().await];
-    let called = Command::new(python())
+
+    let output = Command::new(python())
         .arg(scripts.join("client.py"))
         .args(nodes.iter().map(|(address, _)| address))
         .kill_on_drop(true)
         .output()
         .await
         .unwrap();
-    assert!(called.status.success(), "{}", String::from_utf8_lossy(&called.stderr));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     for (_, handle) in &nodes {
         handle.shutdown().await;
         assert_eq!(handle.stats().calls, 0);
@@ -163,21 +170,28 @@ async fn a_python_client_makes_every_kind_of_call() {
 
 #[tokio::test]
 #[ignore = "needs Python with grpcio"]
-async fn grpcio_accepts_the_certificates_of_the_guide() {
-    let folder = scripts("python-tls").await;
+async fn grpcio_accepts_certificates_from_guide() {
+    let directory = scripts("python-tls").await;
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/src/security.md");
     let page = std::fs::read_to_string(page).unwrap();
     let recipe = page.split("```").find_map(|block| block.strip_prefix("sh\n")).unwrap();
-    let made = Command::new("bash").args(["-ec", recipe]).current_dir(&folder).output().await.unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let generated =
+        Command::new("bash").args(["-ec", recipe]).current_dir(&directory).output().await.unwrap();
+    assert!(generated.status.success(), "{}", String::from_utf8_lossy(&generated.stderr));
 
-    let tls = ServerTls::from_files(folder.join("node2.pem"), folder.join("node2.key")).unwrap();
-    let server = Server::builder().tls(tls.client_ca_file(folder.join("ca.pem")).unwrap());
+    let tls = ServerTls::from_files(directory.join("node2.pem"), directory.join("node2.key")).unwrap();
+    let server = Server::builder().tls(tls.client_ca_file(directory.join("ca.pem")).unwrap());
     let server = server.add_service(RegisterServer::new(Node::default())).bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().to_string();
     tokio::spawn(server.serve());
+
     let mut client = Command::new(python());
-    let called =
-        client.args(["secure.py", &address]).current_dir(folder).kill_on_drop(true).output().await.unwrap();
-    assert_eq!(called.stdout, b"secure\n", "{}", String::from_utf8_lossy(&called.stderr));
+    let output = client
+        .args(["secure.py", &address])
+        .current_dir(directory)
+        .kill_on_drop(true)
+        .output()
+        .await
+        .unwrap();
+    assert_eq!(output.stdout, b"secure\n", "{}", String::from_utf8_lossy(&output.stderr));
 }
