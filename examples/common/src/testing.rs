@@ -29,7 +29,7 @@ use std::time::Duration;
 use rcgen::CertificateParams;
 pub use test_support::soak::{alone, alone_blocking, is_soak, length};
 use test_support::{Ca, node_uri};
-pub use test_support::{MS, Process, SECOND, raise_open_file_limit};
+pub use test_support::{MS, Process, SECOND};
 
 pub use self::disk::{Disk, DiskBackend};
 pub use self::faults::{MachineFaults, exit_if_disk_failed};

@@ -77,3 +77,5 @@ mod unix;
 mod unsendable_replies;
 mod waiting_handlers;
 mod wire;
+
+test_support::raise_open_file_limit_at_startup!();

@@ -12,3 +12,5 @@ mod serde_types;
 mod tonic_calls;
 #[cfg(feature = "zstd")]
 mod zstd;
+
+test_support::raise_open_file_limit_at_startup!();

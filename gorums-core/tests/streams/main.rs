@@ -13,3 +13,5 @@ mod scatter;
 mod stalls;
 mod uploads;
 mod world;
+
+test_support::raise_open_file_limit_at_startup!();

@@ -37,8 +37,6 @@ pub async fn spawn_tcp(server: ServerBuilder) -> (SocketAddr, ServerHandle) {
 
 /// Runs a server at `address` on an in-memory network.
 pub fn spawn_at(server: ServerBuilder, network: &Network, address: &str) -> ServerHandle {
-    raise_open_file_limit();
-
     let server = server.with_incoming(network.listen(address));
     let handle = server.handle();
     spawn(server.serve());

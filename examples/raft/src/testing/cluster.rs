@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use common::testing::{Disk, raise_open_file_limit};
+use common::testing::Disk;
 use gorums::{Configuration, Server, ServerBuilder, ServerHandle};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -90,8 +90,6 @@ impl ClusterBuilder {
 
     /// Starts all nodes and waits until one of them is the leader.
     pub async fn start(self) -> Cluster {
-        raise_open_file_limit();
-
         let Self { size, spare, adjust, server, seed, threads } = self;
         let links = Links::new(size + spare);
         let disks = (1..=size + spare).map(|id| (id, <(Disk, Disk)>::default())).collect();

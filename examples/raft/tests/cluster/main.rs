@@ -25,3 +25,5 @@ mod restored;
 mod silent_peer;
 mod store;
 mod wiped;
+
+test_support::raise_open_file_limit_at_startup!();

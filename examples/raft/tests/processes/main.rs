@@ -11,3 +11,5 @@ mod losses;
 mod operations;
 mod tls;
 mod troubles;
+
+test_support::raise_open_file_limit_at_startup!();

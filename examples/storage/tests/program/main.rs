@@ -38,3 +38,5 @@ mod syncs;
 mod tls;
 mod troubles;
 mod world;
+
+test_support::raise_open_file_limit_at_startup!();

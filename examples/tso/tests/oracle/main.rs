@@ -9,3 +9,5 @@ mod identity;
 mod releases;
 mod restored;
 mod simulation;
+
+test_support::raise_open_file_limit_at_startup!();
