@@ -186,12 +186,11 @@ impl Scheduler {
         // The next round may find another leader, or a node that has been upgraded.
         let may_help_in_next_round =
             has_hint || error.class() == ErrorClass::SteppedDown || error.fault().is_unhandled();
-        let (attempts, may_help) = match &self.stages {
-            Some(stages) => (stages.round, may_help_in_next_round),
-            None => {
-                let retried_failures = self.nodes.get(&index).map_or(0, |node| node.retried_failures);
-                (retried_failures.saturating_add(1), false)
-            }
+        let may_help = self.stages.is_some() && may_help_in_next_round;
+
+        let attempts = match &self.stages {
+            Some(stages) => stages.round,
+            None => self.nodes.get(&index).map_or(0, |node| node.retried_failures).saturating_add(1),
         };
         if !(may_help || error.is_transient()) || !self.policy.allows_retry(error, attempts) {
             return false;
