@@ -43,9 +43,20 @@ impl<'a> Bindings<'a> {
     /// [`enclose`](Self::enclose).
     pub(super) fn signature(&self, method: &Method) -> Signature {
         let mut signature = self.declaration.signature(method);
-        if self.has_user_names() {
-            for (name, _) in &mut signature.arguments {
-                *name = self.bound_name(name);
+        if !self.has_user_names() {
+            return signature;
+        }
+
+        let names: Vec<_> = signature.arguments.iter().map(|(name, _)| unraw(name)).collect();
+        for (name, _) in &mut signature.arguments {
+            // In a trait from `macro_rules!`, two names may differ only in hygiene, which they have to keep.
+            let is_unique = names.iter().filter(|other| **other == unraw(name)).count() == 1;
+            *name = self.bound_name(name);
+
+            // `bindings_with_variant_name` rejects an argument that is named after a variant of its own type,
+            // but it ignores generated code. An `allow` would conflict with a user's `forbid`.
+            if is_unique {
+                *name = respan(name, name.span().resolved_at(Span::call_site()));
             }
         }
         signature
@@ -60,9 +71,8 @@ impl<'a> Bindings<'a> {
         let arguments = self.declaration.signatures.values().flat_map(|signature| &signature.arguments);
         let mut functions = BTreeMap::new();
         for (name, _) in arguments {
-            let mut function = self.bound_name(name);
-            // At the argument's location, editors would treat the function as the user's code.
-            function.set_span(Span::call_site());
+            // With the user's span, lints and editors would treat the function as the user's code.
+            let function = respan(&self.bound_name(name), Span::call_site());
             functions.insert(unraw(&function), function);
         }
         let functions = functions.values();
@@ -78,17 +88,20 @@ impl<'a> Bindings<'a> {
 
     /// Returns the argument's name, or a substitute if a type such as `[u8; size]` may need the item that it would hide.
     fn bound_name(&self, name: &Ident) -> Ident {
-        let hides_item = may_mention(self.types.clone(), &unraw(name));
-        let mut bound = if hides_item { format_ident!("__{}", name) } else { name.clone() };
-
-        // Mark the binding as generated code, so that `bindings_with_variant_name` does not reject an argument
-        // that is named after a variant of its own type. An `allow` would conflict with a user's `forbid`.
-        let span = name.span().resolved_at(Span::call_site());
-        bound.set_span(span);
-
-        // That span uses the macro's edition, in which `gen` is reserved, although older editions allow it.
-        if bound == "gen" { Ident::new_raw("gen", span) } else { bound }
+        if may_mention(self.types.clone(), &unraw(name)) { format_ident!("__{}", name) } else { name.clone() }
     }
+}
+
+/// Returns `name` with a span that belongs to the macro.
+fn respan(name: &Ident, span: Span) -> Ident {
+    // Such a span uses the macro's edition, in which `gen` is reserved, although older editions allow it.
+    if name == "gen" {
+        return Ident::new_raw("gen", span);
+    }
+
+    let mut name = name.clone();
+    name.set_span(span);
+    name
 }
 
 /// Returns whether the tokens contain `name`, or a macro call that could expand to it.

@@ -88,6 +88,13 @@ with_items!(unit_variant, key: enum Kind { key } use Kind::*;);
 with_items!(tuple_variant, key: enum Kind { key(u64) } use Kind::key;);
 with_items!(raw_name, r#type: const r#type: u64 = 1;);
 
+/// The macro declares its own argument called `other`, which differs from this one only in hygiene.
+mod same_name_in_macro {
+    use super::*;
+
+    test_argument_named!(other);
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 enum Mode {
     mode,
