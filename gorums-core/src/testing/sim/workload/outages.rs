@@ -139,6 +139,7 @@ impl<M: Model> OutagePhase<'_, M> {
     /// other clients are already connected, so their progress would hide a failure to start.
     async fn require_progress_after_restart(&self, outage: &Outage<'_>) -> Result<(), Problem> {
         let Some(client) = outage.restart_client().await else { return Ok(()) };
+        self.restart_time_limit(self.sim.world.now());
 
         let check = self.start_check(Some(client));
         let is_over =
