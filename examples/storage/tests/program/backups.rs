@@ -85,7 +85,7 @@ async fn backup_taken_under_load_survives_interrupted_restore() {
     };
     tokio::select! {
         restored = restore(&store, &file, report) => panic!("{restored:?}"),
-        () = has_begun.notified() => assert!((2..300).contains(&all(&store).await.len())),
+        () = has_begun.notified() => assert!((2..300).contains(&scan_all(&store).await.len())),
     }
 
     restore(&world.client(2), &file, ignore_progress).await.unwrap();
