@@ -51,6 +51,7 @@
 
 mod call;
 mod change;
+mod cluster_id;
 mod decree;
 mod driver;
 mod format;
@@ -59,8 +60,7 @@ mod lineage;
 mod member;
 mod members;
 mod messages;
-mod naming;
-mod pace;
+mod rate_limit;
 mod reconnect;
 mod request;
 mod seeds;

@@ -3,7 +3,7 @@
 mod caller;
 mod calls;
 mod connections;
-mod marks;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 

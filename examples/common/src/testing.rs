@@ -1,11 +1,13 @@
 //! Test helpers: certificates, simulated disks, child processes and network partitions.
 #![allow(clippy::unwrap_used)]
 
+#[cfg(unix)]
+pub mod diagnostics;
 pub mod disaster;
 mod disk;
 mod faults;
 pub mod fixtures;
-pub mod late_founder;
+pub mod late_member;
 #[cfg(target_os = "linux")]
 pub mod loopback;
 pub mod model;
@@ -16,8 +18,6 @@ mod served;
 mod storm;
 #[cfg(unix)]
 mod terminal;
-#[cfg(unix)]
-pub mod troubles;
 pub mod upgrade;
 
 use std::io::{Read, Write};

@@ -1,9 +1,9 @@
 //! A client for the store, which finds the leader and retries failed calls.
 
-mod attempts;
 mod binding;
-mod directory;
 mod members;
+mod retry;
+mod routing;
 mod survey;
 mod watch;
 
@@ -15,10 +15,10 @@ use bytes::Bytes;
 use gorums::{ClusterId, ConfigError, ConfigurationBuilder, MetadataMap, MetadataValue, RpcFuture};
 use tokio::time::{Instant, timeout_at};
 
-use self::attempts::{Attempts, Kind};
 pub use self::binding::ClusterBinding;
-use self::directory::Directory;
 pub use self::members::{Replacement, UnfinishedChange};
+use self::retry::{Attempts, Kind};
+use self::routing::Directory;
 pub use self::watch::{Watch, WatchedChange};
 use crate::error::Error;
 use crate::node::FORCE;

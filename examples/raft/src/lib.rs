@@ -10,7 +10,6 @@
 //! See the README for the design and its rationale.
 
 mod as_protobuf;
-mod chance;
 mod client;
 mod cluster_id;
 mod compat;
@@ -24,6 +23,7 @@ mod options;
 mod pages;
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub mod proto;
+mod rng;
 mod role;
 mod sessions;
 mod storage;

@@ -5,9 +5,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rand::RngExt;
 
-use crate::chance::Chance;
 use crate::error::Error;
 use crate::proto::{Session, Written};
+use crate::rng::Chance;
 
 /// A pool of idle sessions. Each client has one, and each node has one for writes that arrive without a
 /// session.

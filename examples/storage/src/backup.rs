@@ -15,8 +15,8 @@ use tokio::time::sleep;
 
 use self::file::{Reader, Writer};
 use crate::disk::{DiskError, read_stopped};
+use crate::page::Room;
 use crate::proto::{Range, Version};
-use crate::room::Room;
 use crate::store::{Error, Store};
 use crate::tables;
 

@@ -28,9 +28,9 @@ use gorums::quorum::{Successes, gather};
 use gorums::{Quorum, Status};
 use tokio::time::sleep;
 
+use crate::page::{PAGE, after};
 use crate::proto::{CollectReply, CollectRequest, Entry, RegistersClient};
 use crate::replica::Replica;
-use crate::room::{PAGE, after};
 use crate::tables::{self, DELETED};
 
 /// The memory budget for one round, in bytes: about 300,000 short keys. The remaining keys wait for the next

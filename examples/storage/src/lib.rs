@@ -18,11 +18,11 @@ pub mod proto {
     //! Code generated from `proto/registers.proto`.
     include!("../proto/generated/storage.rs");
 }
+mod cluster_id_upgrade;
+mod page;
 mod relocation;
 mod replica;
 mod replies;
-mod room;
-mod spelling;
 mod store;
 mod tables;
 

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::cluster_id_upgrade::{NAMING, is_anonymous, join_founders};
 use crate::collect::collect;
 use crate::disk::{Disk, lost_disk};
 use crate::founding::{check_disk, choose_founders, found};
@@ -20,7 +21,6 @@ use crate::proto::{NodeStatus, RegistersServer};
 use crate::replica::Replica;
 use crate::replica::checkpoints::{make_checkpoints, share_checkpoints};
 use crate::replica::repair::{keep_up, reports, send_hints, transfer};
-use crate::spelling::{NAMING, is_anonymous, join_founders};
 use crate::tables::{self, ALONE, READY};
 
 /// How often a node exchanges views with all its peers, in case any of them missed a change.
@@ -207,7 +207,7 @@ impl Node {
 struct Services {
     replica: Replica,
     member: Member,
-    /// Whether the members are allowed to agree on a cluster id. See [`spelling`](crate::spelling).
+    /// Whether the members are allowed to agree on a cluster id. See [`cluster_id_upgrade`](crate::cluster_id_upgrade).
     may_name: watch::Receiver<bool>,
 }
 

@@ -20,11 +20,11 @@ use self::checkpoints::Checkpoints;
 use self::repair::copy_from_members;
 use crate::disk::{Disk, how_to_replace, lost_disk};
 use crate::hash::{EMPTY, add_entry};
+use crate::page::Room;
 use crate::proto::{
     CatchUpRequest, CollectReply, CollectRequest, Comparison, DigestReply, Entry, Founders, Held,
     HintRequest, NewerRequest, NodeStatus, Part, PeerStatus, Range, ReadRequest, Registers, WriteRequest,
 };
-use crate::room::Room;
 use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, MEMBERSHIP, READY, Value, missed_by};
 
 /// The maximum key and value lengths, in bytes. A page of such entries fits in one message.

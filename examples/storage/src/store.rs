@@ -19,12 +19,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::page::{Room, after};
 use crate::proto::{
     Entry, Held, HintRequest, Range, ReadRequest, RegistersClient, RegistersNodeClient, Version, WriteRequest,
 };
 use crate::replica::WRITE_BACK;
 use crate::replies::ReplyTimes;
-use crate::room::{Room, after};
 
 /// How long a closing store waits for nodes that have not yet acknowledged a write. After that, they are
 /// assumed to have missed it, and a hint is left for them. The hint is harmless if they do store the write.

@@ -15,8 +15,8 @@ use redb::{
 };
 
 pub(crate) use self::values::Value;
+use crate::page::Room;
 use crate::proto::{CollectReply, CollectRequest, Entry, Founders, Held, Part, Range, Version};
-use crate::room::Room;
 
 /// Version 1 (release 0.1.1) has no format marker. Version 2 stores the cluster id in [`MEMBERSHIP`], and
 /// large [`values`] in separate tables.

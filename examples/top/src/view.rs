@@ -172,7 +172,7 @@ fn bytes(bytes: u64) -> String {
 }
 
 #[cfg(test)]
-mod picture;
+mod screenshot;
 
 #[cfg(test)]
 mod tests {

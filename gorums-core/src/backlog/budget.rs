@@ -18,7 +18,7 @@
 //!
 //! This module is pure: it takes no locks and never reads the clock.
 
-mod pace;
+mod offered_load;
 mod patience;
 mod tolerance;
 
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::pace::Pace;
+use self::offered_load::Pace;
 pub(crate) use self::patience::{Patience, UPLOAD_PATIENCE};
 pub(crate) use self::tolerance::Tolerance;
 

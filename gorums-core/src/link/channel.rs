@@ -11,7 +11,7 @@ mod closing;
 mod connectivity;
 mod drops;
 mod load;
-mod refusals;
+mod rejections;
 mod renewal;
 mod requests;
 

@@ -1,5 +1,5 @@
 //! Agreement on the next view. The members run one instance of single-decree Paxos per epoch, and one for the
-//! [cluster id](super::naming).
+//! [cluster id](super::cluster_id).
 //!
 //! The algorithm follows "Paxos Made Simple" (Lamport, 2001), with one instance per configuration as in
 //! "RAMBO: A Reconfigurable Atomic Memory Service" (Lynch, Shvartsman, DISC 2002). This module performs no

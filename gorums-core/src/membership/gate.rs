@@ -7,7 +7,7 @@ use tonic::Status;
 
 use crate::membership::lineage::{Lineage, Relation};
 use crate::membership::messages::{CHANGE, EPOCH, LEARN, LINEAGE, NAME, VOTE, foreign, no_member, refusal};
-use crate::membership::pace::Pace;
+use crate::membership::rate_limit::Pace;
 use crate::membership::view::View;
 use crate::method::CallType;
 use crate::server::handler::interceptor::ServerCall;

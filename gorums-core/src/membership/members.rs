@@ -19,7 +19,7 @@ use crate::membership::call::MembersCall;
 use crate::membership::change::Change;
 use crate::membership::lineage::Relation;
 use crate::membership::messages::{CHANGE, EPOCH, LINEAGE, TRANSFER, VIEW};
-use crate::membership::pace::Pace;
+use crate::membership::rate_limit::Pace;
 use crate::membership::request::MakeCall;
 use crate::membership::seeds::{addresses_to_probe, probe};
 use crate::membership::view::{Nodes, View};

@@ -30,7 +30,7 @@ pub(super) static VOTE: Method<Vote, Accepted> =
 /// Asks the node to coordinate a change, and returns the resulting view.
 pub(super) static CHANGE: Method<Change, View> =
     Method::prost("gorums.Membership.Change", CallType::QuorumCall).idempotent();
-/// One step of the [agreement on the cluster id](super::naming).
+/// One step of the [agreement on the cluster id](super::cluster_id).
 pub(super) static NAME: Method<Name, Named> =
     Method::prost("gorums.Membership.Name", CallType::QuorumCall).idempotent().concurrent();
 

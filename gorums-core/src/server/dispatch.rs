@@ -2,6 +2,7 @@
 //!
 //! This file decides when a request has its turn. [`start`] then runs its handler.
 
+mod eviction;
 mod handover;
 mod metered;
 mod method_cache;
@@ -10,7 +11,6 @@ mod start;
 mod sweep;
 mod time_slice;
 mod turn_queue;
-mod watches;
 mod worker;
 
 use std::future::poll_fn;

@@ -2,5 +2,5 @@
 
 pub(crate) mod fence;
 pub(crate) mod origin;
-pub(crate) mod refusal_log;
 pub(crate) mod registry;
+pub(crate) mod rejection_log;

@@ -4,6 +4,7 @@
 //! Sessions are never resumed, so every connection fully verifies the certificates. Otherwise, a session
 //! ticket could keep a replaced or expired certificate usable.
 
+mod advice;
 mod client;
 mod der;
 mod error;
@@ -15,7 +16,6 @@ mod pinned;
 mod pins;
 mod policy;
 mod reload;
-mod remedy;
 mod renewal;
 mod server;
 mod trust;

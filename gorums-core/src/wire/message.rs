@@ -4,7 +4,7 @@
 //! two. It exists for speed: a stream reads hundreds of thousands of messages per second, and most fields are
 //! read once or not at all.
 
-mod usual;
+mod fast_path;
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ impl<'a> Message<'a> {
     /// Parses the message in place. Unlike [`parse`](Self::parse), this avoids moving the message.
     #[inline(always)]
     pub(crate) fn read(&mut self) -> Result<(), DecodeError> {
-        if usual::read(self).is_none() {
+        if fast_path::read(self).is_none() {
             *self = Self::parse_any(self.data, self.bytes)?;
         }
         Ok(())
@@ -296,7 +296,7 @@ impl<'a> Entry<'a> {
 
     #[inline]
     fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        usual::entry(bytes).map_or_else(|| Self::parse_any(bytes), Ok)
+        fast_path::entry(bytes).map_or_else(|| Self::parse_any(bytes), Ok)
     }
 
     #[cold]

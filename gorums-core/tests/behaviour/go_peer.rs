@@ -5,12 +5,12 @@
 
 mod client;
 mod connections;
-mod enforcement;
 mod numbered_streams;
 mod our_client;
 mod our_server;
+mod ping_enforcement;
 mod pings;
-mod refusals;
+mod rejections;
 mod server;
 mod storage;
 mod typed_errors;

@@ -3,6 +3,7 @@
 //! (G8), must not disturb other calls (G2, G9), and must not leak resources (G4).
 
 mod echo;
+mod fixture;
 mod handler_cleanup;
 mod health;
 mod hooks;
@@ -10,5 +11,4 @@ mod independence;
 pub(crate) mod plain;
 mod raw;
 mod reflection;
-mod scene;
 mod services;

@@ -14,7 +14,7 @@
 mod common;
 mod vectors;
 
-mod abandoned;
+mod abandoned_handlers;
 mod accept_errors;
 mod address_changes;
 mod attempts;
@@ -57,6 +57,7 @@ mod mounted;
 mod nested;
 mod node_state;
 mod observability;
+mod oversized;
 mod parallel;
 mod policies;
 mod postcard;
@@ -70,7 +71,6 @@ mod staged;
 mod streaming_calls;
 mod system;
 mod tls;
-mod too_long;
 mod unanswered_dials;
 mod uncancellable;
 mod unix;

@@ -1,11 +1,11 @@
 //! Spans, distributed traces, metrics, and configuration snapshots.
 
 mod drop_log;
-mod gone;
 mod lag;
-mod measured;
+mod metrics_cleanup;
 mod otel;
-mod passed_on;
+mod propagation;
+mod recorded_metrics;
 mod snapshot;
 mod spans;
 

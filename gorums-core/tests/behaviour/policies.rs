@@ -4,7 +4,7 @@ mod ambiguity;
 mod options;
 mod order_keys;
 mod retry;
-mod retry_ends;
+mod retry_termination;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};

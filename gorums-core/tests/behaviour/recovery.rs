@@ -2,7 +2,7 @@
 //! many more faults.
 
 mod held_requests;
-mod outdated_refusals;
+mod outdated_rejections;
 mod tokens;
 mod unavailable_hooks;
 

@@ -2,8 +2,8 @@
 //! from the outside, by running the same calls with and without the setting.
 
 mod effect;
+mod fixture;
 mod rows;
-mod scene;
 mod wire;
 mod work;
 
@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use gorums_core::Server;
 use gorums_core::testing::catalog::ServerSetting;
 
+use self::fixture::{Fixture, RequestPath, Variant};
 use self::rows::Row;
-use self::scene::{Fixture, RequestPath, Variant};
 use self::work::Work;
 
 /// Observes the effect of a row's setting on one request path, and returns the text that the guide should

@@ -1,9 +1,9 @@
 //! Tests the members of a symmetric system. Where Go Gorums has an equivalent test, a comment names it.
 
 mod calls;
-mod life;
+mod lifecycle;
 mod links;
-mod own_node;
+mod local_node;
 mod stop;
 
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! Tests TLS, mutual TLS, node identity, and access control for connections.
 
 mod alpn;
+mod fixture;
 mod handshake;
 mod hook;
 mod identity;
@@ -9,6 +10,5 @@ mod material;
 mod members;
 mod reload;
 mod revocation;
-mod scene;
 mod spiffe;
 mod warnings;

@@ -13,8 +13,8 @@ use test_support::{MS, SECOND};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{ECHO, OnNode, Test, number, soon};
+use crate::fixture::{Fixture, wait_for_connections};
 use crate::raw::{PREFACE, Raw, SETTINGS, frame};
-use crate::scene::{Fixture, wait_for_connections};
 use crate::stopwatch::alone;
 
 /// Returns how many more connections this process can open. Each one takes two file descriptors.

@@ -7,12 +7,12 @@ use test_support::soak::length;
 use test_support::{MS, SECOND};
 
 use crate::common::Test;
+use crate::fixture::Fixture;
 use crate::peer::{ECHO, Ended, Peer, message, request};
 use crate::raw::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CALM, GOAWAY, HEADERS, PING, PREFACE,
     PROTOCOL_ERROR, RST_STREAM, Raw, SETTINGS, STREAM_CLOSED, WINDOW_UPDATE, frame, open, open_block, reset,
 };
-use crate::scene::Fixture;
 use crate::stopwatch::alone;
 
 const FLOOD: [usize; 2] = [5_000, 20_000];

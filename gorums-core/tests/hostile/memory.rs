@@ -11,8 +11,8 @@ use test_support::soak::{length, report, resident_bytes};
 use tokio::sync::Barrier;
 
 use crate::common::{Test, Text, answering, soon, within};
+use crate::fixture::{Fixture, total_allocated_bytes};
 use crate::peer::{ECHO, HIGH_BIT, Peer, Stream, message, open, request};
-use crate::scene::{Fixture, total_allocated_bytes};
 use crate::stopwatch::alone;
 
 /// Opens a stream whose first request holds the turn forever, so that all later requests wait.

@@ -8,8 +8,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use test_support::soak::length;
 
+use crate::fixture::Fixture;
 use crate::peer::{ECHO, Ended, HIGH_BIT, Peer, Stream, framed, message, open, request};
-use crate::scene::Fixture;
 
 const FEW: [usize; 2] = [250, 1_000];
 const MANY: [usize; 2] = [5_000, 20_000];

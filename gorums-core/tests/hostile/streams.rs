@@ -6,8 +6,8 @@ use test_support::SECOND;
 use test_support::soak::length;
 
 use crate::common::{ECHO as ECHO_METHOD, OnNode, number, soon, within};
+use crate::fixture::Fixture;
 use crate::peer::{Ended, Peer, open};
-use crate::scene::Fixture;
 
 const FEW: [usize; 2] = [250, 1_000];
 const MANY: [usize; 2] = [5_000, 20_000];

@@ -4,7 +4,7 @@
 mod control;
 mod patience;
 mod peers;
-mod refusals;
+mod rejections;
 mod replies;
 #[allow(dead_code, reason = "shared with the matrix")]
 #[path = "../matrix/route.rs"]

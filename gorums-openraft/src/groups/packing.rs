@@ -10,7 +10,7 @@
 //! the result with the original.
 
 mod difference;
-mod like_json;
+mod json_compat;
 mod walk;
 
 use std::any::type_name;
@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::difference::Difference;
-use self::like_json::{LikeJson, Rewrite};
+use self::json_compat::{LikeJson, Rewrite};
 use self::walk::{Form, fingerprint};
 use super::wire::Chunk;
 

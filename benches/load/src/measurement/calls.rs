@@ -9,7 +9,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use super::Measurement;
 use super::caller::{Caller, Window};
-use super::marks::Snapshot;
+use super::snapshot::Snapshot;
 use crate::contender::Contender;
 use crate::pace::Pacer;
 use crate::recorder::{Phase, Recorder};

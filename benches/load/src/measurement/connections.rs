@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use tokio::time::{sleep, timeout};
 
 use super::Measurement;
-use super::marks::Snapshot;
+use super::snapshot::Snapshot;
 use crate::contender::Contender;
 use crate::recorder::Recorder;
 use crate::sample::{Latency, Sample};

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use gorums::{Node, NodeError};
 
 use crate::client::Client;
-use crate::client::attempts::Kind;
+use crate::client::retry::Kind;
 use crate::error::Error;
 use crate::node::check_replacement;
 use crate::node::roster::is_of_old_release;

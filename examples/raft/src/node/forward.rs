@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::error::Error;
 use crate::network::{FORWARDED, Peers};
 use crate::node::breaker::{CircuitBreaker, Leader, Pass, Refused, Verdict};
-use crate::node::budget::RetryBudget;
 use crate::node::leadership::Leadership;
+use crate::node::retry_budget::RetryBudget;
 use crate::proto::{LeaderHint, Member};
 
 /// The part of the caller's timeout that this node reserves for relaying the leader's reply.

@@ -5,11 +5,11 @@
 mod addresses;
 mod cluster;
 mod commands;
+mod diagnostics;
 mod disasters;
+mod disk_failures;
 mod local;
-mod losses;
 mod operations;
 mod tls;
-mod troubles;
 
 test_support::raise_open_file_limit_at_startup!();

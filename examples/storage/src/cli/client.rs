@@ -1,11 +1,11 @@
 //! The client: runs commands from the command line, a prompt, or a script.
 
+mod address_check;
 mod commands;
 mod complete;
 mod faults;
 mod grammar;
 mod help;
-mod moves;
 mod parse_error;
 mod parser;
 mod prompt;

@@ -11,12 +11,12 @@ use gorums::{Node, NodeId, NodeState, Quorum, QuorumError, Retry, Status};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::hash::{EMPTY, add_entry};
+use crate::page::{Room, after};
 use crate::proto::{
     CatchUpRequest, Comparison, Entry, NewerRequest, NodeStatus, Part, Range, RegistersClient,
     RegistersNodeClient, WriteRequest,
 };
 use crate::replica::Replica;
-use crate::room::{Room, after};
 use crate::tables::{self, Value, missed_by};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;

@@ -7,7 +7,7 @@ mod disasters;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use common::testing::{Process, http, late_founder, length, troubles, without_environment};
+use common::testing::{Process, diagnostics, http, late_member, length, without_environment};
 
 fn program() -> Command {
     without_environment(Command::new(env!("CARGO_BIN_EXE_tso")), "TSO_")
@@ -65,7 +65,7 @@ fn node_refuses_to_start_without_log() {
 
 #[test]
 fn late_initial_member_restores_quorum_with_logged_advice() {
-    let outputs = late_founder::follow_advice(program, [&["get"]; 2]);
+    let outputs = late_member::follow_advice(program, [&["get"]; 2]);
     let [before, after] = outputs.map(|output| output.split(' ').next().unwrap().parse::<u64>().unwrap());
     assert!(before < after, "{after} came after {before}");
 }
@@ -158,12 +158,12 @@ fn leader_hands_over_on_sigterm_and_its_directory_is_recoverable() {
 
 #[test]
 fn status_and_metrics_report_certificate_expiry() {
-    troubles::check_certificates(program, "raft");
+    diagnostics::check_certificates(program, "raft");
 }
 
 #[test]
 fn node_detects_deleted_directory() {
-    let node = troubles::LoneNode::start(program, &[]);
+    let node = diagnostics::LoneNode::start(program, &[]);
     assert!(node.run(&["get"]).status.success());
 
     node.lose_directory();

@@ -411,7 +411,7 @@ fn segment_and_offset(index: u32) -> (usize, usize) {
 }
 
 #[cfg(test)]
-mod streams;
+mod stream_tests;
 
 #[cfg(test)]
 mod tests;

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::error::never_started;
+use crate::server::dispatch::eviction::Watches;
 use crate::server::dispatch::turn_queue::TurnQueue;
-use crate::server::dispatch::watches::Watches;
 use crate::server::handler::Handler;
 use crate::server::handler::active::Active;
 use crate::server::overload::reporter::Reporter;

@@ -10,9 +10,9 @@ mod end_check;
 mod handler;
 #[cfg(feature = "_mount")]
 mod mounted;
-mod places;
 mod requests;
 mod response;
+mod slots;
 
 use std::mem;
 use std::sync::{Arc, OnceLock};
@@ -32,9 +32,9 @@ pub use self::context::GrpcContext;
 use self::context::call_id;
 use self::end_check::EndCheck;
 use self::handler::Resources;
-use self::places::Places;
 use self::requests::RequestReader;
 pub(super) use self::response::refusal;
+use self::slots::Places;
 use crate::codec::OPENING;
 use crate::error::never_started;
 use crate::id::NodeId;

@@ -5,7 +5,7 @@ use std::io;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
 use crate::transport::TransportError;
-use crate::transport::tls::remedy;
+use crate::transport::tls::advice;
 
 /// The terms that one end of a connection uses in its error messages.
 pub(super) struct Role {
@@ -45,11 +45,11 @@ fn explain(error: &Error, role: &Role) -> String {
             Some(webpki::Error::EndEntityUsedAsCa) => {
                 format!(
                     "the certificate of the {peer} is not from a CA that this {own} trusts: {}",
-                    remedy::ISSUER_IS_NO_CA
+                    advice::ISSUER_IS_NO_CA
                 )
             }
             Some(error) => {
-                format!("the certificate of the {peer} is not valid: {}", remedy::for_webpki_error(error))
+                format!("the certificate of the {peer} is not valid: {}", advice::for_webpki_error(error))
             }
             None => other.0.to_string(),
         },
@@ -60,7 +60,7 @@ fn explain(error: &Error, role: &Role) -> String {
             )
         }
         Error::InvalidCertificate(reason) => {
-            format!("the certificate of the {peer} is not valid: {}", remedy::for_certificate(reason))
+            format!("the certificate of the {peer} is not valid: {}", advice::for_certificate(reason))
         }
         Error::NoCertificatesPresented => {
             format!("the {peer} sent no certificate, but needs one: add an identity to its `ClientTls`")
@@ -86,7 +86,7 @@ fn alert_received(alert: AlertDescription, role: &Role) -> String {
             format!("the {peer} says that this {own}'s certificate has expired, or is not valid yet")
         }
         AlertDescription::UnsupportedCertificate => {
-            format!("the {peer} rejected this {own}'s certificate, probably because {}", remedy::KEY_USAGE)
+            format!("the {peer} rejected this {own}'s certificate, probably because {}", advice::KEY_USAGE)
         }
         AlertDescription::BadCertificate
         | AlertDescription::CertificateRevoked

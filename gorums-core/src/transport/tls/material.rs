@@ -10,7 +10,7 @@ use tokio_rustls::rustls::{Error, InconsistentKeys};
 
 use crate::transport::tls::der::Kind;
 use crate::transport::tls::pem::{self, Block};
-use crate::transport::tls::{PublicKey, TlsError, der, provider, remedy};
+use crate::transport::tls::{PublicKey, TlsError, advice, der, provider};
 
 /// A source of PEM or DER data.
 #[derive(Clone)]
@@ -100,12 +100,12 @@ impl Contents {
                 None | Some(Kind::Certificate | Kind::TrustedCertificate) => match self.der(block) {
                     Err(error) => return Some(Err(error)),
                     Ok(der) if der::is_complete(der) => return Some(Ok(der.to_vec().into())),
-                    Ok(_) if block.kind == Some(Kind::TrustedCertificate) => remedy::TRUST_SETTINGS,
-                    Ok(_) => remedy::INCOMPLETE,
+                    Ok(_) if block.kind == Some(Kind::TrustedCertificate) => advice::TRUST_SETTINGS,
+                    Ok(_) => advice::INCOMPLETE,
                 },
-                Some(Kind::Pkcs7) if self.is_der => remedy::PKCS7_DER,
-                Some(Kind::Pkcs7) => remedy::PKCS7,
-                Some(Kind::Pkcs12) => remedy::PKCS12,
+                Some(Kind::Pkcs7) if self.is_der => advice::PKCS7_DER,
+                Some(Kind::Pkcs7) => advice::PKCS7,
+                Some(Kind::Pkcs12) => advice::PKCS12,
                 Some(_) => return None,
             };
             Some(Err(TlsError::BadCertificate { from: self.from.clone(), reason: reason.to_owned() }))
@@ -117,8 +117,8 @@ impl Contents {
             Some(der) => PrivateKeyDer::try_from(der.to_vec())
                 .ok()
                 .and_then(|key| provider().key_provider.load_private_key(key).ok())
-                .ok_or_else(|| self.bad_key(&remedy::for_private_key(der))),
-            None if self.has(Kind::Pkcs12) => Err(self.bad_key(remedy::PKCS12)),
+                .ok_or_else(|| self.bad_key(&advice::for_private_key(der))),
+            None if self.has(Kind::Pkcs12) => Err(self.bad_key(advice::PKCS12)),
             None => Err(TlsError::NoKey { from: self.from.clone() }),
         }
     }
@@ -182,8 +182,8 @@ impl Identity {
                 let chain = Chain { certificates, from: self.certificates.clone(), usage };
                 return Ok((chain, Arc::new(certified.into())));
             }
-            Err(Error::InvalidCertificate(error)) => remedy::for_certificate(&error),
-            Err(_) if PublicKey::from_der(&certificates[0]).is_none() => remedy::CERTIFIED_KEY.to_owned(),
+            Err(Error::InvalidCertificate(error)) => advice::for_certificate(&error),
+            Err(_) if PublicKey::from_der(&certificates[0]).is_none() => advice::CERTIFIED_KEY.to_owned(),
             Err(_) => return Err(TlsError::KeyMismatch { certificates: from, key: self.key.to_string() }),
         };
         Err(TlsError::BadCertificate { from, reason })

@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, U
 use webpki::{EndEntityCert, Error, KeyUsage};
 
 use crate::transport::tls::material::{Chain, Usage};
-use crate::transport::tls::{TlsError, provider, remedy, shown};
+use crate::transport::tls::{TlsError, advice, provider, shown};
 
 impl Chain {
     /// Fails if `old` is still valid and this chain cannot replace it.
@@ -132,6 +132,6 @@ fn explain(who: &str, error: &Error) -> String {
             format!("{who} has the wrong extended key usage: servers need serverAuth, and clients clientAuth")
         }
         Error::InvalidSignatureForPublicKey => format!("{who} has not signed it; add the one that has"),
-        error => format!("{who} would be refused by peers: {}", remedy::for_webpki_error(error)),
+        error => format!("{who} would be refused by peers: {}", advice::for_webpki_error(error)),
     }
 }

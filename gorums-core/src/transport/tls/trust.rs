@@ -8,7 +8,7 @@ use tokio_rustls::rustls::server::VerifierBuilderError;
 use tokio_rustls::rustls::{CertificateError, Error, OtherError, RootCertStore};
 
 use crate::transport::tls::material::Source;
-use crate::transport::tls::{TlsError, der, remedy};
+use crate::transport::tls::{TlsError, advice, der};
 
 /// A pair of verifiers which ensures that a non-CA certificate vouches only for itself.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl<V: ?Sized> Trust<V> {
             let mut roots = RootCertStore::empty();
             for certificate in certificates {
                 roots.add(certificate.clone()).map_err(|error| match error {
-                    Error::InvalidCertificate(error) => bad(remedy::for_certificate(&error)),
+                    Error::InvalidCertificate(error) => bad(advice::for_certificate(&error)),
                     error => bad(error.to_string()),
                 })?;
             }

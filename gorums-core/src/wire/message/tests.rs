@@ -108,7 +108,7 @@ proptest! {
 
         let mut message = buf.split_off(wire::PREFIX);
         let written = message.clone().freeze();
-        prop_assert!(usual::read(&mut Message::unread(&written, &written)).is_some());
+        prop_assert!(fast_path::read(&mut Message::unread(&written, &written)).is_some());
         compare(&written)?;
 
         if let Some((index, byte)) = change {

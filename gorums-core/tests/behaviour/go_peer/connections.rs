@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, HOUR, MINUTE, MS, NOTE, OnConfiguration, OnNode, SECOND, spawn, text};
-use crate::go_peer::enforcement::{MIN_TIME, enforce};
+use crate::go_peer::ping_enforcement::{MIN_TIME, enforce};
 use crate::go_peer::{FRAME, LIMIT, framed};
 
 /// A server that echoes two-way requests, counts one-way messages, and responds to the end of a stream with

@@ -10,7 +10,7 @@ use gorums_core::{Code, Configuration, Initiator, MessageId, MetadataMap, NodeEr
 use prost::Message;
 
 use crate::common::{OnConfiguration, OnNode, eventually, within};
-use crate::go_peer::enforcement::MIN_TIME;
+use crate::go_peer::ping_enforcement::MIN_TIME;
 use crate::go_peer::server::{GoServer, GoStream};
 use crate::go_peer::storage::{
     NO_SUCH_METHOD, NO_SUCH_NOTE, READ_CORRECTABLE, READ_QC, READ_RPC, WRITE_MULTICAST, WRITE_RPC,

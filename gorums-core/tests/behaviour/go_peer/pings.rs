@@ -11,7 +11,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::common::{HOUR, MINUTE, OnNode, SECOND};
-use crate::go_peer::enforcement::MIN_TIME;
+use crate::go_peer::ping_enforcement::MIN_TIME;
 use crate::go_peer::server::GoStream;
 use crate::go_peer::storage::READ_RPC;
 use crate::go_peer::with_id;

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::common::{spawn, within};
-use crate::go_peer::enforcement::{self, enforce};
+use crate::go_peer::ping_enforcement::{self, enforce};
 use crate::go_peer::{FRAME, LIMIT, framed};
 
 pub(crate) struct GoServer {
@@ -48,7 +48,7 @@ impl GoServer {
     pub(crate) async fn accept(&self) -> GoStream {
         within("a stream", async {
             let (io, _) = self.listener.accept().await.unwrap();
-            GoStream::accept(io, enforcement::MIN_TIME, Arc::default()).await
+            GoStream::accept(io, ping_enforcement::MIN_TIME, Arc::default()).await
         })
         .await
     }

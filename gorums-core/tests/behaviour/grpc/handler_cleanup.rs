@@ -11,7 +11,7 @@ use tonic::{IntoStreamingRequest, Request};
 
 use crate::common::{Text, spawn, text};
 use crate::grpc::echo::{Seen, chat, count, talk, unary};
-use crate::grpc::scene::Fixture;
+use crate::grpc::fixture::Fixture;
 
 const UNARY: &str = "/test.Echo/Unary";
 const CHAT: &str = "/test.Echo/Chat";

@@ -11,7 +11,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::common::{Text, text};
 use crate::grpc::echo::{unary, unary_with};
-use crate::grpc::scene::Fixture;
+use crate::grpc::fixture::Fixture;
 
 const UNARY: &str = "/test.Echo/Unary";
 

@@ -13,7 +13,7 @@ use tonic::{Code, Request, Streaming};
 
 use crate::common::{Text, spawn, text};
 use crate::grpc::echo::{chat, count, unary};
-use crate::grpc::scene::Fixture;
+use crate::grpc::fixture::Fixture;
 
 const UNARY: &str = "/test.Echo/Unary";
 const CHAT: &str = "/test.Echo/Chat";

@@ -13,7 +13,7 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 use tracing::Level;
 
-use crate::grpc::scene::Fixture;
+use crate::grpc::fixture::Fixture;
 
 fn describe_storage(package: &str) -> Vec<u8> {
     describe(package, "Storage")

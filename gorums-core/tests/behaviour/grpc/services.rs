@@ -5,7 +5,7 @@ use gorums_core::{Code, Status};
 
 use crate::common::{Text, text};
 use crate::grpc::echo::{chat, count, talk, unary};
-use crate::grpc::scene::Fixture;
+use crate::grpc::fixture::Fixture;
 
 const UNARY: &str = "/test.Echo/Unary";
 const CHAT: &str = "/test.Echo/Chat";

@@ -6,7 +6,7 @@ use gorums_core::testing::Traffic;
 use metrics_util::debugging::DebuggingRecorder;
 use test_support::Log;
 
-use super::measured::{SECOND, read};
+use super::recorded_metrics::{SECOND, read};
 use crate::common::{ECHO, OnConfiguration, Transport, faulty, spawn, text};
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use gorums_core::{NodeId, PeerId};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use tokio::time::{Instant, sleep};
 
-use super::scene::{CLIENT_IP, Call, Caller, DIALLED_ID, Fixture, RequestPath, client};
+use super::fixture::{CLIENT_IP, Call, Caller, DIALLED_ID, Fixture, RequestPath, client};
 use crate::common::{KIB, MIB, MINUTE, MS, SECOND};
 
 #[derive(Clone, Copy, Debug)]

@@ -10,7 +10,7 @@ use gorums_core::{
 };
 
 use super::effect::Effect;
-use super::scene::{RequestPath, server_key};
+use super::fixture::{RequestPath, server_key};
 use super::work::{HAS_SENDER, TOKEN, WORK, Work};
 use crate::common::{KIB, MINUTE, MS, SECOND};
 

@@ -4,7 +4,7 @@ use gorums_core::ClientTls;
 use test_support::Ca;
 
 use crate::common::{ECHO, OnConfiguration, OnNode, Test, Transport, spawn, text};
-use crate::tls::scene::Fixture;
+use crate::tls::fixture::Fixture;
 
 #[tokio::test]
 async fn large_messages_work_with_tls_over_tcp() {

@@ -10,7 +10,7 @@ use test_support::Ca;
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, OnNode, text};
-use crate::tls::scene::{Fixture, failure};
+use crate::tls::fixture::{Fixture, failure};
 
 fn with_metadata(
     builder: ConfigurationBuilder,

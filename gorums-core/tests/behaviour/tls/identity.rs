@@ -6,7 +6,7 @@ use gorums_core::{
 use test_support::Ca;
 
 use crate::common::{ECHO, OnNode, Text, answering, text, within};
-use crate::tls::scene::Fixture;
+use crate::tls::fixture::Fixture;
 
 /// Configures a client to claim node `id`, as a member of a system does.
 pub(crate) fn claims(builder: ConfigurationBuilder, id: u32, tls: &ClientTls) -> ConfigurationBuilder {
@@ -82,7 +82,7 @@ async fn impostor_does_not_replace_peer() {
     let other = ca.client_named(&["gorums://node/2"]);
     let impostor = fixture.configure(|builder| claims(builder, 3, &other));
     for _ in 0..5 {
-        fixture.undisturbed(crate::tls::scene::failure(impostor.node(1).unwrap())).await;
+        fixture.undisturbed(crate::tls::fixture::failure(impostor.node(1).unwrap())).await;
     }
 
     assert_eq!(fixture.cluster.server(1).unwrap().peers(), before, "the peers should not change");

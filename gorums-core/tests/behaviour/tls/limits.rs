@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, NOTE, OnNode, Test, eventually, number, spawn, text};
-use crate::tls::scene::{Fixture, failure};
+use crate::tls::fixture::{Fixture, failure};
 
 fn metadata(entries: usize, len: usize) -> MetadataMap {
     let mut metadata = MetadataMap::new();

@@ -6,8 +6,8 @@ use gorums_core::{
 use test_support::Ca;
 
 use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, number, text, within};
+use crate::tls::fixture::Fixture;
 use crate::tls::identity::claims;
-use crate::tls::scene::Fixture;
 
 fn assert_denied(error: &NodeError, why: &str) {
     let status = error.status().unwrap();

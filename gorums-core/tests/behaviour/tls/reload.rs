@@ -7,7 +7,7 @@ use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, 
 use test_support::{Ca, Issued};
 
 use crate::common::{ECHO, OnNode, text};
-use crate::tls::scene::{Fixture, failure};
+use crate::tls::fixture::{Fixture, failure};
 
 /// A temporary directory for one test's files.
 struct Files(tempfile::TempDir);

@@ -8,7 +8,7 @@ use test_support::{Ca, Issued, Log};
 use tracing::Level;
 
 use crate::common::{SECOND, Test};
-use crate::tls::scene::Fixture;
+use crate::tls::fixture::Fixture;
 
 /// Asserts that `count` lines were logged since the last check, and that each contains all of `parts`.
 #[track_caller]

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::cli::args::{Connection, NewNode, StoreCommand};
 use crate::cli::client::commands::{Command, QuorumOperation, Read, RpcOperation, Write};
-use crate::cli::client::{faults, help, moves, render, status};
+use crate::cli::client::{address_check, faults, help, render, status};
 use crate::cli::demo::proto::{ReadRequest, ReadResponse, StorageClient, StorageNodeClient, WriteRequest};
 use crate::cli::demo::quorum::{MajorityStored, WriteOutcome, majority};
 use crate::cli::failure::Failure;
@@ -298,7 +298,7 @@ pub(crate) async fn store(
             }
         }
         StoreCommand::Join { node } => {
-            moves::check(store, connection, node.id, address(&node)?).await?;
+            address_check::check(store, connection, node.id, address(&node)?).await?;
             change(store, Change::join(node.id, address(&node)?)).await?;
         }
         StoreCommand::Leave { node } => change(store, Change::leave(node)).await?,

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::context::GrpcContext;
-use super::places::Place;
+use super::slots::Place;
 use crate::codec::payload::Payload;
 use crate::error::of_nested_call;
 use crate::link::handling::{CurrentRequest, run_with_current_request};

@@ -37,7 +37,15 @@ impl Channel {
             let address = self.address();
             let code = status.code();
             let reason = status.message();
-            tracing::warn!(%node, %address, method, ?code, reason, "node refused a one-way message: `missed` counts them");
+            tracing::warn!(
+                target: "gorums_core::link::channel::refusals",
+                %node,
+                %address,
+                method,
+                ?code,
+                reason,
+                "node refused a one-way message: `missed` counts them"
+            );
         }
     }
 }

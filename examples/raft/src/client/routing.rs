@@ -9,9 +9,9 @@ use gorums::{Configuration, Node};
 use rand::RngExt;
 use tokio::time::Instant;
 
-use crate::chance::Chance;
 use crate::client::binding::ClusterBinding;
 use crate::proto::LeaderHint;
+use crate::rng::Chance;
 
 /// How long calls to an unresponsive leader are routed through other nodes, which may still be able to reach
 /// it.

@@ -1,8 +1,8 @@
-//! Tests that a node reports its problems.
+//! Tests that a node reports operational problems.
 
-use ::common::testing::troubles::{self, LoneNode};
+use ::common::testing::diagnostics::{self, LoneNode};
 
-use crate::cluster::program;
+use crate::common::program;
 
 #[test]
 fn file_round_trips_byte_for_byte() {
@@ -11,16 +11,16 @@ fn file_round_trips_byte_for_byte() {
 
 #[test]
 fn node_with_deleted_directory_rejects_writes_but_serves_reads() {
-    LoneNode::start(program, &[]).lose_stored_data(&["get", "k"]);
+    LoneNode::start(program, &[]).lose_stored_data(&["backup", "-"]);
 }
 
 #[test]
 fn status_and_metrics_report_certificate_expiry() {
-    troubles::check_certificates(program, "raft");
+    diagnostics::check_certificates(program, "storage");
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-fn warns_if_host_name_resolves_to_loopback() {
+fn host_name_that_resolves_to_loopback_is_reported() {
     ::common::testing::loopback::check_warning(program);
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use gorums::{ErrorClass, Node, RpcFuture};
 use tokio::time::{Instant, sleep};
 
-use crate::client::directory::Directory;
+use crate::client::routing::Directory;
 use crate::error::Error;
 use crate::proto::Routing;
 

@@ -7,7 +7,7 @@ use gorums_core::testing::Network;
 use metrics_util::debugging::DebuggingRecorder;
 use test_support::Log;
 
-use super::measured::{SECOND, read};
+use super::recorded_metrics::{SECOND, read};
 use super::*;
 use crate::common::spawn;
 use crate::common::{OnNode, Test, Transport, faulty, text};

@@ -32,7 +32,11 @@ impl Member {
         for _ in 0..ATTEMPTS {
             sleep(STAGGER * rank as u32).await;
             if let Err(error) = self.propose_id().await {
-                tracing::debug!(%error, "the cluster has no id yet");
+                tracing::debug!(
+                    target: "gorums_core::membership::naming",
+                    %error,
+                    "the cluster has no id yet"
+                );
                 return;
             }
             if self.view().cluster_id().is_some() {

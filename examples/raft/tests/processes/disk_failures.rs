@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
-use ::common::testing::{MS, SECOND, late_founder, length, limited, report};
+use ::common::testing::{MS, SECOND, late_member, length, limited, report};
 use futures_util::future::join_all;
 use gorums::Configuration;
 use raft::proto::{AdminNodeClient, StatusRequest};
@@ -59,8 +59,7 @@ fn node_refuses_to_start_without_log_or_state() {
 
 #[test]
 fn late_initial_member_restores_quorum_with_logged_advice() {
-    let [_, after] =
-        late_founder::follow_advice(crate::cluster::program, [&["put", "k", "v"], &["get", "k"]]);
+    let [_, after] = late_member::follow_advice(crate::cluster::program, [&["put", "k", "v"], &["get", "k"]]);
     assert!(after.starts_with("v (revision "), "{after}");
 }
 
