@@ -26,7 +26,7 @@ use std::fmt;
 use std::iter::successors;
 
 pub(crate) use self::ambiguity::{
-    details, for_remote_caller, never_sent, never_started, of_nested_call, with_detail,
+    details, for_remote_caller, nested_call_status, never_sent, never_started, with_detail,
 };
 pub use self::class::ErrorClass;
 pub use self::config::{ConfigError, ServerError};

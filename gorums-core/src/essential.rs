@@ -47,7 +47,7 @@ pub(crate) async fn scope<F: Future>(overruled: impl Fn(&'static str), future: F
 }
 
 /// Returns whether a call that is about to be rejected is essential, and must therefore be admitted.
-pub(crate) fn overrules_refusal(method: &'static str) -> bool {
+pub(crate) fn overrules_rejection(method: &'static str) -> bool {
     let is_inside = !matches!(SCOPE.get(), Scope::Outside);
     if is_inside {
         SCOPE.set(Scope::Overruled(method));

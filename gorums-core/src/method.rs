@@ -52,14 +52,14 @@ impl CallType {
 ///
 /// Generated code defines a constant of this type for each method.
 pub struct Method<Req: 'static, Resp: 'static> {
-    pub(crate) facts: MethodFacts,
+    pub(crate) facts: MethodInfo,
     pub(crate) request: Format<Req>,
     pub(crate) response: Format<Resp>,
 }
 
 /// The parts of a method descriptor that do not depend on the message types.
 #[derive(Clone, Copy)]
-pub(crate) struct MethodFacts {
+pub(crate) struct MethodInfo {
     pub(crate) name: &'static str,
     pub(crate) call_type: CallType,
     pub(crate) idempotent: bool,
@@ -121,7 +121,7 @@ impl<Req, Resp> Method<Req, Resp> {
         response: Format<Resp>,
     ) -> Self {
         Self {
-            facts: MethodFacts { name, call_type, idempotent: false, concurrent: false, parallel: false },
+            facts: MethodInfo { name, call_type, idempotent: false, concurrent: false, parallel: false },
             request,
             response,
         }

@@ -18,7 +18,7 @@ pub(crate) struct Common {
 }
 
 /// The parsed attributes of a method.
-pub(crate) struct OfMethod {
+pub(crate) struct MethodAttributes {
     pub(crate) common: Common,
     pub(crate) call_type: CallType,
     pub(crate) idempotent: bool,
@@ -52,7 +52,7 @@ const NO_ASYNC_TRAIT: &str =
     "remove `#[async_trait]`, here and from implementations; a service has `async fn`s anyway";
 
 /// Reads the attributes of a method.
-pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMethod {
+pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> MethodAttributes {
     let mut common = Common::default();
     let mut chosen: Option<CallAttribute> = None;
     for attribute in attributes {
@@ -77,7 +77,7 @@ pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMeth
         Some(call) => (call.call_type, call.arguments),
         None => (CallType::Rpc, Arguments::default()),
     };
-    OfMethod {
+    MethodAttributes {
         common,
         call_type,
         idempotent: arguments.idempotent.is_some(),

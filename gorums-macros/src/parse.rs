@@ -104,7 +104,7 @@ fn check_qualifiers(item: &ItemTrait, errors: &mut Errors) {
 }
 
 /// Parses a method's attributes and signature.
-fn read(function: &TraitItemFn, errors: &mut Errors) -> (attributes::OfMethod, Option<Signature>) {
+fn read(function: &TraitItemFn, errors: &mut Errors) -> (attributes::MethodAttributes, Option<Signature>) {
     let (attributes, are_valid) = errors.watch(|errors| attributes::of_method(&function.attrs, errors));
     // The rules for a signature depend on the call type.
     if !are_valid || syntax::is_unfinished(function) {
@@ -115,7 +115,7 @@ fn read(function: &TraitItemFn, errors: &mut Errors) -> (attributes::OfMethod, O
 }
 
 /// Builds the model of a method, leaving its request and response types empty.
-fn method(function: &TraitItemFn, attributes: &attributes::OfMethod, errors: &mut Errors) -> Method {
+fn method(function: &TraitItemFn, attributes: &attributes::MethodAttributes, errors: &mut Errors) -> Method {
     let ident = function.sig.ident.clone();
     let written_name = ident.to_string();
     let proto_name = attributes.name.clone().unwrap_or_else(|| {
@@ -146,7 +146,7 @@ fn method(function: &TraitItemFn, attributes: &attributes::OfMethod, errors: &mu
 }
 
 /// Returns the type of a method's codec, or `None` if the method uses the service's built-in codec.
-fn custom_codec(method: &attributes::OfMethod, service: &Arguments) -> Option<TokenStream> {
+fn custom_codec(method: &attributes::MethodAttributes, service: &Arguments) -> Option<TokenStream> {
     let codec = method.codec.as_ref().unwrap_or(&service.codec);
     let is_custom = codec.builtin() != Some(service.codec.builtin().unwrap_or_default());
     is_custom.then(|| codec.to_type(&service.runtime))

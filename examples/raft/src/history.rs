@@ -13,7 +13,7 @@ const FNV_PRIME: u64 = 0x0100_0000_01b3;
 
 /// Returns whether the two entries cannot be in the same log. A log has one entry per index, and its terms
 /// never decrease.
-pub(crate) fn exclude_each_other(one: LogId, other: LogId) -> bool {
+pub(crate) fn ids_conflict(one: LogId, other: LogId) -> bool {
     let by_term = term_of(one).cmp(&term_of(other));
     by_term.is_ne() && by_term != one.index().cmp(&other.index())
 }
@@ -86,7 +86,7 @@ mod tests {
             (2, 6, false),
             (3, 6, false),
         ] {
-            assert_eq!(exclude_each_other(log_id(2, 5), log_id(term, index)), expected, "{term} {index}");
+            assert_eq!(ids_conflict(log_id(2, 5), log_id(term, index)), expected, "{term} {index}");
         }
     }
 

@@ -7,9 +7,9 @@ use rand::rngs::SmallRng;
 
 /// A random number generator that can be shared between tasks.
 #[derive(Debug)]
-pub(crate) struct Chance(Mutex<SmallRng>);
+pub(crate) struct SharedRng(Mutex<SmallRng>);
 
-impl Chance {
+impl SharedRng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(Mutex::new(SmallRng::seed_from_u64(seed)))
     }

@@ -7,19 +7,19 @@ use rand::RngExt;
 
 use crate::error::Error;
 use crate::proto::{Session, Written};
-use crate::rng::Chance;
+use crate::rng::SharedRng;
 
 /// A pool of idle sessions. Each client has one, and each node has one for writes that arrive without a
 /// session.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    chance: Chance,
+    chance: SharedRng,
     idle: Mutex<Vec<Session>>,
 }
 
 impl Sessions {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { chance: Chance::new(seed), idle: Mutex::default() }
+        Self { chance: SharedRng::new(seed), idle: Mutex::default() }
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Session>> {

@@ -209,7 +209,7 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
 
         for other in others.into_iter().filter(|other| other.view() != saved.view()) {
             if !mismatched.contains(&other) {
-                warn_of_other_list(own, &saved, &other);
+                warn_about_other_list(own, &saved, &other);
                 mismatched.push(other);
             }
         }
@@ -233,7 +233,7 @@ async fn count_witnesses(peers: &[Node], own: u32) -> usize {
     ready.filter(|status| status.peers.iter().any(|peer| peer.node == own)).count()
 }
 
-fn warn_of_other_list(own: u32, founders: &Founders, other: &Founders) {
+fn warn_about_other_list(own: u32, founders: &Founders, other: &Founders) {
     let theirs = node_list(other.view().members());
     let ours = node_list(founders.view().members());
 

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::offered_load::Pace;
+use self::offered_load::OfferedLoad;
 pub(crate) use self::patience::{Patience, UPLOAD_PATIENCE};
 pub(crate) use self::tolerance::Tolerance;
 
@@ -102,7 +102,7 @@ pub(crate) struct WaitBudget {
     /// When the full backlog began to block calls. It is `None` if no call has been blocked since the backlog was last
     /// short.
     throttled_since: Option<Instant>,
-    caller_pace: Pace,
+    caller_pace: OfferedLoad,
     /// The size of the most recently added work.
     last_added_work: usize,
     round_trip: Duration,

@@ -211,7 +211,7 @@ fn fault_from_function_error(class: Option<ErrorClass>, error: Source) -> Fault 
         let node_class = error.downcast_ref().map(NodeError::class);
         node_class
             .or(error.downcast_ref().map(QuorumError::class))
-            .or(error.downcast_ref::<Status>().map(ErrorClass::of_own_call))
+            .or(error.downcast_ref::<Status>().map(ErrorClass::of_client_status))
     };
 
     let mut chain = successors(Some(&*error as &(dyn Error + 'static)), |&error| error.source());

@@ -60,7 +60,7 @@ impl Expiry {
 
     /// Returns whether the handler running on this thread made the call.
     pub(super) fn is_call_of_current_handler(&self) -> bool {
-        self.calling_handler.as_ref().is_some_and(|handler| handler.nested_call_guard.is_of_current_handler())
+        self.calling_handler.as_ref().is_some_and(|handler| handler.nested_call_guard.is_current_handler())
     }
 
     /// Lets a successful call continue even if the calling handler's request is cancelled.

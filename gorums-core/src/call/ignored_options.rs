@@ -23,7 +23,12 @@ tokio::task_local! {
 }
 
 /// Warns about options that a staged call or a failover ignores. `options` are the call's options.
-pub(super) fn warn_of_staged_call(targets: &Targets, options: &CallOptions, method: &str, is_failover: bool) {
+pub(super) fn warn_about_staged_call(
+    targets: &Targets,
+    options: &CallOptions,
+    method: &str,
+    is_failover: bool,
+) {
     let configuration_options = targets.call_options();
     let builder_options = targets.nodes().first().and_then(|node| node.default_options());
 
@@ -58,9 +63,9 @@ fn own_retry<'a>(targets: &Targets, options: &'a CallOptions) -> Option<&'a Retr
 
 /// Warns if an uncancellable call has to ignore the `attempt_timeout` that was set on it.
 #[cold]
-pub(super) fn warn_of_attempt_timeout(targets: &Targets, options: &CallOptions, method: &str) {
+pub(super) fn warn_about_attempt_timeout(targets: &Targets, options: &CallOptions, method: &str) {
     static WARNED: Once = Once::new();
-    if own_retry(targets, options).is_some_and(|retry| retry.timeout_of_attempts().is_some()) {
+    if own_retry(targets, options).is_some_and(|retry| retry.per_attempt_timeout().is_some()) {
         let text = format_args!(
             "an uncancellable call ignores its `attempt_timeout`, which would cancel a request: use `timeout`"
         );

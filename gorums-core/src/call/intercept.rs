@@ -174,7 +174,7 @@ pub(crate) trait ReplyChain<Resp>: Send + Sync {
     /// `current`.
     ///
     /// Returns `None` if an interceptor filters out a success that is not the node's last result. Any other
-    /// filtered result becomes an error that is marked as [left out](NodeError::was_left_out).
+    /// filtered result becomes an error that is marked as [left out](NodeError::was_discarded).
     fn receive(&mut self, answer: Answer<'_>, current: &Cell<Option<Resp>>) -> Option<Result<(), NodeError>>;
 }
 

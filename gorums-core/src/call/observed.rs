@@ -11,7 +11,7 @@ use crate::error::NodeError;
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::link::{handling, trace_context};
-use crate::method::{CallType, MethodFacts};
+use crate::method::{CallType, MethodInfo};
 use crate::observe::{CallOutcome, type_label};
 
 /// The `tracing` target for call spans and events.
@@ -33,7 +33,7 @@ pub(crate) struct CallTelemetry {
 
 impl CallTelemetry {
     /// Starts a call's span and metrics. Returns `None` if both tracing and metrics are disabled.
-    pub(crate) fn start_if_enabled(targets: &Targets, method: &MethodFacts) -> Option<Box<Self>> {
+    pub(crate) fn start_if_enabled(targets: &Targets, method: &MethodInfo) -> Option<Box<Self>> {
         let is_traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
         let is_observed = is_traced;
         #[cfg(feature = "_metrics")]

@@ -172,7 +172,7 @@ impl Reader {
                 Ok(()) => self.succeeded_nodes.push(node),
             }
 
-            if result.as_ref().err().is_none_or(|error| !error.was_left_out()) {
+            if result.as_ref().err().is_none_or(|error| !error.was_discarded()) {
                 break Some((node, result));
             }
         };
@@ -180,7 +180,7 @@ impl Reader {
     }
 
     /// Polls for the next reply or error, including those that interceptors have [left
-    /// out](NodeError::was_left_out).
+    /// out](NodeError::was_discarded).
     #[inline(always)]
     pub(super) fn poll_result(
         &mut self,
@@ -317,7 +317,7 @@ impl Reader {
             let node = self.flight.node(target);
             result = decoder.intercept(Answer { node, result, is_last: !self.flight.is_streaming() })?;
             if let (Err(error), Some(Schedule::Attempts(attempts))) = (&result, self.schedule.as_deref_mut())
-                && !error.was_left_out()
+                && !error.was_discarded()
                 && attempts.try_retry(&self.flight, target, error)
             {
                 return None;

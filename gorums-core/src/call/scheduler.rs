@@ -165,7 +165,7 @@ impl Scheduler {
     /// Lowers the rank of a node whose attempt timed out, so that later calls prefer other nodes. Applies
     /// only to staged calls and failovers.
     pub(super) fn record_timed_out_attempt(&self, counters: &Counters) {
-        if let Some(timeout) = self.policy.timeout_of_attempts().filter(|_| self.stages.is_some()) {
+        if let Some(timeout) = self.policy.per_attempt_timeout().filter(|_| self.stages.is_some()) {
             counters.record_latency_lower_bound(timeout);
             if self.is_failover() {
                 counters.latency.record_unanswered_failover();

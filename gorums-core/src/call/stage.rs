@@ -292,13 +292,13 @@ fn begin_probe_if_due(selection: &Selection, ranks: &[Rank<'_>], now: Instant) -
     let (first, later) = selection.first_and_later_stages();
     let mut is_due = false;
     for target in later {
-        is_due |= ranks[*target].record_passed_over(now);
+        is_due |= ranks[*target].record_skipped(now);
     }
 
     if is_due {
         // Probe the first stage too. Otherwise, outdated averages could make its nodes lose their place to
         // slower ones.
-        first.iter().chain(later).for_each(|target| ranks[*target].begin_trial(now));
+        first.iter().chain(later).for_each(|target| ranks[*target].begin_probe(now));
     }
     is_due
 }

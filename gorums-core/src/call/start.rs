@@ -11,7 +11,7 @@ use crate::call::expiry::Expiry;
 use crate::call::failover::postpone_first_node_if_long_down;
 use crate::call::flight::{Flight, INLINE_PLACES, Kind, Places};
 use crate::call::ignored_options::{
-    reject_uncancellable_stages, warn_of_attempt_timeout, warn_of_staged_call,
+    reject_uncancellable_stages, warn_about_attempt_timeout, warn_about_staged_call,
 };
 use crate::call::observed::{CallTelemetry, inject_trace_context};
 use crate::call::prepared::PreparedRequests;
@@ -28,7 +28,7 @@ use crate::link::ids::Target;
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
 use crate::link::queue::{Awaits, Outgoing, Overflow};
-use crate::method::MethodFacts;
+use crate::method::MethodInfo;
 use crate::quorum::QuorumRule;
 use crate::quorum::tally::{Quorum, Tally};
 use crate::util::outlined::Outlined;
@@ -37,7 +37,7 @@ use crate::util::outlined::Outlined;
 /// the code that starts calls is compiled only once.
 pub(crate) struct Setup {
     pub(crate) targets: Targets,
-    pub(crate) method: &'static MethodFacts,
+    pub(crate) method: &'static MethodInfo,
     pub(crate) options: CallOptions,
     /// The call's span and metrics, set by `prepare`. `None` if neither is enabled.
     pub(super) telemetry: Outlined<Box<CallTelemetry>>,
@@ -62,7 +62,7 @@ pub(super) enum Start<'a> {
 }
 
 impl Setup {
-    pub(super) fn new(targets: Targets, method: &'static MethodFacts) -> Self {
+    pub(super) fn new(targets: Targets, method: &'static MethodInfo) -> Self {
         let mut options = targets.call_options().cloned().unwrap_or_default();
         if matches!(&targets, Targets::One(node) if node.order_key().is_some()) {
             options.order_key = None;
@@ -136,7 +136,7 @@ impl Setup {
         let Some(stage) = self.stage.take() else {
             let mut retry = *self.options.retry.as_deref()?;
             if self.is_uncancellable {
-                warn_of_attempt_timeout(&self.targets, &self.options, self.method.name);
+                warn_about_attempt_timeout(&self.targets, &self.options, self.method.name);
                 retry = retry.without_attempt_timeout();
             }
             if !retry.has_retries_or_attempt_timeout() {
@@ -159,7 +159,7 @@ impl Setup {
             return Some(call);
         }
 
-        warn_of_staged_call(&self.targets, &self.options, self.method.name, stage.is_failover());
+        warn_about_staged_call(&self.targets, &self.options, self.method.name, stage.is_failover());
 
         let prepared = self.prepare_requests(has_local_node, requests);
         let mut call = self.unregistered_call(Kind::Unary, requests, Instant::now());
@@ -247,7 +247,7 @@ impl Setup {
             }
             if node.channel().is_lagging() {
                 lagging.push(Target::at(index));
-            } else if node.channel().is_responsive(now) && !node.counters().has_failed_lately(now) {
+            } else if node.channel().is_responsive(now) && !node.counters().has_failed_recently(now) {
                 responsive += 1;
             }
         }

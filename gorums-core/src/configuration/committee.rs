@@ -228,7 +228,7 @@ impl ConfigurationExt {
                 )
             })?;
 
-        let new = old.of_committee(committee)?;
+        let new = old.for_committee(committee)?;
         committee.enforce(directory.nodes().iter().map(Node::id), &options.access, options.security.pins());
         new.iter().for_each(Node::redial_if_unreachable);
         Ok(new)
@@ -238,7 +238,7 @@ impl ConfigurationExt {
 impl Configuration {
     /// Returns a configuration of the committee's members that shares this configuration's connections. No
     /// node is dialled or disconnected.
-    pub(crate) fn of_committee(&self, committee: &Committee) -> Result<Self, ConfigError> {
+    pub(crate) fn for_committee(&self, committee: &Committee) -> Result<Self, ConfigError> {
         tokio::runtime::Handle::try_current().map_err(|_| ConfigError::NoRuntime)?;
         committee.check_pins(self.pool().options().security.pins())?;
         self.with_added(&[], committee.specs().collect())

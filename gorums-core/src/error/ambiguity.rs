@@ -71,7 +71,7 @@ pub(super) fn is_unsent(status: &Status) -> bool {
 }
 
 /// Returns the status for a failed nested call, marked as ambiguous if `may_have_run` is set.
-pub(crate) fn of_nested_call(code: Code, text: String, may_have_run: bool) -> Status {
+pub(crate) fn nested_call_status(code: Code, text: String, may_have_run: bool) -> Status {
     let status = Status::new(code, text);
     if may_have_run { mark_ambiguous(status) } else { status }
 }
@@ -126,11 +126,11 @@ mod tests {
 
     #[test]
     fn nested_call_status_keeps_code_and_records_ambiguity() {
-        let certain = of_nested_call(Code::Unavailable, "down".to_owned(), false);
+        let certain = nested_call_status(Code::Unavailable, "down".to_owned(), false);
         assert!(!may_have_run(&certain));
         assert!(certain.details().is_empty());
 
-        let ambiguous = of_nested_call(Code::Unavailable, "lost".to_owned(), true);
+        let ambiguous = nested_call_status(Code::Unavailable, "lost".to_owned(), true);
         assert_eq!(ambiguous.code(), Code::Unavailable);
         assert_eq!(ambiguous.message(), "lost");
         assert!(may_have_run(&ambiguous));

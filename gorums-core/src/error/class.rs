@@ -46,9 +46,9 @@ impl ErrorClass {
 
     /// Classifies a status returned by one of the user's own clients. This differs from [`of`](Self::of),
     /// because tonic reports a lost connection or its own timeout with a code that is normally permanent.
-    pub(crate) fn of_own_call(status: &Status) -> Self {
-        let is_vague = matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled);
-        if is_vague && broken_call::is_interrupted(status) { Self::Transient } else { Self::of(status) }
+    pub(crate) fn of_client_status(status: &Status) -> Self {
+        let lacks_cause = matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled);
+        if lacks_cause && broken_call::is_interrupted(status) { Self::Transient } else { Self::of(status) }
     }
 }
 

@@ -123,7 +123,7 @@ impl NodeError {
     }
 
     /// Returns whether an interceptor discarded the node's answer, whether that was a reply or an error.
-    pub(crate) fn was_left_out(&self) -> bool {
+    pub(crate) fn was_discarded(&self) -> bool {
         self.0.left_out
     }
 
@@ -305,7 +305,7 @@ impl From<NodeError> for Status {
             }
             NodeErrorKind::Encode | NodeErrorKind::Decode => Code::Internal,
         };
-        ambiguity::of_nested_call(code, format!("{error:#}"), error.is_ambiguous())
+        ambiguity::nested_call_status(code, format!("{error:#}"), error.is_ambiguous())
     }
 }
 

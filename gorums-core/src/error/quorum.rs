@@ -318,7 +318,7 @@ impl From<QuorumError> for Status {
             }
             _ => Code::Unavailable,
         };
-        ambiguity::of_nested_call(code, error.to_string(), error.is_ambiguous())
+        ambiguity::nested_call_status(code, error.to_string(), error.is_ambiguous())
     }
 }
 

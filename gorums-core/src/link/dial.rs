@@ -315,7 +315,7 @@ impl Dialler {
     fn handle_failure(&mut self, error: TransportError, jitter: f64) -> Duration {
         self.opener.tcp_dialler.record_failure();
         if error.is_too_many_pings() {
-            self.opener.ping_policy.complained();
+            self.opener.ping_policy.back_off();
         }
 
         let channel = &self.channel;

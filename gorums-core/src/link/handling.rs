@@ -160,7 +160,7 @@ impl NestedCallGuard {
     }
 
     /// Returns whether the marked handler is the one running on this thread.
-    pub(crate) fn is_of_current_handler(&self) -> bool {
+    pub(crate) fn is_current_handler(&self) -> bool {
         with_current_request(|current| Some(Arc::ptr_eq(current, &self.0))).unwrap_or(false)
     }
 }

@@ -220,7 +220,7 @@ impl Pool {
         let closing = self.close_token.clone();
 
         crate::util::task::spawn(Box::pin(async move {
-            let mut ticks = crate::observe::metrics::Ticks::new(interval);
+            let mut ticks = crate::observe::metrics::PublishTimer::new(interval);
             while closing.run_until_cancelled(ticks.tick()).await.is_some() {
                 let Some(pool) = pool.upgrade() else { return };
                 pool.metrics.iter().for_each(|metrics| metrics.publish(&pool.pending_calls));

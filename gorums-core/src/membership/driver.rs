@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::configuration::{Configuration, QuorumTarget};
-use crate::error::{ErrorClass, NodeError, NodeErrorKind, QuorumError, of_nested_call};
+use crate::error::{ErrorClass, NodeError, NodeErrorKind, QuorumError, nested_call_status};
 use crate::link::calls::options::Retry;
 use crate::link::node::Node;
 use crate::membership::change::Change;
@@ -34,7 +34,7 @@ impl Member {
     ) -> Result<View, Status> {
         let mut was_proposed = false;
         let changed = self.change_or_fail(change, &caller, deadline, &mut was_proposed).await;
-        changed.map_err(|status| of_nested_call(status.code(), status.message().to_owned(), was_proposed))
+        changed.map_err(|status| nested_call_status(status.code(), status.message().to_owned(), was_proposed))
     }
 
     /// Runs the steps of a change. Sets `was_proposed` as soon as the change could take effect even if this

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use crate::membership::lineage::{Lineage, Relation};
 use crate::membership::messages::{CHANGE, EPOCH, LEARN, LINEAGE, NAME, VOTE, foreign, no_member, refusal};
-use crate::membership::rate_limit::Pace;
+use crate::membership::rate_limit::RateLimit;
 use crate::membership::view::View;
 use crate::method::CallType;
 use crate::server::handler::interceptor::ServerCall;
@@ -67,7 +67,7 @@ pub(super) struct Gate {
     running: TaskTracker,
     /// Tracks the requests that are still running in older epochs.
     pub(super) older: Vec<TaskTracker>,
-    naming: Pace,
+    naming: RateLimit,
 }
 
 impl Gate {
@@ -78,7 +78,7 @@ impl Gate {
             view,
             running: TaskTracker::new(),
             older: Vec::new(),
-            naming: Pace::default(),
+            naming: RateLimit::default(),
         }
     }
 
@@ -152,7 +152,7 @@ impl Gate {
     /// Returns whether this node bootstrapped its cluster alone, and the caller belongs to another cluster
     /// that grew from the same first view.
     pub(super) fn has_founded_twice(&self, caller: &Caller) -> bool {
-        self.view.is_lone_founder()
+        self.view.has_single_initial_member()
             && caller.epoch > Some(1)
             && self.is_foreign(caller)
             && caller.lineage.is_some_and(|theirs| [0, self.lineage.origin].contains(&theirs.origin))

@@ -126,7 +126,7 @@ impl Member {
 
         let view = &mut acceptor.view;
         // A single initial member needs no agreement, so it picks the cluster id itself.
-        if view.is_lone_founder() && view.contains(id) && view.cluster_id().is_none() {
+        if view.has_single_initial_member() && view.contains(id) && view.cluster_id().is_none() {
             view.cluster = members.new_id();
             is_new = true;
         }
@@ -337,7 +337,7 @@ impl Member {
             registry.follow(view.epoch, ids(&view.nodes()).into_iter());
             // A single initial member rejects other clusters per request rather than per stream, so that it
             // can detect the loss of its storage.
-            if let Some(cluster) = view.cluster_id().filter(|_| !view.is_lone_founder()) {
+            if let Some(cluster) = view.cluster_id().filter(|_| !view.has_single_initial_member()) {
                 registry.set_cluster_id(cluster);
             }
         }

@@ -19,7 +19,7 @@ use crate::membership::call::MembersCall;
 use crate::membership::change::Change;
 use crate::membership::lineage::Relation;
 use crate::membership::messages::{CHANGE, EPOCH, LINEAGE, TRANSFER, VIEW};
-use crate::membership::rate_limit::Pace;
+use crate::membership::rate_limit::RateLimit;
 use crate::membership::request::MakeCall;
 use crate::membership::seeds::{addresses_to_probe, probe};
 use crate::membership::view::{Nodes, View};
@@ -61,10 +61,10 @@ struct Shared {
     owns_pool: bool,
     /// Whether a [`Member`](crate::membership::Member) keeps the view up to date.
     belongs_to_member: AtomicBool,
-    asks_for_id: Mutex<Pace>,
+    id_lookups: Mutex<RateLimit>,
     /// The ids and addresses with which the handle was created.
     seeds: Nodes,
-    probes_seeds: Mutex<Pace>,
+    seed_probes: Mutex<RateLimit>,
 }
 
 // No user code runs while these locks are held.
@@ -217,7 +217,7 @@ impl Members {
         Box::pin(async move {
             let Current { view, nodes } = self.current();
             let addresses = addresses_to_probe(&self.shared.seeds, &view, failures);
-            if view.epoch > 0 && !addresses.is_empty() && self.shared.probes_seeds.lock().try_begin() {
+            if view.epoch > 0 && !addresses.is_empty() && self.shared.seed_probes.lock().try_begin() {
                 for (_, found) in probe(&nodes, &addresses, deadline).await {
                     // `adopt` ignores views from other clusters.
                     let _ = self.adopt(&found);
@@ -232,7 +232,7 @@ impl Members {
     /// epoch, so nodes never report it by rejecting a call.
     pub(super) fn look_for_id(&self) {
         if !self.shared.belongs_to_member.load(Relaxed)
-            && self.shared.asks_for_id.lock().try_begin()
+            && self.shared.id_lookups.lock().try_begin()
             && let Some(runtime) = self.configuration().pool().home_runtime()
         {
             let members = self.clone();

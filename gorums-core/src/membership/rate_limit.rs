@@ -9,12 +9,12 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// A rate limiter that allows the first attempt immediately, and doubles the pause after each attempt.
 #[derive(Default)]
-pub(super) struct Pace {
+pub(super) struct RateLimit {
     next: Option<Instant>,
     pause: Duration,
 }
 
-impl Pace {
+impl RateLimit {
     /// Returns whether an attempt may start now, and records the attempt if so.
     pub(super) fn try_begin(&mut self) -> bool {
         let now = Instant::now();

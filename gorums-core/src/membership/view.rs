@@ -140,7 +140,7 @@ impl View {
     }
 
     /// Returns whether this is the first view of a cluster with a single initial member.
-    pub(super) fn is_lone_founder(&self) -> bool {
+    pub(super) fn has_single_initial_member(&self) -> bool {
         self.epoch == 1 && self.members.len() == 1
     }
 }

@@ -45,12 +45,12 @@ pub(crate) fn sampled_start() -> Option<Instant> {
 }
 
 /// The timer for publishing metrics. After one minute, it also checks that a recorder is installed.
-pub(crate) struct Ticks {
+pub(crate) struct PublishTimer {
     interval: Interval,
     check_at: Option<Instant>,
 }
 
-impl Ticks {
+impl PublishTimer {
     pub(crate) fn new(every: Duration) -> Self {
         let mut interval = interval(every.max(Duration::from_millis(1)));
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -60,7 +60,7 @@ impl Ticks {
     pub(crate) async fn tick(&mut self) {
         let now = self.interval.tick().await;
         if self.check_at.take_if(|at| now >= *at).is_some() && !is_recorded() {
-            warn_of_loss();
+            warn_about_loss();
         }
     }
 }
@@ -74,7 +74,7 @@ fn is_recorded() -> bool {
 }
 
 /// Warns, once per process, that metrics are being discarded.
-fn warn_of_loss() {
+fn warn_about_loss() {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
         tracing::warn!(

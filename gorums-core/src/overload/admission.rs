@@ -116,7 +116,7 @@ pub(crate) struct GateCache(MethodCache<Gate>);
 impl GateCache {
     /// Admits or rejects a call.
     #[inline]
-    pub(crate) fn admit_or_refuse(
+    pub(crate) fn admit_or_reject(
         &self,
         gates: &Gates,
         ordinals: impl Fn() -> Vec<u32>,
@@ -176,7 +176,7 @@ impl AdmissionGateState {
         let seed = u64::from(wait.subsec_nanos()) << 32 ^ self.random_draw_count;
         let draw = fastrand::Rng::with_seed(seed).f64();
 
-        let is_refused = draw < chance && !is_essential && !essential::overrules_refusal(method);
+        let is_refused = draw < chance && !is_essential && !essential::overrules_rejection(method);
         if is_refused {
             tracing::debug!(method, ?reported_wait, ?measured, ?time, "refused a call as overloaded");
         }
@@ -210,7 +210,7 @@ impl Ticket {
     }
 
     /// Returns how long to delay a rejected call's error, so that callers that retry immediately do not spin.
-    pub(crate) fn refusal_delay(timeout: Duration) -> Duration {
+    pub(crate) fn rejection_delay(timeout: Duration) -> Duration {
         (timeout / TIMEOUT_TO_REFUSAL_DELAY_RATIO).min(MAX_REFUSAL_DELAY)
     }
 

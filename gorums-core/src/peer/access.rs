@@ -73,7 +73,7 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn of_server(limits: Limits) -> Arc<Self> {
+    pub(crate) fn for_server(limits: Limits) -> Arc<Self> {
         Arc::new(Self {
             limits: Some(limits),
             accounts: Mutex::new(Accounts::new(limits)),

@@ -64,7 +64,7 @@ impl<Resp> ReplySet<Resp> {
     fn add(&mut self, node: NodeId, reply: Result<Resp, NodeError>) {
         match reply {
             Ok(value) => self.successes.push((node, value)),
-            Err(error) if error.was_left_out() || error.is_left_out() => self.left_out.push(error),
+            Err(error) if error.was_discarded() || error.is_left_out() => self.left_out.push(error),
             Err(error) => self.failures.push(error),
         }
     }

@@ -33,10 +33,10 @@ impl ConfigurationBuilder {
     /// are handled by `services`: pass one service, or several as [`Methods`]. Ordering and
     /// [release](crate::ServerContext::release) work as they do over a connection.
     pub fn local_node(self, id: impl AsNodeId, services: impl Into<Methods>) -> Self {
-        self.own_node(id.number(), LOCAL.to_owned(), Offered::without_server(services.into()))
+        self.add_local_node(id.number(), LOCAL.to_owned(), Offered::without_server(services.into()))
     }
 
-    fn own_node(self, id: u32, address: String, offered: Offered) -> Self {
+    fn add_local_node(self, id: u32, address: String, offered: Offered) -> Self {
         self.here(id, address, Arc::new(move |channel| offered.serve_locally(channel)))
     }
 
@@ -54,7 +54,7 @@ impl ConfigurationBuilder {
             registry: Some(registry.clone()),
             drain: Some(drain.clone()),
         };
-        self.own_node(id.get(), address, offered.clone()).offers(offered)
+        self.add_local_node(id.get(), address, offered.clone()).offers(offered)
     }
 
     /// Lets the nodes call this client back, over the connections that this configuration opens. They can call
@@ -122,7 +122,7 @@ impl Handling for ChannelHandling {
     ) -> Box<dyn Dispatch> {
         let drain = self.offered.drain.as_deref();
         let source = if self.channel.is_local() {
-            RequestSource::OwnNode { drain }
+            RequestSource::LocalNode { drain }
         } else {
             RequestSource::Dialled { certificates, permit, drain }
         };

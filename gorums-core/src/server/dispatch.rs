@@ -247,7 +247,7 @@ impl Dispatch for Dispatcher {
         self.waiting.is_empty() && self.session.running() == 0
     }
 
-    fn replies_to_come(&self) -> usize {
+    fn expected_replies(&self) -> usize {
         let running = self.session.handlers_that_may_reply();
 
         // Delaying replies requires a second thread, which writes them if a handler blocks its worker's thread.

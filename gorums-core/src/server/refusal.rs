@@ -150,7 +150,7 @@ fn authenticate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Result<
             (member.or(named.first()).copied(), named)
         }
     };
-    let peer = node.map_or_else(|| PeerId::of_client(origin.address), PeerId::Node);
+    let peer = node.map_or_else(|| PeerId::from_client_address(origin.address), PeerId::Node);
 
     let permit = server.pool.options().access.admit_stream(peer, aliases, origin.connection, pin);
     let permit = permit.inspect_err(|_| origin.hang_up())?;

@@ -188,7 +188,7 @@ impl Cluster {
 
         for id in (1..=size).filter_map(NodeId::new) {
             let proxy =
-                Proxy::to_nowhere().await.unwrap_or_else(|error| panic!("no port for a proxy: {error}"));
+                Proxy::without_target().await.unwrap_or_else(|error| panic!("no port for a proxy: {error}"));
             let address = proxy.address().to_string();
             let faults = Faults::clone(&proxy);
             let proxy = Arc::new(proxy);

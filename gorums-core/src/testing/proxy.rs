@@ -34,13 +34,13 @@ pub struct Proxy {
 impl Proxy {
     /// Starts a proxy to `target` on a free port.
     pub async fn start(target: SocketAddr) -> io::Result<Self> {
-        let proxy = Self::to_nowhere().await?;
+        let proxy = Self::without_target().await?;
         proxy.lead_to(Some(target));
         Ok(proxy)
     }
 
     /// Starts a proxy on a free port, without a target yet.
-    pub(crate) async fn to_nowhere() -> io::Result<Self> {
+    pub(crate) async fn without_target() -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
 

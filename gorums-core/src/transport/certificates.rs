@@ -104,7 +104,7 @@ impl PeerCertificates {
     }
 
     /// Returns whether the certificate names a node, even if the id is invalid.
-    pub(crate) fn is_of_node(&self) -> bool {
+    pub(crate) fn names_a_node(&self) -> bool {
         !self.0.node_ids.is_empty() || self.0.uris.iter().any(|uri| node_part(uri).is_some())
     }
 }
@@ -160,7 +160,7 @@ mod tests {
         ] {
             let peer = PeerCertificates::new(vec![], vec![], vec![uri.to_owned()]);
             assert_eq!(peer.node_ids(), node.and_then(NodeId::new).as_slice(), "{uri}");
-            assert_eq!(peer.is_of_node(), of_node, "{uri}");
+            assert_eq!(peer.names_a_node(), of_node, "{uri}");
         }
     }
 }

@@ -155,9 +155,9 @@ impl Duplex {
     }
 
     /// Releases any send capacity that was reserved but not used.
-    pub(crate) fn give_room_back(&mut self) {
+    pub(crate) fn release_reserved_capacity(&mut self) {
         if std::mem::take(&mut self.reserved) > 0 {
-            self.sink.give_room_back();
+            self.sink.release_reserved_capacity();
         }
     }
 

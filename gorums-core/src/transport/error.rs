@@ -102,7 +102,7 @@ impl TransportError {
 
     /// Returns whether this is a generic stream error, for which the connection may have a more specific
     /// cause.
-    pub(crate) fn is_vague(&self) -> bool {
+    pub(crate) fn lacks_cause(&self) -> bool {
         matches!(self, Self::Http2(_) | Self::Ended)
     }
 
@@ -145,7 +145,7 @@ impl TransportError {
     }
 
     /// Returns whether the peer definitely accepted none of the requests that were sent.
-    pub(crate) fn took_nothing(&self) -> bool {
+    pub(crate) fn accepted_no_requests(&self) -> bool {
         match self {
             Self::NotGorums(status) => is_header_rejection(*status),
             Self::Status(ended) => ended.is_refusal,

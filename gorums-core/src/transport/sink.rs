@@ -42,7 +42,7 @@ impl Sink {
         }
     }
 
-    pub(super) fn give_room_back(&mut self) {
+    pub(super) fn release_reserved_capacity(&mut self) {
         match self {
             Self::Http2(sink) => sink.reserve_capacity(0),
             #[cfg(feature = "_mount")]

@@ -85,7 +85,7 @@ impl<'a> Message<'a> {
 
     /// Reads the id from the head of a truncated message. Every known encoder writes the id as the first
     /// field.
-    pub(crate) fn id_of_head(head: &[u8]) -> Option<u64> {
+    pub(crate) fn id_from_head(head: &[u8]) -> Option<u64> {
         let mut fields = Fields { rest: head };
         match fields.next() {
             Ok(Some((field::ID, WireType::Varint))) => decode_varint(&mut fields.rest).ok(),
@@ -94,7 +94,7 @@ impl<'a> Message<'a> {
     }
 
     /// Reads the method from the head of a truncated message, if it directly follows the id and is complete.
-    pub(crate) fn method_of_head(head: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn method_from_head(head: &[u8]) -> Option<&[u8]> {
         let mut fields = Fields { rest: head };
         let (tag, wire_type) = fields.next().ok()??;
         fields.skip(tag, wire_type).ok()?;

@@ -12,7 +12,7 @@ use gorums_core::{Quorum, QuorumError, Requests, Server, ServerHandle, Status};
 use tokio::time::sleep;
 
 use crate::common::{SECOND, spawn, spawn_at};
-use crate::membership::world::{address, caller, founders};
+use crate::membership::world::{address, caller, initial_view};
 
 #[gorums_macros::service(package = "test", crate = "::gorums_core")]
 trait Register {
@@ -72,7 +72,7 @@ impl Fixture {
     }
 
     fn run(&mut self, id: u32, place: u32) {
-        let first = if id <= 3 { founders() } else { View::default() };
+        let first = if id <= 3 { initial_view() } else { View::default() };
         let member = Member::open(id, self.members(), Memory::default(), first).unwrap().transfer(transfer);
         let value = Arc::<AtomicU64>::default();
         let server =

@@ -16,7 +16,7 @@ use gorums_core::{
 };
 use tokio::time::{Instant, sleep};
 
-use self::world::{COORDINATE, World, address, founders};
+use self::world::{COORDINATE, World, address, initial_view};
 use crate::common::{ECHO, MS, OnConfiguration, OnNode, SAFE, SECOND, Test, Text, spawn, text};
 
 fn ids(view: &View) -> Vec<u32> {
@@ -31,7 +31,7 @@ async fn calls_continue_while_members_are_replaced() {
 
     assert_eq!(caller.view().epoch(), 0);
     caller.call(|nodes| nodes.quorum_call(&ECHO, text("a"))).majority().await.unwrap();
-    assert_eq!(caller.view(), founders());
+    assert_eq!(caller.view(), initial_view());
 
     let first = caller.configuration().node(1).unwrap().clone();
     let mut views = caller.changes();
@@ -322,7 +322,7 @@ async fn member_that_never_starts_the_change_does_not_block_it() {
         world.crash(stuck);
         sleep(SECOND).await;
 
-        let member = Member::open(stuck, world.members(), Memory::default(), founders()).unwrap();
+        let member = Member::open(stuck, world.members(), Memory::default(), initial_view()).unwrap();
         let server = Server::builder().interceptor(|call: ServerCall, next: Next| async move {
             if call.method() == "gorums.Membership.Change" {
                 call.context().release();
@@ -377,7 +377,7 @@ async fn change_does_not_start_after_its_caller_gives_up() {
 
     world.hosts[&4].link.set_both(Traffic::Forward);
     sleep(9 * SECOND).await;
-    assert_eq!(members.refresh().await.unwrap(), founders());
+    assert_eq!(members.refresh().await.unwrap(), initial_view());
 }
 
 #[tokio::test(start_paused = true)]
@@ -516,7 +516,7 @@ async fn change_fails_when_ballots_are_exhausted() {
 async fn change_fails_when_epochs_are_exhausted() {
     // Overwrite the epoch, which is the view's first field. Only a faulty peer or a corrupt disk could
     // produce this view.
-    let mut last = founders();
+    let mut last = initial_view();
     let mut field = Vec::new();
     prost::encoding::uint64::encode(1, &u64::MAX, &mut field);
     prost::Message::merge(&mut last, &field[..]).unwrap();
@@ -573,7 +573,7 @@ async fn unreachable_node_cannot_join() {
         let error = members.change(Change::join(4, address), SECOND).await.unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     }
-    assert_eq!(members.refresh().await.unwrap(), founders());
+    assert_eq!(members.refresh().await.unwrap(), initial_view());
 }
 
 #[tokio::test(start_paused = true)]
@@ -635,7 +635,7 @@ async fn member_cannot_move_to_the_address_of_another_node() {
     let error = members.change(Change::join(2, address(4)), SECOND).await.unwrap_err().to_string();
     assert!(error.contains("expected node 2"), "{error}");
     assert!(error.contains("leads to node 4"), "{error}");
-    assert_eq!(members.refresh().await.unwrap(), founders());
+    assert_eq!(members.refresh().await.unwrap(), initial_view());
 }
 
 /// If the foreign node could join, its view would have the highest epoch, and every member would adopt it.
@@ -653,7 +653,7 @@ async fn node_from_another_system_cannot_join() {
     let error = members.change(join, SECOND).await.unwrap_err().to_string();
     assert!(error.contains("expected node 4 of cluster"), "{error}");
     assert!(error.contains("leads to node 4 of cluster"), "{error}");
-    assert_eq!(members.refresh().await.unwrap(), founders());
+    assert_eq!(members.refresh().await.unwrap(), initial_view());
 }
 
 #[tokio::test(start_paused = true)]
@@ -666,7 +666,7 @@ async fn initial_member_restores_the_first_view_from_storage() {
     let members = world.members();
     let all = members.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
     assert_eq!(all.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap().len(), 3);
-    assert_eq!(members.view(), founders());
+    assert_eq!(members.view(), initial_view());
 }
 
 /// A node with empty storage has lost its promises and its data, which other nodes rely on.

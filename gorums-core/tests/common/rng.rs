@@ -24,7 +24,7 @@ impl TestRng {
     }
 
     /// Returns a separate generator for one task, so that its choices do not depend on other tasks.
-    pub fn of_task(&self, task: u64) -> Self {
+    pub fn for_task(&self, task: u64) -> Self {
         let seed = self.seed.wrapping_add(task.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         Self { seed: self.seed, random: Mutex::new(StdRng::seed_from_u64(seed)) }
     }

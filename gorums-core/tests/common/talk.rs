@@ -151,6 +151,6 @@ async fn echo_until_error(mut talk: Talk, count: impl Fn()) -> NodeError {
 }
 
 /// Waits until no talk handler is running on `node`.
-pub async fn nobody_talks(node: &Talks) {
+pub async fn wait_until_no_talks(node: &Talks) {
     eventually("the end of all talks at the node", || node.open() == 0).await;
 }

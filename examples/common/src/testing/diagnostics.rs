@@ -15,7 +15,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A single-node cluster of an example program, with a temporary data directory.
 #[derive(Debug)]
-pub struct LoneNode {
+pub struct SingleNode {
     _process: Process,
     program: fn() -> Command,
     nodes: String,
@@ -24,7 +24,7 @@ pub struct LoneNode {
     _directory: TempDir,
 }
 
-impl LoneNode {
+impl SingleNode {
     /// Starts the node with a umask of 0, and waits until it is ready.
     pub fn start(program: fn() -> Command, options: &[String]) -> Self {
         let directory = TempDir::new().unwrap();
@@ -131,7 +131,7 @@ pub fn check_certificates(program: fn() -> Command, prefix: &str) {
     let now = SystemTime::now();
     let start = |expiry: SystemTime| {
         let options = issuer.options_with("node", Some(1), |params| params.not_after = expiry.into());
-        LoneNode::start(program, &options)
+        SingleNode::start(program, &options)
     };
 
     start(now - DAY).assert_status(&client, "certificate expired");

@@ -80,7 +80,7 @@ pub struct Hosts {
     options: Vec<String>,
     directory: PathBuf,
     /// The number of nodes that the cluster started with.
-    founders: u32,
+    initial_members: u32,
     all: Vec<Host>,
 }
 
@@ -96,7 +96,7 @@ impl Hosts {
     /// `directory`, which is emptied first.
     pub fn start(
         directory: impl Into<PathBuf>,
-        founders: u32,
+        initial_members: u32,
         program: &'static str,
         options: &[&str],
     ) -> Self {
@@ -106,8 +106,8 @@ impl Hosts {
         fs::create_dir_all(&directory).unwrap();
 
         let options = options.iter().map(|option| (*option).to_owned()).collect();
-        let mut this = Self { program, options, directory, founders, all: Vec::new() };
-        (1..=founders).for_each(|_| drop(this.add()));
+        let mut this = Self { program, options, directory, initial_members, all: Vec::new() };
+        (1..=initial_members).for_each(|_| drop(this.add()));
         this
     }
 
@@ -122,7 +122,7 @@ impl Hosts {
 
     /// Returns the ids and addresses of the initial members.
     pub fn nodes(&self) -> Vec<(u32, String)> {
-        (1..=self.founders).map(|id| (id, address(id))).collect()
+        (1..=self.initial_members).map(|id| (id, address(id))).collect()
     }
 
     /// Returns the initial members, formatted for `--nodes`.
@@ -138,9 +138,9 @@ impl Hosts {
         let host = &mut self.all[id as usize - 1];
         let mut command = host.command(self.program);
         command.args(["serve", "--until-stdin-closes", "--id", &id.to_string()]);
-        let nodes = node_list((1..=self.founders).map(|id| (id, address(id))));
+        let nodes = node_list((1..=self.initial_members).map(|id| (id, address(id))));
         command.args(["--nodes", &nodes, "--data"]).arg(self.directory.join(id.to_string()));
-        if id > self.founders {
+        if id > self.initial_members {
             command.args(["--listen", &address(id)]);
         }
         command.args(&self.options).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::client::binding::ClusterBinding;
 use crate::proto::LeaderHint;
-use crate::rng::Chance;
+use crate::rng::SharedRng;
 
 /// How long calls to an unresponsive leader are routed through other nodes, which may still be able to reach
 /// it.
@@ -22,7 +22,7 @@ const DETOUR: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Directory {
     pub(crate) binding: ClusterBinding,
-    chance: Chance,
+    chance: SharedRng,
     known: Mutex<Known>,
     next: AtomicUsize,
 }
@@ -43,7 +43,7 @@ struct Known {
 impl Directory {
     pub(crate) fn new(configuration: Configuration, seed: u64, timeout: Duration) -> Self {
         let binding = ClusterBinding::new(configuration.clone(), timeout);
-        let chance = Chance::new(seed ^ 1);
+        let chance = SharedRng::new(seed ^ 1);
         let next = AtomicUsize::new(chance.rng().random_range(0..configuration.len().max(1)));
         Self {
             binding,

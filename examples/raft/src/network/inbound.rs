@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::convert::{self, Malformed};
-use crate::history::exclude_each_other;
+use crate::history::ids_conflict;
 use crate::network::admission::Admission;
 use crate::network::contact::LeaderContact;
 use crate::network::peers::Peers;
@@ -91,7 +91,7 @@ impl PeerService {
 
         // A deposed leader may have entries that were never committed.
         let logged = logged.filter(|_| leader.leader_id.term >= term);
-        if logged.chain(committed).any(|theirs| exclude_each_other(own, theirs)) {
+        if logged.chain(committed).any(|theirs| ids_conflict(own, theirs)) {
             self.peers.acknowledgements.record_divergence(own);
         }
         self.check_directory()
@@ -101,7 +101,7 @@ impl PeerService {
     /// up to date.
     fn check_candidate(&self, last: Option<LogId>) -> Result<(), Status> {
         let both = last.zip(self.term_and_committed().1);
-        let has_diverged = both.is_some_and(|(last, own)| last > own && exclude_each_other(last, own));
+        let has_diverged = both.is_some_and(|(last, own)| last > own && ids_conflict(last, own));
         if has_diverged || last < self.peers.acknowledgements.missing_entry() {
             return Err(Status::unavailable("the candidate lacks a committed entry"));
         }

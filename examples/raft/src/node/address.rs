@@ -18,7 +18,7 @@ use crate::types::Id;
 
 impl Node {
     /// Warns if another initial member was started with a different list than this node.
-    pub(super) fn compare_founders(&self, request: &EnrolRequest) {
+    pub(super) fn compare_initial_members(&self, request: &EnrolRequest) {
         let theirs: BTreeMap<_, _> = request.founders.clone().into_iter().collect();
         if let Some(own) = self.inner.listed.get().filter(|own| **own != theirs) {
             tracing::warn!(
@@ -74,7 +74,7 @@ impl Node {
 
     /// Warns once if the cluster has other members but `listed` includes none of them. If this node then lost
     /// its directory, it would not ask any node that could recognize it.
-    pub(super) async fn warn_of_second_cluster(self, listed: BTreeMap<Id, Member>) {
+    pub(super) async fn warn_about_second_cluster(self, listed: BTreeMap<Id, Member>) {
         let mut changes = self.inner.raft.server_metrics();
         loop {
             let members = changes.borrow_watched().membership_config.clone();

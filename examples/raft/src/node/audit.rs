@@ -11,7 +11,7 @@ use openraft::LogIdOptionExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
 
-use crate::history::{exclude_each_other, find_mismatch};
+use crate::history::{find_mismatch, ids_conflict};
 use crate::network::check_certificate;
 use crate::node::Node;
 use crate::node::leadership::leads;
@@ -97,8 +97,7 @@ impl Node {
 /// Returns whether the sample proves that `entry` is not in the leader's log.
 fn lacks(sample: &LogSample, entry: LogId) -> bool {
     let mut ids = sample.entries.iter().filter_map(|entry| entry.id).chain(sample.last);
-    sample.last.is_some_and(|last| last.index < entry.index())
-        || ids.any(|id| exclude_each_other(id.into(), entry))
+    sample.last.is_some_and(|last| last.index < entry.index()) || ids.any(|id| ids_conflict(id.into(), entry))
 }
 
 /// Serves peers that are verifying their directories against the cluster's history.

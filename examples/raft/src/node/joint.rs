@@ -75,7 +75,7 @@ impl Node {
         let retain = true;
         let finishing = Box::pin(self.inner.raft.change_membership_if(step, retain, unchanged));
         let finished = self.unless_hung(finishing).await?.map_err(write_error)?;
-        self.wait_until_shown(finished.log_id).await;
+        self.wait_for_membership_metrics(finished.log_id).await;
         drop(permit);
 
         tracing::info!("finished a change of the voters that was interrupted");

@@ -50,7 +50,7 @@ impl Node {
         let standing = &self.inner.standing;
 
         if self.inner.listed.set(members.clone()).is_ok() {
-            self.spawn(self.clone().warn_of_second_cluster(members.clone()));
+            self.spawn(self.clone().warn_about_second_cluster(members.clone()));
         }
         if standing.takes_part() {
             self.spawn(self.clone().check_addresses(members.clone()));
@@ -234,7 +234,7 @@ impl Node {
             if self.membership_id() == before { self.refused(error) } else { Error::OutcomeUnknown }
         })?;
 
-        self.wait_until_shown(changed.log_id).await;
+        self.wait_for_membership_metrics(changed.log_id).await;
         Ok((&changed.log_id).into())
     }
 
@@ -252,7 +252,7 @@ impl Node {
 
     /// Waits until the metrics reflect a committed change, because the next change is checked against them.
     /// Errors are ignored, since the change is committed even if the node stops or hangs meanwhile.
-    pub(super) async fn wait_until_shown(&self, change: crate::types::LogId) {
+    pub(super) async fn wait_for_membership_metrics(&self, change: crate::types::LogId) {
         let wait = self.inner.raft.wait(None);
         let published = wait.metrics(|now| *now.membership_config.log_id() >= Some(change), "members");
         drop(self.unless_hung(Box::pin(published)).await);

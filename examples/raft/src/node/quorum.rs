@@ -98,7 +98,13 @@ impl Node {
     }
 
     /// Returns whether a peer is connected, has the log up to `index`, and has answered within `max_silence`.
-    pub(super) fn keeps_up(&self, peers: &PeersSeen<'_>, id: Id, index: u64, max_silence: Duration) -> bool {
+    pub(super) fn keeps_up(
+        &self,
+        peers: &PeerProgress<'_>,
+        id: Id,
+        index: u64,
+        max_silence: Duration,
+    ) -> bool {
         self.is_connected(id) && peers.has(id, index) && peers.answers(id, max_silence)
     }
 
@@ -113,13 +119,13 @@ impl Node {
     /// Calls `find` whenever the leader's view of its peers changes, until it returns `Some`.
     pub(super) async fn wait_for_peers<T>(
         &self,
-        mut find: impl FnMut(&PeersSeen<'_>) -> Option<T>,
+        mut find: impl FnMut(&PeerProgress<'_>) -> Option<T>,
     ) -> Result<T, Error> {
         let mut changes = self.inner.raft.metrics();
         loop {
             let metrics = changes.borrow_watched().clone();
             let peers =
-                PeersSeen::of(&metrics).ok_or_else(|| self.hinted(Error::NotLeader { leader: None }))?;
+                PeerProgress::of(&metrics).ok_or_else(|| self.hinted(Error::NotLeader { leader: None }))?;
             if let Some(found) = find(&peers) {
                 return Ok(found);
             }
@@ -144,12 +150,12 @@ fn voters_after(change: &ChangeMembers<Id, Member>, voters: BTreeSet<Id>) -> BTr
 }
 
 /// The leader's view of its peers, including the last entry that each is known to have.
-pub(super) struct PeersSeen<'m> {
+pub(super) struct PeerProgress<'m> {
     matched: &'m BTreeMap<Id, Option<crate::types::LogId>>,
     metrics: &'m RaftMetrics<Types>,
 }
 
-impl<'m> PeersSeen<'m> {
+impl<'m> PeerProgress<'m> {
     /// Returns `None` if this node is not the leader.
     fn of(metrics: &'m RaftMetrics<Types>) -> Option<Self> {
         Some(Self { matched: metrics.replication.as_ref()?, metrics })

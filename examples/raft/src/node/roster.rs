@@ -58,7 +58,7 @@ impl Node {
         let others = founders.iter().filter(|(id, _)| **id != self.id());
         let mut silent: BTreeSet<_> = others.clone().map(|(id, _)| *id).collect();
         let mut answers: FuturesUnordered<_> =
-            others.map(|(id, member)| self.ask_founder(*id, member, &request)).collect();
+            others.map(|(id, member)| self.ask_initial_member(*id, member, &request)).collect();
 
         let mut has_begun = self.note_begun(false).await;
         let mut report_at = Instant::now() + options.election_timeout;
@@ -101,7 +101,7 @@ impl Node {
     }
 
     /// Sends the enrolment to one initial member, retrying until it answers.
-    async fn ask_founder(&self, id: Id, member: &Member, request: &EnrolRequest) -> (Id, EnrolReply) {
+    async fn ask_initial_member(&self, id: Id, member: &Member, request: &EnrolRequest) -> (Id, EnrolReply) {
         let options = &self.inner.options;
         let mut has_warned = false;
         let mut metadata = MetadataMap::new();
@@ -145,7 +145,7 @@ impl Node {
     }
 
     /// Rejects an initial member of another cluster, which must neither enter the roster nor count as lost.
-    async fn check_founder(&self, request: &EnrolRequest) -> Result<(), Status> {
+    async fn check_initial_member(&self, request: &EnrolRequest) -> Result<(), Status> {
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
         if !has_had_leader(&metrics) || shares_a_member(&metrics, request) {
             return Ok(());
@@ -278,8 +278,8 @@ impl Roster for RosterService {
             )));
         }
 
-        self.node.check_founder(&request).await?;
-        self.node.compare_founders(&request);
+        self.node.check_initial_member(&request).await?;
+        self.node.compare_initial_members(&request);
 
         let is_vouched = ctx.metadata().contains_key(VOUCHED);
         let (reply, answer) = oneshot::channel();

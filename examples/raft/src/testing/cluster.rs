@@ -130,11 +130,11 @@ impl Cluster {
     }
 
     /// Starts a node and initializes it with these initial members, as the `raft` program does.
-    pub async fn found(&mut self, id: Id, founders: &[Id]) -> Node {
-        self.start_as(id, founders).await
+    pub async fn found(&mut self, id: Id, initial_members: &[Id]) -> Node {
+        self.start_as(id, initial_members).await
     }
 
-    async fn start_as(&mut self, id: Id, founders: &[Id]) -> Node {
+    async fn start_as(&mut self, id: Id, initial_members: &[Id]) -> Node {
         let (log, state) = &self.disks[&id];
         let storage = Storage::on(log.backend(), state.backend()).expect("the disks should open");
         let storage = if self.threads { storage.with_threads() } else { storage };
@@ -148,8 +148,8 @@ impl Cluster {
         let node = Node::start((self.adjust)(options), storage, connect, NoApplication).await;
 
         let node = node.expect("the node should start");
-        if !founders.is_empty() {
-            let members = founders.iter().map(|id| (*id, Links::address(*id))).collect();
+        if !initial_members.is_empty() {
+            let members = initial_members.iter().map(|id| (*id, Links::address(*id))).collect();
             node.initialize(members).await.expect("the member list should be valid");
         }
 

@@ -11,7 +11,7 @@ const FULL: Usage = Usage { size: 1 << 30, free: RESERVE - 1 };
 
 /// Waits until every node has applied the first entry. An initial member that has not joined yet needs
 /// working disks on both of its peers to do so.
-pub(crate) async fn wait_for_all_founders(cluster: &Cluster) {
+pub(crate) async fn wait_for_all_initial_members(cluster: &Cluster) {
     for node in cluster.nodes() {
         assert!(timeout(60 * SECOND, node.wait_applied(1)).await.unwrap());
     }
@@ -114,7 +114,7 @@ async fn leader_with_hung_disk_reports_it_and_is_replaced() {
     let mut cluster = Cluster::builder(3).threads().options(short_timeouts).start().await;
 
     cluster.client().put("k", "v").await.unwrap();
-    wait_for_all_founders(&cluster).await;
+    wait_for_all_initial_members(&cluster).await;
 
     let client = cluster.client();
     let hung = cluster.leader().await;

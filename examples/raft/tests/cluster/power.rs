@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::common::{MS, length, report};
-use crate::disks::wait_for_all_founders;
+use crate::disks::wait_for_all_initial_members;
 
 const SEED: u64 = 7;
 const WRITERS: usize = 20;
@@ -50,7 +50,7 @@ async fn cluster_without_syncs() -> Cluster {
     });
 
     let mut cluster = builder.start().await;
-    wait_for_all_founders(&cluster).await;
+    wait_for_all_initial_members(&cluster).await;
     has_formed.store(true, Relaxed);
 
     for id in 1..=3 {
@@ -121,7 +121,7 @@ async fn write_synced_only_by_followers_survives_power_failure() {
     let mut cluster = Cluster::builder(3).threads().start().await;
     let client = cluster.client();
     client.put("k1", "1").await.unwrap();
-    wait_for_all_founders(&cluster).await;
+    wait_for_all_initial_members(&cluster).await;
 
     cluster.log_disk(cluster.leader().await).hold_syncs();
     client.put("k1", "2").await.unwrap();

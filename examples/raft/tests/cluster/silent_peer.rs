@@ -37,7 +37,7 @@ impl Fixture {
         let leader = cluster.leader().await;
         let peer = cluster.follower().await;
         let term = cluster.node(leader).status().term;
-        crate::disks::wait_for_all_founders(&cluster).await;
+        crate::disks::wait_for_all_initial_members(&cluster).await;
 
         match loss {
             Loss::LeaderToPeer => cluster.links().set_one_way(leader, peer, Traffic::Drop),

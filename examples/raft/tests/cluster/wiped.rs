@@ -13,11 +13,15 @@ use tokio::time::{sleep, timeout};
 
 use crate::common::{SECOND, spawn};
 
-/// Restarts a node with empty disks, as one of the initial members in `founders`. If that list is empty, the
+/// Restarts a node with empty disks, as one of the initial members in `initial_members`. If that list is empty, the
 /// node waits to be added to a cluster.
-async fn restart_empty(cluster: &mut Cluster, id: u32, founders: &[u32]) -> Node {
+async fn restart_empty(cluster: &mut Cluster, id: u32, initial_members: &[u32]) -> Node {
     cluster.wipe(id).await;
-    if founders.is_empty() { cluster.start(id).await } else { cluster.found(id, founders).await }
+    if initial_members.is_empty() {
+        cluster.start(id).await
+    } else {
+        cluster.found(id, initial_members).await
+    }
 }
 
 async fn assert_lost(node: &Node) {
@@ -30,12 +34,12 @@ async fn assert_lost(node: &Node) {
     assert_eq!(node.status().last_index, 0);
 }
 
-/// Bootstraps a cluster with the initial members `founders`, of which only `started` run. Each node enrolls
+/// Bootstraps a cluster with the initial members `initial_members`, of which only `started` run. Each node enrolls
 /// with its peers, as it does under `raft serve`.
-async fn founded(founders: &[u32], started: &[u32]) -> Cluster {
+async fn founded(initial_members: &[u32], started: &[u32]) -> Cluster {
     let mut cluster = Cluster::builder(0).spare(6).start().await;
     for id in started {
-        cluster.found(*id, founders).await;
+        cluster.found(*id, initial_members).await;
     }
     cluster.client_of([started[0]]).put("k", "old").await.unwrap();
     cluster
@@ -43,7 +47,7 @@ async fn founded(founders: &[u32], started: &[u32]) -> Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn wiped_node_cannot_form_quorum_missing_acknowledged_write() {
-    for founders in [&[1, 2, 3][..], &[]] {
+    for initial_members in [&[1, 2, 3][..], &[]] {
         let mut cluster = founded(&[1, 2, 3], &[1, 2, 3]).await;
         let client = cluster.client_of([1, 2, 3]);
         client.transfer(1).await.unwrap();
@@ -52,7 +56,7 @@ async fn wiped_node_cannot_form_quorum_missing_acknowledged_write() {
         client.put("k", "acknowledged").await.unwrap();
         cluster.stop(1).await;
 
-        let wiped = restart_empty(&mut cluster, 3, founders).await;
+        let wiped = restart_empty(&mut cluster, 3, initial_members).await;
         cluster.start(2).await;
         sleep(20 * SECOND).await;
         assert!(!cluster.node(2).is_confirmed());
@@ -92,13 +96,13 @@ async fn late_initial_member_joins_with_majority_of_peers() {
 
 #[tokio::test(start_paused = true)]
 async fn wiped_node_that_joined_later_is_detected_and_replaced() {
-    for founders in [&[1, 2, 3, 4][..], &[]] {
+    for initial_members in [&[1, 2, 3, 4][..], &[]] {
         let mut cluster = founded(&[1, 2, 3], &[1, 2, 3]).await;
         let client = cluster.client_of([1, 2, 3]);
 
         for (id, replaced) in [(4, None), (5, Some(4))] {
             if let Some(lost) = replaced {
-                assert_lost(&restart_empty(&mut cluster, lost, founders).await).await;
+                assert_lost(&restart_empty(&mut cluster, lost, initial_members).await).await;
             }
             cluster.start(id).await;
             let leader = cluster.node(cluster.leader().await);

@@ -1,17 +1,17 @@
 //! Tests that a node reports its problems.
 
-use ::common::testing::diagnostics::{self, LoneNode};
+use ::common::testing::diagnostics::{self, SingleNode};
 
 use crate::cluster::program;
 
 #[test]
 fn file_round_trips_byte_for_byte() {
-    LoneNode::start(program, &[]).round_trip_files();
+    SingleNode::start(program, &[]).round_trip_files();
 }
 
 #[test]
 fn node_with_deleted_directory_rejects_writes_but_serves_reads() {
-    LoneNode::start(program, &[]).lose_stored_data(&["get", "k"]);
+    SingleNode::start(program, &[]).lose_stored_data(&["get", "k"]);
 }
 
 #[test]

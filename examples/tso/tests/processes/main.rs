@@ -163,7 +163,7 @@ fn status_and_metrics_report_certificate_expiry() {
 
 #[test]
 fn node_detects_deleted_directory() {
-    let node = diagnostics::LoneNode::start(program, &[]);
+    let node = diagnostics::SingleNode::start(program, &[]);
     assert!(node.run(&["get"]).status.success());
 
     node.lose_directory();

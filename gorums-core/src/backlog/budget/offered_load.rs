@@ -31,7 +31,7 @@ const MAX_TIME_TO_PRODUCE: Duration = Duration::from_secs(3_600);
 /// Estimates the rate at which callers produce work. While a slow node blocks calls, that rate cannot be measured
 /// directly. The last estimate is then kept, unless the throttled calls show a higher rate.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct OfferedLoad {
     current_estimate: WorkOverTime,
     /// The rate of the calls that started after the backlog began to block calls. Only their time to reach a
     /// quorum counts.
@@ -49,7 +49,7 @@ struct WorkOverTime {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a pace is an estimate")]
-impl Pace {
+impl OfferedLoad {
     /// Records a call's `work` while the backlog is short. `call` spans the time from the call's start until
     /// its quorum.
     ///
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn calls_without_work_do_not_decay_the_estimate() {
-        let mut pace = Pace::default();
+        let mut pace = OfferedLoad::default();
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
 

@@ -32,7 +32,7 @@ impl Admission {
 
     /// Admits or rejects a call that starts `now`. Returns `None` if the call is admitted, or the delay
     /// before its error if it is rejected. The type name of the user's function serves as the method name.
-    pub(super) fn admit_or_refusal_delay(
+    pub(super) fn admit_or_rejection_delay(
         &mut self,
         function_type_name: &'static str,
         quorum: Option<Quorum>,
@@ -70,7 +70,7 @@ impl Admission {
             for node in nodes {
                 node.counters().record_refusal();
             }
-            return Some(Ticket::refusal_delay(deadline - now));
+            return Some(Ticket::rejection_delay(deadline - now));
         }
 
         self.nested_method_recorder = Some(Arc::new(ticket.nested_method_recorder()));

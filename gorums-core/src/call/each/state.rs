@@ -136,7 +136,7 @@ impl RunState {
 
         if let Some(admission) = &mut self.admission
             && let Some(pause) =
-                admission.admit_or_refusal_delay(self.options.function_type_name, quorum, now, deadline)
+                admission.admit_or_rejection_delay(self.options.function_type_name, quorum, now, deadline)
         {
             self.refused_until = Some(now + pause);
         } else if self.options.stage.is_some() || self.options.retry.is_some() {

@@ -35,7 +35,7 @@ impl Flight {
             let ticket = roster.admit(&pool.admission_gates, &self.candidate(&mode, deadline, is_essential));
             if self.admission_ticket.insert(ticket).is_refused() {
                 self.targets.iter().for_each(|node| node.counters().record_refusal());
-                return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::refusal_delay(deadline - now)));
+                return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::rejection_delay(deadline - now)));
             }
         }
 

@@ -114,7 +114,7 @@ impl Attempts {
         }
 
         if let Some(index) = index_of(node)
-            && !error.was_left_out()
+            && !error.was_discarded()
             && self.try_ask_again(flight, Target::at(index), error, hinted.is_some())
         {
             return FailoverStep::ContinueAndRevisit;

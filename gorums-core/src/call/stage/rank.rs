@@ -56,12 +56,12 @@ impl<'a> Rank<'a> {
     }
 
     /// Records that a call preferred other nodes. Returns whether this node is due for a latency probe.
-    pub(super) fn record_passed_over(&self, now: Instant) -> bool {
-        !self.is_unusable && self.counters.latency.record_passed_over(now)
+    pub(super) fn record_skipped(&self, now: Instant) -> bool {
+        !self.is_unusable && self.counters.latency.record_skipped(now)
     }
 
-    pub(super) fn begin_trial(&self, now: Instant) {
-        self.counters.latency.begin_trial(now);
+    pub(super) fn begin_probe(&self, now: Instant) {
+        self.counters.latency.begin_probe(now);
     }
 }
 
@@ -77,7 +77,7 @@ pub(in crate::call) fn failover_order(nodes: &[Node], first: &Node) -> Order {
 
     // Averages are not trusted after a latency probe. A node with a hung disk may still answer probes that
     // only read, and would then stall a write after every probe.
-    let trusts_averages = !nodes.iter().any(|node| node.counters().latency.has_had_trial());
+    let trusts_averages = !nodes.iter().any(|node| node.counters().latency.has_been_probed());
     sort_by_key(&mut order, |index| {
         let node = &nodes[*index];
         (!is_usable(node), node.counters().latency.unanswered_failover(trusts_averages))

@@ -92,7 +92,7 @@ impl Connection {
 
     /// Replaces a vague stream error with the connection's error, if that is more specific.
     pub(super) fn prefer_connection_error(&mut self, error: TransportError) -> TransportError {
-        if !error.is_vague() {
+        if !error.lacks_cause() {
             return error;
         }
 

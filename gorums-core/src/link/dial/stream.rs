@@ -181,12 +181,12 @@ impl DialledStream {
             }
         });
 
-        let result = driver.run_beside(poll_connection, until).await.unwrap_or_else(Err);
+        let result = driver.run_with_companion(poll_connection, until).await.unwrap_or_else(Err);
         result.map_err(|end| match (end, role, shared.failure.get()) {
             (End::Lost(error), Role::Main(connection, _), _) => {
                 End::Lost(connection.prefer_connection_error(error))
             }
-            (End::Lost(error), _, Some(failure)) if error.is_vague() => {
+            (End::Lost(error), _, Some(failure)) if error.lacks_cause() => {
                 End::Lost(TransportError::Connection(failure.clone()))
             }
             (end, ..) => end,

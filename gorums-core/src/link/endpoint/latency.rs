@@ -1,7 +1,7 @@
 //! A node's average latency, which staged calls and failovers use to choose nodes.
 //!
 //! Only requests update the average, and a node that seems slow receives none. Staged calls therefore
-//! occasionally send such a node a latency probe, which the code calls a *trial* (G12).
+//! occasionally send such a node a latency probe (G12).
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 /// (RFC 6298).
 const SMOOTHING_DIVISOR: u64 = 8;
 /// The minimum time between two latency probes of a node. This matches the keepalive interval.
-const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum number of calls that must skip a node between two latency probes. Otherwise, an infrequent
 /// caller would probe on every call.
-const CALLS_BETWEEN_TRIALS: u8 = 4;
+const CALLS_BETWEEN_PROBES: u8 = 4;
 
 /// A global sequence number for unanswered failover requests, so that they can be ordered across nodes.
 static UNANSWERED_FAILOVERS: AtomicU64 = AtomicU64::new(0);
@@ -25,11 +25,11 @@ pub(crate) struct LatencyAverage {
     average: AtomicU64,
     /// Whether a latency probe is in progress, in which case a faster reply replaces the average. With
     /// smoothing, it would take dozens of probes to forget a past fault.
-    is_on_trial: AtomicBool,
+    is_being_probed: AtomicBool,
     created: Instant,
     /// When the last latency probe started, in milliseconds since `created`.
-    last_trial_millis: AtomicU64,
-    /// The number of calls that have skipped the node since the last probe, capped at `CALLS_BETWEEN_TRIALS`.
+    last_probe_millis: AtomicU64,
+    /// The number of calls that have skipped the node since the last probe, capped at `CALLS_BETWEEN_PROBES`.
     times_passed_over: AtomicU8,
     /// The [sequence number](UNANSWERED_FAILOVERS) of the last failover that the node left unanswered, or 0.
     unanswered_failover: AtomicU64,
@@ -41,9 +41,9 @@ impl Default for LatencyAverage {
     fn default() -> Self {
         Self {
             average: 0.into(),
-            is_on_trial: false.into(),
+            is_being_probed: false.into(),
             created: Instant::now(),
-            last_trial_millis: 0.into(),
+            last_probe_millis: 0.into(),
             times_passed_over: 0.into(),
             unanswered_failover: 0.into(),
             average_after_failover: 0.into(),
@@ -58,15 +58,15 @@ impl LatencyAverage {
 
     /// Records the latency of a successful reply.
     pub(crate) fn record_success(&self, latency: Duration) {
-        if self.is_on_trial.load(Relaxed) {
-            self.end_trial(latency);
+        if self.is_being_probed.load(Relaxed) {
+            self.end_probe(latency);
         }
         self.record(latency);
     }
 
     #[cold]
-    fn end_trial(&self, latency: Duration) {
-        self.is_on_trial.store(false, Relaxed);
+    fn end_probe(&self, latency: Duration) {
+        self.is_being_probed.store(false, Relaxed);
         if self.average().is_some_and(|average| latency < average) {
             self.average.store(0, Relaxed);
         }
@@ -82,23 +82,23 @@ impl LatencyAverage {
         self.average.store(average, Relaxed);
     }
 
-    /// Records that a call preferred other nodes. Returns whether the call should [probe](Self::begin_trial)
+    /// Records that a call preferred other nodes. Returns whether the call should [probe](Self::begin_probe)
     /// this node instead.
-    pub(crate) fn record_passed_over(&self, now: Instant) -> bool {
-        let increment = |times| (times < CALLS_BETWEEN_TRIALS).then(|| times + 1);
-        let last_trial = self.created + Duration::from_millis(self.last_trial_millis.load(Relaxed));
+    pub(crate) fn record_skipped(&self, now: Instant) -> bool {
+        let increment = |times| (times < CALLS_BETWEEN_PROBES).then(|| times + 1);
+        let last_probe = self.created + Duration::from_millis(self.last_probe_millis.load(Relaxed));
         let has_enough_calls = self.times_passed_over.fetch_update(Relaxed, Relaxed, increment).is_err();
-        has_enough_calls && now >= last_trial + TRIAL_INTERVAL
+        has_enough_calls && now >= last_probe + PROBE_INTERVAL
     }
 
-    pub(crate) fn begin_trial(&self, now: Instant) {
-        self.last_trial_millis.store((now - self.created).as_millis() as u64, Relaxed);
+    pub(crate) fn begin_probe(&self, now: Instant) {
+        self.last_probe_millis.store((now - self.created).as_millis() as u64, Relaxed);
         self.times_passed_over.store(0, Relaxed);
-        self.is_on_trial.store(true, Relaxed);
+        self.is_being_probed.store(true, Relaxed);
     }
 
-    pub(crate) fn has_had_trial(&self) -> bool {
-        self.last_trial_millis.load(Relaxed) > 0
+    pub(crate) fn has_been_probed(&self) -> bool {
+        self.last_probe_millis.load(Relaxed) > 0
     }
 
     /// Records that the node left a failover unanswered. The average must already include the time spent
@@ -134,7 +134,7 @@ mod tests {
             let latency = LatencyAverage::default();
             latency.record(80 * MS);
 
-            latency.begin_trial(Instant::now());
+            latency.begin_probe(Instant::now());
             latency.record_success(reply);
             assert_eq!(latency.average(), Some(average));
 

@@ -37,7 +37,7 @@ impl Roster {
     /// Admits or rejects a call to these targets.
     #[inline]
     pub(crate) fn admit(&self, gates: &Gates, call: &Candidate) -> Ticket {
-        self.admission_gates.admit_or_refuse(gates, || self.ordinals(), call)
+        self.admission_gates.admit_or_reject(gates, || self.ordinals(), call)
     }
 
     /// Returns the overloaded method that the given `each` function called most recently, if any.

@@ -206,7 +206,7 @@ impl Counters {
     }
 
     /// Returns whether a call or connection to the node has failed within [`RECENT_FAILURE_PERIOD`].
-    pub(crate) fn has_failed_lately(&self, now: Instant) -> bool {
+    pub(crate) fn has_failed_recently(&self, now: Instant) -> bool {
         if !self.may_have_recent_error.load(Relaxed) {
             return false;
         }

@@ -28,7 +28,7 @@ impl MessageRouter {
         cx: &mut Context<'_>,
     ) -> Result<(), FrameError> {
         let error = FrameError::TooLong { len, limit: max_message_size };
-        let id = MessageId::from_wire(Message::id_of_head(head).ok_or(error)?);
+        let id = MessageId::from_wire(Message::id_from_head(head).ok_or(error)?);
         let peer = self.channel.address();
         tracing::debug!(target: TRACING_TARGET, %peer, %error, "skipped a message");
 
@@ -38,7 +38,7 @@ impl MessageRouter {
                 // Cancel the failed request, so that a node that is streaming replies stops sending them.
                 self.channel.cancel(id);
             }
-        } else if Message::method_of_head(head) == Some(signal::DATA.as_bytes()) {
+        } else if Message::method_from_head(head) == Some(signal::DATA.as_bytes()) {
             // The skipped message is a chunk, so fail its upload instead of leaving a gap. If the upload has already
             // ended, ignore the chunk.
             if let Some(flow) = self.outbox.flows().get(id.sequence()) {

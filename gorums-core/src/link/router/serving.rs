@@ -115,7 +115,7 @@ pub(crate) trait Dispatch: Send {
     fn is_idle(&self) -> bool;
 
     /// Returns the number of unanswered requests if any running handler may reply soon, or 0 otherwise.
-    fn replies_to_come(&self) -> usize;
+    fn expected_replies(&self) -> usize;
 
     /// Frees the idle tasks and spare memory left over from past requests.
     fn trim(&mut self);

@@ -153,11 +153,11 @@ impl<T: Transport> Driver<T> {
 
     /// Runs the stream until `until` resolves or the stream ends.
     pub(crate) fn run<U>(&mut self, until: impl Future<Output = U>) -> impl Future<Output = Result<U, End>> {
-        self.run_beside(|_, _| {}, until)
+        self.run_with_companion(|_, _| {}, until)
     }
 
     /// Like [`run`](Self::run), but also polls `poll_companion` in the same task, for example to drive the connection.
-    pub(crate) async fn run_beside<U>(
+    pub(crate) async fn run_with_companion<U>(
         &mut self,
         mut poll_companion: impl FnMut(&mut Self, &mut Context<'_>),
         until: impl Future<Output = U>,

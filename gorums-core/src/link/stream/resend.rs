@@ -58,7 +58,7 @@ impl RoomForCopies {
 pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswered, error: &TransportError) {
     let pool = channel.pool();
     let ordinal = channel.ordinal();
-    let may_have_run = !error.took_nothing();
+    let may_have_run = !error.accepted_no_requests();
     // The request itself may have caused the node to end the stream. After such an error, resend it only
     // once, so that it cannot break every new stream.
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();

@@ -24,7 +24,7 @@ pub enum PeerId {
 }
 
 impl PeerId {
-    pub(crate) fn of_client(address: Option<SocketAddr>) -> Self {
+    pub(crate) fn from_client_address(address: Option<SocketAddr>) -> Self {
         address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip()).into()
     }
 

@@ -59,7 +59,7 @@ impl<S> BoundServer<S> {
     pub(crate) fn offer(&self, mut methods: Methods) {
         let server = &self.acceptor.server;
         #[cfg(feature = "reflection")]
-        self.acceptor.grpc.warn_of_undescribed(&methods);
+        self.acceptor.grpc.warn_about_undescribed(&methods);
 
         for start in std::mem::take(&mut methods.on_offer) {
             start(&server.registry);
@@ -107,7 +107,7 @@ where
 
         // Dropping `metrics` resets the gauges to 0, whether this future completes or is dropped.
         #[cfg(feature = "_metrics")]
-        let metrics = server.metrics.as_ref().map(|(name, every)| (gauges::of_server(name), *every));
+        let metrics = server.metrics.as_ref().map(|(name, every)| (gauges::for_server(name), *every));
         let publish = async {
             #[cfg(feature = "_metrics")]
             if let Some((gauges, every)) = &metrics {

@@ -136,7 +136,7 @@ impl ServerBuilder {
         let options = PoolOptions {
             drain_timeout: self.options.drain_timeout,
             transport: self.transport,
-            access: Access::of_server(self.limits),
+            access: Access::for_server(self.limits),
             ..PoolOptions::default()
         };
         let pool = Pool::new(Initiator::Server, options);

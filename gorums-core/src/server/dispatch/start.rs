@@ -72,7 +72,7 @@ impl Dispatcher {
 
         // Reject one-way messages too, so that their senders count them as missed.
         if deadline.is_some_and(|deadline| now >= deadline || self.slice.is_past(deadline))
-            || self.expired_requests.take_previous(id) && handler.is_sent_again()
+            || self.expired_requests.take_previous(id) && handler.is_resent()
         {
             if self.session.is_closed() {
                 self.expired_requests.record(id);
@@ -83,7 +83,7 @@ impl Dispatcher {
 
         // If the caller will resend the request, start it despite the disconnect. Otherwise, it would run after the
         // one-way requests that follow it (G1).
-        if self.session.is_closed() && !handler.is_one_way() && !handler.is_sent_again() {
+        if self.session.is_closed() && !handler.is_one_way() && !handler.is_resent() {
             let gone = Status::cancelled("the caller disconnected before the handler could start");
             self.session.reply_status(id, method, &gone);
             return false;

@@ -34,7 +34,7 @@ use self::end_check::EndCheck;
 use self::handler::Resources;
 use self::requests::RequestReader;
 pub(super) use self::response::refusal;
-use self::slots::Places;
+use self::slots::HandlerSlots;
 use crate::codec::OPENING;
 use crate::error::never_started;
 use crate::id::NodeId;
@@ -57,7 +57,7 @@ const INLINE_NAME_BYTES: usize = 64;
 /// State shared by a server's plain gRPC calls.
 #[derive(Default)]
 pub(crate) struct PlainGrpc {
-    places: Places,
+    slots: HandlerSlots,
     /// A placeholder channel through which sessions find the server's options. Nothing is ever sent on it.
     channel: OnceLock<Arc<Channel>>,
 }
@@ -111,7 +111,7 @@ impl PlainGrpc {
 
         let charge = permit.try_charge_handler(|| payload.len() + REQUEST_OVERHEAD)?;
         let limit = like_tonic.map_or(options.max_concurrent_requests, |tonic| tonic.max_concurrent_requests);
-        let place = self.places.take(origin.connection, limit).await;
+        let slot = self.slots.take(origin.connection, limit).await;
 
         if server.pool.abort_signal.token().is_cancelled() {
             return Err(shutting_down());
@@ -159,7 +159,7 @@ impl PlainGrpc {
         );
 
         let request = RequestSlot::default().start(&session, info);
-        let resources = Resources { _place: place, _charge: charge };
+        let resources = Resources { _slot: slot, _charge: charge };
         handler::start(server, handler, (&request, &context), payload, resources, arrived);
 
         tokio::select! {

@@ -46,7 +46,7 @@ impl GrpcServices {
     }
 
     /// Warns about protobuf-based gorums services that reflection has no descriptors for.
-    pub(in crate::server) fn warn_of_undescribed(&self, methods: &Methods) {
+    pub(in crate::server) fn warn_about_undescribed(&self, methods: &Methods) {
         let Some(described) = &self.described else { return };
         let public = methods.table.iter().filter(|handler| handler.is_protobuf && !handler.is_internal());
         let mut services: BTreeSet<_> =

@@ -31,7 +31,7 @@ impl ServerHandle {
         let _changing = changing_committee.lock();
         self.shared.check_committee(committee)?;
 
-        let members = registry.configuration().map(|old| old.of_committee(committee)).transpose()?;
+        let members = registry.configuration().map(|old| old.for_committee(committee)).transpose()?;
         let previous = registry.replace_members(None, committee.node_ids().collect()).unwrap_or_default();
         committee.enforce(previous.keys(), &pool.options().access, security.pins());
 

@@ -5,20 +5,20 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::observe::metrics::Ticks;
+use crate::observe::metrics::PublishTimer;
 use crate::observe::metrics::facade::counter;
 use crate::observe::metrics::gauges::Gauges;
 use crate::server::handle::ServerHandle;
 
 /// Creates the gauges for the server with this name. They are reset to 0 when dropped, regardless of how the
 /// server stops.
-pub(crate) fn of_server(name: &str) -> Arc<Gauges> {
+pub(crate) fn for_server(name: &str) -> Arc<Gauges> {
     Gauges::of(vec![("server", name.into())])
 }
 
 /// Publishes the server's metrics periodically, until the future is dropped.
 pub(crate) async fn publish(gauges: &Gauges, server: ServerHandle, every: Duration) -> Infallible {
-    let mut ticks = Ticks::new(every);
+    let mut ticks = PublishTimer::new(every);
     let publisher = Publisher { gauges, server };
     loop {
         ticks.tick().await;

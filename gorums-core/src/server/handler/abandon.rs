@@ -34,7 +34,7 @@ impl DropPolicy {
     /// caller, and internal handlers, such as membership changes, must run to completion.
     pub(super) fn of(handler: &Handler, is_only_for_grpc: bool) -> Option<Self> {
         let is_droppable = !handler.is_one_way() && !handler.is_internal();
-        is_droppable.then(|| Self { is_only_for_grpc, outlives_stream: handler.is_sent_again() })
+        is_droppable.then(|| Self { is_only_for_grpc, outlives_stream: handler.is_resent() })
     }
 
     /// Wraps a handler so that it is dropped when its request is abandoned.

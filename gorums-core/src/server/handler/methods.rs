@@ -12,7 +12,7 @@ use pin_project_lite::pin_project;
 use tonic::Status;
 
 use crate::codec::Format;
-use crate::method::{CallType, Method, MethodFacts, UploadMethod};
+use crate::method::{CallType, Method, MethodInfo, UploadMethod};
 use crate::server::handler::abandon::DropPolicy;
 use crate::server::handler::any_method::AnyMethod;
 use crate::server::handler::context::ServerContext;
@@ -290,7 +290,7 @@ impl Methods {
     fn insert_untyped(
         &mut self,
         method: &'static dyn AnyMethod,
-        facts: MethodFacts,
+        facts: MethodInfo,
         is_protobuf: bool,
         start: Start,
     ) {

@@ -205,7 +205,7 @@ impl Replier {
 
         if self.session().is_plain_grpc() {
             // gRPC requires this code, so the status details must record that the handler has run.
-            return self.refuse(&crate::error::of_nested_call(Code::ResourceExhausted, reason, true));
+            return self.refuse(&crate::error::nested_call_status(Code::ResourceExhausted, reason, true));
         }
 
         // Avoid any code that would imply that the handler never ran.

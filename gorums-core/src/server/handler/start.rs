@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::Semaphore;
 
 use crate::codec::payload::Payload;
-use crate::method::{CallType, MethodFacts};
+use crate::method::{CallType, MethodInfo};
 use crate::server::handler::active::Active;
 use crate::server::handler::any_method::AnyMethod;
 use crate::server::handler::context::ServerContext;
@@ -27,7 +27,7 @@ pub(crate) type Start = Box<
 /// The handler for one method.
 pub(crate) struct Handler {
     pub(super) method: &'static dyn AnyMethod,
-    pub(super) facts: MethodFacts,
+    pub(super) facts: MethodInfo,
     #[cfg_attr(not(feature = "grpc"), expect(dead_code, reason = "only plain gRPC asks"))]
     pub(crate) is_protobuf: bool,
     /// Set only for unary methods. Other calls last as long as their callers want, and are never shed.
@@ -57,7 +57,7 @@ impl Handler {
     }
 
     /// Whether the caller resends a request that was lost when its stream broke.
-    pub(crate) fn is_sent_again(&self) -> bool {
+    pub(crate) fn is_resent(&self) -> bool {
         self.facts.idempotent && self.call_type() != CallType::StreamingQuorumCall
     }
 

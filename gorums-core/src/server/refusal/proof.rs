@@ -86,7 +86,7 @@ fn check(
         return Ok(claim);
     }
 
-    if !is_member(id) && !certificates.is_of_node() {
+    if !is_member(id) && !certificates.names_a_node() {
         return Ok(ClientClaim::Plain);
     }
 

@@ -22,7 +22,7 @@ pub(crate) enum RequestSource<'a> {
     /// connection metadata.
     Dialled { certificates: Option<PeerCertificates>, permit: Option<Arc<Permit>>, drain: Option<&'a Drain> },
     /// The local node, which has no certificates and is exempt from bans and peer limits.
-    OwnNode { drain: Option<&'a Drain> },
+    LocalNode { drain: Option<&'a Drain> },
 }
 
 impl<'a> RequestSource<'a> {
@@ -35,7 +35,7 @@ impl<'a> RequestSource<'a> {
             Self::Dialled { certificates, permit, drain } => {
                 (Peer { certificates, permit, ..callable() }, drain)
             }
-            Self::OwnNode { drain } => {
+            Self::LocalNode { drain } => {
                 let metadata = channel.pool().options().headers.borrow().clone();
                 (Peer { metadata, ..callable() }, drain)
             }

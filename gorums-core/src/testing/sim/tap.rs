@@ -102,7 +102,7 @@ impl StreamTap {
         let (to, _) = peer.caller;
         let head = self.head[PREFIX..].to_vec();
 
-        let id = MessageId::from_wire(wire::Message::id_of_head(&head).unwrap_or(0));
+        let id = MessageId::from_wire(wire::Message::id_from_head(&head).unwrap_or(0));
         let is_reply = id.initiator() != self.end;
         // A signal looks like a request, but either end of its call may send it.
         let is_signal = !is_reply

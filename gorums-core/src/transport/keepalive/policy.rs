@@ -50,7 +50,7 @@ impl Default for PingPolicy {
 impl PingPolicy {
     /// Backs off after a server has closed a connection because of too many pings. Either the server has a
     /// stricter policy than usual, or a proxy is in front of it.
-    pub(crate) fn complained(&mut self) {
+    pub(crate) fn back_off(&mut self) {
         self.min_time = self.min_time.saturating_mul(2);
         self.trusts = false;
     }
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(pings(&mut policy, 50, announced), [0, 20, 30, 40, 50]);
 
         let mut policy = PingPolicy::default();
-        policy.complained();
+        policy.back_off();
         assert_eq!(pings(&mut policy, 700, announced), [0, 620]);
     }
 
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn past_complaint_does_not_limit_direct_connection_to_rust_server() {
         let mut policy = PingPolicy::default();
-        policy.complained();
+        policy.back_off();
         let direct = |_| Traffic { announced: true, is_direct: true, ..Traffic::default() };
         assert_eq!(pings(&mut policy, 30, direct), [0, 10, 20, 30]);
     }

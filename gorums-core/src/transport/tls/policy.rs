@@ -28,7 +28,7 @@ impl NamePolicy {
         }
 
         // Without the hostname check, only the id distinguishes the node from anyone else under the same CA.
-        let needs_id = self.require_node_id || self.skip_hostname_check || peer.is_of_node();
+        let needs_id = self.require_node_id || self.skip_hostname_check || peer.names_a_node();
         if !needs_id || peer.node_ids().contains(&node) {
             return Ok(());
         }

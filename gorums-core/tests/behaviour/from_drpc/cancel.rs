@@ -8,7 +8,7 @@ use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
 use crate::common::rng::{TestRng, pause};
-use crate::common::talk::{BAD, PANIC, Talk, is_late, nobody_talks, talking};
+use crate::common::talk::{BAD, PANIC, Talk, is_late, talking, wait_until_no_talks};
 use crate::common::{Transport, eventually, on_each_transport, within};
 
 on_each_transport!(
@@ -67,7 +67,7 @@ async fn cancellation_storm_spares_other_calls(transport: Transport) {
     within("the storm", tasks.join_all()).await;
 
     assert_nothing_left(&configuration);
-    nobody_talks(&nodes[0]).await;
+    wait_until_no_talks(&nodes[0]).await;
     assert_eq!(nodes[0].cancelled(), 15, "only the cancelled talks should see a cancellation");
     cluster.finish().await;
 }
@@ -104,7 +104,7 @@ async fn cancellation_ends_only_its_call(transport: Transport) {
     third.hang_up().await;
 
     assert_nothing_left(&configuration);
-    nobody_talks(&nodes[0]).await;
+    wait_until_no_talks(&nodes[0]).await;
     assert_eq!(nodes[0].cancelled(), 1);
     cluster.finish().await;
 }
@@ -132,7 +132,7 @@ async fn deadline_ends_only_its_call(transport: Transport) {
     third.hang_up().await;
 
     assert_nothing_left(&configuration);
-    nobody_talks(&nodes[0]).await;
+    wait_until_no_talks(&nodes[0]).await;
     cluster.finish().await;
 }
 
@@ -162,7 +162,7 @@ async fn handler_error_ends_only_its_call(transport: Transport) {
     good.hang_up().await;
 
     assert_nothing_left(&configuration);
-    nobody_talks(&nodes[0]).await;
+    wait_until_no_talks(&nodes[0]).await;
     assert!(!cluster.take_panics().is_empty());
     cluster.finish().await;
 }

@@ -7,7 +7,9 @@ use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
 use crate::common::rng::TestRng;
-use crate::common::talk::{ADD, ASK, COUNT, Line, NOTE, TOTAL, Talk, Talks, line, nobody_talks, talking};
+use crate::common::talk::{
+    ADD, ASK, COUNT, Line, NOTE, TOTAL, Talk, Talks, line, talking, wait_until_no_talks,
+};
 use crate::common::{OnConfiguration, OnNode, Transport, eventually, on_each_transport, within};
 
 on_each_transport!(
@@ -65,7 +67,7 @@ async fn concurrent_talks_get_their_own_echoes(transport: Transport) {
     }
     join_tasks(tasks).await;
 
-    nobody_talks(&nodes[0]).await;
+    wait_until_no_talks(&nodes[0]).await;
     assert_nothing_left(&configuration);
     cluster.finish().await;
 }
@@ -85,7 +87,7 @@ async fn sequential_talks_leave_nothing_behind(transport: Transport) {
         assert_eq!(configuration.nodes()[0].pending(), 0);
     }
 
-    nobody_talks(&nodes[0]).await;
+    wait_until_no_talks(&nodes[0]).await;
     assert_nothing_left(&configuration);
     cluster.finish().await;
 }
@@ -107,7 +109,7 @@ async fn sequential_connections_leave_nothing_behind(transport: Transport) {
         }
     }
 
-    nobody_talks(&nodes[0]).await;
+    wait_until_no_talks(&nodes[0]).await;
     eventually("no connection is left", || cluster.faults(1).connections() == 0).await;
     cluster.finish().await;
 }
@@ -124,7 +126,7 @@ async fn mixed_call_types_get_their_own_replies(transport: Transport) {
     let mut tasks = JoinSet::new();
     for task in 0..30 {
         let configuration = configuration.clone();
-        let rng = rng.of_task(task);
+        let rng = rng.for_task(task);
         tasks.spawn(async move {
             for round in 0..10 {
                 let only = configuration.only([rng.number(1..4) as u32]);
@@ -136,7 +138,7 @@ async fn mixed_call_types_get_their_own_replies(transport: Transport) {
 
     let mut kept: Vec<Vec<Line>> = Vec::new();
     for node in &nodes {
-        nobody_talks(node).await;
+        wait_until_no_talks(node).await;
         let mut lines = node.notes.lock().unwrap().clone();
         lines.sort_unstable_by_key(|line| line.talk);
         assert!(lines.windows(2).all(|pair| pair[0].talk < pair[1].talk), "a message was handled twice");
@@ -267,7 +269,7 @@ async fn mixed_call_types_work_with_local_node() {
         let mut tasks = JoinSet::new();
         for task in 0..30 {
             let configuration = configuration.clone();
-            let rng = rng.of_task(task);
+            let rng = rng.for_task(task);
             tasks.spawn(async move {
                 let only = configuration.only([3]);
                 for round in 0..10 {

@@ -12,7 +12,7 @@ use tokio::sync::Barrier;
 use tokio::time::Instant;
 
 use crate::common::talk::{
-    ASK, ASK_AGAIN, Busy, DRAIN, Line, STUBBORN, Talk, Talks, line, nobody_talks, talking,
+    ASK, ASK_IDEMPOTENT, Busy, DRAIN, IGNORE_CANCEL, Line, Talk, Talks, line, talking, wait_until_no_talks,
 };
 use crate::common::{OnConfiguration, OnNode, Transport, end_within, eventually, on_each_transport, within};
 use crate::common::{rng::TestRng, spawn};
@@ -89,7 +89,7 @@ async fn close_ends_busy_talks(transport: Transport) {
     assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
     assert!(!error.is_ambiguous(), "{error}");
 
-    nobody_talks(&node).await;
+    wait_until_no_talks(&node).await;
     assert_eq!(node.cancelled(), 20);
     cluster.finish().await;
 }
@@ -142,7 +142,7 @@ async fn racing_cancel_close_and_reset_end_every_call(transport: Transport) {
 
     let cancel = {
         let cancels = busy.cancels.clone();
-        let rng = rng.of_task(1);
+        let rng = rng.for_task(1);
         let start = start.clone();
         spawn(async move {
             start.wait().await;
@@ -154,7 +154,7 @@ async fn racing_cancel_close_and_reset_end_every_call(transport: Transport) {
     };
     let close = {
         let configuration = configuration.clone();
-        let rng = rng.of_task(2);
+        let rng = rng.for_task(2);
         let start = start.clone();
         spawn(async move {
             start.wait().await;
@@ -164,7 +164,7 @@ async fn racing_cancel_close_and_reset_end_every_call(transport: Transport) {
     };
     let kill = {
         let faults = cluster.faults(1).clone();
-        let rng = rng.of_task(3);
+        let rng = rng.for_task(3);
         spawn(async move {
             start.wait().await;
             rng.pause(300).await;
@@ -181,7 +181,7 @@ async fn racing_cancel_close_and_reset_end_every_call(transport: Transport) {
     }
     assert_eq!(configuration.pending(), 0);
     assert_eq!(configuration.nodes()[0].pending(), 0);
-    nobody_talks(&node).await;
+    wait_until_no_talks(&node).await;
     cluster.finish().await;
 }
 
@@ -201,7 +201,7 @@ async fn close_ends_idle_talks(transport: Transport) {
         assert!(matches!(error.kind(), NodeErrorKind::Closed), "{error}");
     }
 
-    nobody_talks(&node).await;
+    wait_until_no_talks(&node).await;
     assert_eq!(node.cancelled(), 3);
     cluster.finish().await;
 }
@@ -217,7 +217,8 @@ async fn collect_errors(calls: Vec<RpcFuture<Line>>) -> Vec<NodeError> {
 async fn close_ends_calls_whose_handlers_ignore_cancellation(transport: Transport) {
     let (mut cluster, node, configuration) = one_node(transport).await;
     node.set_gate(false);
-    let call = |number| configuration.nodes()[0].rpc(&STUBBORN, line(number, 0)).timeout(10 * LIMIT).send();
+    let call =
+        |number| configuration.nodes()[0].rpc(&IGNORE_CANCEL, line(number, 0)).timeout(10 * LIMIT).send();
     let calls = (0..3).map(call).collect();
     eventually("handlers", || node.stubborn.load(SeqCst) == 3).await;
 
@@ -258,7 +259,7 @@ impl Waiting {
             call.wait_for_ready(true).timeout(10 * LIMIT).send()
         };
         let once = rpc(&ASK, 2);
-        let again = rpc(&ASK_AGAIN, 3);
+        let again = rpc(&ASK_IDEMPOTENT, 3);
 
         let sent = || configuration.nodes()[0].stats().queue.queued == 0;
         eventually("sent", || sent() && node.asked() == [1]).await;

@@ -11,7 +11,7 @@ use gorums_core::{Code, Configuration, MailboxOverflow, Replies, RpcFuture};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::common::talk::{ASK, BAD, COUNT, Line, STUBBORN, Talks, is_late, line, talking};
+use crate::common::talk::{ASK, BAD, COUNT, IGNORE_CANCEL, Line, Talks, is_late, line, talking};
 use crate::common::{OnConfiguration, OnNode, Transport, eventually, on_each_transport, within};
 use crate::common::{connect, rng::TestRng};
 
@@ -40,9 +40,10 @@ struct UnpolledCalls {
 
 impl UnpolledCalls {
     fn start(configuration: &Configuration, timeout: Duration) -> Self {
-        let rpc = |value| configuration.nodes()[0].rpc(&STUBBORN, line(0, value)).timeout(timeout).send();
+        let rpc =
+            |value| configuration.nodes()[0].rpc(&IGNORE_CANCEL, line(0, value)).timeout(timeout).send();
         let quorum_call =
-            |value| configuration.quorum_call(&STUBBORN, line(0, value)).timeout(timeout).send();
+            |value| configuration.quorum_call(&IGNORE_CANCEL, line(0, value)).timeout(timeout).send();
         Self { rpc: rpc(1), quorum: quorum_call(2), each: quorum_call(3), refused: rpc(BAD) }
     }
 
@@ -183,7 +184,7 @@ async fn cancelled_callers_never_block_the_reader(transport: Transport) {
     let mut tasks = JoinSet::new();
     for task in 0..20 {
         let configuration = configuration.clone();
-        let rng = rng.of_task(task);
+        let rng = rng.for_task(task);
         tasks.spawn(async move {
             for _ in 0..3 {
                 let overflow =

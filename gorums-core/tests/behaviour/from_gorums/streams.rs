@@ -7,7 +7,7 @@ use gorums_core::testing::{Cluster, Direction, Traffic};
 use gorums_core::{Backoff, Configuration, NodeErrorKind};
 
 use crate::common::rng::TestRng;
-use crate::common::talk::{ASK, ASK_AGAIN, Line, Talk, Talks, line, nobody_talks, talking};
+use crate::common::talk::{ASK, ASK_IDEMPOTENT, Line, Talk, Talks, line, talking, wait_until_no_talks};
 use crate::common::{OnNode, Transport, eventually, on_each_transport, within};
 
 on_each_transport!(
@@ -54,7 +54,7 @@ async fn broken_connection_requeues_only_its_own_requests(transport: Transport) 
         let before = connections(&configuration);
         let sent: Vec<_> = (batch * 20..batch * 20 + 20)
             .map(|id| {
-                let method = if id % 2 == 0 { &ASK } else { &ASK_AGAIN };
+                let method = if id % 2 == 0 { &ASK } else { &ASK_IDEMPOTENT };
                 (id, target.rpc(method, line(batch, id)).wait_for_ready(true).send())
             })
             .collect();
@@ -129,7 +129,7 @@ async fn requeued_requests_precede_new_ones(transport: Transport) {
     // The stream's window is 4 MiB, so the later requests have to wait in the queue.
     let large = |id| Line { padding: vec![0; 1 << 20], ..line(0, id) };
     let calls: Vec<_> =
-        (0..10).map(|id| target.rpc(&ASK_AGAIN, large(id)).wait_for_ready(true).send()).collect();
+        (0..10).map(|id| target.rpc(&ASK_IDEMPOTENT, large(id)).wait_for_ready(true).send()).collect();
     eventually("requests are sent and dropped", || target.stats().queue.sent >= 3).await;
     assert!(target.stats().queue.queued > 0, "some requests should still be queued");
 
@@ -156,7 +156,8 @@ async fn cancellation_during_disconnect_strands_no_other_call(transport: Transpo
         let before = connections(&configuration);
         let cancelled = Talk::open(&configuration, 10 * round).await;
         let other = Talk::open(&configuration, 10 * round + 1).await;
-        let again = configuration.nodes()[0].rpc(&ASK_AGAIN, line(round, round)).wait_for_ready(true).send();
+        let again =
+            configuration.nodes()[0].rpc(&ASK_IDEMPOTENT, line(round, round)).wait_for_ready(true).send();
 
         let cancel = async {
             rng.pause(200).await;
@@ -181,7 +182,7 @@ async fn cancellation_during_disconnect_strands_no_other_call(transport: Transpo
         assert_eq!(connections(&configuration), before + 1);
     }
 
-    nobody_talks(&node).await;
+    wait_until_no_talks(&node).await;
     cluster.finish().await;
 }
 
@@ -265,7 +266,7 @@ async fn replace(node: &Talks, configuration: &Configuration, faults: gorums_cor
         assert_eq!(configuration.pending(), 0);
     }
 
-    nobody_talks(node).await;
+    wait_until_no_talks(node).await;
 }
 
 /// I3, I7: cleaning up a stopped server does not affect its replacement, and aborting or closing twice is
@@ -291,7 +292,7 @@ async fn old_server_cleanup_does_not_affect_new_server(transport: Transport) {
         new.hang_up().await;
     }
 
-    nobody_talks(&node).await;
+    wait_until_no_talks(&node).await;
     configuration.close().await;
     within("closing again", configuration.close()).await;
     cluster.finish().await;

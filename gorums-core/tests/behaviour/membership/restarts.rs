@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 use super::ids;
-use super::world::{address, caller, founders};
+use super::world::{address, caller, initial_view};
 use crate::common::{ECHO, MS, OnConfiguration, SECOND, spawn, text};
 
 /// Longer than the dial timeout, so that the members notice a node that does not respond.
@@ -74,7 +74,7 @@ impl Cluster {
         let disk = before.map(|place| self.nodes.remove(place).disk).unwrap_or_default();
         let members = Members::new(seeds.clone());
         let is_broken = self.is_transfer_broken.clone();
-        let first = if id <= 3 { founders() } else { View::default() };
+        let first = if id <= 3 { initial_view() } else { View::default() };
         let member = Member::open(id, members, disk.clone(), first).unwrap();
         let member = member.transfer(move |members| {
             let is_broken = is_broken.load(SeqCst);

@@ -26,7 +26,7 @@ impl World {
     }
 
     pub(super) fn start_with(options: impl Fn(Member) -> Member) -> Self {
-        Self::with_first_view(founders(), options)
+        Self::with_first_view(initial_view(), options)
     }
 
     pub(super) fn with_first_view(first: View, options: impl Fn(Member) -> Member) -> Self {
@@ -93,7 +93,7 @@ pub(crate) fn address(id: u32) -> String {
     format!("node{id}:1")
 }
 
-pub(crate) fn founders() -> View {
+pub(crate) fn initial_view() -> View {
     View::first([1, 2, 3].map(|id| (id, address(id))))
 }
 

@@ -33,10 +33,10 @@ pub const SAY: Method<Line, ()> = Method::prost("test.Talk.Say", CallType::Unica
 /// Echoes the request once the node's gate is open. Later requests wait until then.
 pub const ASK: Method<Line, Line> = Method::prost("test.Talk.Ask", CallType::QuorumCall);
 /// An idempotent version of [`ASK`].
-pub const ASK_AGAIN: Method<Line, Line> =
+pub const ASK_IDEMPOTENT: Method<Line, Line> =
     Method::prost("test.Talk.AskAgain", CallType::QuorumCall).idempotent();
 /// Replies once the gate is open, ignoring cancellation. Does not block later requests.
-pub const STUBBORN: Method<Line, Line> = Method::prost("test.Talk.Stubborn", CallType::Rpc);
+pub const IGNORE_CANCEL: Method<Line, Line> = Method::prost("test.Talk.Stubborn", CallType::Rpc);
 /// Adds a value to the talk's running total.
 pub const ADD: Method<Line, ()> = Method::prost("test.Talk.Add", CallType::Unicast);
 /// Returns the talk's running total, and resets it.
@@ -50,7 +50,7 @@ pub const NOTE: Method<Line, ()> = Method::prost("test.Talk.Note", CallType::Mul
 pub const GREETING: u64 = u64::MAX;
 /// Ends a talk without an error.
 pub const BYE: u64 = u64::MAX - 1;
-/// Makes a talk or a [`STUBBORN`] call fail.
+/// Makes a talk or a [`IGNORE_CANCEL`] call fail.
 pub const BAD: u64 = u64::MAX - 2;
 /// Makes the talk's handler panic.
 pub const PANIC: u64 = u64::MAX - 3;
@@ -68,10 +68,10 @@ pub struct State {
     gate: watch::Sender<bool>,
     talks: Mutex<HashMap<u64, mpsc::UnboundedSender<u64>>>,
     sums: Mutex<HashMap<u64, u64>>,
-    /// The [`ASK`] and [`ASK_AGAIN`] requests, in the order in which their handlers started.
+    /// The [`ASK`] and [`ASK_IDEMPOTENT`] requests, in the order in which their handlers started.
     pub asked: Mutex<Vec<Line>>,
     pub notes: Mutex<Vec<Line>>,
-    /// The number of [`STUBBORN`] handlers that have started.
+    /// The number of [`IGNORE_CANCEL`] handlers that have started.
     pub stubborn: AtomicU64,
     /// The number of talk handlers that were cancelled.
     pub cancelled: AtomicU64,
@@ -112,7 +112,7 @@ impl Drop for Registration<'_> {
 }
 
 impl State {
-    /// Opens or closes the gate. While it is closed, [`ASK`] and [`STUBBORN`] handlers do not reply.
+    /// Opens or closes the gate. While it is closed, [`ASK`] and [`IGNORE_CANCEL`] handlers do not reply.
     pub fn set_gate(&self, open: bool) {
         self.gate.send_replace(open);
     }
@@ -126,7 +126,7 @@ impl State {
         self.cancelled.load(SeqCst)
     }
 
-    /// Returns the values of the [`ASK`] and [`ASK_AGAIN`] requests, in the order in which their handlers
+    /// Returns the values of the [`ASK`] and [`ASK_IDEMPOTENT`] requests, in the order in which their handlers
     /// started.
     pub fn asked(&self) -> Vec<u64> {
         self.asked.lock().unwrap().iter().map(|line| line.value).collect()
@@ -200,12 +200,10 @@ impl Service for Talks {
         });
 
         methods.two_way(&ASK, state, |state, ctx, request| async move { state.ask(&ctx, request).await });
-        methods.two_way(
-            &ASK_AGAIN,
-            state,
-            |state, ctx, request| async move { state.ask(&ctx, request).await },
-        );
-        methods.two_way(&STUBBORN, state, |state, ctx, request| async move {
+        methods.two_way(&ASK_IDEMPOTENT, state, |state, ctx, request| async move {
+            state.ask(&ctx, request).await
+        });
+        methods.two_way(&IGNORE_CANCEL, state, |state, ctx, request| async move {
             state.stubborn.fetch_add(1, SeqCst);
             ctx.release();
             state.pass_gate().await;

@@ -99,7 +99,7 @@ fn processor_time(process: &Process) -> f64 {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn gets_that_nobody_can_confirm_cost_little() {
+async fn unconfirmed_gets_use_little_cpu() {
     const RATE: u32 = 200;
 
     let _alone = alone().await;

@@ -146,7 +146,7 @@ impl Retry {
         Self { attempt_timeout: None, ..self }
     }
 
-    pub(crate) fn timeout_of_attempts(&self) -> Option<Duration> {
+    pub(crate) fn per_attempt_timeout(&self) -> Option<Duration> {
         self.attempt_timeout
     }
 

@@ -39,7 +39,7 @@ impl Network {
         let reply_bytes = router.outbox().len();
         let Some(load) = self.poll_pending_writes(router, reply_bytes, cx) else {
             // Release the reserved send window for the other streams of the connection.
-            self.duplex.give_room_back();
+            self.duplex.release_reserved_capacity();
             return Ok(WritePlan::Stop(NextPass::WHEN_WORK_ARRIVES));
         };
 
@@ -140,6 +140,6 @@ impl Network {
     fn outlook(&self, router: &MessageRouter, load: Load) -> Outlook {
         let calls = if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
         let dispatcher = router.dispatcher.as_deref().filter(|_| load.has_replies);
-        Outlook { calls, replies: dispatcher.map_or(0, Dispatch::replies_to_come) }
+        Outlook { calls, replies: dispatcher.map_or(0, Dispatch::expected_replies) }
     }
 }

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::context::GrpcContext;
-use super::slots::Place;
+use super::slots::HandlerSlot;
 use crate::codec::payload::Payload;
-use crate::error::of_nested_call;
+use crate::error::nested_call_status;
 use crate::link::handling::{CurrentRequest, run_with_current_request};
 use crate::peer::access::Charge;
 use crate::server::grpc::cutoff::{deadline_passed, permit_revoked, until};
@@ -29,7 +29,7 @@ use crate::server::tasks::Counted;
 
 /// The resources that count towards a client's limits until its handler returns.
 pub(super) struct Resources {
-    pub(super) _place: Place,
+    pub(super) _slot: HandlerSlot,
     pub(super) _charge: Option<Charge>,
 }
 
@@ -129,7 +129,7 @@ impl Drop for Started {
         }
 
         // A status that the handler has already sent takes precedence.
-        let fail = |code, text| self.context.end(Err(of_nested_call(code, text, true)));
+        let fail = |code, text| self.context.end(Err(nested_call_status(code, text, true)));
         if !self.has_returned || self.request.is_cut_short() {
             fail(Code::Unavailable, "the node shut down before the call was complete".to_owned());
         } else if info.call_type.is_one_way() && self.request.code() != Code::Ok {

@@ -21,18 +21,18 @@ const MIN_LEN_TO_PRUNE: usize = 200;
 /// An entry outlives its calls, so that the next call does not have to recreate it. When the table is full,
 /// unused entries are removed, and the table is resized to twice the number that remain.
 #[derive(Default)]
-pub(super) struct Places(Mutex<HashMap<Option<ConnectionId>, Arc<Semaphore>>>);
+pub(super) struct HandlerSlots(Mutex<HashMap<Option<ConnectionId>, Arc<Semaphore>>>);
 
 /// A slot for running one handler, which is released on drop.
-pub(super) struct Place {
+pub(super) struct HandlerSlot {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Places {
+impl HandlerSlots {
     /// Waits until the connection has fewer than `limit` handlers. Cancel safe.
-    pub(super) async fn take(&self, connection: Option<ConnectionId>, limit: usize) -> Place {
+    pub(super) async fn take(&self, connection: Option<ConnectionId>, limit: usize) -> HandlerSlot {
         // The semaphore is never closed.
-        Place { _permit: self.of_connection(connection, limit).acquire_owned().await.ok() }
+        HandlerSlot { _permit: self.of_connection(connection, limit).acquire_owned().await.ok() }
     }
 
     fn of_connection(&self, connection: Option<ConnectionId>, limit: usize) -> Arc<Semaphore> {
@@ -63,15 +63,15 @@ mod tests {
 
     #[test]
     fn prunes_only_connections_without_running_handlers() {
-        let places = Places::default();
-        let try_take = |connection| places.take(Some(ConnectionId::Own(connection)), 1).now_or_never();
+        let slots = HandlerSlots::default();
+        let try_take = |connection| slots.take(Some(ConnectionId::Own(connection)), 1).now_or_never();
         let running = try_take(0).unwrap();
 
         for connection in 1..10_000 {
             assert!(try_take(connection).is_some());
             assert!(try_take(0).is_none(), "the only slot of connection 0 is taken");
         }
-        assert!(places.0.lock().capacity() < 2 * MIN_LEN_TO_PRUNE);
+        assert!(slots.0.lock().capacity() < 2 * MIN_LEN_TO_PRUNE);
 
         drop(running);
         assert!(try_take(0).is_some());
