@@ -5,21 +5,21 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rand::RngExt;
 
-use crate::chance::Chance;
 use crate::error::Error;
 use crate::proto::{Session, Written};
+use crate::rng::SharedRng;
 
 /// A pool of idle sessions. Each client has one, and each node has one for writes that arrive without a
 /// session.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    chance: Chance,
+    chance: SharedRng,
     idle: Mutex<Vec<Session>>,
 }
 
 impl Sessions {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { chance: Chance::new(seed), idle: Mutex::default() }
+        Self { chance: SharedRng::new(seed), idle: Mutex::default() }
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Session>> {

@@ -2,6 +2,7 @@
 //!
 //! This file decides when a request has its turn. [`start`] then runs its handler.
 
+mod eviction;
 mod handover;
 mod metered;
 mod method_cache;
@@ -10,7 +11,6 @@ mod start;
 mod sweep;
 mod time_slice;
 mod turn_queue;
-mod watches;
 mod worker;
 
 use std::future::poll_fn;
@@ -247,7 +247,7 @@ impl Dispatch for Dispatcher {
         self.waiting.is_empty() && self.session.running() == 0
     }
 
-    fn replies_to_come(&self) -> usize {
+    fn expected_replies(&self) -> usize {
         let running = self.session.handlers_that_may_reply();
 
         // Delaying replies requires a second thread, which writes them if a handler blocks its worker's thread.

@@ -4,7 +4,7 @@
 //! two. It exists for speed: a stream reads hundreds of thousands of messages per second, and most fields are
 //! read once or not at all.
 
-mod usual;
+mod fast_path;
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ impl<'a> Message<'a> {
     /// Parses the message in place. Unlike [`parse`](Self::parse), this avoids moving the message.
     #[inline(always)]
     pub(crate) fn read(&mut self) -> Result<(), DecodeError> {
-        if usual::read(self).is_none() {
+        if fast_path::read(self).is_none() {
             *self = Self::parse_any(self.data, self.bytes)?;
         }
         Ok(())
@@ -85,7 +85,7 @@ impl<'a> Message<'a> {
 
     /// Reads the id from the head of a truncated message. Every known encoder writes the id as the first
     /// field.
-    pub(crate) fn id_of_head(head: &[u8]) -> Option<u64> {
+    pub(crate) fn id_from_head(head: &[u8]) -> Option<u64> {
         let mut fields = Fields { rest: head };
         match fields.next() {
             Ok(Some((field::ID, WireType::Varint))) => decode_varint(&mut fields.rest).ok(),
@@ -94,7 +94,7 @@ impl<'a> Message<'a> {
     }
 
     /// Reads the method from the head of a truncated message, if it directly follows the id and is complete.
-    pub(crate) fn method_of_head(head: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn method_from_head(head: &[u8]) -> Option<&[u8]> {
         let mut fields = Fields { rest: head };
         let (tag, wire_type) = fields.next().ok()??;
         fields.skip(tag, wire_type).ok()?;
@@ -296,7 +296,7 @@ impl<'a> Entry<'a> {
 
     #[inline]
     fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        usual::entry(bytes).map_or_else(|| Self::parse_any(bytes), Ok)
+        fast_path::entry(bytes).map_or_else(|| Self::parse_any(bytes), Ok)
     }
 
     #[cold]

@@ -17,8 +17,8 @@ use crate::server::accept::incoming::{Incoming, TcpIncoming};
 use crate::server::accept::listen::BoundServer;
 use crate::server::handler::Methods;
 use crate::server::handler::services::Services;
-use crate::server::peers::refusal_log::Refusals;
 use crate::server::peers::registry::Registry;
+use crate::server::peers::rejection_log::Refusals;
 use crate::server::serving::{Serving, Shared};
 use crate::server::tasks::Tasks;
 use crate::util::sync::Mutex;
@@ -136,7 +136,7 @@ impl ServerBuilder {
         let options = PoolOptions {
             drain_timeout: self.options.drain_timeout,
             transport: self.transport,
-            access: Access::of_server(self.limits),
+            access: Access::for_server(self.limits),
             ..PoolOptions::default()
         };
         let pool = Pool::new(Initiator::Server, options);

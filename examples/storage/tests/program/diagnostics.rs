@@ -1,22 +1,22 @@
 //! Tests that a node reports operational problems.
 
-use ::common::testing::troubles::{self, LoneNode};
+use ::common::testing::diagnostics::{self, SingleNode};
 
 use crate::common::program;
 
 #[test]
 fn file_round_trips_byte_for_byte() {
-    LoneNode::start(program, &[]).round_trip_files();
+    SingleNode::start(program, &[]).round_trip_files();
 }
 
 #[test]
 fn node_with_deleted_directory_rejects_writes_but_serves_reads() {
-    LoneNode::start(program, &[]).lose_stored_data(&["backup", "-"]);
+    SingleNode::start(program, &[]).lose_stored_data(&["backup", "-"]);
 }
 
 #[test]
 fn status_and_metrics_report_certificate_expiry() {
-    troubles::check_certificates(program, "storage");
+    diagnostics::check_certificates(program, "storage");
 }
 
 #[test]
