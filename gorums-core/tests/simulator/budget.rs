@@ -1,4 +1,4 @@
-//! A budget of faults, and lost disks.
+//! Tests for fault budgets (`Nemesis::max_down`) and lost disks.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -13,10 +13,11 @@ use crate::machines::idle_node;
 use crate::register::{OneCopy, Op, Value};
 use crate::{MS, SECOND, once};
 
-/// A register on a primary and a backup, without disks. After a crash, a node fetches the value from the other one.
+/// A diskless register on a primary and a backup. After a crash, a node fetches the value from the other
+/// node.
 #[gorums_macros::service(package = "test")]
 trait Mirror {
-    /// Reads if the number is 0, and writes it otherwise.
+    /// Writes `number`, or reads the register if `number` is 0.
     #[rpc]
     async fn execute(&self, ctx: &ServerContext, number: u64) -> Result<u64, Status>;
     #[rpc(idempotent)]
@@ -27,7 +28,7 @@ trait Mirror {
 
 struct Replica {
     other: Node,
-    /// Locked during a write, so that a recovering backup cannot miss it.
+    /// Stays locked during a write, so that a recovering backup cannot miss the write.
     value: Mutex<Value>,
 }
 
@@ -35,7 +36,7 @@ impl Mirror for Replica {
     async fn execute(&self, _: &ServerContext, number: u64) -> Result<u64, Status> {
         let mut value = self.value.lock().await;
         if number > 0 {
-            // The time orders the writes, also across a restart.
+            // Use the time as the version, so that writes stay ordered across restarts.
             let new = Value { version: sim::elapsed().as_millis() as u64, number };
             self.other.copy(new.clone()).await.map_err(|_| Status::unknown("the backup may have it"))?;
             *value = new;
@@ -59,9 +60,9 @@ impl Mirror for Replica {
 #[derive(Clone, Copy, PartialEq)]
 enum Recovery {
     Correct,
-    /// A node that cannot reach the other one starts empty.
+    /// A node starts empty if it cannot reach the other node.
     GivesUp,
-    /// A node recovers, but does not say so.
+    /// A node recovers, but never calls `Host::recovered`.
     Silent,
 }
 
@@ -82,6 +83,7 @@ async fn run_replica(host: Host, recovery: Recovery) -> sim::Result {
     if recovery != Recovery::Silent {
         host.recovered();
     }
+
     host.serve(Server::builder().add_service(MirrorServer::new(Replica { other, value: value.into() }))).await
 }
 
@@ -90,9 +92,11 @@ fn test_mirror(simulation: Simulation, has_budget: bool, recovery: Recovery) -> 
         for id in 1..=2 {
             sim.node(id, async move |host| run_replica(host, recovery).await);
         }
+
         let workload = Workload::<OneCopy>::new().read(|_| Op::Read).write(Op::Write).clients(2);
         let nemesis = Nemesis::during(3 * SECOND);
         let nemesis = if has_budget { nemesis.max_down(1) } else { nemesis };
+
         sim.workload(workload.nemesis(nemesis).recovery_time(10 * SECOND), async |client| {
             let nodes = client.host().configuration().timeout(300 * MS).connect_lazy()?;
             let primary = nodes.node(1).unwrap();
@@ -137,20 +141,25 @@ fn disks_are_lost_only_on_request_and_within_the_budget() {
                         unready.borrow_mut().insert(id);
                         sim::reached(&format!("{} at once", unready.borrow().len()));
                     }
+
                     file.replace(b"x")?;
                     file.sync_blocking()?;
                     sleep(100 * MS).await;
+
                     unready.borrow_mut().remove(&id);
                     host.recovered();
                     std::future::pending().await
                 });
             }
+
             sleep(MS).await;
             sim.nemesis(nemesis(Nemesis::during(8 * SECOND).mostly_bursts())).await;
             assert!(sim::elapsed() <= 8 * SECOND + MS && sim.hosts().iter().all(Host::is_up));
         });
+
         ["lost", "kept", "2 at once", "3 at once"].map(|state| report.count(state) > 0)
     };
+
     assert_eq!(count(|nemesis| nemesis), [false, true, true, true]);
     assert_eq!(count(|nemesis| nemesis.max_down(2)), [false, true, true, false]);
     assert_eq!(count(Nemesis::lose_disks), [true, true, false, false]);
@@ -164,7 +173,9 @@ fn a_script_loses_a_disk() {
         let file = node.file("log");
         file.append(b"synced").unwrap();
         file.sync().await.unwrap();
+
         node.lose_disk();
+
         assert!(!node.is_up() && file.read().is_err());
         assert_eq!(
             [node.file("log"), file.reopen()].iter().map(File::size).map(Result::unwrap).sum::<u64>(),

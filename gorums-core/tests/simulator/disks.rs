@@ -1,4 +1,4 @@
-//! Realistic disks, and what reports and traces say about disks.
+//! Tests for realistic disks, and for how reports and traces describe disk faults.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ fn realistic(seeds: u64) -> Simulation {
 fn a_report_says_how_many_crashes_met_unsynced_data() {
     let without_files = one_seed().run(async |sim| idle_node(&sim, 1).crash());
     assert!(without_files.to_string().contains("no simulated file was used"), "{without_files}");
+
     let script = async |sim: Sim| {
         let node = idle_node(&sim, 1);
         node.restart();
@@ -30,6 +31,7 @@ fn a_report_says_how_many_crashes_met_unsynced_data() {
     for (simulation, rest) in [(one_seed(), "not tested without"), (realistic(1), "1 left in the page cache")]
     {
         let report = simulation.run(script);
+
         let text = report.to_string();
         assert!(text.contains("1 of 2 crashes met unsynced data") && text.contains(rest), "{text}");
         assert!(report.warnings().is_empty() && report.summary().ends_with("2 crashes"), "{text}");
@@ -45,14 +47,17 @@ fn unsynced_data_outlives_the_process_but_not_the_power() {
             file.replace(b"old").unwrap();
             file.sync().await.unwrap();
             file.replace(b"new").unwrap();
+
             node.crash();
             assert!(file.read().is_err());
             assert_eq!(node.file("log").read().unwrap(), b"new");
+
             if state == "lost while up" {
                 node.start();
             }
             node.lose_power();
             node.start();
+
             let content = node.file("log").read().unwrap();
             assert!(content == b"old" || content == b"new");
             sim::count(state, (content == b"old").into());
@@ -70,9 +75,11 @@ fn a_loss_of_power_leaves_each_state_of_an_append_and_the_trace_names_it() {
             file.replace(&[1; 100]).unwrap();
             file.sync_blocking().unwrap();
             file.append(&[7; 700]).unwrap();
+
             node.lose_power();
             let trace = sim.trace().to_string();
             node.start();
+
             let content = node.file("log").read().unwrap();
             assert_eq!(content[..100], [1; 100]);
             let (state, line) = match (content.len(), content.get(100), content.get(799)) {
@@ -100,11 +107,14 @@ fn a_write_can_overtake_a_truncation_but_not_a_replacement() {
                 file.replace(b"old").unwrap();
                 file.sync_blocking().unwrap();
             }
+
             let [truncated, replaced] = files();
             truncated.set_len(0).and_then(|()| truncated.append(b"n")).unwrap();
             replaced.replace(b"new").and_then(|()| replaced.write_at(0, b"Nx")).unwrap();
+
             node.lose_power();
             node.start();
+
             let [truncated, replaced] = files().map(|file| String::from_utf8(file.read().unwrap()).unwrap());
             assert!(["old", "new", "Nxw"].contains(&&*replaced), "{replaced}");
             sim::reached(&truncated);
@@ -122,6 +132,8 @@ fn a_crash_comes_before_a_blocking_job_while_timers_stay_exact() {
             sleep(MS).await;
             assert_eq!(start.elapsed(), MS);
             assert!((MS..=15 * MS).contains(&job.await?));
+
+            // Queue another job at exactly 20 ms, just before the script crashes the node.
             sleep((20 * MS).saturating_sub(start.elapsed())).await;
             spawn_blocking(move || {
                 host.file("log").append(b"x").unwrap();
@@ -129,31 +141,37 @@ fn a_crash_comes_before_a_blocking_job_while_timers_stay_exact() {
             });
             std::future::pending().await
         });
+
         sleep(20 * MS).await;
         node.spawn(async {}).await.unwrap();
         node.crash();
         sleep(SECOND).await;
+
         assert_eq!(node.file("log").size().unwrap(), 0);
         assert!(sim.trace().to_string().contains("node1 has not run its blocking jobs"));
     });
 }
 
-/// A node writes a counter to two sectors, syncs it, and publishes it. It never awaits in between.
+/// Adds a node that repeatedly writes a counter to two sectors, syncs it and publishes it, without awaiting
+/// in between.
 fn add_blocking_writer(sim: &Sim, in_job: bool) {
     let published = Arc::new(AtomicU64::new(0));
     sim.node(1, async move |host| {
         let file = host.file("counter");
         file.set_len(1_024)?;
+
         let content = file.read()?;
         let [first, last] = [content[0], content[1_023]].map(u64::from);
         assert!(first.min(last) >= published.load(Relaxed), "a synced write is lost");
         sim::count("torn", (first != last).into());
+
         for count in first.max(last) + 1.. {
             let (file, published) = (file.clone(), published.clone());
             let write = move || {
                 file.write_at(0, &[count as u8; 1_024]).and_then(|()| file.sync_blocking()).unwrap();
                 published.store(count, Relaxed);
             };
+
             if in_job {
                 spawn_blocking(write).await.unwrap();
             } else {
@@ -187,6 +205,7 @@ fn a_node_answers_while_its_disk_stalls_and_only_realistic_disks_do() {
                     file.sync().await.unwrap();
                     let synced = Instant::now();
                     spawn_blocking(|| ()).await.unwrap();
+
                     sim::count("a slow sync", (synced - start > 15 * MS).into());
                     sim::count("a slow job", (synced.elapsed() > 15 * MS).into());
                     sleep(10 * MS).await;
@@ -194,6 +213,7 @@ fn a_node_answers_while_its_disk_stalls_and_only_realistic_disks_do() {
             });
             host.serve(Server::builder().add_service(RegisterServer::new(Disk::default()))).await
         });
+
         sim.client("alice", async |host| {
             let nodes = host.configuration().timeout(80 * MS).connect().await?;
             while sim::elapsed() < SECOND {
@@ -201,9 +221,12 @@ fn a_node_answers_while_its_disk_stalls_and_only_realistic_disks_do() {
             }
             Ok(())
         });
+
         sim.nemesis(Nemesis::during(SECOND).only([FaultKind::DiskStall])).await;
     };
+
     realistic(8).must_reach(["a slow sync", "a slow job"]).run(script);
+
     let plain = Simulation::new().fixed_seeds(1..3).run(script);
     assert!(plain.summary().contains(" 0 faults") && plain.count("a slow sync") == 0, "{plain}");
 }
@@ -221,6 +244,7 @@ fn blackouts_keep_to_the_budget_and_to_the_victims() {
             }
         };
         let nodes = [1, 2, 3].map(|id| sim.node(id, program));
+
         let watch = async {
             while sim::elapsed() < 3 * SECOND {
                 assert!(nodes[0].is_up() || nodes[1].is_up());
@@ -229,11 +253,12 @@ fn blackouts_keep_to_the_budget_and_to_the_victims() {
         };
         let nemesis = Nemesis::during(3 * SECOND).only([FaultKind::Crash]).among(&nodes[..2]).max_down(1);
         tokio::join!(watch, sim.nemesis(nemesis));
+
         assert!(nodes.iter().all(sim::Host::is_up) && nodes[2].starts() == 1);
     });
 }
 
-/// Fails if node 1 crashes more often than this.
+/// Returns the failure of a script that panics if node 1 crashes more than `crashes` times.
 fn failure_after_crashes(crashes: u32) -> Failure {
     let script = async move |sim: Sim| {
         let node = idle_node(&sim, 1);
@@ -256,15 +281,18 @@ fn a_report_says_if_shrinking_has_left_many_faults() {
 fn shrinking_has_the_same_result_on_one_core() {
     const NAME: &str = "disks::shrinking_has_the_same_result_on_one_core";
     const CHILD: &str = "GORUMS_ON_ONE_CORE";
+
     let failure = failure_after_crashes(3);
     let outcome = format!("{} {:?}", failure.trace().fingerprint(), failure.faults());
     if std::env::var_os(CHILD).is_some() {
         assert_eq!(std::thread::available_parallelism().unwrap().get(), 1);
         return eprintln!("{outcome}");
     }
+
     let mut child = Command::new("taskset");
     child.args(["--cpu-list", "0"]).arg(std::env::current_exe().unwrap());
     let output = child.args(["--include-ignored", "--nocapture", "--exact", NAME]).env(CHILD, "1").output();
+
     let printed = String::from_utf8(output.unwrap().stderr).unwrap();
     assert!(printed.contains(&outcome), "here {outcome}, and there {printed}");
 }
@@ -275,13 +303,17 @@ fn a_long_sweep_shows_its_progress_on_a_terminal_although_the_harness_captures_o
     const NAME: &str =
         "disks::a_long_sweep_shows_its_progress_on_a_terminal_although_the_harness_captures_output";
     const CHILD: &str = "GORUMS_ON_A_TERMINAL";
+
     if std::env::var_os(CHILD).is_some() {
         one_seed().run(async |_| std::thread::sleep(5 * SECOND));
         return;
     }
+
+    // `script` runs the child on a pseudo-terminal.
     let test = format!("'{}' --include-ignored --exact {NAME}", std::env::current_exe().unwrap().display());
     let output =
         Command::new("script").args(["--quiet", "--command", &test, "/dev/null"]).env(CHILD, "1").output();
+
     let printed = String::from_utf8(output.unwrap().stdout).unwrap();
     assert!(printed.contains(&format!("{NAME}: 0 of 1 seeds have passed after")), "{printed}");
 }

@@ -1,4 +1,5 @@
-//! Three replicas of a store with a write-ahead log. The default workload has to find its planted bugs from the history alone.
+//! Runs three replicas of a store with a write-ahead log. The default workload must find the store's planted
+//! bugs from the history alone.
 
 mod bugs;
 mod store;
@@ -28,6 +29,7 @@ impl Durable for Replica {
     }
 
     async fn put(&self, entry: Entry) -> Result<(), Status> {
+        // `Store::put` is not cancel safe, so run it in its own task.
         Ok(tokio::spawn(self.0.clone().put(entry)).await.unwrap()?)
     }
 }
@@ -38,7 +40,7 @@ enum Op {
     Put(u32, u64),
 }
 
-/// The value of one key.
+/// The model of a single key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct OneCopy(u64);
 
@@ -62,10 +64,12 @@ async fn execute(nodes: &Configuration, op: Op) -> sim::Result<u64> {
     let (Op::Get(key) | Op::Put(key, _)) = op;
     let newest = nodes.get(key).decide(quorum::newest(Entry::rank)).await?;
     let entry = match op {
+        // A majority already has the value, so there is no need to write it back.
         Op::Get(_) if newest.holders.len() > nodes.len() / 2 => return Ok(newest.value.value),
         Op::Get(_) => newest.value,
         Op::Put(_, value) => Entry { key, version: newest.value.version + 1, value },
     };
+
     nodes.put(entry).majority().await?;
     Ok(entry.value)
 }
@@ -77,9 +81,11 @@ async fn script(sim: Sim, bug: Option<Bug>) {
             host.serve(Server::builder().add_service(DurableServer::new(replica))).await
         });
     }
+
     let key = || sim::random(..KEYS as u64) as u32;
     let workload =
         Workload::<OneCopy>::new().read(move |_| Op::Get(key())).write(move |value| Op::Put(key(), value));
+
     sim.workload(workload, async |client| {
         let nodes = client.host().configuration().timeout(SECOND).connect_lazy()?;
         client.run(async |op| execute(&nodes, op).await).await
@@ -96,7 +102,8 @@ fn the_store_passes_and_repeats_without_its_bugs() {
     sweep(&Simulation::new().realistic_disks().seeds(1).check_repeats(), None).unwrap();
 }
 
-/// Prints the first seed that finds each bug. The guide states how many bugs 20 seeds find, and how many 150 do.
+/// Prints the first seed that finds each bug. The guide quotes how many bugs are found within 20 and 150
+/// seeds.
 #[test]
 #[ignore = "slow: up to 150 seeds for each of ten bugs"]
 fn most_of_the_ten_bugs_are_found() {
@@ -107,10 +114,12 @@ fn most_of_the_ten_bugs_are_found() {
             failure.iter().all(|failure| failure.reason().contains("not linearizable")),
             "{bug:?}: {failure:?}"
         );
+
         let seed = failure.and_then(|failure| failure.seed());
         eprintln!("{bug:?}: first found by seed {seed:?}");
         seed
     };
+
     let seeds = BUGS.map(first_seed);
     let [soon, later] = [20, 150].map(|last| seeds.iter().flatten().filter(|seed| **seed <= last).count());
     eprintln!("of {} bugs, 20 seeds find {soon}, and 150 seeds find {later}", BUGS.len());

@@ -1,4 +1,4 @@
-//! What makes a run fail, and what the failure tells.
+//! Tests what makes a run fail, and what the failure report contains.
 
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
@@ -19,7 +19,7 @@ trait Checked {
     async fn store(&self, ctx: &ServerContext, text: String) -> Result<(), Status>;
 }
 
-/// Its assertion fails at node 3, for which a majority does not wait.
+/// A service that panics on node 3. A majority call succeeds without that node.
 struct Node(NodeId);
 
 impl Checked for Node {
@@ -33,6 +33,7 @@ fn failure(script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Failure {
     one_seed().try_run(script).unwrap_err()
 }
 
+/// Returns the failure of a run in which a client notes `text` and then stores it, which makes node 3 panic.
 fn failure_of_storing(text: &'static str) -> Failure {
     failure(async move |sim| {
         for id in 1..=3 {
@@ -40,6 +41,7 @@ fn failure_of_storing(text: &'static str) -> Failure {
                 host.serve(Server::builder().add_service(CheckedServer::new(Node(host.id())))).await
             });
         }
+
         sim.client("alice", async move |host| {
             let nodes = host.configuration().connect().await?;
             sim::note(text);
@@ -53,11 +55,13 @@ fn failure_of_storing(text: &'static str) -> Failure {
 #[test]
 fn a_panic_in_a_handler_fails_the_run() {
     let failure = failure_of_storing("it");
+
     assert!(
         failure.reason().starts_with("node3 panicked at gorums-core/tests/simulator/failures.rs"),
         "{failure}"
     );
     assert!(failure.reason().contains("node 3 got it"), "{failure}");
+
     let command = failure.command().unwrap();
     assert!(
         command.starts_with("GORUMS_SEED=1 ") && command.contains("-p gorums-core --test simulator"),
@@ -77,6 +81,7 @@ async fn a_panic_in_a_handler_fails_a_cluster_unless_the_test_expects_it() {
         let mut cluster = Cluster::in_memory(3, server).await;
         cluster.configuration().store("it".to_owned()).majority().await.unwrap();
         sleep(SECOND).await;
+
         if is_expected {
             assert_eq!(cluster.take_panics(), ["test.Checked.Store: node 3 got it"]);
         }
@@ -96,6 +101,7 @@ fn a_panic_in_a_task_a_blocking_job_or_the_script_fails_the_run() {
             sleep(SECOND).await;
             assert_ne!(place, "script");
         });
+
         assert!(failure.reason().contains(&format!("right: \"{place}\"")), "{failure}");
     }
 }
@@ -104,6 +110,7 @@ fn a_panic_in_a_task_a_blocking_job_or_the_script_fails_the_run() {
 fn an_error_of_a_program_and_a_client_that_never_returns_fail_the_run() {
     let failed = failure(async |sim| drop(sim.client("alice", async |_| Err("no luck".into()))));
     assert_eq!(failed.reason(), "the program of alice failed: no luck");
+
     let stuck = one_seed().time_limit(5 * SECOND).try_run(async |sim| {
         sim.client("bob", async |_| std::future::pending().await);
     });
@@ -132,7 +139,9 @@ fn the_faults_are_shrunk_to_those_that_matter() {
         sim.nemesis(Nemesis::during(SECOND).only([FaultKind::Crash, FaultKind::Cut, FaultKind::Delay])).await;
         assert!(nodes[0].starts() == 1 || nodes[2].starts() == 1, "both have crashed");
     };
+
     let failure = simulation.try_run(script).unwrap_err();
+
     let mut faults: Vec<_> = failure.faults().iter().map(|line| line.split_once("s: ").unwrap().1).collect();
     faults.sort_unstable();
     assert_eq!(faults, ["node1 is down", "node3 is down"], "{failure}");
@@ -142,24 +151,27 @@ fn the_faults_are_shrunk_to_those_that_matter() {
 #[test]
 fn shrinking_tries_no_set_of_faults_twice() {
     static RUNS: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+
     let failure = failure(async |sim| {
         let node = add_node(&sim, 1, Bug::None);
         sim.nemesis(Nemesis::during(4 * SECOND).only([FaultKind::Crash]).longest(MS)).await;
         RUNS.lock().unwrap().push(sim.trace().fingerprint());
         assert!(node.starts() < 3);
     });
+
     let runs = RUNS.lock().unwrap();
     let distinct = runs.iter().collect::<BTreeSet<_>>().len();
-    // The first run is repeated once, to see whether its seed can be trusted.
     assert_eq!((failure.faults().len(), runs.len()), (2, distinct + 1), "{failure}");
 }
 
 #[test]
 fn payloads_and_notes_stay_text() {
     let failure = failure_of_storing("</text><script>alert(1)</script>\n    9.999  forged");
+
     let page = std::fs::read_to_string(failure.diagram().unwrap()).unwrap();
     assert!(page.contains("Store #1 {1: b&quot;&lt;/text&gt;&lt;script&gt;"), "{page}");
     assert!(!page.contains("<script") && !page.contains("http://") && !page.contains("https://"));
+
     assert!(!failure.trace().to_string().lines().any(|line| line.starts_with("    9.999")));
 }
 
@@ -173,7 +185,8 @@ fn notes_cannot_separate_lines_or_turn_the_direction_of_writing() {
     }
 }
 
-/// Runs this test again under the name of an ordinary program, in which it prints its command.
+/// Reruns this test binary under the name of an ordinary program, `hunt`, which prints the command to
+/// reproduce a failure.
 #[test]
 fn the_command_of_a_program_that_is_no_test_runs_that_program() {
     const TEST: &str = "failures::the_command_of_a_program_that_is_no_test_runs_that_program";
@@ -181,6 +194,7 @@ fn the_command_of_a_program_that_is_no_test_runs_that_program() {
     if own.ends_with("hunt") {
         return eprintln!("{}", failure(async |_| panic!("found")).command().unwrap());
     }
+
     let target = tempfile::tempdir_in(own.parent().unwrap()).unwrap();
     let arguments = format!(r"--nocapture --exact {TEST} 'it'\''s odd'");
     for (folder, package, start) in [
@@ -191,9 +205,11 @@ fn the_command_of_a_program_that_is_no_test_runs_that_program() {
         let program = target.path().join(folder).join("hunt");
         std::fs::create_dir_all(program.parent().unwrap()).unwrap();
         std::fs::hard_link(&own, &program).unwrap();
+
         let mut command = std::process::Command::new(program);
         command.env_clear().env("TMPDIR", target.path()).envs(package.map(|name| ("CARGO_PKG_NAME", name)));
         let output = command.args(["--nocapture", "--exact", TEST, "it's odd"]).output().unwrap();
+
         let printed = String::from_utf8(output.stderr).unwrap();
         let line = printed.lines().find(|line| line.starts_with("GORUMS_SEED=1 ")).unwrap_or_default();
         assert!(line.replace("/hunt'", "/hunt").ends_with(&format!("{start} {arguments}")), "{printed}");

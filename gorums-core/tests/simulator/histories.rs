@@ -1,10 +1,11 @@
-//! Which histories are linearizable.
+//! Tests for the linearizability checker.
 
 use gorums::testing::sim::{History, Model, Simulation};
 use proptest::prelude::*;
 
 use crate::register::{OneCopy, Op};
 
+/// Records a sequence of reads that return `numbers`.
 fn reads(history: &History<OneCopy>, numbers: &[u64]) -> bool {
     for number in numbers {
         history.invoke(Op::Read).returned(*number);
@@ -31,6 +32,7 @@ fn an_ambiguous_write_takes_effect_once_at_any_later_time_or_never() {
         let history = History::new();
         history.invoke(Op::Write(2)).ambiguous("lost");
         history.invoke(Op::Write(1)).returned(1);
+
         assert_eq!(reads(&history, &seen), is_right, "{seen:?}");
     }
 }
@@ -53,6 +55,7 @@ fn a_report_marks_the_failed_writes_that_explain_its_result() {
             history.invoke(Op::Read).returned(1);
         }
         history.invoke(Op::Read).returned(seen);
+
         let report = history.check().unwrap_err().to_string();
         let marked = report.lines().filter_map(|line| Some(line.strip_prefix("  ! ")?.split_once(": ")?.1));
         assert_eq!(marked.collect::<Vec<_>>(), suspect.as_slice(), "{report}");
@@ -61,7 +64,7 @@ fn a_report_marks_the_failed_writes_that_explain_its_result() {
     }
 }
 
-/// A search through all subsets of the ambiguous operations would never end.
+/// A naive search through all subsets of the ambiguous operations would never finish.
 #[test]
 fn a_wrong_result_is_found_and_named_among_many_ambiguous_operations() {
     let history = History::<OneCopy>::new();
@@ -73,11 +76,14 @@ fn a_wrong_result_is_found_and_named_among_many_ambiguous_operations() {
     for number in [60, 59, 60] {
         history.invoke(Op::Read).returned(number);
     }
+
     let error = history.check().unwrap_err().to_string();
     assert!(error.contains("> events 363 to 364: Read → 59"), "{error}");
 }
 
-/// Has operations that overwrite, that depend on the state, and that change nothing.
+/// The kind of [`Cell`] operation that stores its operand.
+
+/// A model whose operations overwrite the state, add to it, or take the maximum, which may change nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Cell(u8);
 
@@ -91,15 +97,18 @@ impl Model for Cell {
     }
 }
 
-/// Tries every order. Each operation ends before the next one starts, unless it has no result: then it may come later.
+/// Checks linearizability by brute force. The operations in `rest` run one after another, except that an
+/// operation without a result joins `pending`, and may take effect at any later time.
 fn has_order(cell: &Cell, rest: &[((u8, u8), Option<u8>)], pending: &[(u8, u8)]) -> bool {
     let Some(((op, output), later)) = rest.split_first() else { return true };
     let Some(output) = output else { return has_order(cell, later, &[pending, &[*op]].concat()) };
+
     let after_pending = |index: usize| {
         let (mut cell, mut pending) = (cell.clone(), pending.to_vec());
         cell.apply(&pending.remove(index));
         has_order(&cell, rest, &pending)
     };
+
     let mut next = cell.clone();
     next.apply(op) == *output && has_order(&next, later, pending) || (0..pending.len()).any(after_pending)
 }
@@ -114,10 +123,12 @@ proptest! {
             let invoked = history.invoke(*op);
             output.iter().copied().zip([invoked]).for_each(|(output, invoked)| invoked.returned(output));
         }
+
         prop_assert_eq!(history.check().is_ok(), has_order(&Cell::default(), &operations, &[]));
     }
 }
 
+/// The [`Cell`] model for Porcupine, the reference checker.
 #[derive(Clone, Debug)]
 struct Reference;
 
@@ -146,6 +157,8 @@ proptest! {
         let history = History::<Cell>::new();
         let mut reference = Vec::<porcupine_rs::Operation<Reference>>::new();
         let mut running = [const { None }; 4];
+        // This is later than every event, so it stands for an operation that never returns.
+
         for (time, (client, op, output)) in (0..).zip(events) {
             match (running[client].take(), output) {
                 (None, _) => {
@@ -159,23 +172,27 @@ proptest! {
                     invoked.returned(output);
                     (reference[index].op.1, reference[index].return_time) = (Some(output), time);
                 }
+                // The operation is abandoned, so its outcome is ambiguous.
                 (Some(_), None) => {}
             }
         }
+
         prop_assert_eq!(history.check().is_ok(), porcupine_rs::check_operations(&reference));
     }
 }
 
-/// A log whose appends return nothing. Its entries are large, so that a search soon uses up its budget.
+/// A log whose appends return nothing. Its entries are large, so that the search quickly exhausts its memory
+/// limit. `HAS_HINT` selects whether `may_return` prunes the search.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Log<const HAS_HINT: bool>(Vec<u8>);
+
 
 fn entries(numbers: impl IntoIterator<Item = u8>) -> Vec<u8> {
     numbers.into_iter().map(|number| [number; 1_000]).collect::<Vec<_>>().concat()
 }
 
 impl<const HAS_HINT: bool> Model for Log<HAS_HINT> {
-    /// An append, or else a read.
+    /// `Some` appends an entry, and `None` reads the log.
     type Op = Option<u8>;
     type Output = Option<Vec<u8>>;
 
@@ -204,6 +221,7 @@ fn a_log_with_many_ambiguous_appends_is_decided() {
     for read in [&[][..], &[16, 3], &[9, 10, 11, 12, 13, 14, 15, 16]] {
         ambiguous_log::<false>(History::new(), read).check().unwrap();
     }
+
     ambiguous_log::<true>(History::new(), &[9, 2, 16, 4, 11, 1, 7, 3, 14, 5]).check().unwrap();
     assert!(!ambiguous_log::<true>(History::new(), &[1, 1]).check().unwrap_err().is_undecided());
 }
@@ -215,6 +233,7 @@ fn an_undecided_history_is_a_warning_if_it_is_rare_and_else_a_failure() {
             ambiguous_log::<false>(sim.history(), if sim.seed() == 1 { &[1, 1] } else { &[] });
         })
     };
+
     assert!(sweep(1..6).unwrap().warnings().concat().contains("undecided in 1 of the seeds (1)"));
     assert!(sweep(1..5).unwrap_err().reason().contains("undecided"));
 }
@@ -224,6 +243,7 @@ fn a_report_lists_the_old_write_whose_value_came_back() {
     let history = History::new();
     (1..=40).for_each(|number| history.invoke(Op::Write(number)).returned(number));
     assert!(!reads(&history, &[[40; 20], [5; 20]].concat()));
+
     let report = history.check().unwrap_err().to_string();
     assert!(
         report.contains("Write(5)") && report.contains("Write(40)") && !report.contains("Write(6)"),

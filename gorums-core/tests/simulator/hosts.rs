@@ -1,4 +1,4 @@
-//! What hosts and links do when the script tells them to.
+//! Tests how hosts and links respond to scripted faults.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::register::{Bug, Disk, RegisterClient, RegisterServer, Value, add_node};
 use crate::{MS, SECOND, once, one_seed};
 
-/// A client with a task that counts every 10 ms.
+/// Adds a client whose background task increments the returned counter every 10 ms.
 fn ticker(sim: &Sim) -> (Host, Arc<AtomicU32>) {
     let ticks = Arc::new(AtomicU32::new(0));
     let counted = ticks.clone();
@@ -39,15 +39,19 @@ fn a_crash_ends_all_tasks_and_a_start_runs_the_program_again() {
     once(async |sim| {
         let (host, ticks) = ticker(&sim);
         sleep(105 * MS).await;
+
         let at_crash = Arc::new(AtomicU32::new(0));
         let (seen, counted) = (at_crash.clone(), ticks.clone());
         host.on_crash(move || seen.store(counted.load(Relaxed), Relaxed));
+
         host.crash();
         sleep(SECOND).await;
         assert_eq!((ticks.load(Relaxed), at_crash.load(Relaxed), host.is_up()), (10, 10, false));
+
         host.start();
         sleep(55 * MS).await;
         assert_eq!((ticks.load(Relaxed), host.starts()), (15, 2));
+
         host.crash();
     });
 }
@@ -61,12 +65,15 @@ fn a_paused_host_stands_still_and_then_sees_that_time_has_passed() {
             sleep(200 * MS).await;
             (start.elapsed(), sim::elapsed())
         });
+
         sleep(105 * MS).await;
         host.pause();
         sleep(895 * MS).await;
         assert_eq!(ticks.load(Relaxed), 10);
+
         host.resume();
         assert_eq!(slept.await.unwrap(), (SECOND, SECOND));
+
         host.crash();
     });
 }
@@ -81,6 +88,7 @@ fn timers_of_all_hosts_are_exact_and_in_order() {
                 for _ in 0..20 {
                     let longest = 1 << sim::random(1..13);
                     let (start, pause) = (sim::elapsed(), MS * sim::random(0..longest) as u32);
+
                     sleep(pause).await;
                     assert_eq!(sim::elapsed(), start + pause);
                     times.borrow_mut().push(sim::elapsed());
@@ -88,6 +96,7 @@ fn timers_of_all_hosts_are_exact_and_in_order() {
                 Ok(())
             });
         }
+
         sim.join_clients().await;
         assert!(times.borrow().len() == 80 && times.borrow().is_sorted());
     });
@@ -99,6 +108,7 @@ fn blocking_jobs_take_no_time_and_run_in_order() {
         sim.client("worker", async |_| {
             for _ in 0..20 {
                 let job = |number| tokio::task::spawn_blocking(move || (sim::note(number), sim::elapsed()).1);
+
                 let start = sim::elapsed();
                 for job in [job(1), job(2), job(3)] {
                     assert_eq!(job.await?, start);
@@ -108,12 +118,14 @@ fn blocking_jobs_take_no_time_and_run_in_order() {
             Ok(())
         });
         sim.join_clients().await;
+
         let notes: String = sim.trace().to_string().lines().filter_map(|line| line.chars().last()).collect();
         assert_eq!(notes, "123".repeat(20));
     });
 }
 
-/// How long it takes until so many bytes have arrived, over a link with a latency of 5 ms.
+/// Sends `bytes` bytes over a link with 5 ms of latency. Checks that they arrive within the `expected` time
+/// range, or that they never arrive if `expected` is `None`.
 fn transfer(traffic: Traffic, bytes: usize, expected: Option<std::ops::Range<Duration>>) {
     one_seed().latency(5 * MS..=5 * MS).run(async move |sim| {
         let took = Rc::new(Cell::new(None));
@@ -124,15 +136,18 @@ fn transfer(traffic: Traffic, bytes: usize, expected: Option<std::ops::Range<Dur
             arrived.set((received.len() == bytes).then(sim::elapsed));
             Ok(())
         });
-        // It returns at once. What it has sent still arrives.
+
+        // The sender exits right after writing, but the bytes that it sent still arrive.
         let sender = sim.client("sender", async move |host| {
             let mut connection = host.connect("receiver:9000".into()).await?;
             Ok(connection.write_all(&vec![7; bytes]).await?)
         });
+
         sim.set_traffic(&sender, &receiver, traffic);
         sim.set_traffic(&receiver, &sender, Traffic::Delay(10 * SECOND));
         let _ = timeout(5 * SECOND, receiver.finished()).await;
         sender.crash();
+
         match (took.get(), &expected) {
             (Some(took), Some(expected)) => assert!(expected.contains(&took), "{traffic:?}: {took:?}"),
             (took, expected) => assert_eq!(took.is_some(), expected.is_some(), "{traffic:?}"),
@@ -159,18 +174,22 @@ fn a_partition_stops_calls_until_it_is_healed_and_the_trace_shows_what_was_lost(
         let script = sim.clone();
         let client = sim.client("alice", async move |host| {
             let configuration = host.configuration().connect().await?;
+
             script.partition([&host], &nodes[..2]);
             let write = |number| configuration.write(Value { version: 1, number });
             assert_eq!(write(7).majority().await.unwrap_err().replies(), 1);
+
             script.heal();
             sleep(20 * SECOND).await;
             Ok(write(8).all().await?)
         });
         client.finished().await;
+
         let trace = sim.trace().to_string();
         let line = |start: &str| {
             trace.lines().find(|line| line.contains(start)).unwrap_or_else(|| panic!("{trace}"))
         };
+
         assert!(line("alice -> node1: Write").ends_with("{1: 1, 2: 7} (never arrived)"), "{trace}");
         assert!(line("alice -> node3: Write").contains("{1: 1, 2: 7} (arrived 0.0"), "{trace}");
         assert!(line("node3 -> alice: reply").contains("(arrived 0.0"), "{trace}");
@@ -188,9 +207,11 @@ fn members_of_a_system_call_one_another() {
                 std::future::pending().await
             })
         });
+
         sleep(SECOND).await;
         nodes[1].restart();
         sleep(SECOND).await;
+
         assert_eq!(sim.trace().to_string().matches("has heard all").count(), 4);
     });
 }
@@ -202,6 +223,7 @@ fn twins_tell_different_peers_different_things() {
             let disk = Disk(Arc::new(Value { version: 1, number: host.is_twin().into() }.into()));
             host.serve(Server::builder().node_id(host.id()).add_service(RegisterServer::new(disk))).await
         });
+
         let heard = Rc::new(RefCell::new(BTreeSet::new()));
         let clients = ["alice", "bob"].map(|name| {
             let heard = heard.clone();
@@ -211,8 +233,10 @@ fn twins_tell_different_peers_different_things() {
                 Ok(())
             })
         });
+
         sim.join_clients().await;
         assert_eq!(heard.take(), [0, 1].into());
+
         for client in &clients {
             sim.choose_twin(client, &twins[1]);
             client.start();
@@ -232,10 +256,12 @@ fn a_nemesis_spares_the_other_hosts_and_heals_all_that_it_breaks() {
                 configuration.read(()).timeout(200 * MS).majority().await?;
                 sleep(50 * MS).await;
             }
+
             sleep(20 * SECOND).await;
             configuration.read(()).all().await?;
             Ok(())
         });
+
         sim.nemesis(Nemesis::during(2 * SECOND).among(&nodes[..1])).await;
         assert_eq!(sim::elapsed(), 2 * SECOND);
     });

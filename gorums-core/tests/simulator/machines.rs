@@ -1,4 +1,4 @@
-//! Power, disks, clocks and the order of tasks.
+//! Tests for a simulated machine's power, files, clocks and task order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,7 +16,7 @@ pub fn idle_node(sim: &Sim, id: u32) -> Host {
     sim.node(id, async |_| std::future::pending().await)
 }
 
-/// A host that is connected to all nodes.
+/// Adds an idle host, and returns it with a configuration that is connected to all nodes.
 async fn caller(sim: &Sim, name: &str) -> (Host, Configuration) {
     let host = sim.host(name, async |_| std::future::pending().await);
     let builder = host.configuration();
@@ -31,11 +31,13 @@ fn a_request_outlives_a_loss_of_power_but_not_a_crash() {
             let node = add_node(&sim, 1, Bug::None);
             let (writer, nodes) = caller(&sim, "writer").await;
             sim.set_traffic(&writer, &node, Traffic::Delay(500 * MS));
+
             writer.spawn(async move { nodes.write(Value { version: 1, number: 7 }).all().await });
             let request = sim.sent(|message| message.method == "test.Register.Write").await;
             assert_eq!((&request.to, request.is_reply), (&node, false));
             stop(&request.from);
             sleep(SECOND).await;
+
             let (reader, nodes) = caller(&sim, "reader").await;
             let value = reader.spawn(async move { nodes.read(()).all().await }).await.unwrap();
             assert_eq!(value.unwrap().number, expected);
@@ -49,8 +51,10 @@ fn peers_notice_a_loss_of_power_only_after_the_next_start() {
         let node = add_node(&sim, 1, Bug::None);
         sim.client("alice", async move |host| {
             let nodes = host.configuration().timeout(SECOND).connect().await?;
+
             node.lose_power();
             assert_eq!(nodes.read(()).all().await.unwrap_err().kind(), QuorumErrorKind::DeadlineExceeded);
+
             node.start();
             nodes.read(()).all().await?;
             Ok(())
@@ -64,10 +68,12 @@ fn a_script_can_hold_the_reply_to_a_request_that_it_has_awaited() {
         add_node(&sim, 1, Bug::None);
         let (alice, nodes) = caller(&sim, "alice").await;
         let read = alice.spawn(async move { nodes.read(()).all().await });
+
         let request = sim.received(|_| true).await;
         sim.set_traffic(&request.to, &request.from, Traffic::Hold);
         sleep(SECOND).await;
         assert!(!read.is_finished());
+
         sim.heal();
         assert!(sim.received(|_| true).await.is_reply && read.is_finished());
     });
@@ -87,6 +93,7 @@ fn the_nemesis_crashes_a_host_between_two_blocking_jobs() {
                 sleep(40 * MS).await;
             }
         });
+
         sim.nemesis(Nemesis::during(2 * SECOND).only([FaultKind::Crash])).await;
     });
 }
@@ -96,6 +103,7 @@ fn a_host_that_resumes_may_handle_the_later_request_first() {
     Simulation::new().fixed_seeds(1..13).must_reach(["alice", "bob"]).run(async |sim| {
         let node = add_node(&sim, 1, Bug::None);
         let callers = [caller(&sim, "alice").await, caller(&sim, "bob").await];
+
         let script = async {
             sleep(100 * MS).await;
             node.pause();
@@ -103,9 +111,11 @@ fn a_host_that_resumes_may_handle_the_later_request_first() {
                 host.spawn(async move { nodes.read(()).all().await });
                 sleep(100 * MS).await;
             }
+
             node.resume();
             sim::reached(sim.received(|_| true).await.from.name());
         };
+
         tokio::join!(script, sim.nemesis(Nemesis::during(SECOND).only([FaultKind::Reorder])));
     });
 }
@@ -126,6 +136,7 @@ fn the_monotonic_clock_runs_on_across_restarts() {
     once(async |sim| {
         let node = idle_node(&sim, 1);
         let now = async || node.spawn(async { (Instant::now(), sim::elapsed()) }).await.unwrap();
+
         for _ in 0..40 {
             let before = now().await;
             sleep(SECOND).await;
@@ -144,6 +155,7 @@ fn a_wall_clock_is_offset_and_drifts_across_a_restart() {
         wrong.clock().set_drift_ppm(10_000);
         wrong.restart();
         sleep(10 * SECOND).await;
+        // The drift of 1% has made up for 100 ms of the offset.
         assert_eq!(right.clock().now(), wrong.clock().now() + 400 * MS);
         wrong.clock().set_offset_ms(i64::MIN);
         assert_eq!(wrong.clock().unix_time(), Duration::ZERO);
@@ -157,6 +169,7 @@ fn the_nemesis_skews_clocks_only_on_request_and_within_the_limit() {
             let clock = idle_node(&sim, 1).clock();
             let start = clock.unix_time();
             let error = || clock.unix_time().abs_diff(start + sim::elapsed());
+
             let watch = async {
                 while sim::elapsed() < SECOND {
                     assert!(error() <= limit.unwrap_or_default());
@@ -164,12 +177,15 @@ fn the_nemesis_skews_clocks_only_on_request_and_within_the_limit() {
                     sleep(10 * MS).await;
                 }
             };
+
             tokio::join!(
                 watch,
                 sim.nemesis(limit.into_iter().fold(Nemesis::during(SECOND), Nemesis::skew_clocks))
             );
+
             assert_eq!(error(), Duration::ZERO);
         });
+
         assert_eq!(report.count("wrong") > 0, limit.is_some());
     }
 }
@@ -181,13 +197,17 @@ fn a_crash_keeps_synced_writes_and_loses_or_tears_the_others_by_sectors() {
         for _ in 0..100 {
             let (file, start) = (node.file("data"), sim::elapsed());
             file.replace(&[b'a'; 1_024]).unwrap();
-            // The sync has begun before this write, and so does not cover it.
+
+            // The sync starts before the write, so it does not cover the write.
             futures_util::future::try_join(file.sync(), async { file.write_at(0, &[b'b'; 1_024]) })
                 .await
                 .unwrap();
             assert!(sim::elapsed() > start);
+
             node.restart();
             assert!(file.append(b"late").is_err());
+
+            // Each 512-byte sector is either entirely old or entirely new.
             let bytes = node.file("data").read().unwrap();
             assert_eq!(bytes, [[bytes[0]; 512], [bytes[512]; 512]].concat());
             sim::reached(&String::from_utf8_lossy(&bytes[511..513]));
@@ -205,6 +225,7 @@ fn the_trace_names_the_files_that_a_crash_finds_unsynced() {
         node.crash();
         panic!("to get the trace");
     });
+
     let trace = result.unwrap_err().trace().to_string();
     assert!(
         trace.contains(r#"node1 has not synced the file "vote""#) && !trace.contains(r#""log""#),
@@ -215,10 +236,13 @@ fn the_trace_names_the_files_that_a_crash_finds_unsynced() {
 #[test]
 fn a_file_has_the_bytes_that_a_vector_would_have() {
     let (file, mut expected, mut rng) = (File::default(), Vec::new(), fastrand::Rng::with_seed(1));
+
     for _ in 0..500 {
-        // Multiples of 4 KiB and their neighbours are at the ends of the blocks in which a file is kept.
+        // Pick multiples of 4 KiB, give or take a byte, to hit the boundaries of the blocks that store the
+        // file.
         let [start, len] =
             [20, 8].map(|pages| ((rng.usize(..pages) << 12) + rng.usize(..3)).saturating_sub(1));
+
         if rng.bool() {
             let bytes = vec![rng.u8(..3); len];
             file.write_at(start as u64, &bytes).unwrap();
@@ -229,7 +253,9 @@ fn a_file_has_the_bytes_that_a_vector_would_have() {
             expected.truncate(start);
             expected.extend_from_slice(&vec![0; start - expected.len()]);
         }
+
         assert!(file.read().unwrap() == expected, "after a change at {start}");
+
         let (from, mut part) = (rng.usize(..=expected.len()), vec![9; len]);
         let read = file.read_at(from as u64, &mut part).ok().map(|()| &part[..]);
         assert!(read == expected.get(from..from + len), "{len} bytes from {from}");
@@ -239,8 +265,10 @@ fn a_file_has_the_bytes_that_a_vector_would_have() {
 #[test]
 fn a_file_refuses_offsets_beyond_its_limits() {
     let file = File::with_bytes(b"abc".to_vec());
+
     assert!(file.read_at(2, &mut [0; 2]).is_err());
     assert!(file.write_at(u64::MAX, b"x").is_err() && file.set_len(1 << 40).is_err());
+
     file.write_at(4, b"e").unwrap();
     assert_eq!(file.read().unwrap(), b"abc\0e");
 }

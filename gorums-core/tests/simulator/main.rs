@@ -1,4 +1,4 @@
-//! The simulator for users, `testing::sim`, used as they would use it.
+//! Tests the public simulator, `testing::sim`, from a user's point of view.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 extern crate gorums_core as gorums;
@@ -28,11 +28,12 @@ use gorums::testing::sim::{Sim, Simulation};
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A simulation of one seed, for scripts with a fixed course.
+/// Returns a simulation that runs a single seed, for scripts whose outcome does not depend on the seed.
 fn one_seed() -> Simulation {
     Simulation::new().fixed_seeds(1..2)
 }
 
+/// Runs `script` with a single seed, and panics if the run fails.
 fn once(script: impl AsyncFn(Sim) + Send + Sync + 'static) {
     one_seed().run(script);
 }

@@ -1,4 +1,4 @@
-//! Which faults a nemesis draws, and when.
+//! Tests which faults a nemesis injects, and when.
 
 use gorums::testing::sim::{self, FaultKind, Nemesis, Simulation};
 use tokio::time::sleep;
@@ -7,6 +7,7 @@ use crate::machines::idle_node;
 use crate::register::{Bug, RegisterClient, Value, add_node};
 use crate::{MS, SECOND};
 
+/// Returns how often the nemesis restarts a single node, summed over five seeds.
 fn restarts(nemesis: fn() -> Nemesis) -> u64 {
     let report = Simulation::new().fixed_seeds(1..6).run(async move |sim| {
         let node = idle_node(&sim, 1);
@@ -28,7 +29,8 @@ fn without_crashes_no_host_loses_power_either() {
     assert_eq!(restarts(|| Nemesis::during(20 * SECOND).without(FaultKind::Crash)), 0);
 }
 
-/// A crash at a random time would hardly ever fall into the same millisecond as one of these replies.
+/// The run fails only if the node crashes in the same millisecond as a write reply arrives, which a randomly
+/// timed crash would almost never do.
 #[test]
 fn a_crash_just_after_a_reply_is_found_and_shrunk() {
     let result = Simulation::new().fixed_seeds(1..51).try_run(async |sim| {
@@ -40,6 +42,7 @@ fn a_crash_just_after_a_reply_is_found_and_shrunk() {
                     let _ = nodes.read(()).all().await;
                     sleep(10 * MS).await;
                 }
+
                 if nodes.write(Value::default()).all().await.is_ok() {
                     let replied = sim::elapsed();
                     node.on_crash(move || assert_ne!(sim::elapsed(), replied));
@@ -47,8 +50,10 @@ fn a_crash_just_after_a_reply_is_found_and_shrunk() {
             }
             Ok(())
         });
+
         sim.nemesis(Nemesis::during(3 * SECOND).mostly_bursts()).await;
     });
+
     let failure = result.unwrap_err();
     let last = failure.faults().last().unwrap();
     assert!(last.contains("node1 is down, just as alice"), "{failure}");
@@ -65,9 +70,11 @@ fn calls_miss_only_the_hosts_that_may_be_hit_and_only_until_the_end() {
                 nodes.read(()).threshold(1).await?;
                 sleep(50 * MS).await;
             }
+
             nodes.read(()).all().await?;
             Ok(())
         });
+
         sim.nemesis(Nemesis::during(500 * MS).only([FaultKind::Hold]).among([&victim]).mostly_bursts()).await;
         sim::count("a gap", sim.trace().to_string().contains("is held, just as alice calls Read").into());
     });

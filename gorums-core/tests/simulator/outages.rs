@@ -1,4 +1,5 @@
-//! `Workload::tolerates` keeps nodes out until the service makes progress, and never takes out more than it may.
+//! Tests for `Workload::tolerates`, which takes nodes out until the service makes progress, but never more
+//! nodes than the service tolerates.
 
 use std::cell::{Cell, RefCell};
 use std::process::Command;
@@ -13,7 +14,7 @@ use crate::register::{Bug, Disk, OneCopy, Op, RegisterClient, RegisterServer, ad
 use crate::workloads::add_talking_node;
 use crate::{MS, SECOND, one_seed};
 
-/// Short, because these tests are about the phase after it.
+/// Returns a short nemesis, because these tests are about the outages that follow it.
 fn nemesis() -> Nemesis {
     Nemesis::during(SECOND).longest(100 * MS)
 }
@@ -41,7 +42,8 @@ async fn run_register(sim: &Sim, workload: Workload<OneCopy>, needed: usize) {
     .await;
 }
 
-/// Runs a register that needs no node. Each operation first has to pass `gate`.
+/// Runs an in-memory register that does not depend on any node. Each operation first calls `gate`, and fails
+/// if `gate` fails.
 async fn run_behind(
     sim: &Sim,
     workload: Workload<OneCopy>,
@@ -54,7 +56,7 @@ async fn run_behind(
     .await;
 }
 
-/// The lines of the trace with which the outages began.
+/// Returns the last fault line in the trace for each outage in which the service made progress.
 fn outages(sim: &Sim) -> Vec<String> {
     let trace = sim.trace().to_string();
     let faults: Vec<_> = trace.lines().filter(|line| line.contains("** ")).collect();
@@ -72,6 +74,7 @@ fn a_majority_register_tolerates_a_minority_and_its_seeds_repeat() {
             add_nodes(&sim, 2 * tolerated as u32 + 1);
             run_register(&sim, workload(nemesis().crash_clients()).tolerates(tolerated), tolerated + 1).await;
         });
+
         assert!(
             report.to_string().contains(&format!("progress in {} outages", 3 * report.seeds())),
             "{report}"
@@ -82,15 +85,19 @@ fn a_majority_register_tolerates_a_minority_and_its_seeds_repeat() {
 #[test]
 fn a_stuck_service_is_reported_shrunk_and_replayed() {
     const NAME: &str = "outages::a_stuck_service_is_reported_shrunk_and_replayed";
+
     let result = one_seed().try_run(async |sim| {
         add_nodes(&sim, 5);
         run_register(&sim, workload(nemesis()).tolerates(2).recovery_time(8 * SECOND), 4).await;
     });
+
     let failure = result.unwrap_err();
     let outcome = format!("{} {:?}", failure.trace().fingerprint(), failure.faults());
+    // In the child process, only print the outcome of the replay.
     if std::env::var_os("GORUMS_FAULTS").is_some() {
         return eprintln!("{outcome}");
     }
+
     eprintln!("{failure}");
     assert_eq!(failure.faults().len(), 2);
     for fault in failure.faults() {
@@ -100,6 +107,8 @@ fn a_stuck_service_is_reported_shrunk_and_replayed() {
     for part in ["client1 still tries Write", "last error: test.Register.Read", "recovery_time"] {
         assert!(failure.reason().contains(part), "{part}");
     }
+
+    // Replay the failure with the two environment variables at the start of its command.
     let variables = failure.command().unwrap().split(' ').take(2).filter_map(|word| word.split_once('='));
     let mut child = Command::new(std::env::current_exe().unwrap());
     let output = child.args(["--nocapture", "--exact", NAME]).envs(variables).output().unwrap();
@@ -115,6 +124,7 @@ fn the_report_says_when_no_outage_was_tested() {
             add_nodes(&sim, 3);
             run_register(&sim, workload(nemesis().only([kind])).tolerates(tolerated), 3).await;
         });
+
         let printed = report.to_string();
         assert!(
             ["not tested", "longest fault", advice].iter().all(|part| printed.contains(part)),
@@ -131,6 +141,8 @@ fn an_outage_outlasts_a_slow_failover_even_beyond_the_time_limit() {
             let ([leader, _], last_seen) = ([1, 2].map(|id| idle_node(&sim, id)), Cell::new(sim::elapsed()));
             let workload =
                 workload(nemesis().only([FaultKind::Crash]).among([&leader])).recovery_time(recovery_time);
+
+            // The service fails over 30 s after it last saw the leader.
             run_behind(&sim, workload, async move |_| {
                 if leader.is_up() {
                     last_seen.set(sim::elapsed());
@@ -142,6 +154,7 @@ fn an_outage_outlasts_a_slow_failover_even_beyond_the_time_limit() {
             .await;
         })
     };
+
     assert!(sweep(std::time::Duration::MAX).unwrap().virtual_time() > 90 * SECOND);
     assert!(sweep(25 * SECOND).unwrap_err().reason().contains("no leader"));
 }
@@ -151,6 +164,7 @@ fn an_operation_that_began_before_the_outage_is_not_progress() {
     let result = one_seed().shrink(false).try_run(async |sim| {
         let [leader, _] = [1, 2].map(|id| idle_node(&sim, id));
         let workload = workload(nemesis().only([FaultKind::Crash]).among([&leader])).clients(12);
+
         run_behind(&sim, workload, async move |_| {
             let was_up = leader.is_up();
             sleep(10 * SECOND).await;
@@ -158,6 +172,7 @@ fn an_operation_that_began_before_the_outage_is_not_progress() {
         })
         .await;
     });
+
     assert!(result.unwrap_err().reason().contains("outage of node1"));
 }
 
@@ -165,6 +180,7 @@ fn an_operation_that_began_before_the_outage_is_not_progress() {
 fn outages_use_only_the_faults_and_nodes_that_the_nemesis_allows() {
     let isolated = "between node1 and node2, node3, client1, client2 is";
     let cut_from_peers = "between node1 and node2, node3, client1 is";
+
     for (kind, effects) in [
         (FaultKind::Crash, vec!["node1 crashes".to_owned()]),
         (FaultKind::PowerLoss, vec!["node1 loses power".to_owned()]),
@@ -176,6 +192,7 @@ fn outages_use_only_the_faults_and_nodes_that_the_nemesis_allows() {
             let nodes =
                 [add_node(&sim, 1, Bug::None), add_talking_node(&sim, 2), add_node(&sim, 3, Bug::None)];
             run_behind(&sim, workload(nemesis().only([kind]).among(&nodes[..1])), async |_| Ok(())).await;
+
             for outage in outages(&sim) {
                 sim::reached(effects.iter().find(|effect| outage.contains(*effect)).expect(&outage));
             }
@@ -190,6 +207,7 @@ fn every_node_is_taken_out_and_the_busiest_in_every_seed() {
         add_nodes(&sim, 4);
         add_talking_node(&sim, 5);
         run_behind(&sim, workload(nemesis().only([FaultKind::Pause])), async |_| Ok(())).await;
+
         let count = |id| outages(&sim).iter().filter(|outage| outage.contains(&paused(id))).count();
         (1..=5).for_each(|id| sim::count(&paused(id), count(id) as u64));
         assert!(count(5) >= 2);
@@ -224,7 +242,8 @@ fn twins_count_as_failed() {
     });
 }
 
-/// A recovery takes 5 s. The second sweep gives up waiting for it, and has to count the node as failed.
+/// A node takes 5 s to recover. With a recovery time of 2 s, the workload stops waiting for the node, and
+/// must count it as failed.
 #[test]
 fn recovering_nodes_count_as_failed() {
     for recovery_time in [60 * SECOND, 2 * SECOND] {
@@ -238,10 +257,12 @@ fn recovering_nodes_count_as_failed() {
                         sleep(5 * SECOND).await;
                         recovering.set(None);
                     }
+
                     host.recovered();
                     host.serve(Server::builder().add_service(RegisterServer::new(disk.clone()))).await
                 });
             }
+
             let nemesis = nemesis().only([FaultKind::Crash, FaultKind::Pause]).max_down(1);
             run_register(&sim, workload(nemesis).recovery_time(recovery_time), 2).await;
             sleep(5 * SECOND).await;
@@ -263,6 +284,7 @@ fn clock_skew_reaches_every_node_and_the_nodes_that_are_out() {
     Simulation::new().fixed_seeds(1..6).shrink(false).run(async |sim| {
         let nodes = [1, 2, 3].map(|id| idle_node(&sim, id));
         run_behind(&sim, workload(nemesis().skew_clocks(SECOND)), async |_| Ok(())).await;
+
         let trace = sim.trace().to_string();
         assert!(nodes.iter().all(|node| trace.contains(&format!("the clock of {node} is off"))));
         assert_eq!(outages(&sim).iter().filter(|outage| outage.contains("the clock of")).count(), 3);
@@ -281,6 +303,7 @@ fn a_lease_does_not_hide_that_a_service_needs_all_nodes() {
         })
         .await;
     });
+
     assert!(result.unwrap_err().reason().contains("no lease"));
 }
 
@@ -289,9 +312,11 @@ fn a_failover_that_only_a_write_triggers_is_progress() {
     Simulation::new().fixed_seeds(1..5).shrink(false).run(async |sim| {
         let [leader, _] = [1, 2].map(|id| idle_node(&sim, id));
         let (last_seen, has_failed_over) = (Cell::new(sim::elapsed()), Cell::new(false));
+
         let recovery_time = if sim.seed() == 4 { std::time::Duration::MAX } else { 60 * SECOND };
         let workload =
             workload(nemesis().only([FaultKind::Crash]).among([&leader])).recovery_time(recovery_time);
+
         run_behind(&sim, workload, async move |op| {
             if leader.is_up() {
                 last_seen.set(sim::elapsed());
@@ -319,6 +344,7 @@ fn a_client_that_the_script_has_isolated_does_not_fail_the_service() {
     one_seed().shrink(false).run(async |sim| {
         add_nodes(&sim, 3);
         let workload = workload(nemesis().only([FaultKind::Pause])).recovery_time(10 * SECOND);
+
         tokio::join!(biased; run_register(&sim, workload, 2), async {
             sleep(900 * MS).await;
             sim.isolate(sim.hosts().iter().find(|host| host.to_string() == "client1").unwrap());
@@ -336,11 +362,14 @@ fn extended_outages_also_reach_a_quiet_node() {
                 [add_talking_node(&sim, 1), add_node(&sim, 2, Bug::None), add_node(&sim, 3, Bug::None)];
             let workload = workload(nemesis().only([FaultKind::Pause]).among(&nodes[..2]));
             run_behind(&sim, workload.recovery_time(6 * SECOND), async |_| Ok(())).await;
+
             if outages(&sim)[2].contains("node2") {
                 sim::reached("the quiet node");
             }
         });
         report.count("the quiet node") > 0
     };
+
+    // Only every tenth seed extends its last outage.
     assert!((10..200).step_by(10).any(reaches_it));
 }

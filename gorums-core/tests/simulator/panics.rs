@@ -1,4 +1,5 @@
-//! `Cluster::finish` excuses exactly those panics that have failed a call of the test.
+//! Tests that `Cluster::finish` reports every handler panic, except those that made one of the test's calls
+//! fail.
 
 use std::panic::AssertUnwindSafe;
 
@@ -10,7 +11,8 @@ use tokio::time::sleep;
 
 use crate::{MS, SECOND};
 
-/// A plan has a letter for each of three nodes: `.` replies, `f` fails, and `p` panics. `S`, `F` and `P` do so after 100 ms.
+/// A service whose requests are *plans*, with one character for each of three nodes. A node replies on `.`,
+/// fails on `f`, and panics on `p`. With `S`, `F` and `P`, it succeeds, fails or panics after 100 ms.
 #[gorums_macros::service(package = "test")]
 trait Actor {
     #[quorumcall(concurrent)]
@@ -23,10 +25,10 @@ trait Actor {
     async fn follow(&self, ctx: &ServerContext, plan: String, updates: Updates<()>) -> Result<(), Status>;
     #[quorumcall(upload)]
     async fn put(&self, ctx: &ServerContext, plans: Requests<String>) -> Result<(), Status>;
-    /// Calls `act` on a majority, and passes an error on.
+    /// Calls `act` on a majority, and propagates any error.
     #[quorumcall(concurrent)]
     async fn relay(&self, ctx: &ServerContext, plan: String) -> Result<(), Status>;
-    /// Calls `act` on a majority, and replies whether that has succeeded.
+    /// Calls `act` on a majority, and returns whether that call succeeded.
     #[quorumcall(concurrent)]
     async fn attempt(&self, ctx: &ServerContext, plan: String) -> Result<bool, Status>;
 }
@@ -42,6 +44,7 @@ impl Actor for Member {
         if letter.is_ascii_uppercase() {
             sleep(100 * MS).await;
         }
+
         match letter.to_ascii_lowercase() {
             b'p' => panic!("as planned"),
             b'f' => Err(Status::internal("as planned")),
@@ -91,16 +94,18 @@ async fn start() -> Cluster {
     .await
 }
 
-/// The number of panics for which `finish` fails the test.
+/// Finishes the cluster, and returns the number of panics that `finish` reports.
 async fn reported_panics(cluster: Cluster) -> usize {
     sleep(SECOND).await;
     let Err(failure) = AssertUnwindSafe(cluster.finish()).catch_unwind().await else { return 0 };
+
     let text = failure.downcast::<String>().unwrap();
     assert!(text.starts_with("handlers have panicked"), "{text}");
     text.matches("as planned").count()
 }
 
-/// Checks how many panics are reported after each plan. The caller is a client, and then a member, which also calls itself.
+/// Makes `call` with each plan, and checks the number of reported panics. Each plan runs twice: once from a
+/// client, and once from a member, which also calls itself.
 async fn check(plans: &[(&str, usize)], call: impl AsyncFn(&Configuration, String)) {
     for (plan, expected) in plans {
         for is_member in [false, true] {
@@ -108,13 +113,15 @@ async fn check(plans: &[(&str, usize)], call: impl AsyncFn(&Configuration, Strin
             sleep(SECOND).await;
             let nodes =
                 if is_member { cluster.system(2).configuration().clone() } else { cluster.configuration() };
+
             call(&nodes, (*plan).to_owned()).await;
             assert_eq!(reported_panics(cluster).await, *expected, "{plan}, called by a member: {is_member}");
         }
     }
 }
 
-/// For a call that needs two nodes. It hides the panic in the first plans, and would fail without it in the last one.
+/// Plans for a call that needs two nodes, each with the number of reported panics. In the first two plans,
+/// the quorum masks the panic. In the last plan, the call would fail even without the panic.
 const MAJORITY: &[(&str, usize)] =
     &[("p..", 1), (".P.", 1), ("pp.", 0), ("ppp", 0), ("ppP", 0), (".pf", 0), ("ffP", 1)];
 
@@ -184,14 +191,16 @@ async fn nested_calls() {
         .await;
 }
 
-/// The first calls of two clients have the same message id.
+/// Every client's first call has the same message id, so the id alone cannot tell these calls apart.
 #[tokio::test(start_paused = true)]
 async fn a_failed_call_does_not_excuse_the_same_panic_in_another() {
     let mut cluster = start().await;
     let clients = [(); 3].map(|()| cluster.configuration());
+
     for (nodes, needed) in clients.iter().zip([2, 3, 2]) {
         assert_eq!(nodes.act("pSS".into()).threshold(needed).await.is_ok(), needed == 2);
     }
+
     assert_eq!(reported_panics(cluster).await, 2);
 }
 

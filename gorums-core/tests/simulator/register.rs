@@ -1,4 +1,4 @@
-//! A replicated register, with bugs that a simulation has to find.
+//! A replicated register with planted bugs that the simulator must find.
 
 use std::sync::{Arc, Mutex};
 
@@ -32,6 +32,7 @@ pub trait Register {
     async fn write(&self, ctx: &ServerContext, value: Value) -> Result<(), Status>;
 }
 
+/// A node's copy of the register. Clones share the value, so it can survive a crash.
 #[derive(Clone, Default)]
 pub struct Disk(pub Arc<Mutex<Value>>);
 
@@ -52,7 +53,9 @@ impl Register for Disk {
 #[derive(Clone, Copy, PartialEq)]
 pub enum Bug {
     None,
+    /// Writes wait for one node less than a majority.
     SmallWriteQuorum,
+    /// Reads return the newest value without writing it back to a majority.
     NoWriteBack,
     /// Nodes lose their value in a crash.
     NoDisk,
@@ -64,6 +67,7 @@ pub enum Op {
     Write(u64),
 }
 
+/// The model of the register: a single copy of its number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct OneCopy(u64);
 
@@ -79,6 +83,7 @@ impl Model for OneCopy {
     }
 }
 
+/// Runs one operation of the ABD protocol, and returns the number that was read or written.
 pub async fn execute(nodes: &Configuration, op: Op, bug: Bug) -> Result<u64, QuorumError> {
     let newest = nodes.read(()).newest().await?;
     let value = match op {
@@ -86,6 +91,7 @@ pub async fn execute(nodes: &Configuration, op: Op, bug: Bug) -> Result<u64, Quo
         Op::Read => newest,
         Op::Write(number) => Value { version: newest.version + 1, number },
     };
+
     let needed = nodes.len() / 2 + usize::from(bug != Bug::SmallWriteQuorum);
     nodes.write(value.clone()).threshold(needed).await?;
     Ok(value.number)
@@ -99,11 +105,12 @@ pub fn add_node(sim: &Sim, id: u32, bug: Bug) -> Host {
     })
 }
 
-/// Three nodes and three clients, under all faults.
+/// Runs three nodes and three clients under random faults, and records the clients' history.
 pub async fn script(sim: Sim, bug: Bug) {
     for id in 1..=3 {
         add_node(&sim, id, bug);
     }
+
     let history = sim.history::<OneCopy>();
     for name in ["alice", "bob", "carol"] {
         let history = history.clone();
@@ -119,6 +126,7 @@ pub async fn script(sim: Sim, bug: Bug) {
             Ok(())
         });
     }
+
     let nemesis = Nemesis::during(3 * SECOND);
     sim.nemesis(if bug == Bug::NoDisk { nemesis.only([FaultKind::Crash]) } else { nemesis }).await;
 }
@@ -134,6 +142,7 @@ fn planted_bugs_are_found_within_fifty_seeds() {
     for bug in [Bug::SmallWriteQuorum, Bug::NoWriteBack, Bug::NoDisk] {
         let simulation = Simulation::new().fixed_seeds(1..51).shrink(bug == Bug::NoWriteBack);
         let failure = simulation.try_run(async move |sim| script(sim, bug).await).unwrap_err();
+
         assert!(failure.reason().contains("not linearizable"), "{failure}");
         let page = std::fs::read_to_string(failure.diagram().unwrap()).unwrap();
         assert!(page.contains("<rect class=\"culprit\""), "the diagram marks the wrong operation");

@@ -1,4 +1,4 @@
-//! A seed takes the same course each time.
+//! Tests that a seed always produces the same run.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::register::{self, Bug, Disk, RegisterClient, RegisterServer};
 use crate::{MS, one_seed};
 
-/// Set in the second process.
+/// The environment variable that marks the child process.
 const CHILD: &str = "GORUMS_PRINT_FINGERPRINTS";
 
 #[test]
@@ -23,8 +23,10 @@ fn another_process_gets_the_same_traces() {
     if std::env::var_os(CHILD).is_some() {
         return eprintln!("{line}");
     }
+
     let different: BTreeSet<_> = fingerprints.iter().map(|(_, fingerprint)| fingerprint).collect();
     assert_eq!(different.len(), fingerprints.len(), "each seed takes another course");
+
     let mut child = Command::new(std::env::current_exe().unwrap());
     child.args(["--nocapture", "--exact", "repeats::another_process_gets_the_same_traces"]).env(CHILD, "1");
     let printed = String::from_utf8(child.output().unwrap().stderr).unwrap();
@@ -38,13 +40,16 @@ fn the_check_shows_where_two_runs_part() {
         sim::note("the same");
         sim::note(format_args!("run {}", RUNS.fetch_add(1, Relaxed)));
     };
+
     let failure = one_seed().check_repeats().try_run(script).unwrap_err();
+
     let expected = "part at line 2 of their traces:\n  both:       0.000  the script: the same\n  \
                     first:      0.000  the script: run 0\n  second:     0.000  the script: run 1";
     assert!(failure.reason().contains(expected), "{failure}");
 }
 
-/// Random ids used to change the length of the compressed headers.
+/// Regression test: random ids used to change the length of the compressed headers, and with it the transfer
+/// time.
 #[test]
 fn a_cluster_takes_the_same_time_on_a_narrow_link() {
     let run = || {
@@ -53,11 +58,13 @@ fn a_cluster_takes_the_same_time_on_a_narrow_link() {
             let server = |_| Server::builder().add_service(RegisterServer::new(Disk::default()));
             let mut cluster = Cluster::in_memory(1, server).await;
             cluster.faults(1).set_both(Traffic::Link { delay: 5 * MS, bits_per_second: 8_000 });
+
             let start = Instant::now();
             cluster.configuration().read(()).all().await.unwrap();
             start.elapsed()
         })
     };
+
     let times: BTreeSet<_> = (0..20).map(|_| run()).collect();
     assert_eq!(times.len(), 1, "{times:?}");
 }

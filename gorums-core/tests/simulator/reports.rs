@@ -1,4 +1,4 @@
-//! How messages and log lines appear in a trace.
+//! Tests how messages and log events appear in a trace.
 
 use gorums::testing::sim::{self, FaultKind, Nemesis, Simulation};
 use gorums::{Server, Status};
@@ -13,7 +13,7 @@ struct Ballot {
     term: u64,
 }
 
-/// It has no `Debug`, and its bytes are valid protobuf by chance.
+/// A message that does not implement `Debug`, and whose encoding happens to be valid protobuf.
 #[derive(Clone, Serialize, Deserialize)]
 struct Secret(u8, u8);
 
@@ -38,6 +38,7 @@ fn a_message_appears_by_its_debug_or_as_bytes() {
             Ok(())
         });
         sim.join_clients().await;
+
         let trace = sim.trace().to_string();
         assert!(trace.contains("Vote #1 Ballot { term: 300 }"), "{trace}");
         assert!(trace.contains(r#"reply #1 b"\x08\x01""#), "{trace}");
@@ -47,6 +48,7 @@ fn a_message_appears_by_its_debug_or_as_bytes() {
 #[test]
 fn a_detailed_trace_has_the_names_of_protobuf_fields_and_log_lines() {
     assert_eq!(sim::stamp(), "");
+
     once(async |sim| {
         sim.trace_details();
         add_node(&sim, 1, Bug::None);
@@ -54,11 +56,13 @@ fn a_detailed_trace_has_the_names_of_protobuf_fields_and_log_lines() {
             sleep(SECOND).await;
             tracing::info!(term = 3, "two\nlines");
             assert_eq!(sim::stamp(), "seed 1 1.000 alice");
+
             let nodes = host.configuration().connect_lazy()?;
             nodes.write(Value { version: 1, number: 7 }).all().await?;
             Ok(nodes.read(()).all().await.map(drop)?)
         });
         sim.join_clients().await;
+
         let trace = sim.trace().to_string();
         assert!(trace.contains("reply #2 Value { version: 1, number: 7 }"), "{trace}");
         assert!(trace.contains(r"1.000  alice: INFO two\nlines term=3"), "{trace}");
@@ -73,9 +77,11 @@ fn replies_name_their_method_and_calls_after_a_restart_have_new_numbers() {
             host.configuration().connect_lazy()?.read(()).all().await?;
             std::future::pending().await
         });
+
         sleep(SECOND).await;
         alice.restart();
         sleep(SECOND).await;
+
         let trace = sim.trace().to_string();
         for label in
             ["Read #1", "Read at node1 -> alice: reply #1", "Read #2", "Read at node1 -> alice: reply #2"]
@@ -85,7 +91,7 @@ fn replies_name_their_method_and_calls_after_a_restart_have_new_numbers() {
     });
 }
 
-/// The one type of message of a consensus library.
+/// A single message type for the whole protocol, as consensus libraries often use.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Packet {
     from: u32,
@@ -114,7 +120,6 @@ impl Library for () {
     }
 }
 
-/// Node 1 sends node 2 heartbeats, and one in twenty of its messages is an election.
 fn add_library(sim: &sim::Sim, is_one_way: bool) {
     sim.node(2, async |host| host.serve(Server::builder().add_service(LibraryServer::new(()))).await);
     sim.node(1, async move |host| {
@@ -127,6 +132,7 @@ fn add_library(sim: &sim::Sim, is_one_way: bool) {
                 } else {
                     Body::Heartbeat { entries: vec![elect; term as usize % 3] }
                 };
+
                 let _ = if is_one_way {
                     peer.deliver(Packet { from: 1, body }).await
                 } else {
@@ -147,6 +153,7 @@ fn a_trace_names_the_variants_of_a_method() {
         once(async move |sim| {
             add_library(&sim, is_one_way);
             sleep(SECOND).await;
+
             let trace = sim.trace().to_string();
             assert!(labels.iter().all(|label| trace.contains(label)), "{trace}");
         });
@@ -165,7 +172,8 @@ fn bursts_prefer_the_rare_variant_of_a_method() {
         });
         faults.extend_from_slice(listing.unwrap_err().faults());
     }
+
     let count = |variant| faults.iter().filter(|fault| fault.contains(variant)).count();
-    // By chance, one in twenty would be an election.
+    // Without a preference, only one in twenty faults would be triggered by an election.
     assert!(count("Deliver/Elect") * 4 > count("Deliver/Heartbeat"), "{faults:#?}");
 }

@@ -1,4 +1,4 @@
-//! A workload fails a service that is dead, and other tests get a warning.
+//! Tests for `Workload`: its progress checks, warnings, shrinking and choice of faults.
 
 use std::cell::RefCell;
 use std::process::Command;
@@ -18,7 +18,8 @@ fn workload() -> Workload<OneCopy> {
     Workload::new().read(|_| Op::Read).write(Op::Write).nemesis(Nemesis::during(2 * SECOND))
 }
 
-/// Tests a perfect register, whose operations have to pass `gate` first.
+/// Runs a workload against an in-memory register. Each operation first calls `gate`, and fails if `gate`
+/// fails.
 fn behind(gate: impl AsyncFn(&Op) -> sim::Result + Copy + Send + Sync + 'static) -> Result<Report, Failure> {
     one_seed().shrink(false).try_run(async move |sim| {
         idle_node(&sim, 1);
@@ -42,12 +43,14 @@ fn a_correct_register_passes_and_repeats_while_clients_crash() {
         for id in 1..=3 {
             add_node(&sim, id, Bug::None);
         }
+
         sim.workload(workload().nemesis(Nemesis::during(2 * SECOND).crash_clients()), async |client| {
             let nodes = client.host().configuration().connect_lazy()?;
             client.run(async |op| execute(&nodes, op, Bug::None).await).await
         })
         .await;
     });
+
     let summary = report.summary();
     assert!(summary.contains(" Read, ") && summary.ends_with(" Write"), "{summary}");
     assert!(report.warnings().is_empty());
@@ -70,6 +73,7 @@ fn each_kind_of_operation_has_to_succeed_after_the_faults() {
     );
 }
 
+/// To save time, the simulator may fire timers up to 32 ms late on nodes that make no calls.
 #[test]
 fn a_node_that_only_answers_has_exact_syncs_and_timers_at_most_32_ms_late() {
     one_seed().must_reach(["a sync"]).run(async |sim| {
@@ -80,11 +84,13 @@ fn a_node_that_only_answers_has_exact_syncs_and_timers_at_most_32_ms_late() {
                 sleep(Duration::from_millis(70)).await;
                 let woken = Instant::now();
                 file.sync().await?;
+
                 assert!((70..=102).contains(&(woken - start).as_millis()), "slept {:?}", woken - start);
                 assert!(woken.elapsed().as_millis() <= 15, "synced in {:?}", woken.elapsed());
                 sim::reached("a sync");
             }
         });
+
         let (register, no_faults) = (RefCell::new(OneCopy::default()), Nemesis::during(2 * SECOND).only([]));
         sim.workload(workload().nemesis(no_faults), async move |client| {
             client.run(async |op| sim::Result::Ok(register.borrow_mut().apply(&op))).await
@@ -110,6 +116,7 @@ fn a_script_without_a_workload_gets_warnings() {
     });
     let warnings = report.warnings().join("\n");
     assert!(warnings.contains("no host to hit") && warnings.contains("history is empty"), "{warnings}");
+
     let report = one_seed().run(async |sim| {
         let history = sim.history::<OneCopy>();
         history.invoke(Op::Write(1)).failed("refused");
@@ -119,30 +126,37 @@ fn a_script_without_a_workload_gets_warnings() {
     assert!(report.warnings()[0].starts_with("no Write has ever returned"));
 }
 
-/// The script fails if node 1 restarts after the first second, which takes one fault and no client.
+/// The script fails if node 1 restarts after the first second, so the failure needs one fault and no clients.
 #[test]
 fn a_failure_is_shrunk_to_a_short_time_and_few_clients_and_its_command_repeats_that() {
     const NAME: &str =
         "workloads::a_failure_is_shrunk_to_a_short_time_and_few_clients_and_its_command_repeats_that";
+
     let result = Simulation::new().fixed_seeds(1..21).try_run(async |sim| {
         sim.node(1, async |host| {
             assert!(host.starts() < 2 || sim::elapsed() < SECOND);
             std::future::pending().await
         });
+
         let register = RefCell::new(OneCopy::default());
         sim.workload(workload().nemesis(Nemesis::during(12 * SECOND)), async move |client| {
             client.run(async |op| sim::Result::Ok(register.borrow_mut().apply(&op))).await
         })
         .await;
     });
+
     let failure = result.unwrap_err();
     let outcome = format!("{} {:?}", failure.trace().fingerprint(), failure.faults());
+    // In the child process, only print the outcome of the replay.
     if std::env::var_os("GORUMS_FAULTS").is_some() {
         return eprintln!("{outcome}");
     }
+
     let command = failure.command().unwrap();
     assert!(failure.faults().len() == 1 && command.contains(",ms="), "{failure}");
     assert!(!failure.trace().to_string().contains(" begins "), "{}", failure.trace());
+
+    // Replay the failure with the two environment variables at the start of its command.
     let mut child = Command::new(std::env::current_exe().unwrap());
     child
         .args(["--nocapture", "--exact", NAME])
@@ -151,10 +165,11 @@ fn a_failure_is_shrunk_to_a_short_time_and_few_clients_and_its_command_repeats_t
     assert!(printed.contains(&outcome), "here {outcome}, and there {printed}");
 }
 
-/// Each node reads from the others now and then, so they call one another. It never syncs its file.
+/// Adds a node that periodically reads from the other nodes. It also writes a file that it never syncs.
 pub fn add_talking_node(sim: &Sim, id: u32) -> Host {
     sim.node(id, async move |host| {
         host.file("log").append(b"x")?;
+
         let others = host.configuration().connect_lazy()?.without([id]);
         tokio::spawn(async move {
             loop {
@@ -162,6 +177,7 @@ pub fn add_talking_node(sim: &Sim, id: u32) -> Host {
                 sleep(500 * MS).await;
             }
         });
+
         host.serve(Server::builder().add_service(RegisterServer::new(Disk::default()))).await
     })
 }
@@ -173,15 +189,19 @@ fn nodes_that_call_one_another_take_turns_at_being_cut_off_until_a_write_succeed
         for id in 1..=3 {
             add_talking_node(&sim, id);
         }
+
         let nemesis = Nemesis::during(2 * SECOND).only([FaultKind::Hold]);
         sim.workload(workload().clients(1).nemesis(nemesis), async |client| {
             let nodes = client.host().configuration().connect_lazy()?;
             client.run(async |op| execute(&nodes, op, Bug::None).await).await
         })
         .await;
+
         let trace = sim.trace().to_string();
         let lines: Vec<_> =
             trace.lines().filter(|line| line.contains("** ") || line.contains(" ends ")).collect();
+
+        // A turn ends when a write returns: one node is released and the next is cut off at the same instant.
         let is_turn = |lines: &&[&str]| {
             let is_at_once = lines[0][..9] == lines[2][..9];
             is_at_once
@@ -193,7 +213,8 @@ fn nodes_that_call_one_another_take_turns_at_being_cut_off_until_a_write_succeed
     });
 }
 
-/// Runs a workload of one client that keeps the register itself. Each operation also makes a call to node 3.
+/// Runs a workload with one client, which keeps the register in its own memory. Each operation also calls
+/// node 3.
 async fn run_with_local_register(sim: &Sim, nemesis: Nemesis) {
     let register = RefCell::new(OneCopy::default());
     sim.workload(workload().clients(1).nemesis(nemesis), async move |client| {
@@ -216,6 +237,7 @@ fn a_workload_causes_only_the_faults_that_its_nemesis_allows() {
         Simulation::new().fixed_seeds(1..5).must_reach([effect]).run(async move |sim| {
             let nodes = [1, 2, 3].map(|id| add_talking_node(&sim, id));
             run_with_local_register(&sim, Nemesis::during(3 * SECOND).only([kind]).among(&nodes[..2])).await;
+
             let trace = sim.trace().to_string();
             let faults = trace.lines().filter(|line| line.contains("** "));
             for fault in faults.filter(|line| !harmless.iter().any(|text| line.contains(text))) {
@@ -238,7 +260,8 @@ fn a_workload_delays_messages_only_if_its_nemesis_may_cause_jitter_on_all_hosts(
                     sleep(Duration::from_millis(sim::random(70..100))).await;
                     let start = Instant::now();
                     peer.read(()).all().await?;
-                    // Both latencies, and at each end a sixteenth of the time for which it has heard nothing.
+                    // Allow for the latency in both directions. Each host may also notice a message late, by
+                    // up to a sixteenth of its idle time.
                     assert!(start.elapsed() <= 25 * MS, "{:?}", start.elapsed());
                 }
             });

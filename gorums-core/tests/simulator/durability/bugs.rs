@@ -1,22 +1,22 @@
-//! Ten well-known bugs of durability.
+//! Ten well-known durability bugs.
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bug {
-    /// A node acknowledges a write, and syncs it in a background task.
+    /// A node acknowledges a write immediately, and syncs it later in a background task.
     AckBeforeSync,
-    /// A node syncs in a job of `spawn_blocking`, and does not await the job.
+    /// A node syncs with `spawn_blocking`, but does not await the job.
     AckBeforeBlockingJob,
-    /// Group commit counts the records that were appended during a sync as synced.
+    /// Group commit treats records that were appended during a sync as already synced.
     GroupCommitCoversLateRecords,
     /// Reads see a record before it is synced.
     ReadBeforeSync,
     /// A node stops waiting for a slow sync, and acknowledges the write.
     SyncTimeoutIsSuccess,
-    /// Recovery accepts each record that has its full length.
+    /// Recovery accepts any complete record without verifying its checksum.
     NoChecksum,
-    /// Recovery does not sync the records that it has read from the page cache.
+    /// Recovery does not sync the records that it reads, although they may only be in the page cache.
     NoSyncAtStart,
-    /// Recovery leaves a torn record in the log, so the next recovery misses all records behind it.
+    /// Recovery leaves a torn record in the log, so the next recovery misses all records after it.
     TornTailStays,
     /// A new snapshot overwrites the old one in place.
     SnapshotInPlace,

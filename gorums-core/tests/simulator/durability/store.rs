@@ -1,4 +1,5 @@
-//! The store of one node: a write-ahead log with checksums and group commit, and a snapshot that replaces the log now and then.
+//! One node's store: a write-ahead log with checksums and group commit, which is periodically compacted into
+//! a snapshot.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
@@ -13,12 +14,12 @@ use super::bugs::Bug;
 use crate::MS;
 
 pub const KEYS: usize = 4;
-/// The size of a record. A snapshot has one for each key, and so fills more than one sector.
+/// The size of a record in bytes. A snapshot holds one record per key, so it spans more than one sector.
 const RECORD: usize = 200;
 /// The log is replaced by a snapshot when it has so many records.
 const LONGEST_LOG: usize = 8;
 
-/// The value of a key. A write with a higher version wins, and then one with a higher value.
+/// The value of a key. The write with the higher version wins, and the higher value breaks ties.
 #[derive(Clone, Copy, PartialEq, Hash, prost::Message)]
 pub struct Entry {
     #[prost(uint32, tag = "1")]
@@ -58,13 +59,14 @@ impl Entry {
 pub struct Store {
     log: File,
     snapshot: File,
-    /// The newest entry of each key that is on the disk.
+    /// The newest durable entry for each key.
     entries: Mutex<Vec<Entry>>,
     log_len: AtomicUsize,
-    /// How many records this process has appended, and how many of them are synced. A sync holds the lock.
+    /// The number of records that this process has appended.
     appended: AtomicU64,
+    /// The number of appended records that are synced. The lock is held during a sync.
     synced: tokio::sync::Mutex<u64>,
-    /// Writes share it, and a snapshot has it alone.
+    /// Writes hold this lock shared, and compaction holds it exclusively.
     compaction: RwLock<()>,
     bug: Option<Bug>,
 }
@@ -82,12 +84,14 @@ impl Store {
             )
         };
         let (logged, saved) = (read(&log)?, read(&snapshot)?);
+
         if bug != Some(Bug::TornTailStays) {
             log.set_len((logged.len() * RECORD) as u64)?;
         }
         if bug != Some(Bug::NoSyncAtStart) {
             tokio::try_join!(log.sync(), snapshot.sync())?;
         }
+
         let store = Self {
             log,
             snapshot,
@@ -106,14 +110,16 @@ impl Store {
         self.entries.lock().unwrap()[key as usize]
     }
 
-    /// Returns when the entry, or a newer one, is on the disk. Do not cancel it.
+    /// Stores the entry, and returns once it or a newer one is durable. This method is not cancel safe.
     pub async fn put(self: Arc<Self>, entry: Entry) -> io::Result<()> {
         if entry.rank() <= self.get(entry.key).rank() {
             return Ok(());
         }
+
         if self.log_len.load(SeqCst) >= LONGEST_LOG {
             self.compact().await?;
         }
+
         let _writing = self.compaction.read().await;
         self.log.append(&entry.encode())?;
         self.log_len.fetch_add(1, SeqCst);
@@ -121,6 +127,7 @@ impl Store {
         if self.bug == Some(Bug::ReadBeforeSync) {
             self.apply(entry);
         }
+
         match self.bug {
             Some(Bug::AckBeforeSync) => drop(tokio::spawn(async move { store.commit(record).await })),
             Some(Bug::AckBeforeBlockingJob) => {
@@ -131,11 +138,12 @@ impl Store {
             }
             _ => self.commit(record).await?,
         }
+
         self.apply(entry);
         Ok(())
     }
 
-    /// Syncs the log up to this record, unless the sync of another write has covered it.
+    /// Syncs the log up to `record`, unless another write's sync has already covered it.
     async fn commit(&self, record: u64) -> io::Result<()> {
         let mut synced = self.synced.lock().await;
         if *synced < record {
@@ -155,6 +163,7 @@ impl Store {
         if self.log_len.load(SeqCst) < LONGEST_LOG {
             return Ok(());
         }
+
         let records: Vec<_> = self.entries.lock().unwrap().iter().flat_map(Entry::encode).collect();
         if self.bug == Some(Bug::SnapshotInPlace) {
             self.snapshot.write_at(0, &records)?;
@@ -164,6 +173,7 @@ impl Store {
         if self.bug != Some(Bug::TruncateBeforeSnapshotSync) {
             self.snapshot.sync().await?;
         }
+
         self.log.set_len(0)?;
         tokio::try_join!(self.log.sync(), self.snapshot.sync())?;
         self.log_len.store(0, SeqCst);
