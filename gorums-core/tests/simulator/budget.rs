@@ -4,14 +4,14 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use gorums::testing::sim::{self, Failure, File, Host, Nemesis, Report, Simulation, Workload};
+use gorums::testing::sim::{self, Failure, Host, Nemesis, Report, Simulation, Workload};
 use gorums::{Node, Server, ServerContext, Status};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::machines::idle_node;
 use crate::register::{OneCopy, Op, Value};
-use crate::{MS, SECOND, once};
+use crate::{MS, SECOND, run_once};
 
 /// A diskless register on a primary and a backup. After a crash, a node fetches the value from the other
 /// node.
@@ -66,28 +66,38 @@ enum Recovery {
     Silent,
 }
 
+/// How many nodes may be down or recovering at the same time.
+#[derive(Clone, Copy)]
+enum Budget {
+    OneNode,
+    Unlimited,
+}
+
+/// Fetches the value from the other node after a crash.
+async fn recover_value(other: &Node, recovery: Recovery) -> Value {
+    loop {
+        match other.fetch(()).await {
+            Ok(value) => return value,
+            Err(_) if recovery == Recovery::GivesUp => return Value::default(),
+            Err(_) => sleep(20 * MS).await,
+        }
+    }
+}
+
 async fn run_replica(host: Host, recovery: Recovery) -> sim::Result {
     let nodes = host.configuration().timeout(200 * MS).connect_lazy()?;
-    let (other, mut value) = (nodes.node(3 - host.id().get()).unwrap().clone(), Value::default());
-    while host.starts() > 1 {
-        match other.fetch(()).await {
-            Ok(fetched) => value = fetched,
-            Err(_) if recovery == Recovery::GivesUp => {}
-            Err(_) => {
-                sleep(20 * MS).await;
-                continue;
-            }
-        }
-        break;
-    }
+    let other = nodes.node(3 - host.id().get()).unwrap().clone();
+
+    let value = if host.starts() > 1 { recover_value(&other, recovery).await } else { Value::default() };
     if recovery != Recovery::Silent {
         host.recovered();
     }
 
-    host.serve(Server::builder().add_service(MirrorServer::new(Replica { other, value: value.into() }))).await
+    let replica = Replica { other, value: value.into() };
+    host.serve(Server::builder().add_service(MirrorServer::new(replica))).await
 }
 
-fn test_mirror(simulation: Simulation, has_budget: bool, recovery: Recovery) -> Result<Report, Failure> {
+fn test_mirror(simulation: Simulation, budget: Budget, recovery: Recovery) -> Result<Report, Failure> {
     simulation.shrink(false).try_run(async move |sim| {
         for id in 1..=2 {
             sim.node(id, async move |host| run_replica(host, recovery).await);
@@ -95,41 +105,50 @@ fn test_mirror(simulation: Simulation, has_budget: bool, recovery: Recovery) -> 
 
         let workload = Workload::<OneCopy>::new().read(|_| Op::Read).write(Op::Write).clients(2);
         let nemesis = Nemesis::during(3 * SECOND);
-        let nemesis = if has_budget { nemesis.max_down(1) } else { nemesis };
+        let nemesis = match budget {
+            Budget::OneNode => nemesis.max_down(1),
+            Budget::Unlimited => nemesis,
+        };
 
         sim.workload(workload.nemesis(nemesis).recovery_time(10 * SECOND), async |client| {
             let nodes = client.host().configuration().timeout(300 * MS).connect_lazy()?;
             let primary = nodes.node(1).unwrap();
-            client
-                .run(async |op| primary.execute(if let Op::Write(number) = op { number } else { 0 }).await)
-                .await
+            let execute = async |op: Op| {
+                let number = if let Op::Write(number) = op { number } else { 0 };
+                primary.execute(number).await
+            };
+            client.run(execute).await
         })
         .await;
     })
 }
 
 #[test]
-fn a_protocol_without_disks_passes_only_within_its_budget() {
-    test_mirror(Simulation::new().seeds(8).check_repeats(), true, Recovery::Correct).unwrap();
-    let failure = test_mirror(Simulation::new().fixed_seeds(1..21), false, Recovery::Correct).unwrap_err();
+fn diskless_protocol_passes_only_within_its_budget() {
+    test_mirror(Simulation::new().seeds(8).check_repeats(), Budget::OneNode, Recovery::Correct).unwrap();
+
+    let simulation = Simulation::new().fixed_seeds(1..21);
+    let failure = test_mirror(simulation, Budget::Unlimited, Recovery::Correct).unwrap_err();
     assert!(failure.reason().contains("has not recovered within"), "{failure}");
 }
 
 #[test]
-fn a_bug_of_recovery_is_found_within_the_budget() {
-    let failure = test_mirror(Simulation::new().fixed_seeds(1..51), true, Recovery::GivesUp).unwrap_err();
+fn recovery_bug_is_found_within_the_budget() {
+    let simulation = Simulation::new().fixed_seeds(1..51);
+    let failure = test_mirror(simulation, Budget::OneNode, Recovery::GivesUp).unwrap_err();
     assert!(failure.reason().contains("not linearizable"), "{failure}");
 }
 
 #[test]
-fn a_program_that_never_reports_its_recovery_fails_the_sweep() {
-    let failure = test_mirror(Simulation::new().fixed_seeds(1..5), true, Recovery::Silent).unwrap_err();
+fn sweep_fails_if_no_node_reports_its_recovery() {
+    let simulation = Simulation::new().fixed_seeds(1..5);
+    let failure = test_mirror(simulation, Budget::OneNode, Recovery::Silent).unwrap_err();
     assert!(failure.reason().contains("call `Host::recovered`"), "{failure}");
 }
 
 #[test]
 fn disks_are_lost_only_on_request_and_within_the_budget() {
-    let count = |nemesis: fn(Nemesis) -> Nemesis| {
+    let reached_states = |configure: fn(Nemesis) -> Nemesis| {
         let report = Simulation::new().fixed_seeds(1..5).run(async move |sim| {
             let unready = Rc::new(RefCell::new(BTreeSet::new()));
             for id in 1..=5 {
@@ -153,22 +172,25 @@ fn disks_are_lost_only_on_request_and_within_the_budget() {
             }
 
             sleep(MS).await;
-            sim.nemesis(nemesis(Nemesis::during(8 * SECOND).mostly_bursts())).await;
-            assert!(sim::elapsed() <= 8 * SECOND + MS && sim.hosts().iter().all(Host::is_up));
+            sim.nemesis(configure(Nemesis::during(8 * SECOND).mostly_bursts())).await;
+
+            assert!(sim::elapsed() <= 8 * SECOND + MS);
+            assert!(sim.hosts().iter().all(Host::is_up));
         });
 
-        ["lost", "kept", "2 at once", "3 at once"].map(|state| report.count(state) > 0)
+        let states = ["lost", "kept", "2 at once", "3 at once"];
+        states.into_iter().filter(|state| report.count(state) > 0).collect::<Vec<_>>()
     };
 
-    assert_eq!(count(|nemesis| nemesis), [false, true, true, true]);
-    assert_eq!(count(|nemesis| nemesis.max_down(2)), [false, true, true, false]);
-    assert_eq!(count(Nemesis::lose_disks), [true, true, false, false]);
-    assert_eq!(count(|nemesis| nemesis.max_down(2).lose_disks()), [true, true, true, false]);
+    assert_eq!(reached_states(|nemesis| nemesis), ["kept", "2 at once", "3 at once"]);
+    assert_eq!(reached_states(|nemesis| nemesis.max_down(2)), ["kept", "2 at once"]);
+    assert_eq!(reached_states(Nemesis::lose_disks), ["lost", "kept"]);
+    assert_eq!(reached_states(|nemesis| nemesis.max_down(2).lose_disks()), ["lost", "kept", "2 at once"]);
 }
 
 #[test]
-fn a_script_loses_a_disk() {
-    once(async |sim| {
+fn lose_disk_crashes_the_host_and_empties_its_files() {
+    run_once(async |sim| {
         let node = idle_node(&sim, 1);
         let file = node.file("log");
         file.append(b"synced").unwrap();
@@ -176,10 +198,9 @@ fn a_script_loses_a_disk() {
 
         node.lose_disk();
 
-        assert!(!node.is_up() && file.read().is_err());
-        assert_eq!(
-            [node.file("log"), file.reopen()].iter().map(File::size).map(Result::unwrap).sum::<u64>(),
-            0
-        );
+        assert!(!node.is_up());
+        assert!(file.read().is_err());
+        assert_eq!(node.file("log").size().unwrap(), 0);
+        assert_eq!(file.reopen().size().unwrap(), 0);
     });
 }

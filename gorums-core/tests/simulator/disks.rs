@@ -18,7 +18,7 @@ fn realistic(seeds: u64) -> Simulation {
 }
 
 #[test]
-fn a_report_says_how_many_crashes_met_unsynced_data() {
+fn report_counts_crashes_with_unsynced_data() {
     let without_files = one_seed().run(async |sim| idle_node(&sim, 1).crash());
     assert!(without_files.to_string().contains("no simulated file was used"), "{without_files}");
 
@@ -28,18 +28,21 @@ fn a_report_says_how_many_crashes_met_unsynced_data() {
         node.file("log").append(b"x").unwrap();
         node.crash();
     };
-    for (simulation, rest) in [(one_seed(), "not tested without"), (realistic(1), "1 left in the page cache")]
+    for (simulation, detail) in
+        [(one_seed(), "not tested without"), (realistic(1), "1 left in the page cache")]
     {
         let report = simulation.run(script);
 
         let text = report.to_string();
-        assert!(text.contains("1 of 2 crashes met unsynced data") && text.contains(rest), "{text}");
-        assert!(report.warnings().is_empty() && report.summary().ends_with("2 crashes"), "{text}");
+        assert!(text.contains("1 of 2 crashes met unsynced data"), "{text}");
+        assert!(text.contains(detail), "{text}");
+        assert!(report.warnings().is_empty(), "{text}");
+        assert!(report.summary().ends_with("2 crashes"), "{text}");
     }
 }
 
 #[test]
-fn unsynced_data_outlives_the_process_but_not_the_power() {
+fn unsynced_data_survives_crash_but_not_power_loss() {
     realistic(1).must_reach(["lost while up", "lost while down"]).run(async |sim| {
         let node = idle_node(&sim, 1);
         for state in ["lost while up", "lost while down"].repeat(10) {
@@ -66,7 +69,7 @@ fn unsynced_data_outlives_the_process_but_not_the_power() {
 }
 
 #[test]
-fn a_loss_of_power_leaves_each_state_of_an_append_and_the_trace_names_it() {
+fn power_loss_can_tear_an_append_in_every_way_and_trace_says_how() {
     let states = ["lost", "short", "whole", "only zeros", "zeros first", "zeros last"];
     realistic(1).must_reach(states).run(async |sim| {
         let node = idle_node(&sim, 1);
@@ -89,7 +92,7 @@ fn a_loss_of_power_leaves_each_state_of_an_append_and_the_trace_names_it() {
                 (800, Some(0), Some(0)) => ("only zeros", "is lost, and zeros are in its place"),
                 (800, Some(0), Some(7)) => ("zeros first", "is torn, with 1 of 2 sectors on the disk"),
                 (800, Some(7), Some(0)) => ("zeros last", "is torn, with 1 of 2 sectors on the disk"),
-                other => panic!("no disk leaves {other:?}"),
+                other => panic!("a real disk could not end up in the state {other:?}"),
             };
             assert!(trace.trim_end().ends_with(line), "{state}: {trace}");
             sim::reached(state);
@@ -98,7 +101,7 @@ fn a_loss_of_power_leaves_each_state_of_an_append_and_the_trace_names_it() {
 }
 
 #[test]
-fn a_write_can_overtake_a_truncation_but_not_a_replacement() {
+fn write_can_be_reordered_before_truncate_but_not_replace() {
     realistic(1).must_reach(["nld", "n", "Nxw", "new"]).run(async |sim| {
         let node = idle_node(&sim, 1);
         for _ in 0..100 {
@@ -109,8 +112,10 @@ fn a_write_can_overtake_a_truncation_but_not_a_replacement() {
             }
 
             let [truncated, replaced] = files();
-            truncated.set_len(0).and_then(|()| truncated.append(b"n")).unwrap();
-            replaced.replace(b"new").and_then(|()| replaced.write_at(0, b"Nx")).unwrap();
+            truncated.set_len(0).unwrap();
+            truncated.append(b"n").unwrap();
+            replaced.replace(b"new").unwrap();
+            replaced.write_at(0, b"Nx").unwrap();
 
             node.lose_power();
             node.start();
@@ -124,7 +129,7 @@ fn a_write_can_overtake_a_truncation_but_not_a_replacement() {
 }
 
 #[test]
-fn a_crash_comes_before_a_blocking_job_while_timers_stay_exact() {
+fn crash_can_preempt_a_blocking_job_and_timers_stay_exact() {
     realistic(8).check_repeats().run(async |sim| {
         let node = sim.node(1, async |host| {
             let start = Instant::now();
@@ -162,13 +167,15 @@ fn add_blocking_writer(sim: &Sim, in_job: bool) {
 
         let content = file.read()?;
         let [first, last] = [content[0], content[1_023]].map(u64::from);
-        assert!(first.min(last) >= published.load(Relaxed), "a synced write is lost");
+        assert!(first.min(last) >= published.load(Relaxed), "a synced write was lost");
         sim::count("torn", (first != last).into());
 
         for count in first.max(last) + 1.. {
-            let (file, published) = (file.clone(), published.clone());
+            let file = file.clone();
+            let published = published.clone();
             let write = move || {
-                file.write_at(0, &[count as u8; 1_024]).and_then(|()| file.sync_blocking()).unwrap();
+                file.write_at(0, &[count as u8; 1_024]).unwrap();
+                file.sync_blocking().unwrap();
                 published.store(count, Relaxed);
             };
 
@@ -184,7 +191,7 @@ fn add_blocking_writer(sim: &Sim, in_job: bool) {
 }
 
 #[test]
-fn the_nemesis_crashes_a_host_inside_a_blocking_sync() {
+fn nemesis_can_crash_a_host_during_a_blocking_sync() {
     for in_job in [false, true] {
         realistic(6).must_reach(["torn"]).check_repeats().run(async move |sim| {
             add_blocking_writer(&sim, in_job);
@@ -195,7 +202,7 @@ fn the_nemesis_crashes_a_host_inside_a_blocking_sync() {
 }
 
 #[test]
-fn a_node_answers_while_its_disk_stalls_and_only_realistic_disks_do() {
+fn only_realistic_disks_stall_and_the_node_keeps_responding() {
     let script = async |sim: Sim| {
         sim.node(1, async |host| {
             let file = host.file("log");
@@ -228,18 +235,20 @@ fn a_node_answers_while_its_disk_stalls_and_only_realistic_disks_do() {
     realistic(8).must_reach(["a slow sync", "a slow job"]).run(script);
 
     let plain = Simulation::new().fixed_seeds(1..3).run(script);
-    assert!(plain.summary().contains(" 0 faults") && plain.count("a slow sync") == 0, "{plain}");
+    assert!(plain.summary().contains(" 0 faults"), "{plain}");
+    assert_eq!(plain.count("a slow sync"), 0, "{plain}");
 }
 
 #[test]
-fn blackouts_keep_to_the_budget_and_to_the_victims() {
+fn blackouts_respect_max_down_and_among() {
     realistic(6).must_reach(["a restart"]).run(async |sim| {
         let program = async |host: sim::Host| {
             sim::count("a restart", (host.starts() > 1).into());
             let file: File = host.file("log");
             host.recovered();
             loop {
-                file.append(&[1; 600]).and_then(|()| file.sync_blocking())?;
+                file.append(&[1; 600])?;
+                file.sync_blocking()?;
                 sleep(50 * MS).await;
             }
         };
@@ -254,7 +263,8 @@ fn blackouts_keep_to_the_budget_and_to_the_victims() {
         let nemesis = Nemesis::during(3 * SECOND).only([FaultKind::Crash]).among(&nodes[..2]).max_down(1);
         tokio::join!(watch, sim.nemesis(nemesis));
 
-        assert!(nodes.iter().all(sim::Host::is_up) && nodes[2].starts() == 1);
+        assert!(nodes.iter().all(sim::Host::is_up));
+        assert_eq!(nodes[2].starts(), 1);
     });
 }
 
@@ -269,7 +279,7 @@ fn failure_after_crashes(crashes: u32) -> Failure {
 }
 
 #[test]
-fn a_report_says_if_shrinking_has_left_many_faults() {
+fn report_says_when_shrinking_gave_up() {
     for (crashes, has_given_up) in [(1, false), (10, true)] {
         let failure = failure_after_crashes(crashes);
         assert_eq!(failure.to_string().contains("Shrinking gave up after"), has_given_up, "{failure}");
@@ -293,15 +303,14 @@ fn shrinking_has_the_same_result_on_one_core() {
     child.args(["--cpu-list", "0"]).arg(std::env::current_exe().unwrap());
     let output = child.args(["--include-ignored", "--nocapture", "--exact", NAME]).env(CHILD, "1").output();
 
-    let printed = String::from_utf8(output.unwrap().stderr).unwrap();
-    assert!(printed.contains(&outcome), "here {outcome}, and there {printed}");
+    let stderr = String::from_utf8(output.unwrap().stderr).unwrap();
+    assert!(stderr.contains(&outcome), "expected {outcome} in the child's output: {stderr}");
 }
 
 #[test]
 #[ignore = "needs script"]
-fn a_long_sweep_shows_its_progress_on_a_terminal_although_the_harness_captures_output() {
-    const NAME: &str =
-        "disks::a_long_sweep_shows_its_progress_on_a_terminal_although_the_harness_captures_output";
+fn long_sweep_shows_progress_on_a_terminal_despite_output_capture() {
+    const NAME: &str = "disks::long_sweep_shows_progress_on_a_terminal_despite_output_capture";
     const CHILD: &str = "GORUMS_ON_A_TERMINAL";
 
     if std::env::var_os(CHILD).is_some() {
@@ -314,6 +323,6 @@ fn a_long_sweep_shows_its_progress_on_a_terminal_although_the_harness_captures_o
     let output =
         Command::new("script").args(["--quiet", "--command", &test, "/dev/null"]).env(CHILD, "1").output();
 
-    let printed = String::from_utf8(output.unwrap().stdout).unwrap();
-    assert!(printed.contains(&format!("{NAME}: 0 of 1 seeds have passed after")), "{printed}");
+    let stdout = String::from_utf8(output.unwrap().stdout).unwrap();
+    assert!(stdout.contains(&format!("{NAME}: 0 of 1 seeds have passed after")), "{stdout}");
 }

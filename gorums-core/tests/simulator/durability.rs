@@ -98,7 +98,7 @@ fn sweep(simulation: &Simulation, bug: Option<Bug>) -> Result<Report, Failure> {
 }
 
 #[test]
-fn the_store_passes_and_repeats_without_its_bugs() {
+fn the_store_passes_reproducibly_without_planted_bugs() {
     sweep(&Simulation::new().realistic_disks().seeds(1).check_repeats(), None).unwrap();
 }
 
@@ -121,14 +121,17 @@ fn most_of_the_ten_bugs_are_found() {
     };
 
     let seeds = BUGS.map(first_seed);
-    let [soon, later] = [20, 150].map(|last| seeds.iter().flatten().filter(|seed| **seed <= last).count());
-    eprintln!("of {} bugs, 20 seeds find {soon}, and 150 seeds find {later}", BUGS.len());
-    assert!(soon >= 7 && later >= 9);
+    let [found_by_20, found_by_150] =
+        [20, 150].map(|last| seeds.iter().flatten().filter(|seed| **seed <= last).count());
+    eprintln!("of {} bugs, 20 seeds find {found_by_20}, and 150 seeds find {found_by_150}", BUGS.len());
+
+    assert!(found_by_20 >= 7);
+    assert!(found_by_150 >= 9);
 }
 
 #[test]
 #[ignore = "slow: finds and shrinks two failures"]
-fn the_report_of_a_torn_write_has_few_faults() {
+fn torn_write_failure_shrinks_to_few_faults() {
     for bug in [Bug::NoChecksum, Bug::TornTailStays] {
         let failure = sweep(&Simulation::new().realistic_disks().fixed_seeds(1..151), Some(bug)).unwrap_err();
         assert!(failure.faults().len() <= 10, "{failure}");

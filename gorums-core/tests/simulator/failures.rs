@@ -29,13 +29,13 @@ impl Checked for Node {
     }
 }
 
-fn failure(script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Failure {
+fn failure_of(script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Failure {
     one_seed().try_run(script).unwrap_err()
 }
 
 /// Returns the failure of a run in which a client notes `text` and then stores it, which makes node 3 panic.
 fn failure_of_storing(text: &'static str) -> Failure {
-    failure(async move |sim| {
+    failure_of(async move |sim| {
         for id in 1..=3 {
             sim.node(id, async |host| {
                 host.serve(Server::builder().add_service(CheckedServer::new(Node(host.id())))).await
@@ -53,7 +53,7 @@ fn failure_of_storing(text: &'static str) -> Failure {
 }
 
 #[test]
-fn a_panic_in_a_handler_fails_the_run() {
+fn handler_panic_fails_the_run() {
     let failure = failure_of_storing("it");
 
     assert!(
@@ -63,19 +63,15 @@ fn a_panic_in_a_handler_fails_the_run() {
     assert!(failure.reason().contains("node 3 got it"), "{failure}");
 
     let command = failure.command().unwrap();
-    assert!(
-        command.starts_with("GORUMS_SEED=1 ") && command.contains("-p gorums-core --test simulator"),
-        "{failure}"
-    );
-    assert!(
-        failure.trace().to_string().ends_with("panicked (not arrived by the end)\n"),
-        "{}",
-        failure.trace()
-    );
+    assert!(command.starts_with("GORUMS_SEED=1 "), "{failure}");
+    assert!(command.contains("-p gorums-core --test simulator"), "{failure}");
+
+    let trace = failure.trace().to_string();
+    assert!(trace.ends_with("panicked (not arrived by the end)\n"), "{trace}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_in_a_handler_fails_a_cluster_unless_the_test_expects_it() {
+async fn handler_panic_fails_a_cluster_unless_expected() {
     for is_expected in [false, true] {
         let server = |id| Server::builder().add_service(CheckedServer::new(Node(id)));
         let mut cluster = Cluster::in_memory(3, server).await;
@@ -85,14 +81,15 @@ async fn a_panic_in_a_handler_fails_a_cluster_unless_the_test_expects_it() {
         if is_expected {
             assert_eq!(cluster.take_panics(), ["test.Checked.Store: node 3 got it"]);
         }
-        assert_eq!(AssertUnwindSafe(cluster.finish()).catch_unwind().await.is_ok(), is_expected);
+        let finished = AssertUnwindSafe(cluster.finish()).catch_unwind().await;
+        assert_eq!(finished.is_ok(), is_expected);
     }
 }
 
 #[test]
-fn a_panic_in_a_task_a_blocking_job_or_the_script_fails_the_run() {
+fn panic_in_task_blocking_job_or_script_fails_the_run() {
     for place in ["task", "job", "script"] {
-        let failure = failure(async move |sim| {
+        let failure = failure_of(async move |sim| {
             sim.host("worker", async move |_| {
                 tokio::spawn(async move { assert_ne!(place, "task") });
                 tokio::task::spawn_blocking(move || assert_ne!(place, "job"));
@@ -107,8 +104,8 @@ fn a_panic_in_a_task_a_blocking_job_or_the_script_fails_the_run() {
 }
 
 #[test]
-fn an_error_of_a_program_and_a_client_that_never_returns_fail_the_run() {
-    let failed = failure(async |sim| drop(sim.client("alice", async |_| Err("no luck".into()))));
+fn program_error_or_stuck_client_fails_the_run() {
+    let failed = failure_of(async |sim| drop(sim.client("alice", async |_| Err("no luck".into()))));
     assert_eq!(failed.reason(), "the program of alice failed: no luck");
 
     let stuck = one_seed().time_limit(5 * SECOND).try_run(async |sim| {
@@ -118,7 +115,7 @@ fn an_error_of_a_program_and_a_client_that_never_returns_fail_the_run() {
 }
 
 #[test]
-fn a_state_that_no_seed_reaches_fails_the_sweep() {
+fn unreached_state_fails_the_sweep() {
     let simulation = Simulation::new().fixed_seeds(1..4).must_reach(["second", "never"]);
     let script = async |sim: Sim| sim::count("second", (sim.seed() == 2).into());
     let failure = simulation.try_run(script).unwrap_err();
@@ -126,13 +123,13 @@ fn a_state_that_no_seed_reaches_fails_the_sweep() {
 }
 
 #[test]
-fn a_history_in_which_everything_fails_fails_the_sweep() {
-    let failure = failure(async |sim| sim.history::<OneCopy>().invoke(Op::Read).failed("no such method"));
+fn sweep_fails_if_every_operation_fails() {
+    let failure = failure_of(async |sim| sim.history::<OneCopy>().invoke(Op::Read).failed("no such method"));
     assert!(failure.reason().starts_with("all operations of all seeds have failed"), "{failure}");
 }
 
 #[test]
-fn the_faults_are_shrunk_to_those_that_matter() {
+fn shrinking_keeps_only_the_relevant_faults() {
     let simulation = Simulation::new().fixed_seeds(1..51);
     let script = async |sim: Sim| {
         let nodes = [1, 2, 3].map(|id| add_node(&sim, id, Bug::None));
@@ -149,10 +146,10 @@ fn the_faults_are_shrunk_to_those_that_matter() {
 }
 
 #[test]
-fn shrinking_tries_no_set_of_faults_twice() {
+fn shrinking_never_tries_the_same_faults_twice() {
     static RUNS: Mutex<Vec<u64>> = Mutex::new(Vec::new());
 
-    let failure = failure(async |sim| {
+    let failure = failure_of(async |sim| {
         let node = add_node(&sim, 1, Bug::None);
         sim.nemesis(Nemesis::during(4 * SECOND).only([FaultKind::Crash]).longest(MS)).await;
         RUNS.lock().unwrap().push(sim.trace().fingerprint());
@@ -161,22 +158,26 @@ fn shrinking_tries_no_set_of_faults_twice() {
 
     let runs = RUNS.lock().unwrap();
     let distinct = runs.iter().collect::<BTreeSet<_>>().len();
-    assert_eq!((failure.faults().len(), runs.len()), (2, distinct + 1), "{failure}");
+    assert_eq!(failure.faults().len(), 2, "{failure}");
+    // Only the first run is repeated, to check that its seed is reproducible.
+    assert_eq!(runs.len(), distinct + 1, "{failure}");
 }
 
 #[test]
-fn payloads_and_notes_stay_text() {
+fn payloads_and_notes_are_escaped() {
     let failure = failure_of_storing("</text><script>alert(1)</script>\n    9.999  forged");
 
     let page = std::fs::read_to_string(failure.diagram().unwrap()).unwrap();
     assert!(page.contains("Store #1 {1: b&quot;&lt;/text&gt;&lt;script&gt;"), "{page}");
-    assert!(!page.contains("<script") && !page.contains("http://") && !page.contains("https://"));
+    assert!(!page.contains("<script"));
+    assert!(!page.contains("http://"));
+    assert!(!page.contains("https://"));
 
     assert!(!failure.trace().to_string().lines().any(|line| line.starts_with("    9.999")));
 }
 
 #[test]
-fn notes_cannot_separate_lines_or_turn_the_direction_of_writing() {
+fn line_separators_and_bidi_overrides_in_notes_are_escaped() {
     let failure = failure_of_storing("one\u{2028}two\u{202e}three");
     let page = std::fs::read_to_string(failure.diagram().unwrap()).unwrap();
     for text in [failure.trace().to_string(), page] {
@@ -188,30 +189,33 @@ fn notes_cannot_separate_lines_or_turn_the_direction_of_writing() {
 /// Reruns this test binary under the name of an ordinary program, `hunt`, which prints the command to
 /// reproduce a failure.
 #[test]
-fn the_command_of_a_program_that_is_no_test_runs_that_program() {
-    const TEST: &str = "failures::the_command_of_a_program_that_is_no_test_runs_that_program";
-    let own = std::env::current_exe().unwrap();
-    if own.ends_with("hunt") {
-        return eprintln!("{}", failure(async |_| panic!("found")).command().unwrap());
+fn repeat_command_outside_a_test_reruns_the_program() {
+    const TEST: &str = "failures::repeat_command_outside_a_test_reruns_the_program";
+
+    let test_binary = std::env::current_exe().unwrap();
+    if test_binary.ends_with("hunt") {
+        return eprintln!("{}", failure_of(async |_| panic!("found")).command().unwrap());
     }
 
-    let target = tempfile::tempdir_in(own.parent().unwrap()).unwrap();
+    let target = tempfile::tempdir_in(test_binary.parent().unwrap()).unwrap();
     let arguments = format!(r"--nocapture --exact {TEST} 'it'\''s odd'");
-    for (folder, package, start) in [
+    for (directory, package, start) in [
         ("debug", Some("lab"), "cargo run -p lab --bin hunt --"),
         ("release/examples", Some("lab"), "cargo run --release -p lab --example hunt --"),
         ("bin", None, "/bin/hunt"),
     ] {
-        let program = target.path().join(folder).join("hunt");
+        let program = target.path().join(directory).join("hunt");
         std::fs::create_dir_all(program.parent().unwrap()).unwrap();
-        std::fs::hard_link(&own, &program).unwrap();
+        std::fs::hard_link(&test_binary, &program).unwrap();
 
         let mut command = std::process::Command::new(program);
         command.env_clear().env("TMPDIR", target.path()).envs(package.map(|name| ("CARGO_PKG_NAME", name)));
         let output = command.args(["--nocapture", "--exact", TEST, "it's odd"]).output().unwrap();
 
-        let printed = String::from_utf8(output.stderr).unwrap();
-        let line = printed.lines().find(|line| line.starts_with("GORUMS_SEED=1 ")).unwrap_or_default();
-        assert!(line.replace("/hunt'", "/hunt").ends_with(&format!("{start} {arguments}")), "{printed}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        let line = stderr.lines().find(|line| line.starts_with("GORUMS_SEED=1 ")).unwrap_or_default();
+        // The program's path is quoted if it contains special characters.
+        let line = line.replace("/hunt'", "/hunt");
+        assert!(line.ends_with(&format!("{start} {arguments}")), "{stderr}");
     }
 }

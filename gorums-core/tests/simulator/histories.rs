@@ -6,55 +6,62 @@ use proptest::prelude::*;
 use crate::register::{OneCopy, Op};
 
 /// Records a sequence of reads that return `numbers`.
-fn reads(history: &History<OneCopy>, numbers: &[u64]) -> bool {
+fn record_reads(history: &History<OneCopy>, numbers: &[u64]) {
     for number in numbers {
         history.invoke(Op::Read).returned(*number);
     }
-    history.check().is_ok()
 }
 
 #[test]
-fn a_read_sees_the_last_write_or_one_that_overlaps_it() {
-    for (seen, is_right) in [([1, 1], true), ([1, 2], true), ([2, 2], true), ([2, 1], false), ([0, 1], false)]
-    {
-        let history = History::new();
+fn read_sees_the_last_write_or_an_overlapping_one() {
+    let cases = [([1, 1], true), ([1, 2], true), ([2, 2], true), ([2, 1], false), ([0, 1], false)];
+    for (reads, is_linearizable) in cases {
+        let history = History::<OneCopy>::new();
         history.invoke(Op::Write(1)).returned(1);
+
         let write = history.invoke(Op::Write(2));
-        reads(&history, &seen);
+        record_reads(&history, &reads);
         write.returned(2);
-        assert_eq!(history.check().is_ok(), is_right, "{seen:?}");
+
+        assert_eq!(history.check().is_ok(), is_linearizable, "{reads:?}");
     }
 }
 
 #[test]
-fn an_ambiguous_write_takes_effect_once_at_any_later_time_or_never() {
-    for (seen, is_right) in [([1, 1, 1], true), ([1, 1, 2], true), ([2, 2, 2], true), ([1, 2, 1], false)] {
-        let history = History::new();
+fn ambiguous_write_takes_effect_at_most_once_at_any_later_time() {
+    let cases = [([1, 1, 1], true), ([1, 1, 2], true), ([2, 2, 2], true), ([1, 2, 1], false)];
+    for (reads, is_linearizable) in cases {
+        let history = History::<OneCopy>::new();
         history.invoke(Op::Write(2)).ambiguous("lost");
         history.invoke(Op::Write(1)).returned(1);
+        record_reads(&history, &reads);
 
-        assert_eq!(reads(&history, &seen), is_right, "{seen:?}");
+        assert_eq!(history.check().is_ok(), is_linearizable, "{reads:?}");
     }
 }
 
 #[test]
-fn a_write_that_failed_for_certain_is_never_seen() {
-    let history = History::new();
+fn failed_write_must_never_be_read() {
+    let history = History::<OneCopy>::new();
     history.invoke(Op::Write(2)).failed("refused");
-    assert!(reads(&history, &[0]));
-    assert!(!reads(&history, &[2]));
+
+    record_reads(&history, &[0]);
+    assert!(history.check().is_ok());
+
+    record_reads(&history, &[2]);
+    assert!(history.check().is_err());
 }
 
 #[test]
-fn a_report_marks_the_failed_writes_that_explain_its_result() {
-    for (seen, suspect) in [(100, Some("Write(100) failed")), (3, Some("Write(3) failed")), (0, None)] {
+fn report_marks_failed_writes_that_would_explain_the_result() {
+    for (last_read, suspect) in [(100, Some("Write(100) failed")), (3, Some("Write(3) failed")), (0, None)] {
         let history = History::<OneCopy>::new();
         history.invoke(Op::Write(1)).returned(1);
         for number in 2..=100 {
             history.invoke(Op::Write(number)).failed("refused");
             history.invoke(Op::Read).returned(1);
         }
-        history.invoke(Op::Read).returned(seen);
+        history.invoke(Op::Read).returned(last_read);
 
         let report = history.check().unwrap_err().to_string();
         let marked = report.lines().filter_map(|line| Some(line.strip_prefix("  ! ")?.split_once(": ")?.1));
@@ -66,7 +73,7 @@ fn a_report_marks_the_failed_writes_that_explain_its_result() {
 
 /// A naive search through all subsets of the ambiguous operations would never finish.
 #[test]
-fn a_wrong_result_is_found_and_named_among_many_ambiguous_operations() {
+fn wrong_result_is_identified_among_many_ambiguous_operations() {
     let history = History::<OneCopy>::new();
     for number in 1..=60 {
         history.invoke(Op::Write(1_000 + number)).ambiguous("lost");
@@ -82,6 +89,9 @@ fn a_wrong_result_is_found_and_named_among_many_ambiguous_operations() {
 }
 
 /// The kind of [`Cell`] operation that stores its operand.
+const OVERWRITE: u8 = 0;
+/// The kind of [`Cell`] operation that adds its operand, modulo 3.
+const ADD: u8 = 1;
 
 /// A model whose operations overwrite the state, add to it, or take the maximum, which may change nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -92,7 +102,11 @@ impl Model for Cell {
     type Output = u8;
 
     fn apply(&mut self, &(kind, operand): &(u8, u8)) -> u8 {
-        self.0 = [operand, (self.0 + operand) % 3, self.0.max(operand)][usize::from(kind)];
+        self.0 = match kind {
+            OVERWRITE => operand,
+            ADD => (self.0 + operand) % 3,
+            _ => self.0.max(operand),
+        };
         self.0
     }
 }
@@ -104,24 +118,28 @@ fn has_order(cell: &Cell, rest: &[((u8, u8), Option<u8>)], pending: &[(u8, u8)])
     let Some(output) = output else { return has_order(cell, later, &[pending, &[*op]].concat()) };
 
     let after_pending = |index: usize| {
-        let (mut cell, mut pending) = (cell.clone(), pending.to_vec());
+        let mut cell = cell.clone();
+        let mut pending = pending.to_vec();
         cell.apply(&pending.remove(index));
         has_order(&cell, rest, &pending)
     };
 
     let mut next = cell.clone();
-    next.apply(op) == *output && has_order(&next, later, pending) || (0..pending.len()).any(after_pending)
+    let fits_next = next.apply(op) == *output && has_order(&next, later, pending);
+    fits_next || (0..pending.len()).any(after_pending)
 }
 
 proptest! {
     #[test]
-    fn skipping_useless_ambiguous_operations_changes_no_verdict(
+    fn pruning_ambiguous_operations_matches_brute_force(
         operations in prop::collection::vec(((0..3_u8, 0..3_u8), prop::option::weighted(0.5, 0..3_u8)), 0..8)
     ) {
         let history = History::<Cell>::new();
         for (op, output) in &operations {
             let invoked = history.invoke(*op);
-            output.iter().copied().zip([invoked]).for_each(|(output, invoked)| invoked.returned(output));
+            if let Some(output) = output {
+                invoked.returned(*output);
+            }
         }
 
         prop_assert_eq!(history.check().is_ok(), has_order(&Cell::default(), &operations, &[]));
@@ -141,36 +159,43 @@ impl porcupine_rs::Model for Reference {
         Cell::default()
     }
 
-    fn step(cell: &Cell, (op, seen): &Self::Op) -> (bool, Cell) {
+    fn step(cell: &Cell, (op, observed): &Self::Op) -> (bool, Cell) {
         let mut cell = cell.clone();
         let output = cell.apply(op);
-        (seen.is_none_or(|seen| seen == output), cell)
+        (observed.is_none_or(|observed| observed == output), cell)
     }
 }
 
 proptest! {
     /// At each event, one of four clients starts an operation or ends its current one.
     #[test]
-    fn overlapping_operations_get_the_verdict_of_porcupine(
+    fn verdict_on_overlapping_operations_matches_porcupine(
         events in prop::collection::vec((0..4_usize, (0..3_u8, 0..3_u8), prop::option::weighted(0.8, 0..3_u8)), 0..18)
     ) {
         let history = History::<Cell>::new();
         let mut reference = Vec::<porcupine_rs::Operation<Reference>>::new();
         let mut running = [const { None }; 4];
         // This is later than every event, so it stands for an operation that never returns.
+        let never = 99;
 
         for (time, (client, op, output)) in (0..).zip(events) {
             match (running[client].take(), output) {
                 (None, _) => {
                     running[client] = Some((reference.len(), history.invoke(op)));
-                    let (op, client_id, metadata) = ((op, None), None, None);
-                    reference.push(porcupine_rs::Operation { client_id, call_time: time, return_time: 99, op, metadata });
+                    reference.push(porcupine_rs::Operation {
+                        client_id: None,
+                        call_time: time,
+                        return_time: never,
+                        op: (op, None),
+                        metadata: None,
+                    });
                 }
                 (Some((index, invoked)), Some(output)) => {
                     let ((kind, operand), _) = reference[index].op;
-                    let output = if kind == 0 { operand } else { output };
+                    let output = if kind == OVERWRITE { operand } else { output };
                     invoked.returned(output);
-                    (reference[index].op.1, reference[index].return_time) = (Some(output), time);
+                    reference[index].op.1 = Some(output);
+                    reference[index].return_time = time;
                 }
                 // The operation is abandoned, so its outcome is ambiguous.
                 (Some(_), None) => {}
@@ -186,6 +211,8 @@ proptest! {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Log<const HAS_HINT: bool>(Vec<u8>);
 
+const WITH_HINT: bool = true;
+const WITHOUT_HINT: bool = false;
 
 fn entries(numbers: impl IntoIterator<Item = u8>) -> Vec<u8> {
     numbers.into_iter().map(|number| [number; 1_000]).collect::<Vec<_>>().concat()
@@ -211,26 +238,30 @@ fn ambiguous_log<const HAS_HINT: bool>(
     history: History<Log<HAS_HINT>>,
     read: &[u8],
 ) -> History<Log<HAS_HINT>> {
-    (1..=16).for_each(|number| history.invoke(Some(number)).ambiguous("lost"));
+    for number in 1..=16 {
+        history.invoke(Some(number)).ambiguous("lost");
+    }
     history.invoke(None).returned(Some(entries(read.iter().copied())));
     history
 }
 
 #[test]
-fn a_log_with_many_ambiguous_appends_is_decided() {
+fn log_with_many_ambiguous_appends_is_decided() {
     for read in [&[][..], &[16, 3], &[9, 10, 11, 12, 13, 14, 15, 16]] {
-        ambiguous_log::<false>(History::new(), read).check().unwrap();
+        ambiguous_log::<WITHOUT_HINT>(History::new(), read).check().unwrap();
     }
 
-    ambiguous_log::<true>(History::new(), &[9, 2, 16, 4, 11, 1, 7, 3, 14, 5]).check().unwrap();
-    assert!(!ambiguous_log::<true>(History::new(), &[1, 1]).check().unwrap_err().is_undecided());
+    ambiguous_log::<WITH_HINT>(History::new(), &[9, 2, 16, 4, 11, 1, 7, 3, 14, 5]).check().unwrap();
+
+    let error = ambiguous_log::<WITH_HINT>(History::new(), &[1, 1]).check().unwrap_err();
+    assert!(!error.is_undecided());
 }
 
 #[test]
-fn an_undecided_history_is_a_warning_if_it_is_rare_and_else_a_failure() {
+fn undecided_histories_warn_if_rare_and_fail_otherwise() {
     let sweep = |seeds| {
         Simulation::new().fixed_seeds(seeds).try_run(async |sim| {
-            ambiguous_log::<false>(sim.history(), if sim.seed() == 1 { &[1, 1] } else { &[] });
+            ambiguous_log::<WITHOUT_HINT>(sim.history(), if sim.seed() == 1 { &[1, 1] } else { &[] });
         })
     };
 
@@ -239,14 +270,15 @@ fn an_undecided_history_is_a_warning_if_it_is_rare_and_else_a_failure() {
 }
 
 #[test]
-fn a_report_lists_the_old_write_whose_value_came_back() {
-    let history = History::new();
-    (1..=40).for_each(|number| history.invoke(Op::Write(number)).returned(number));
-    assert!(!reads(&history, &[[40; 20], [5; 20]].concat()));
+fn report_lists_the_write_that_a_stale_read_returned() {
+    let history = History::<OneCopy>::new();
+    for number in 1..=40 {
+        history.invoke(Op::Write(number)).returned(number);
+    }
+    record_reads(&history, &[[40; 20], [5; 20]].concat());
 
     let report = history.check().unwrap_err().to_string();
-    assert!(
-        report.contains("Write(5)") && report.contains("Write(40)") && !report.contains("Write(6)"),
-        "{report}"
-    );
+    assert!(report.contains("Write(5)"), "{report}");
+    assert!(report.contains("Write(40)"), "{report}");
+    assert!(!report.contains("Write(6)"), "{report}");
 }

@@ -15,10 +15,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::register::{Bug, Disk, RegisterClient, RegisterServer, Value, add_node};
-use crate::{MS, SECOND, once, one_seed};
+use crate::{MS, SECOND, one_seed, run_once};
 
 /// Adds a client whose background task increments the returned counter every 10 ms.
-fn ticker(sim: &Sim) -> (Host, Arc<AtomicU32>) {
+fn add_ticker(sim: &Sim) -> (Host, Arc<AtomicU32>) {
     let ticks = Arc::new(AtomicU32::new(0));
     let counted = ticks.clone();
     let host = sim.client("ticker", async move |_| {
@@ -35,31 +35,35 @@ fn ticker(sim: &Sim) -> (Host, Arc<AtomicU32>) {
 }
 
 #[test]
-fn a_crash_ends_all_tasks_and_a_start_runs_the_program_again() {
-    once(async |sim| {
-        let (host, ticks) = ticker(&sim);
+fn crash_ends_all_tasks_and_start_reruns_the_program() {
+    run_once(async |sim| {
+        let (host, ticks) = add_ticker(&sim);
         sleep(105 * MS).await;
 
         let at_crash = Arc::new(AtomicU32::new(0));
-        let (seen, counted) = (at_crash.clone(), ticks.clone());
-        host.on_crash(move || seen.store(counted.load(Relaxed), Relaxed));
+        let recorded = at_crash.clone();
+        let counted = ticks.clone();
+        host.on_crash(move || recorded.store(counted.load(Relaxed), Relaxed));
 
         host.crash();
         sleep(SECOND).await;
-        assert_eq!((ticks.load(Relaxed), at_crash.load(Relaxed), host.is_up()), (10, 10, false));
+        assert_eq!(ticks.load(Relaxed), 10);
+        assert_eq!(at_crash.load(Relaxed), 10);
+        assert!(!host.is_up());
 
         host.start();
         sleep(55 * MS).await;
-        assert_eq!((ticks.load(Relaxed), host.starts()), (15, 2));
+        assert_eq!(ticks.load(Relaxed), 15);
+        assert_eq!(host.starts(), 2);
 
         host.crash();
     });
 }
 
 #[test]
-fn a_paused_host_stands_still_and_then_sees_that_time_has_passed() {
-    once(async |sim| {
-        let (host, ticks) = ticker(&sim);
+fn paused_host_runs_no_tasks_but_its_clock_advances() {
+    run_once(async |sim| {
+        let (host, ticks) = add_ticker(&sim);
         let slept = host.spawn(async {
             let start = Instant::now();
             sleep(200 * MS).await;
@@ -87,7 +91,8 @@ fn timers_of_all_hosts_are_exact_and_in_order() {
             sim.client(number, async move |_| {
                 for _ in 0..20 {
                     let longest = 1 << sim::random(1..13);
-                    let (start, pause) = (sim::elapsed(), MS * sim::random(0..longest) as u32);
+                    let start = sim::elapsed();
+                    let pause = MS * sim::random(0..longest) as u32;
 
                     sleep(pause).await;
                     assert_eq!(sim::elapsed(), start + pause);
@@ -98,7 +103,8 @@ fn timers_of_all_hosts_are_exact_and_in_order() {
         }
 
         sim.join_clients().await;
-        assert!(times.borrow().len() == 80 && times.borrow().is_sorted());
+        assert_eq!(times.borrow().len(), 80);
+        assert!(times.borrow().is_sorted());
     });
 }
 
@@ -107,10 +113,15 @@ fn blocking_jobs_take_no_time_and_run_in_order() {
     one_seed().check_repeats().run(async |sim| {
         sim.client("worker", async |_| {
             for _ in 0..20 {
-                let job = |number| tokio::task::spawn_blocking(move || (sim::note(number), sim::elapsed()).1);
+                let spawn_job = |number| {
+                    tokio::task::spawn_blocking(move || {
+                        sim::note(number);
+                        sim::elapsed()
+                    })
+                };
 
                 let start = sim::elapsed();
-                for job in [job(1), job(2), job(3)] {
+                for job in [spawn_job(1), spawn_job(2), spawn_job(3)] {
                     assert_eq!(job.await?, start);
                 }
                 sleep(MS).await;
@@ -126,7 +137,7 @@ fn blocking_jobs_take_no_time_and_run_in_order() {
 
 /// Sends `bytes` bytes over a link with 5 ms of latency. Checks that they arrive within the `expected` time
 /// range, or that they never arrive if `expected` is `None`.
-fn transfer(traffic: Traffic, bytes: usize, expected: Option<std::ops::Range<Duration>>) {
+fn check_transfer(traffic: Traffic, bytes: usize, expected: Option<std::ops::Range<Duration>>) {
     one_seed().latency(5 * MS..=5 * MS).run(async move |sim| {
         let took = Rc::new(Cell::new(None));
         let arrived = took.clone();
@@ -156,20 +167,20 @@ fn transfer(traffic: Traffic, bytes: usize, expected: Option<std::ops::Range<Dur
 }
 
 #[test]
-fn a_link_can_be_cut_delayed_or_narrowed_in_one_direction() {
-    transfer(Traffic::Forward, 1 << 20, Some(5 * MS..6 * MS));
-    transfer(Traffic::Delay(100 * MS), 10, Some(105 * MS..112 * MS));
-    transfer(
+fn link_can_be_cut_delayed_or_throttled_in_one_direction() {
+    check_transfer(Traffic::Forward, 1 << 20, Some(5 * MS..6 * MS));
+    check_transfer(Traffic::Delay(100 * MS), 10, Some(105 * MS..112 * MS));
+    check_transfer(
         Traffic::Link { delay: Duration::ZERO, bits_per_second: 8_000_000 },
         1_000_000,
         Some(SECOND..1_020 * MS),
     );
-    transfer(Traffic::Drop, 10, None);
+    check_transfer(Traffic::Drop, 10, None);
 }
 
 #[test]
-fn a_partition_stops_calls_until_it_is_healed_and_the_trace_shows_what_was_lost() {
-    once(async |sim| {
+fn partition_blocks_calls_until_healed_and_trace_shows_lost_messages() {
+    run_once(async |sim| {
         let nodes = [1, 2, 3].map(|id| add_node(&sim, id, Bug::None));
         let script = sim.clone();
         let client = sim.client("alice", async move |host| {
@@ -197,8 +208,8 @@ fn a_partition_stops_calls_until_it_is_healed_and_the_trace_shows_what_was_lost(
 }
 
 #[test]
-fn members_of_a_system_call_one_another() {
-    once(async |sim| {
+fn system_members_can_call_each_other() {
+    run_once(async |sim| {
         let nodes = [1, 2, 3].map(|id| {
             sim.node(id, async |host| {
                 let system = host.system()?.add_service(RegisterServer::new(Disk::default())).serve();
@@ -217,37 +228,38 @@ fn members_of_a_system_call_one_another() {
 }
 
 #[test]
-fn twins_tell_different_peers_different_things() {
+fn twins_give_different_peers_different_replies() {
     Simulation::new().fixed_seeds(1..4).run(async |sim| {
         let twins = sim.twins(1, async |host| {
-            let disk = Disk(Arc::new(Value { version: 1, number: host.is_twin().into() }.into()));
+            let value = Value { version: 1, number: host.is_twin().into() };
+            let disk = Disk(Arc::new(value.into()));
             host.serve(Server::builder().node_id(host.id()).add_service(RegisterServer::new(disk))).await
         });
 
-        let heard = Rc::new(RefCell::new(BTreeSet::new()));
+        let numbers = Rc::new(RefCell::new(BTreeSet::new()));
         let clients = ["alice", "bob"].map(|name| {
-            let heard = heard.clone();
+            let numbers = numbers.clone();
             sim.client(name, async move |host| {
                 let value = host.configuration().connect_lazy()?.read(()).all().await?;
-                heard.borrow_mut().insert(value.number);
+                numbers.borrow_mut().insert(value.number);
                 Ok(())
             })
         });
 
         sim.join_clients().await;
-        assert_eq!(heard.take(), [0, 1].into());
+        assert_eq!(numbers.take(), [0, 1].into());
 
         for client in &clients {
             sim.choose_twin(client, &twins[1]);
             client.start();
         }
         sim.join_clients().await;
-        assert_eq!(heard.take(), [1].into());
+        assert_eq!(numbers.take(), [1].into());
     });
 }
 
 #[test]
-fn a_nemesis_spares_the_other_hosts_and_heals_all_that_it_breaks() {
+fn nemesis_spares_other_hosts_and_heals_its_faults() {
     Simulation::new().seeds(6).run(async |sim| {
         let nodes = [1, 2, 3].map(|id| add_node(&sim, id, Bug::None));
         sim.client("alice", async |host| {

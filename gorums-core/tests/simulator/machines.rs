@@ -10,14 +10,14 @@ use gorums::{Configuration, QuorumErrorKind};
 use tokio::time::{Instant, sleep};
 
 use crate::register::{Bug, RegisterClient, Value, add_node};
-use crate::{MS, SECOND, once};
+use crate::{MS, SECOND, run_once};
 
 pub fn idle_node(sim: &Sim, id: u32) -> Host {
     sim.node(id, async |_| std::future::pending().await)
 }
 
 /// Adds an idle host, and returns it with a configuration that is connected to all nodes.
-async fn caller(sim: &Sim, name: &str) -> (Host, Configuration) {
+async fn add_caller(sim: &Sim, name: &str) -> (Host, Configuration) {
     let host = sim.host(name, async |_| std::future::pending().await);
     let builder = host.configuration();
     let nodes = host.spawn(async { builder.connect().await }).await.unwrap().unwrap();
@@ -25,20 +25,21 @@ async fn caller(sim: &Sim, name: &str) -> (Host, Configuration) {
 }
 
 #[test]
-fn a_request_outlives_a_loss_of_power_but_not_a_crash() {
+fn sent_request_survives_power_loss_but_not_crash() {
     for (stop, expected) in [(Host::lose_power as fn(&Host), 7), (Host::crash, 0)] {
-        once(async move |sim| {
+        run_once(async move |sim| {
             let node = add_node(&sim, 1, Bug::None);
-            let (writer, nodes) = caller(&sim, "writer").await;
+            let (writer, nodes) = add_caller(&sim, "writer").await;
             sim.set_traffic(&writer, &node, Traffic::Delay(500 * MS));
 
             writer.spawn(async move { nodes.write(Value { version: 1, number: 7 }).all().await });
             let request = sim.sent(|message| message.method == "test.Register.Write").await;
-            assert_eq!((&request.to, request.is_reply), (&node, false));
+            assert_eq!(request.to, node);
+            assert!(!request.is_reply);
             stop(&request.from);
             sleep(SECOND).await;
 
-            let (reader, nodes) = caller(&sim, "reader").await;
+            let (reader, nodes) = add_caller(&sim, "reader").await;
             let value = reader.spawn(async move { nodes.read(()).all().await }).await.unwrap();
             assert_eq!(value.unwrap().number, expected);
         });
@@ -46,8 +47,8 @@ fn a_request_outlives_a_loss_of_power_but_not_a_crash() {
 }
 
 #[test]
-fn peers_notice_a_loss_of_power_only_after_the_next_start() {
-    once(async |sim| {
+fn peers_notice_power_loss_only_after_restart() {
+    run_once(async |sim| {
         let node = add_node(&sim, 1, Bug::None);
         sim.client("alice", async move |host| {
             let nodes = host.configuration().timeout(SECOND).connect().await?;
@@ -63,10 +64,10 @@ fn peers_notice_a_loss_of_power_only_after_the_next_start() {
 }
 
 #[test]
-fn a_script_can_hold_the_reply_to_a_request_that_it_has_awaited() {
-    once(async |sim| {
+fn script_can_hold_the_reply_to_an_observed_request() {
+    run_once(async |sim| {
         add_node(&sim, 1, Bug::None);
-        let (alice, nodes) = caller(&sim, "alice").await;
+        let (alice, nodes) = add_caller(&sim, "alice").await;
         let read = alice.spawn(async move { nodes.read(()).all().await });
 
         let request = sim.received(|_| true).await;
@@ -75,12 +76,14 @@ fn a_script_can_hold_the_reply_to_a_request_that_it_has_awaited() {
         assert!(!read.is_finished());
 
         sim.heal();
-        assert!(sim.received(|_| true).await.is_reply && read.is_finished());
+        let reply = sim.received(|_| true).await;
+        assert!(reply.is_reply);
+        assert!(read.is_finished());
     });
 }
 
 #[test]
-fn the_nemesis_crashes_a_host_between_two_blocking_jobs() {
+fn nemesis_can_crash_a_host_between_blocking_jobs() {
     Simulation::new().fixed_seeds(1..4).must_reach(["torn"]).check_repeats().run(async |sim| {
         let is_torn = Arc::new(AtomicBool::new(false));
         sim.node(1, async move |_| {
@@ -99,10 +102,10 @@ fn the_nemesis_crashes_a_host_between_two_blocking_jobs() {
 }
 
 #[test]
-fn a_host_that_resumes_may_handle_the_later_request_first() {
+fn resumed_host_may_handle_the_later_request_first() {
     Simulation::new().fixed_seeds(1..13).must_reach(["alice", "bob"]).run(async |sim| {
         let node = add_node(&sim, 1, Bug::None);
-        let callers = [caller(&sim, "alice").await, caller(&sim, "bob").await];
+        let callers = [add_caller(&sim, "alice").await, add_caller(&sim, "bob").await];
 
         let script = async {
             sleep(100 * MS).await;
@@ -113,7 +116,8 @@ fn a_host_that_resumes_may_handle_the_later_request_first() {
             }
 
             node.resume();
-            sim::reached(sim.received(|_| true).await.from.name());
+            let first = sim.received(|_| true).await;
+            sim::reached(first.from.name());
         };
 
         tokio::join!(script, sim.nemesis(Nemesis::during(SECOND).only([FaultKind::Reorder])));
@@ -121,7 +125,7 @@ fn a_host_that_resumes_may_handle_the_later_request_first() {
 }
 
 #[test]
-fn spawned_tasks_run_in_both_orders() {
+fn spawned_tasks_can_run_in_either_order() {
     Simulation::new().fixed_seeds(1..21).must_reach(["first", "second"]).run(async |_| {
         let (sender, mut order) = tokio::sync::mpsc::unbounded_channel();
         for (name, sender) in [("first", sender.clone()), ("second", sender)] {
@@ -132,38 +136,45 @@ fn spawned_tasks_run_in_both_orders() {
 }
 
 #[test]
-fn the_monotonic_clock_runs_on_across_restarts() {
-    once(async |sim| {
+fn monotonic_clock_keeps_running_across_restarts() {
+    run_once(async |sim| {
         let node = idle_node(&sim, 1);
         let now = async || node.spawn(async { (Instant::now(), sim::elapsed()) }).await.unwrap();
 
         for _ in 0..40 {
-            let before = now().await;
+            let (clock_before, elapsed_before) = now().await;
             sleep(SECOND).await;
             node.restart();
-            let after = now().await;
-            assert!(after.0 + before.1 >= before.0 + after.1, "{before:?} to {after:?}");
+            let (clock_after, elapsed_after) = now().await;
+
+            // The host's clock must advance at least as much as virtual time.
+            assert!(
+                clock_after + elapsed_before >= clock_before + elapsed_after,
+                "{clock_before:?} at {elapsed_before:?}, then {clock_after:?} at {elapsed_after:?}"
+            );
         }
     });
 }
 
 #[test]
-fn a_wall_clock_is_offset_and_drifts_across_a_restart() {
-    once(async |sim| {
-        let [right, wrong] = [1, 2].map(|id| idle_node(&sim, id));
-        wrong.clock().set_offset_ms(-500);
-        wrong.clock().set_drift_ppm(10_000);
-        wrong.restart();
+fn wall_clock_keeps_offset_and_drift_across_restart() {
+    run_once(async |sim| {
+        let [accurate, skewed] = [1, 2].map(|id| idle_node(&sim, id));
+        skewed.clock().set_offset_ms(-500);
+        skewed.clock().set_drift_ppm(10_000);
+
+        skewed.restart();
         sleep(10 * SECOND).await;
         // The drift of 1% has made up for 100 ms of the offset.
-        assert_eq!(right.clock().now(), wrong.clock().now() + 400 * MS);
-        wrong.clock().set_offset_ms(i64::MIN);
-        assert_eq!(wrong.clock().unix_time(), Duration::ZERO);
+        assert_eq!(accurate.clock().now(), skewed.clock().now() + 400 * MS);
+
+        skewed.clock().set_offset_ms(i64::MIN);
+        assert_eq!(skewed.clock().unix_time(), Duration::ZERO);
     });
 }
 
 #[test]
-fn the_nemesis_skews_clocks_only_on_request_and_within_the_limit() {
+fn nemesis_skews_clocks_only_on_request_and_within_the_limit() {
     for limit in [None, Some(50 * MS)] {
         let report = Simulation::new().fixed_seeds(1..11).run(async move |sim| {
             let clock = idle_node(&sim, 1).clock();
@@ -178,10 +189,11 @@ fn the_nemesis_skews_clocks_only_on_request_and_within_the_limit() {
                 }
             };
 
-            tokio::join!(
-                watch,
-                sim.nemesis(limit.into_iter().fold(Nemesis::during(SECOND), Nemesis::skew_clocks))
-            );
+            let mut nemesis = Nemesis::during(SECOND);
+            if let Some(limit) = limit {
+                nemesis = nemesis.skew_clocks(limit);
+            }
+            tokio::join!(watch, sim.nemesis(nemesis));
 
             assert_eq!(error(), Duration::ZERO);
         });
@@ -191,17 +203,17 @@ fn the_nemesis_skews_clocks_only_on_request_and_within_the_limit() {
 }
 
 #[test]
-fn a_crash_keeps_synced_writes_and_loses_or_tears_the_others_by_sectors() {
+fn crash_keeps_synced_writes_and_may_tear_unsynced_ones() {
     Simulation::new().fixed_seeds(1..2).must_reach(["aa", "ab", "ba", "bb"]).run(async |sim| {
         let node = idle_node(&sim, 1);
         for _ in 0..100 {
-            let (file, start) = (node.file("data"), sim::elapsed());
+            let file = node.file("data");
+            let start = sim::elapsed();
             file.replace(&[b'a'; 1_024]).unwrap();
 
             // The sync starts before the write, so it does not cover the write.
-            futures_util::future::try_join(file.sync(), async { file.write_at(0, &[b'b'; 1_024]) })
-                .await
-                .unwrap();
+            let write = async { file.write_at(0, &[b'b'; 1_024]) };
+            futures_util::future::try_join(file.sync(), write).await.unwrap();
             assert!(sim::elapsed() > start);
 
             node.restart();
@@ -216,32 +228,34 @@ fn a_crash_keeps_synced_writes_and_loses_or_tears_the_others_by_sectors() {
 }
 
 #[test]
-fn the_trace_names_the_files_that_a_crash_finds_unsynced() {
+fn trace_names_the_files_that_were_unsynced_at_a_crash() {
     let result = Simulation::new().fixed_seeds(1..2).try_run(async |sim| {
         let node = idle_node(&sim, 1);
         node.file("log").append(b"x").unwrap();
         node.file("vote").append(b"x").unwrap();
         node.file("log").sync().await.unwrap();
         node.crash();
-        panic!("to get the trace");
+        panic!("fail on purpose, to get the trace");
     });
 
     let trace = result.unwrap_err().trace().to_string();
-    assert!(
-        trace.contains(r#"node1 has not synced the file "vote""#) && !trace.contains(r#""log""#),
-        "{trace}"
-    );
+    assert!(trace.contains(r#"node1 has not synced the file "vote""#), "{trace}");
+    assert!(!trace.contains(r#""log""#), "{trace}");
 }
 
 #[test]
-fn a_file_has_the_bytes_that_a_vector_would_have() {
-    let (file, mut expected, mut rng) = (File::default(), Vec::new(), fastrand::Rng::with_seed(1));
+fn file_contents_match_a_vec_model() {
+    let file = File::default();
+    let mut expected = Vec::new();
+    let mut rng = fastrand::Rng::with_seed(1);
 
     for _ in 0..500 {
         // Pick multiples of 4 KiB, give or take a byte, to hit the boundaries of the blocks that store the
         // file.
-        let [start, len] =
-            [20, 8].map(|pages| ((rng.usize(..pages) << 12) + rng.usize(..3)).saturating_sub(1));
+        let [start, len] = [20, 8].map(|pages: usize| {
+            let boundary = rng.usize(..pages) * 4_096;
+            (boundary + rng.usize(..3)).saturating_sub(1)
+        });
 
         if rng.bool() {
             let bytes = vec![rng.u8(..3); len];
@@ -256,18 +270,20 @@ fn a_file_has_the_bytes_that_a_vector_would_have() {
 
         assert!(file.read().unwrap() == expected, "after a change at {start}");
 
-        let (from, mut part) = (rng.usize(..=expected.len()), vec![9; len]);
+        let from = rng.usize(..=expected.len());
+        let mut part = vec![9; len];
         let read = file.read_at(from as u64, &mut part).ok().map(|()| &part[..]);
         assert!(read == expected.get(from..from + len), "{len} bytes from {from}");
     }
 }
 
 #[test]
-fn a_file_refuses_offsets_beyond_its_limits() {
+fn file_rejects_out_of_range_offsets() {
     let file = File::with_bytes(b"abc".to_vec());
 
     assert!(file.read_at(2, &mut [0; 2]).is_err());
-    assert!(file.write_at(u64::MAX, b"x").is_err() && file.set_len(1 << 40).is_err());
+    assert!(file.write_at(u64::MAX, b"x").is_err());
+    assert!(file.set_len(1 << 40).is_err());
 
     file.write_at(4, b"e").unwrap();
     assert_eq!(file.read().unwrap(), b"abc\0e");

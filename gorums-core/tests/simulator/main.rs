@@ -34,6 +34,6 @@ fn one_seed() -> Simulation {
 }
 
 /// Runs `script` with a single seed, and panics if the run fails.
-fn once(script: impl AsyncFn(Sim) + Send + Sync + 'static) {
+fn run_once(script: impl AsyncFn(Sim) + Send + Sync + 'static) {
     one_seed().run(script);
 }

@@ -8,7 +8,7 @@ use crate::register::{Bug, RegisterClient, Value, add_node};
 use crate::{MS, SECOND};
 
 /// Returns how often the nemesis restarts a single node, summed over five seeds.
-fn restarts(nemesis: fn() -> Nemesis) -> u64 {
+fn count_restarts(nemesis: fn() -> Nemesis) -> u64 {
     let report = Simulation::new().fixed_seeds(1..6).run(async move |sim| {
         let node = idle_node(&sim, 1);
         sim.nemesis(nemesis().mostly_bursts()).await;
@@ -19,20 +19,23 @@ fn restarts(nemesis: fn() -> Nemesis) -> u64 {
 }
 
 #[test]
-fn a_longer_run_has_more_faults() {
-    let (short, long) = (restarts(|| Nemesis::during(4 * SECOND)), restarts(|| Nemesis::during(80 * SECOND)));
-    assert!(short > 0 && long > 5 * short, "{short} and {long}");
+fn longer_run_has_more_faults() {
+    let short = count_restarts(|| Nemesis::during(4 * SECOND));
+    let long = count_restarts(|| Nemesis::during(80 * SECOND));
+
+    assert!(short > 0, "{short} and {long}");
+    assert!(long > 5 * short, "{short} and {long}");
 }
 
 #[test]
-fn without_crashes_no_host_loses_power_either() {
-    assert_eq!(restarts(|| Nemesis::during(20 * SECOND).without(FaultKind::Crash)), 0);
+fn excluding_crashes_also_excludes_power_loss() {
+    assert_eq!(count_restarts(|| Nemesis::during(20 * SECOND).without(FaultKind::Crash)), 0);
 }
 
 /// The run fails only if the node crashes in the same millisecond as a write reply arrives, which a randomly
 /// timed crash would almost never do.
 #[test]
-fn a_crash_just_after_a_reply_is_found_and_shrunk() {
+fn crash_just_after_a_reply_is_found_and_shrunk() {
     let result = Simulation::new().fixed_seeds(1..51).try_run(async |sim| {
         let node = add_node(&sim, 1, Bug::None);
         sim.client("alice", async move |host| {
@@ -61,7 +64,7 @@ fn a_crash_just_after_a_reply_is_found_and_shrunk() {
 }
 
 #[test]
-fn calls_miss_only_the_hosts_that_may_be_hit_and_only_until_the_end() {
+fn calls_are_held_only_for_victims_and_only_while_the_nemesis_runs() {
     Simulation::new().fixed_seeds(1..9).must_reach(["a gap"]).check_repeats().run(async |sim| {
         let [_, victim] = [1, 2].map(|id| add_node(&sim, id, Bug::None));
         sim.client("alice", async |host| {
@@ -75,7 +78,10 @@ fn calls_miss_only_the_hosts_that_may_be_hit_and_only_until_the_end() {
             Ok(())
         });
 
-        sim.nemesis(Nemesis::during(500 * MS).only([FaultKind::Hold]).among([&victim]).mostly_bursts()).await;
-        sim::count("a gap", sim.trace().to_string().contains("is held, just as alice calls Read").into());
+        let nemesis = Nemesis::during(500 * MS).only([FaultKind::Hold]).among([&victim]).mostly_bursts();
+        sim.nemesis(nemesis).await;
+
+        let was_held = sim.trace().to_string().contains("is held, just as alice calls Read");
+        sim::count("a gap", was_held.into());
     });
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::machines::idle_node;
 use crate::register::{Bug, Disk, OneCopy, Op, RegisterClient, RegisterServer, add_node, execute};
-use crate::workloads::add_talking_node;
+use crate::workloads::add_polling_node;
 use crate::{MS, SECOND, one_seed};
 
 /// Returns a short nemesis, because these tests are about the outages that follow it.
@@ -44,11 +44,7 @@ async fn run_register(sim: &Sim, workload: Workload<OneCopy>, needed: usize) {
 
 /// Runs an in-memory register that does not depend on any node. Each operation first calls `gate`, and fails
 /// if `gate` fails.
-async fn run_behind(
-    sim: &Sim,
-    workload: Workload<OneCopy>,
-    gate: impl AsyncFn(&Op) -> sim::Result + 'static,
-) {
+async fn run_gated(sim: &Sim, workload: Workload<OneCopy>, gate: impl AsyncFn(&Op) -> sim::Result + 'static) {
     let register = RefCell::new(OneCopy::default());
     sim.workload(workload, async move |client| {
         client.run(async |op| gate(&op).await.map(|()| register.borrow_mut().apply(&op))).await
@@ -68,23 +64,22 @@ fn outages(sim: &Sim) -> Vec<String> {
 }
 
 #[test]
-fn a_majority_register_tolerates_a_minority_and_its_seeds_repeat() {
+fn majority_register_tolerates_a_minority_reproducibly() {
     for tolerated in [1, 2] {
         let report = Simulation::new().seeds(2).check_repeats().run(async move |sim| {
             add_nodes(&sim, 2 * tolerated as u32 + 1);
-            run_register(&sim, workload(nemesis().crash_clients()).tolerates(tolerated), tolerated + 1).await;
+            let workload = workload(nemesis().crash_clients()).tolerates(tolerated);
+            run_register(&sim, workload, tolerated + 1).await;
         });
 
-        assert!(
-            report.to_string().contains(&format!("progress in {} outages", 3 * report.seeds())),
-            "{report}"
-        );
+        let expected = format!("progress in {} outages", 3 * report.seeds());
+        assert!(report.to_string().contains(&expected), "{report}");
     }
 }
 
 #[test]
-fn a_stuck_service_is_reported_shrunk_and_replayed() {
-    const NAME: &str = "outages::a_stuck_service_is_reported_shrunk_and_replayed";
+fn stuck_service_is_reported_shrunk_and_replayed() {
+    const NAME: &str = "outages::stuck_service_is_reported_shrunk_and_replayed";
 
     let result = one_seed().try_run(async |sim| {
         add_nodes(&sim, 5);
@@ -100,9 +95,11 @@ fn a_stuck_service_is_reported_shrunk_and_replayed() {
 
     eprintln!("{failure}");
     assert_eq!(failure.faults().len(), 2);
+    let headline = failure.reason().lines().next().unwrap();
     for fault in failure.faults() {
-        let node = &fault[fault.find("node").unwrap()..][.."node1".len()];
-        assert!(failure.reason().lines().next().unwrap().contains(node));
+        let start = fault.find("node").unwrap();
+        let node = &fault[start..start + "node1".len()];
+        assert!(headline.contains(node));
     }
     for part in ["client1 still tries Write", "last error: test.Register.Read", "recovery_time"] {
         assert!(failure.reason().contains(part), "{part}");
@@ -116,7 +113,7 @@ fn a_stuck_service_is_reported_shrunk_and_replayed() {
 }
 
 #[test]
-fn the_report_says_when_no_outage_was_tested() {
+fn report_says_when_no_outage_was_tested() {
     for (tolerated, kind, advice) in
         [(0, FaultKind::Pause, "Workload::tolerates"), (1, FaultKind::Reset, "allows no outage")]
     {
@@ -125,25 +122,26 @@ fn the_report_says_when_no_outage_was_tested() {
             run_register(&sim, workload(nemesis().only([kind])).tolerates(tolerated), 3).await;
         });
 
-        let printed = report.to_string();
-        assert!(
-            ["not tested", "longest fault", advice].iter().all(|part| printed.contains(part)),
-            "{printed}"
-        );
-        assert!(report.warnings().is_empty() && !report.summary().contains("outage"));
+        let text = report.to_string();
+        for part in ["not tested", "longest fault", advice] {
+            assert!(text.contains(part), "{text}");
+        }
+        assert!(report.warnings().is_empty());
+        assert!(!report.summary().contains("outage"));
     }
 }
 
 #[test]
-fn an_outage_outlasts_a_slow_failover_even_beyond_the_time_limit() {
+fn outage_waits_for_slow_failover_beyond_the_time_limit() {
     let sweep = |recovery_time| {
         one_seed().shrink(false).time_limit(40 * SECOND).try_run(async move |sim| {
-            let ([leader, _], last_seen) = ([1, 2].map(|id| idle_node(&sim, id)), Cell::new(sim::elapsed()));
+            let [leader, _] = [1, 2].map(|id| idle_node(&sim, id));
+            let last_seen = Cell::new(sim::elapsed());
             let workload =
                 workload(nemesis().only([FaultKind::Crash]).among([&leader])).recovery_time(recovery_time);
 
             // The service fails over 30 s after it last saw the leader.
-            run_behind(&sim, workload, async move |_| {
+            run_gated(&sim, workload, async move |_| {
                 if leader.is_up() {
                     last_seen.set(sim::elapsed());
                 } else if sim::elapsed() < last_seen.get() + 30 * SECOND {
@@ -160,12 +158,12 @@ fn an_outage_outlasts_a_slow_failover_even_beyond_the_time_limit() {
 }
 
 #[test]
-fn an_operation_that_began_before_the_outage_is_not_progress() {
+fn operation_started_before_the_outage_is_not_progress() {
     let result = one_seed().shrink(false).try_run(async |sim| {
         let [leader, _] = [1, 2].map(|id| idle_node(&sim, id));
         let workload = workload(nemesis().only([FaultKind::Crash]).among([&leader])).clients(12);
 
-        run_behind(&sim, workload, async move |_| {
+        run_gated(&sim, workload, async move |_| {
             let was_up = leader.is_up();
             sleep(10 * SECOND).await;
             if was_up { Ok(()) } else { Err("no leader".into()) }
@@ -177,7 +175,7 @@ fn an_operation_that_began_before_the_outage_is_not_progress() {
 }
 
 #[test]
-fn outages_use_only_the_faults_and_nodes_that_the_nemesis_allows() {
+fn outages_use_only_the_allowed_faults_and_nodes() {
     let isolated = "between node1 and node2, node3, client1, client2 is";
     let cut_from_peers = "between node1 and node2, node3, client1 is";
 
@@ -190,45 +188,53 @@ fn outages_use_only_the_faults_and_nodes_that_the_nemesis_allows() {
     ] {
         Simulation::new().fixed_seeds(1..3).must_reach(effects.clone()).run(async move |sim| {
             let nodes =
-                [add_node(&sim, 1, Bug::None), add_talking_node(&sim, 2), add_node(&sim, 3, Bug::None)];
-            run_behind(&sim, workload(nemesis().only([kind]).among(&nodes[..1])), async |_| Ok(())).await;
+                [add_node(&sim, 1, Bug::None), add_polling_node(&sim, 2), add_node(&sim, 3, Bug::None)];
+            let workload = workload(nemesis().only([kind]).among(&nodes[..1]));
+            run_gated(&sim, workload, async |_| Ok(())).await;
 
             for outage in outages(&sim) {
-                sim::reached(effects.iter().find(|effect| outage.contains(*effect)).expect(&outage));
+                let effect = effects.iter().find(|effect| outage.contains(*effect)).expect(&outage);
+                sim::reached(effect);
             }
         });
     }
 }
 
 #[test]
-fn every_node_is_taken_out_and_the_busiest_in_every_seed() {
+fn outages_reach_every_node_and_favour_the_busiest() {
     let paused = |id| format!("node{id} pauses");
     Simulation::new().fixed_seeds(1..6).must_reach((1..=5).map(paused)).run(async move |sim| {
         add_nodes(&sim, 4);
-        add_talking_node(&sim, 5);
-        run_behind(&sim, workload(nemesis().only([FaultKind::Pause])), async |_| Ok(())).await;
+        add_polling_node(&sim, 5);
+        run_gated(&sim, workload(nemesis().only([FaultKind::Pause])), async |_| Ok(())).await;
 
         let count = |id| outages(&sim).iter().filter(|outage| outage.contains(&paused(id))).count();
-        (1..=5).for_each(|id| sim::count(&paused(id), count(id) as u64));
+        for id in 1..=5 {
+            sim::count(&paused(id), count(id) as u64);
+        }
         assert!(count(5) >= 2);
     });
 }
 
 #[test]
-fn nodes_that_the_script_takes_out_count_as_failed() {
+fn nodes_taken_out_by_the_script_count_as_failed() {
     let faults: [fn(&Sim, &Host); 3] = [|_, node| node.crash(), |_, node| node.pause(), Sim::isolate];
-    for (fault, during_outage) in faults.into_iter().flat_map(|fault| [(fault, false), (fault, true)]) {
-        one_seed().shrink(false).run(async move |sim| {
-            let nodes = add_nodes(&sim, 3);
-            let workload = workload(nemesis().only([FaultKind::Crash]).among(&nodes[..1]));
-            tokio::join!(biased; run_register(&sim, workload, 2), async {
-                sleep(SECOND + MS).await;
-                while during_outage && nodes[0].is_up() {
-                    sleep(MS).await;
-                }
-                fault(&sim, &nodes[2]);
+    for fault in faults {
+        for during_outage in [false, true] {
+            one_seed().shrink(false).run(async move |sim| {
+                let nodes = add_nodes(&sim, 3);
+                let workload = workload(nemesis().only([FaultKind::Crash]).among(&nodes[..1]));
+
+                let take_out_node3 = async {
+                    sleep(SECOND + MS).await;
+                    while during_outage && nodes[0].is_up() {
+                        sleep(MS).await;
+                    }
+                    fault(&sim, &nodes[2]);
+                };
+                tokio::join!(biased; run_register(&sim, workload, 2), take_out_node3);
             });
-        });
+        }
     }
 }
 
@@ -250,10 +256,12 @@ fn recovering_nodes_count_as_failed() {
         Simulation::new().fixed_seeds(1..4).shrink(false).run(async move |sim| {
             let recovering = Rc::new(Cell::new(None));
             for id in 1..=3 {
-                let (disk, recovering) = (Disk::default(), recovering.clone());
+                let disk = Disk::default();
+                let recovering = recovering.clone();
                 sim.node(id, async move |host| {
                     if host.starts() > 1 {
-                        assert!(recovering.replace(Some(id)).is_none_or(|other| other == id));
+                        let previous = recovering.replace(Some(id));
+                        assert!(previous.is_none_or(|other| other == id), "two nodes are recovering");
                         sleep(5 * SECOND).await;
                         recovering.set(None);
                     }
@@ -271,7 +279,7 @@ fn recovering_nodes_count_as_failed() {
 }
 
 #[test]
-fn tolerating_the_failure_of_all_nodes_is_rejected() {
+fn rejects_tolerating_the_failure_of_all_nodes() {
     let result = one_seed().try_run(async |sim| {
         add_nodes(&sim, 3);
         run_register(&sim, workload(nemesis()).tolerates(usize::MAX), 2).await;
@@ -280,10 +288,10 @@ fn tolerating_the_failure_of_all_nodes_is_rejected() {
 }
 
 #[test]
-fn clock_skew_reaches_every_node_and_the_nodes_that_are_out() {
+fn clock_skew_applies_to_every_node_and_every_outage() {
     Simulation::new().fixed_seeds(1..6).shrink(false).run(async |sim| {
         let nodes = [1, 2, 3].map(|id| idle_node(&sim, id));
-        run_behind(&sim, workload(nemesis().skew_clocks(SECOND)), async |_| Ok(())).await;
+        run_gated(&sim, workload(nemesis().skew_clocks(SECOND)), async |_| Ok(())).await;
 
         let trace = sim.trace().to_string();
         assert!(nodes.iter().all(|node| trace.contains(&format!("the clock of {node} is off"))));
@@ -292,10 +300,13 @@ fn clock_skew_reaches_every_node_and_the_nodes_that_are_out() {
 }
 
 #[test]
-fn a_lease_does_not_hide_that_a_service_needs_all_nodes() {
+fn lease_does_not_hide_that_a_service_needs_all_nodes() {
     let result = Simulation::new().fixed_seeds(1..21).shrink(false).try_run(async |sim| {
-        let (nodes, renewed) = ([1, 2, 3].map(|id| idle_node(&sim, id)), Cell::new(sim::elapsed()));
-        run_behind(&sim, workload(nemesis().only([FaultKind::Crash])), async move |_| {
+        let nodes = [1, 2, 3].map(|id| idle_node(&sim, id));
+        let renewed = Cell::new(sim::elapsed());
+
+        // The lease lasts 20 s, and can only be renewed while all nodes are up.
+        run_gated(&sim, workload(nemesis().only([FaultKind::Crash])), async move |_| {
             if nodes.iter().all(Host::is_up) {
                 renewed.set(sim::elapsed());
             }
@@ -308,16 +319,17 @@ fn a_lease_does_not_hide_that_a_service_needs_all_nodes() {
 }
 
 #[test]
-fn a_failover_that_only_a_write_triggers_is_progress() {
+fn failover_triggered_only_by_a_write_counts_as_progress() {
     Simulation::new().fixed_seeds(1..5).shrink(false).run(async |sim| {
         let [leader, _] = [1, 2].map(|id| idle_node(&sim, id));
-        let (last_seen, has_failed_over) = (Cell::new(sim::elapsed()), Cell::new(false));
+        let last_seen = Cell::new(sim::elapsed());
+        let has_failed_over = Cell::new(false);
 
         let recovery_time = if sim.seed() == 4 { std::time::Duration::MAX } else { 60 * SECOND };
         let workload =
             workload(nemesis().only([FaultKind::Crash]).among([&leader])).recovery_time(recovery_time);
 
-        run_behind(&sim, workload, async move |op| {
+        run_gated(&sim, workload, async move |op| {
             if leader.is_up() {
                 last_seen.set(sim::elapsed());
                 has_failed_over.set(false);
@@ -331,37 +343,40 @@ fn a_failover_that_only_a_write_triggers_is_progress() {
 }
 
 #[test]
-fn a_node_that_the_script_has_isolated_counts_once() {
+fn node_isolated_by_the_script_counts_as_one_failure() {
     one_seed().shrink(false).run(async |sim| {
-        sim.isolate(&add_nodes(&sim, 5)[4]);
+        let nodes = add_nodes(&sim, 5);
+        sim.isolate(&nodes[4]);
         run_register(&sim, workload(nemesis()).tolerates(2), 3).await;
         assert_eq!(outages(&sim).len(), 3);
     });
 }
 
 #[test]
-fn a_client_that_the_script_has_isolated_does_not_fail_the_service() {
+fn client_isolated_by_the_script_does_not_fail_the_run() {
     one_seed().shrink(false).run(async |sim| {
         add_nodes(&sim, 3);
         let workload = workload(nemesis().only([FaultKind::Pause])).recovery_time(10 * SECOND);
 
-        tokio::join!(biased; run_register(&sim, workload, 2), async {
+        let isolate_client = async {
             sleep(900 * MS).await;
-            sim.isolate(sim.hosts().iter().find(|host| host.to_string() == "client1").unwrap());
+            let client = sim.hosts().into_iter().find(|host| host.name() == "client1").unwrap();
+            sim.isolate(&client);
             sleep(15 * SECOND).await;
             sim.heal();
-        });
+        };
+        tokio::join!(biased; run_register(&sim, workload, 2), isolate_client);
     });
 }
 
 #[test]
 fn extended_outages_also_reach_a_quiet_node() {
-    let reaches_it = |seed| {
+    let reaches_quiet_node = |seed| {
         let report = Simulation::new().fixed_seeds(seed..seed + 1).run(async |sim| {
             let nodes =
-                [add_talking_node(&sim, 1), add_node(&sim, 2, Bug::None), add_node(&sim, 3, Bug::None)];
+                [add_polling_node(&sim, 1), add_node(&sim, 2, Bug::None), add_node(&sim, 3, Bug::None)];
             let workload = workload(nemesis().only([FaultKind::Pause]).among(&nodes[..2]));
-            run_behind(&sim, workload.recovery_time(6 * SECOND), async |_| Ok(())).await;
+            run_gated(&sim, workload.recovery_time(6 * SECOND), async |_| Ok(())).await;
 
             if outages(&sim)[2].contains("node2") {
                 sim::reached("the quiet node");
@@ -371,5 +386,5 @@ fn extended_outages_also_reach_a_quiet_node() {
     };
 
     // Only every tenth seed extends its last outage.
-    assert!((10..200).step_by(10).any(reaches_it));
+    assert!((10..200).step_by(10).any(reaches_quiet_node));
 }

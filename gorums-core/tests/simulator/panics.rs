@@ -126,7 +126,7 @@ const MAJORITY: &[(&str, usize)] =
     &[("p..", 1), (".P.", 1), ("pp.", 0), ("ppp", 0), ("ppP", 0), (".pf", 0), ("ffP", 1)];
 
 #[tokio::test(start_paused = true)]
-async fn rpcs() {
+async fn panic_is_excused_unless_the_rpc_times_out_first() {
     check(&[(".p.", 0), (".P.", 1)], async |nodes, plan| {
         nodes.nodes()[1].ask(plan).timeout(50 * MS).await.unwrap_err();
     })
@@ -134,13 +134,13 @@ async fn rpcs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quorum_calls() {
+async fn panic_that_fails_a_quorum_call_is_excused() {
     check(MAJORITY, async |nodes, plan| drop(nodes.act(plan).majority().await)).await;
     check(MAJORITY, async |nodes, plan| drop(nodes.act(plan).send().correctable(2).done().await)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_times_out_even_without_the_panic() {
+async fn panic_is_reported_if_the_call_would_time_out_anyway() {
     check(&[("pFF", 1), ("p.F", 0)], async |nodes, plan| {
         nodes.act(plan).timeout(50 * MS).majority().await.unwrap_err();
     })
@@ -148,19 +148,19 @@ async fn a_call_that_times_out_even_without_the_panic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streaming_calls_and_uploads() {
+async fn panic_that_fails_a_streaming_call_or_upload_is_excused() {
     let plans = &[("pSS", 1), ("pp.", 0), ("ppP", 0)];
     check(plans, async |nodes, plan| drop(nodes.follow(plan).send().majority().await)).await;
     check(plans, async |nodes, plan| drop(nodes.put(stream::iter([plan])).majority().await)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_way_messages() {
+async fn panic_in_one_way_handler_is_always_reported() {
     check(&[("pp.", 2)], async |nodes, plan| nodes.tell(plan).await.unwrap()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_errors_that_the_test_reads_from_the_replies() {
+async fn panic_is_excused_only_if_the_test_reads_its_error() {
     check(&[("pp.", 0)], async |nodes, plan| drop(nodes.act(plan).send().into_map().await)).await;
     check(&[("pp.", 1)], async |nodes, plan| _ = nodes.act(plan).send().of_node(1).count().await).await;
     check(&[("pp.", 2)], async |nodes, plan| _ = nodes.act(plan).send().successes().count().await).await;
@@ -168,13 +168,13 @@ async fn only_errors_that_the_test_reads_from_the_replies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn functions_of_each() {
+async fn panic_that_fails_a_call_to_each_is_excused() {
     check(MAJORITY, async |nodes, plan| drop(nodes.each(|node| node.ask(plan.clone())).majority().await))
         .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_of_members() {
+async fn panic_that_fails_a_call_through_members_is_excused() {
     check(&[("p..", 1), ("ppP", 0)], async |nodes, plan| {
         let rule = |_: &_| gorums::quorum::majority();
         drop(Members::new(nodes.clone()).call(|nodes| nodes.act(plan.clone())).decide(rule).await);
@@ -183,7 +183,7 @@ async fn calls_of_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nested_calls() {
+async fn panic_in_nested_calls_is_excused_only_if_the_outer_call_fails() {
     check(MAJORITY, async |nodes, plan| drop(nodes.only([1]).relay(plan).all().await)).await;
     check(&[("ppP", 0), ("PPP", 0), ("p..", 3)], async |nodes, plan| drop(nodes.relay(plan).all().await))
         .await;
@@ -193,7 +193,7 @@ async fn nested_calls() {
 
 /// Every client's first call has the same message id, so the id alone cannot tell these calls apart.
 #[tokio::test(start_paused = true)]
-async fn a_failed_call_does_not_excuse_the_same_panic_in_another() {
+async fn failed_call_does_not_excuse_the_same_panic_in_another_call() {
     let mut cluster = start().await;
     let clients = [(); 3].map(|()| cluster.configuration());
 
@@ -205,7 +205,7 @@ async fn a_failed_call_does_not_excuse_the_same_panic_in_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn take_panics_also_returns_those_that_are_excused() {
+async fn take_panics_includes_excused_panics() {
     let mut cluster = start().await;
     cluster.configuration().act("p..".into()).all().await.unwrap_err();
     assert_eq!(cluster.take_panics(), ["test.Actor.Act: as planned"]);

@@ -92,8 +92,9 @@ pub async fn execute(nodes: &Configuration, op: Op, bug: Bug) -> Result<u64, Quo
         Op::Write(number) => Value { version: newest.version + 1, number },
     };
 
-    let needed = nodes.len() / 2 + usize::from(bug != Bug::SmallWriteQuorum);
-    nodes.write(value.clone()).threshold(needed).await?;
+    let majority = nodes.len() / 2 + 1;
+    let write_quorum = if bug == Bug::SmallWriteQuorum { majority - 1 } else { majority };
+    nodes.write(value.clone()).threshold(write_quorum).await?;
     Ok(value.number)
 }
 
@@ -128,13 +129,15 @@ pub async fn script(sim: Sim, bug: Bug) {
     }
 
     let nemesis = Nemesis::during(3 * SECOND);
-    sim.nemesis(if bug == Bug::NoDisk { nemesis.only([FaultKind::Crash]) } else { nemesis }).await;
+    let nemesis = if bug == Bug::NoDisk { nemesis.only([FaultKind::Crash]) } else { nemesis };
+    sim.nemesis(nemesis).await;
 }
 
 #[test]
-fn a_correct_register_passes() {
+fn correct_register_passes() {
     let simulation = Simulation::new().seeds(8).must_reach(["an operation failed"]);
-    eprintln!("{}", simulation.run(async |sim| script(sim, Bug::None).await));
+    let report = simulation.run(async |sim| script(sim, Bug::None).await);
+    eprintln!("{report}");
 }
 
 #[test]
@@ -145,7 +148,7 @@ fn planted_bugs_are_found_within_fifty_seeds() {
 
         assert!(failure.reason().contains("not linearizable"), "{failure}");
         let page = std::fs::read_to_string(failure.diagram().unwrap()).unwrap();
-        assert!(page.contains("<rect class=\"culprit\""), "the diagram marks the wrong operation");
+        assert!(page.contains("<rect class=\"culprit\""), "the diagram should mark the offending operation");
         eprintln!("{failure}");
     }
 }

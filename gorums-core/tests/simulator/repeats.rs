@@ -24,17 +24,17 @@ fn another_process_gets_the_same_traces() {
         return eprintln!("{line}");
     }
 
-    let different: BTreeSet<_> = fingerprints.iter().map(|(_, fingerprint)| fingerprint).collect();
-    assert_eq!(different.len(), fingerprints.len(), "each seed takes another course");
+    let distinct: BTreeSet<_> = fingerprints.iter().map(|(_, fingerprint)| fingerprint).collect();
+    assert_eq!(distinct.len(), fingerprints.len(), "each seed should produce a different trace");
 
     let mut child = Command::new(std::env::current_exe().unwrap());
     child.args(["--nocapture", "--exact", "repeats::another_process_gets_the_same_traces"]).env(CHILD, "1");
-    let printed = String::from_utf8(child.output().unwrap().stderr).unwrap();
-    assert!(printed.contains(&line), "here {line}, and there {printed}");
+    let stderr = String::from_utf8(child.output().unwrap().stderr).unwrap();
+    assert!(stderr.contains(&line), "expected {line} in the child's output: {stderr}");
 }
 
 #[test]
-fn the_check_shows_where_two_runs_part() {
+fn check_repeats_shows_where_two_runs_diverge() {
     static RUNS: AtomicU64 = AtomicU64::new(0);
     let script = async |_| {
         sim::note("the same");
@@ -51,7 +51,7 @@ fn the_check_shows_where_two_runs_part() {
 /// Regression test: random ids used to change the length of the compressed headers, and with it the transfer
 /// time.
 #[test]
-fn a_cluster_takes_the_same_time_on_a_narrow_link() {
+fn cluster_timing_is_reproducible_on_a_slow_link() {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(async {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::register::{Bug, RegisterClient, Value, add_node};
-use crate::{MS, SECOND, once};
+use crate::{MS, SECOND, run_once};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Ballot {
@@ -30,8 +30,8 @@ impl Voter for () {
 }
 
 #[test]
-fn a_message_appears_by_its_debug_or_as_bytes() {
-    once(async |sim| {
+fn trace_shows_messages_as_debug_output_or_bytes() {
+    run_once(async |sim| {
         sim.node(1, async |host| host.serve(Server::builder().add_service(VoterServer::new(()))).await);
         sim.client("alice", async |host| {
             host.configuration().connect_lazy()?.vote(Ballot { term: 300 }).all().await?;
@@ -46,10 +46,10 @@ fn a_message_appears_by_its_debug_or_as_bytes() {
 }
 
 #[test]
-fn a_detailed_trace_has_the_names_of_protobuf_fields_and_log_lines() {
+fn detailed_trace_shows_field_names_and_log_events() {
     assert_eq!(sim::stamp(), "");
 
-    once(async |sim| {
+    run_once(async |sim| {
         sim.trace_details();
         add_node(&sim, 1, Bug::None);
         sim.client("alice", async |host| {
@@ -70,8 +70,8 @@ fn a_detailed_trace_has_the_names_of_protobuf_fields_and_log_lines() {
 }
 
 #[test]
-fn replies_name_their_method_and_calls_after_a_restart_have_new_numbers() {
-    once(async |sim| {
+fn replies_name_their_method_and_call_numbers_are_not_reused() {
+    run_once(async |sim| {
         add_node(&sim, 1, Bug::None);
         let alice = sim.host("alice", async |host| {
             host.configuration().connect_lazy()?.read(()).all().await?;
@@ -120,7 +120,14 @@ impl Library for () {
     }
 }
 
-fn add_library(sim: &sim::Sim, is_one_way: bool) {
+#[derive(Clone, Copy)]
+enum CallKind {
+    OneWay,
+    Rpc,
+}
+
+/// Adds two nodes. Node 1 sends heartbeats to node 2, except that every twentieth message is an election.
+fn add_library(sim: &sim::Sim, kind: CallKind) {
     sim.node(2, async |host| host.serve(Server::builder().add_service(LibraryServer::new(()))).await);
     sim.node(1, async move |host| {
         let peer = host.configuration().connect_lazy()?.node(2).unwrap().clone();
@@ -133,10 +140,9 @@ fn add_library(sim: &sim::Sim, is_one_way: bool) {
                     Body::Heartbeat { entries: vec![elect; term as usize % 3] }
                 };
 
-                let _ = if is_one_way {
-                    peer.deliver(Packet { from: 1, body }).await
-                } else {
-                    peer.ask(body).await
+                let _ = match kind {
+                    CallKind::OneWay => peer.deliver(Packet { from: 1, body }).await,
+                    CallKind::Rpc => peer.ask(body).await,
                 };
                 sleep(5 * MS).await;
             }
@@ -145,32 +151,37 @@ fn add_library(sim: &sim::Sim, is_one_way: bool) {
 }
 
 #[test]
-fn a_trace_names_the_variants_of_a_method() {
-    for (is_one_way, labels) in [
-        (true, ["Deliver/Heartbeat #1 ", "Deliver/Heartbeat #2 ", "Deliver/Elect #20 "]),
-        (false, ["Ask/Heartbeat #1 ", "Ask/Heartbeat at node2 -> node1: reply #2 ", "Ask/Elect at node2"]),
+fn trace_names_the_enum_variant_of_each_message() {
+    for (kind, labels) in [
+        (CallKind::OneWay, ["Deliver/Heartbeat #1 ", "Deliver/Heartbeat #2 ", "Deliver/Elect #20 "]),
+        (
+            CallKind::Rpc,
+            ["Ask/Heartbeat #1 ", "Ask/Heartbeat at node2 -> node1: reply #2 ", "Ask/Elect at node2"],
+        ),
     ] {
-        once(async move |sim| {
-            add_library(&sim, is_one_way);
+        run_once(async move |sim| {
+            add_library(&sim, kind);
             sleep(SECOND).await;
 
             let trace = sim.trace().to_string();
-            assert!(labels.iter().all(|label| trace.contains(label)), "{trace}");
+            for label in labels {
+                assert!(trace.contains(label), "{label} in {trace}");
+            }
         });
     }
 }
 
 #[test]
-fn bursts_prefer_the_rare_variant_of_a_method() {
+fn bursts_prefer_rare_enum_variants() {
     let mut faults = Vec::new();
     for seed in 1..=4 {
-        let listing = Simulation::new().fixed_seeds(seed..seed + 1).shrink(false).try_run(async |sim| {
-            add_library(&sim, true);
+        let result = Simulation::new().fixed_seeds(seed..seed + 1).shrink(false).try_run(async |sim| {
+            add_library(&sim, CallKind::OneWay);
             sleep(SECOND).await;
             sim.nemesis(Nemesis::during(6 * SECOND).only([FaultKind::Hold]).mostly_bursts()).await;
-            panic!("only a failure lists the faults");
+            panic!("fail on purpose, to get the list of faults");
         });
-        faults.extend_from_slice(listing.unwrap_err().faults());
+        faults.extend_from_slice(result.unwrap_err().faults());
     }
 
     let count = |variant| faults.iter().filter(|fault| fault.contains(variant)).count();

@@ -20,7 +20,9 @@ fn workload() -> Workload<OneCopy> {
 
 /// Runs a workload against an in-memory register. Each operation first calls `gate`, and fails if `gate`
 /// fails.
-fn behind(gate: impl AsyncFn(&Op) -> sim::Result + Copy + Send + Sync + 'static) -> Result<Report, Failure> {
+fn run_gated(
+    gate: impl AsyncFn(&Op) -> sim::Result + Copy + Send + Sync + 'static,
+) -> Result<Report, Failure> {
     one_seed().shrink(false).try_run(async move |sim| {
         idle_node(&sim, 1);
         let register = RefCell::new(OneCopy::default());
@@ -38,13 +40,14 @@ fn assert_fails(result: Result<Report, Failure>, expected: &str) {
 }
 
 #[test]
-fn a_correct_register_passes_and_repeats_while_clients_crash() {
+fn correct_register_passes_reproducibly_with_client_crashes() {
     let report = Simulation::new().seeds(2).check_repeats().run(async |sim| {
         for id in 1..=3 {
             add_node(&sim, id, Bug::None);
         }
 
-        sim.workload(workload().nemesis(Nemesis::during(2 * SECOND).crash_clients()), async |client| {
+        let nemesis = Nemesis::during(2 * SECOND).crash_clients();
+        sim.workload(workload().nemesis(nemesis), async |client| {
             let nodes = client.host().configuration().connect_lazy()?;
             client.run(async |op| execute(&nodes, op, Bug::None).await).await
         })
@@ -52,30 +55,36 @@ fn a_correct_register_passes_and_repeats_while_clients_crash() {
     });
 
     let summary = report.summary();
-    assert!(summary.contains(" Read, ") && summary.ends_with(" Write"), "{summary}");
+    assert!(summary.contains(" Read, "), "{summary}");
+    assert!(summary.ends_with(" Write"), "{summary}");
     assert!(report.warnings().is_empty());
 }
 
 #[test]
-fn each_kind_of_operation_has_to_succeed_after_the_faults() {
-    behind(async |_| Ok(())).unwrap();
-    let refuse_if = |refuses: bool| if refuses { Err("refused".into()) } else { Ok(()) };
-    assert_fails(
-        behind(async move |op| refuse_if(matches!(op, Op::Read))),
-        "still tries Read; last error: refused",
-    );
-    assert_fails(behind(async move |op| refuse_if(matches!(op, Op::Write(_)))), "client1 still tries Write");
-    assert_fails(behind(async move |_| refuse_if(sim::elapsed() > SECOND)), "has not recovered within 60s");
-    assert_fails(behind(async |_| std::future::pending().await), "client2 still waits for Read");
-    assert_fails(
-        behind(async move |_| refuse_if(sim::elapsed() < 3 * SECOND)),
-        "no operation has returned while",
-    );
+fn each_kind_of_operation_must_succeed_after_the_faults() {
+    let fail_if = |fails: bool| if fails { Err("refused".into()) } else { Ok(()) };
+
+    run_gated(async |_| Ok(())).unwrap();
+
+    let reads_fail = run_gated(async move |op| fail_if(matches!(op, Op::Read)));
+    assert_fails(reads_fail, "still tries Read; last error: refused");
+
+    let writes_fail = run_gated(async move |op| fail_if(matches!(op, Op::Write(_))));
+    assert_fails(writes_fail, "client1 still tries Write");
+
+    let never_recovers = run_gated(async move |_| fail_if(sim::elapsed() > SECOND));
+    assert_fails(never_recovers, "has not recovered within 60s");
+
+    let hangs = run_gated(async |_| std::future::pending().await);
+    assert_fails(hangs, "client2 still waits for Read");
+
+    let works_only_without_faults = run_gated(async move |_| fail_if(sim::elapsed() < 3 * SECOND));
+    assert_fails(works_only_without_faults, "no operation has returned while");
 }
 
 /// To save time, the simulator may fire timers up to 32 ms late on nodes that make no calls.
 #[test]
-fn a_node_that_only_answers_has_exact_syncs_and_timers_at_most_32_ms_late() {
+fn passive_node_syncs_on_time_and_has_bounded_timer_delay() {
     one_seed().must_reach(["a sync"]).run(async |sim| {
         sim.node(1, async |host| {
             let file = host.file("log");
@@ -91,7 +100,8 @@ fn a_node_that_only_answers_has_exact_syncs_and_timers_at_most_32_ms_late() {
             }
         });
 
-        let (register, no_faults) = (RefCell::new(OneCopy::default()), Nemesis::during(2 * SECOND).only([]));
+        let register = RefCell::new(OneCopy::default());
+        let no_faults = Nemesis::during(2 * SECOND).only([]);
         sim.workload(workload().nemesis(no_faults), async move |client| {
             client.run(async |op| sim::Result::Ok(register.borrow_mut().apply(&op))).await
         })
@@ -100,7 +110,7 @@ fn a_node_that_only_answers_has_exact_syncs_and_timers_at_most_32_ms_late() {
 }
 
 #[test]
-fn a_program_has_to_run_its_client() {
+fn client_program_must_call_run() {
     let result = one_seed().shrink(false).try_run(async |sim| {
         idle_node(&sim, 1);
         sim.workload(workload(), async |_| Ok(())).await;
@@ -109,13 +119,14 @@ fn a_program_has_to_run_its_client() {
 }
 
 #[test]
-fn a_script_without_a_workload_gets_warnings() {
+fn script_without_workload_gets_warnings() {
     let report = one_seed().run(async |sim| {
         sim.history::<OneCopy>();
         sim.nemesis(Nemesis::during(SECOND)).await;
     });
     let warnings = report.warnings().join("\n");
-    assert!(warnings.contains("no host to hit") && warnings.contains("history is empty"), "{warnings}");
+    assert!(warnings.contains("no host to hit"), "{warnings}");
+    assert!(warnings.contains("history is empty"), "{warnings}");
 
     let report = one_seed().run(async |sim| {
         let history = sim.history::<OneCopy>();
@@ -128,9 +139,8 @@ fn a_script_without_a_workload_gets_warnings() {
 
 /// The script fails if node 1 restarts after the first second, so the failure needs one fault and no clients.
 #[test]
-fn a_failure_is_shrunk_to_a_short_time_and_few_clients_and_its_command_repeats_that() {
-    const NAME: &str =
-        "workloads::a_failure_is_shrunk_to_a_short_time_and_few_clients_and_its_command_repeats_that";
+fn shrinking_cuts_time_and_clients_and_is_reproducible() {
+    const NAME: &str = "workloads::shrinking_cuts_time_and_clients_and_is_reproducible";
 
     let result = Simulation::new().fixed_seeds(1..21).try_run(async |sim| {
         sim.node(1, async |host| {
@@ -153,20 +163,20 @@ fn a_failure_is_shrunk_to_a_short_time_and_few_clients_and_its_command_repeats_t
     }
 
     let command = failure.command().unwrap();
-    assert!(failure.faults().len() == 1 && command.contains(",ms="), "{failure}");
+    assert_eq!(failure.faults().len(), 1, "{failure}");
+    assert!(command.contains(",ms="), "{failure}");
     assert!(!failure.trace().to_string().contains(" begins "), "{}", failure.trace());
 
     // Replay the failure with the two environment variables at the start of its command.
+    let variables = command.split(' ').take(2).filter_map(|word| word.split_once('='));
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child
-        .args(["--nocapture", "--exact", NAME])
-        .envs(command.split(' ').take(2).filter_map(|word| word.split_once('=')));
-    let printed = String::from_utf8(child.output().unwrap().stderr).unwrap();
-    assert!(printed.contains(&outcome), "here {outcome}, and there {printed}");
+    let output = child.args(["--nocapture", "--exact", NAME]).envs(variables).output().unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains(&outcome), "expected {outcome} in the child's output: {stderr}");
 }
 
 /// Adds a node that periodically reads from the other nodes. It also writes a file that it never syncs.
-pub fn add_talking_node(sim: &Sim, id: u32) -> Host {
+pub fn add_polling_node(sim: &Sim, id: u32) -> Host {
     sim.node(id, async move |host| {
         host.file("log").append(b"x")?;
 
@@ -183,11 +193,11 @@ pub fn add_talking_node(sim: &Sim, id: u32) -> Host {
 }
 
 #[test]
-fn nodes_that_call_one_another_take_turns_at_being_cut_off_until_a_write_succeeds() {
+fn nodes_are_cut_off_in_turn_until_a_write_succeeds() {
     let simulation = Simulation::new().fixed_seeds(1..5).must_reach(["two turns"]).check_repeats();
     simulation.run(async |sim| {
         for id in 1..=3 {
-            add_talking_node(&sim, id);
+            add_polling_node(&sim, id);
         }
 
         let nemesis = Nemesis::during(2 * SECOND).only([FaultKind::Hold]);
@@ -203,13 +213,15 @@ fn nodes_that_call_one_another_take_turns_at_being_cut_off_until_a_write_succeed
 
         // A turn ends when a write returns: one node is released and the next is cut off at the same instant.
         let is_turn = |lines: &&[&str]| {
-            let is_at_once = lines[0][..9] == lines[2][..9];
-            is_at_once
+            let timestamp_len = 9;
+            let is_same_instant = lines[0][..timestamp_len] == lines[2][..timestamp_len];
+            is_same_instant
                 && lines[0].contains("ends Write")
                 && lines[1].ends_with("ends")
                 && lines[2].ends_with("is held")
         };
-        sim::count("two turns", (lines.windows(3).filter(is_turn).count() >= 2).into());
+        let turns = lines.windows(3).filter(is_turn).count();
+        sim::count("two turns", (turns >= 2).into());
     });
 }
 
@@ -229,18 +241,19 @@ async fn run_with_local_register(sim: &Sim, nemesis: Nemesis) {
 }
 
 #[test]
-fn a_workload_causes_only_the_faults_that_its_nemesis_allows() {
+fn workload_injects_only_the_allowed_faults() {
     let harmless = ["the calm phase", " ends", "starts again", "has not synced"];
     for (kind, effect) in
         [(FaultKind::Crash, "crashes"), (FaultKind::Hold, "is held"), (FaultKind::PowerLoss, "loses power")]
     {
         Simulation::new().fixed_seeds(1..5).must_reach([effect]).run(async move |sim| {
-            let nodes = [1, 2, 3].map(|id| add_talking_node(&sim, id));
-            run_with_local_register(&sim, Nemesis::during(3 * SECOND).only([kind]).among(&nodes[..2])).await;
+            let nodes = [1, 2, 3].map(|id| add_polling_node(&sim, id));
+            let nemesis = Nemesis::during(3 * SECOND).only([kind]).among(&nodes[..2]);
+            run_with_local_register(&sim, nemesis).await;
 
             let trace = sim.trace().to_string();
-            let faults = trace.lines().filter(|line| line.contains("** "));
-            for fault in faults.filter(|line| !harmless.iter().any(|text| line.contains(text))) {
+            let announcements = trace.lines().filter(|line| line.contains("** "));
+            for fault in announcements.filter(|line| !harmless.iter().any(|text| line.contains(text))) {
                 assert!(fault.contains(effect), "{fault}");
                 sim::reached(effect);
             }
@@ -250,8 +263,8 @@ fn a_workload_causes_only_the_faults_that_its_nemesis_allows() {
 }
 
 #[test]
-fn a_workload_delays_messages_only_if_its_nemesis_may_cause_jitter_on_all_hosts() {
-    for spares_by_kind in [true, false] {
+fn workload_delays_messages_only_if_jitter_may_hit_all_hosts() {
+    for excludes_jitter in [true, false] {
         one_seed().latency(5 * MS..=5 * MS).run(async move |sim| {
             sim.node(1, async |host| {
                 let peer = host.configuration().connect_lazy()?.without([1, 3]);
@@ -266,9 +279,14 @@ fn a_workload_delays_messages_only_if_its_nemesis_may_cause_jitter_on_all_hosts(
                 }
             });
             add_node(&sim, 2, Bug::None);
-            let (nemesis, bystander) = (Nemesis::during(2 * SECOND), add_node(&sim, 3, Bug::None));
-            let nemesis =
-                if spares_by_kind { nemesis.only([FaultKind::Reorder]) } else { nemesis.among([&bystander]) };
+            let bystander = add_node(&sim, 3, Bug::None);
+
+            let nemesis = Nemesis::during(2 * SECOND);
+            let nemesis = if excludes_jitter {
+                nemesis.only([FaultKind::Reorder])
+            } else {
+                nemesis.among([&bystander])
+            };
             run_with_local_register(&sim, nemesis).await;
         });
     }

@@ -15,9 +15,9 @@ use crate::MS;
 
 pub const KEYS: usize = 4;
 /// The size of a record in bytes. A snapshot holds one record per key, so it spans more than one sector.
-const RECORD: usize = 200;
-/// The log is replaced by a snapshot when it has so many records.
-const LONGEST_LOG: usize = 8;
+const RECORD_LEN: usize = 200;
+/// The log is compacted into a snapshot once it holds this many records.
+const MAX_LOG_RECORDS: usize = 8;
 
 /// The value of a key. The write with the higher version wins, and the higher value breaks ties.
 #[derive(Clone, Copy, PartialEq, Hash, prost::Message)]
@@ -43,7 +43,7 @@ impl Entry {
 
     fn encode(&self) -> Vec<u8> {
         let mut record = [self.checksum(), self.key.into(), self.version].map(u64::to_le_bytes).concat();
-        record.resize(RECORD - 8, 1);
+        record.resize(RECORD_LEN - 8, 1);
         record.extend(self.value.to_le_bytes());
         record
     }
@@ -51,7 +51,7 @@ impl Entry {
     fn decode(record: &[u8], bug: Option<Bug>) -> Option<Self> {
         let field = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().unwrap());
         let entry =
-            Self { key: (field(8) % KEYS as u64) as u32, version: field(16), value: field(RECORD - 8) };
+            Self { key: (field(8) % KEYS as u64) as u32, version: field(16), value: field(RECORD_LEN - 8) };
         (entry.checksum() == field(0) || bug == Some(Bug::NoChecksum)).then_some(entry)
     }
 }
@@ -75,18 +75,15 @@ impl Store {
     pub async fn open(host: &Host, bug: Option<Bug>) -> io::Result<Arc<Self>> {
         let [log, snapshot] = ["log", "snapshot"].map(|name| host.file(name));
         let read = |file: &File| {
-            let records = file.read()?;
-            io::Result::Ok(
-                records
-                    .chunks_exact(RECORD)
-                    .map_while(|record| Entry::decode(record, bug))
-                    .collect::<Vec<_>>(),
-            )
+            let bytes = file.read()?;
+            let entries = bytes.chunks_exact(RECORD_LEN).map_while(|record| Entry::decode(record, bug));
+            io::Result::Ok(entries.collect::<Vec<_>>())
         };
-        let (logged, saved) = (read(&log)?, read(&snapshot)?);
+        let logged = read(&log)?;
+        let saved = read(&snapshot)?;
 
         if bug != Some(Bug::TornTailStays) {
-            log.set_len((logged.len() * RECORD) as u64)?;
+            log.set_len((logged.len() * RECORD_LEN) as u64)?;
         }
         if bug != Some(Bug::NoSyncAtStart) {
             tokio::try_join!(log.sync(), snapshot.sync())?;
@@ -116,18 +113,19 @@ impl Store {
             return Ok(());
         }
 
-        if self.log_len.load(SeqCst) >= LONGEST_LOG {
+        if self.log_len.load(SeqCst) >= MAX_LOG_RECORDS {
             self.compact().await?;
         }
 
         let _writing = self.compaction.read().await;
         self.log.append(&entry.encode())?;
         self.log_len.fetch_add(1, SeqCst);
-        let (record, store) = (self.appended.fetch_add(1, SeqCst) + 1, self.clone());
+        let record = self.appended.fetch_add(1, SeqCst) + 1;
         if self.bug == Some(Bug::ReadBeforeSync) {
             self.apply(entry);
         }
 
+        let store = self.clone();
         match self.bug {
             Some(Bug::AckBeforeSync) => drop(tokio::spawn(async move { store.commit(record).await })),
             Some(Bug::AckBeforeBlockingJob) => {
@@ -159,8 +157,8 @@ impl Store {
     }
 
     async fn compact(&self) -> io::Result<()> {
-        let _alone = self.compaction.write().await;
-        if self.log_len.load(SeqCst) < LONGEST_LOG {
+        let _exclusive = self.compaction.write().await;
+        if self.log_len.load(SeqCst) < MAX_LOG_RECORDS {
             return Ok(());
         }
 
@@ -181,9 +179,9 @@ impl Store {
     }
 
     fn apply(&self, entry: Entry) {
-        let held = &mut self.entries.lock().unwrap()[entry.key as usize];
-        if entry.rank() > held.rank() {
-            *held = entry;
+        let current = &mut self.entries.lock().unwrap()[entry.key as usize];
+        if entry.rank() > current.rank() {
+            *current = entry;
         }
     }
 }
