@@ -70,14 +70,18 @@ async fn cut_power(mut cluster: Cluster, rounds: u64) -> Result<u64, LostWrite> 
         for (key, acknowledged) in acknowledged.iter().enumerate() {
             writers.spawn(write(client.clone(), key, acknowledged.clone(), (round + 1) * 1_000_000));
         }
+
         let enough = 100 + 13 * round;
         while total(&acknowledged, round) < enough {
             sleep(Duration::from_micros(100)).await;
         }
-        // In virtual time, the disks take none: the moment differs by steps of the protocol.
+
+        // Disk I/O takes no virtual time, so yield instead of sleeping to cut the power at a different
+        // protocol step in each round.
         for _ in 0..7 * round {
             tokio::task::yield_now().await;
         }
+
         for id in 1..=3 {
             cluster.kill(id).await;
         }
@@ -85,6 +89,7 @@ async fn cut_power(mut cluster: Cluster, rounds: u64) -> Result<u64, LostWrite> 
         for id in 1..=3 {
             cluster.start(id).await;
         }
+
         let after = cluster.client();
         for (key, acknowledged) in acknowledged.iter().enumerate() {
             let acknowledged = acknowledged.load(Relaxed);
@@ -94,6 +99,7 @@ async fn cut_power(mut cluster: Cluster, rounds: u64) -> Result<u64, LostWrite> 
             }
         }
     }
+
     cluster.finish().await;
     Ok(total(&acknowledged, rounds - 1))
 }
@@ -146,6 +152,7 @@ mod sustained {
         let rounds = length(10, 200);
         let cluster = Cluster::builder(3).seed(SEED).start().await;
         let last = cut_power(cluster, rounds).await.unwrap();
+
         report(
             "power failures",
             &format!("{rounds}, nothing lost; {last} writes were acknowledged before the last one"),

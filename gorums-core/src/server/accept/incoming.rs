@@ -1,4 +1,4 @@
-//! The sources of a server's connections.
+//! Incoming connections, and the TCP listener that accepts them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,8 +14,8 @@ use crate::error::ServerError;
 use crate::id::NodeId;
 use crate::transport::{BoxedIo, Io, PeerCertificates, send_promptly};
 
-/// How many connections may wait to be accepted: as many as the kernel allows, which on Linux is `net.core.somaxconn`.
-/// Tokio and the standard library ask for 128, and each client beyond that would lose a second or more.
+/// The listen backlog, which the kernel clamps to its own limit (`net.core.somaxconn` on Linux). Tokio and
+/// the standard library ask for only 128, and each client beyond that would be delayed by a second or more.
 const BACKLOG: i32 = i32::MAX;
 
 /// An accepted connection: a byte stream and its remote address, if any.
@@ -58,7 +58,7 @@ impl_debug! { Incoming, |incoming| address = incoming.address }
 impl From<TcpStream> for Incoming {
     fn from(stream: TcpStream) -> Self {
         let address = stream.peer_addr().ok();
-        // If this fails, small packets are delayed, no more.
+        // Ignore errors, because the worst outcome is that small packets are delayed.
         let _ = send_promptly(&stream);
         Self::new(stream, address)
     }
@@ -85,8 +85,8 @@ pub struct TcpIncoming {
 }
 
 impl TcpIncoming {
-    /// Listens on the first of the resolved addresses that can be bound. If resolution fails, the error refers to
-    /// the address as `given`.
+    /// Resolves `address`, and listens on the first result that can be bound. If resolution fails, the error
+    /// uses `given` to name the address.
     pub(crate) async fn bind(address: impl ToSocketAddrs, given: &str) -> Result<Self, ServerError> {
         let found = lookup_host(&address).await.map_err(|error| ServerError::bind(given, error))?;
         let found: Vec<_> = found.collect();
@@ -103,10 +103,12 @@ impl TcpIncoming {
         Err(ServerError::bind(&tried.join(", "), last_error))
     }
 
-    /// Like [`TcpListener::bind`], but with the full backlog, which Windows cannot raise afterwards.
+    /// Binds like [`TcpListener::bind`], but sets the maximum backlog up front, because Windows cannot raise
+    /// it later.
     fn listen(address: SocketAddr) -> io::Result<Self> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        // Lets a restarted node bind its port immediately. On Windows, it would allow binding a port in use.
+        // Let a restarted node rebind its port immediately. On Windows, this option would also allow binding
+        // a port that is in use.
         #[cfg(not(windows))]
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
@@ -116,7 +118,7 @@ impl TcpIncoming {
         Ok(Self { listener, address })
     }
 
-    /// Takes the connections of a listener that is bound already.
+    /// Wraps a listener that is already bound.
     pub(crate) fn of(listener: impl TryInto<Self, Error = io::Error>) -> Result<Self, ServerError> {
         listener.try_into().map_err(|error| ServerError::bind("the given listener", error))
     }
@@ -142,8 +144,9 @@ impl TryFrom<std::net::TcpListener> for TcpIncoming {
 
     /// Fails outside a Tokio runtime.
     fn try_from(listener: std::net::TcpListener) -> io::Result<Self> {
-        // Tokio would panic.
+        // Return an error here, because `from_std` would panic without a runtime.
         Handle::try_current().map_err(io::Error::other)?;
+
         listener.set_nonblocking(true)?;
         TcpListener::from_std(listener)?.try_into()
     }
