@@ -66,7 +66,9 @@ impl Trial {
         };
         let cluster = Cluster::in_memory(size, server).await;
 
-        (1..=size).for_each(|id| cluster.faults(id).set_link(Duration::from_millis(1), BITS_PER_SECOND));
+        for id in 1..=size {
+            cluster.faults(id).set_link(Duration::from_millis(1), BITS_PER_SECOND);
+        }
         cluster
     }
 }
@@ -100,6 +102,8 @@ fn run_boxed(code: Code<'_, Box<dyn Error>>) {
     PRINTED.take();
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-    let ended = runtime.expect("a runtime").block_on(async { tokio::time::timeout(PATIENCE, code).await });
-    ended.expect("the recipe is stuck").expect("the recipe has failed");
+    let runtime = runtime.expect("failed to build the runtime");
+
+    let result = runtime.block_on(async { tokio::time::timeout(PATIENCE, code).await });
+    result.expect("the recipe is stuck").expect("the recipe failed");
 }

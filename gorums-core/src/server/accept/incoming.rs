@@ -88,18 +88,18 @@ impl TcpIncoming {
     /// Resolves `address`, and listens on the first result that can be bound. If resolution fails, the error
     /// uses `given` to name the address.
     pub(crate) async fn bind(address: impl ToSocketAddrs, given: &str) -> Result<Self, ServerError> {
-        let found = lookup_host(&address).await.map_err(|error| ServerError::bind(given, error))?;
-        let found: Vec<_> = found.collect();
+        let resolved = lookup_host(&address).await.map_err(|error| ServerError::bind(given, error))?;
+        let resolved: Vec<_> = resolved.collect();
 
         let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "could not resolve to any address");
-        for &address in &found {
+        for &address in &resolved {
             match Self::listen(address) {
                 Ok(incoming) => return Ok(incoming),
                 Err(error) => last_error = error,
             }
         }
 
-        let tried: Vec<_> = found.iter().map(SocketAddr::to_string).collect();
+        let tried: Vec<_> = resolved.iter().map(SocketAddr::to_string).collect();
         Err(ServerError::bind(&tried.join(", "), last_error))
     }
 
