@@ -1,4 +1,4 @@
-//! Which faults a nemesis draws, and when.
+//! Tests which faults a nemesis injects, and when.
 
 use gorums::testing::sim::{self, FaultKind, Nemesis, Simulation};
 use tokio::time::sleep;
@@ -7,7 +7,8 @@ use crate::machines::idle_node;
 use crate::register::{Bug, RegisterClient, Value, add_node};
 use crate::{MS, SECOND};
 
-fn restarts(nemesis: fn() -> Nemesis) -> u64 {
+/// Returns how often the nemesis restarts a single node, summed over five seeds.
+fn count_restarts(nemesis: fn() -> Nemesis) -> u64 {
     let report = Simulation::new().fixed_seeds(1..6).run(async move |sim| {
         let node = idle_node(&sim, 1);
         sim.nemesis(nemesis().mostly_bursts()).await;
@@ -18,19 +19,23 @@ fn restarts(nemesis: fn() -> Nemesis) -> u64 {
 }
 
 #[test]
-fn a_longer_run_has_more_faults() {
-    let (short, long) = (restarts(|| Nemesis::during(4 * SECOND)), restarts(|| Nemesis::during(80 * SECOND)));
-    assert!(short > 0 && long > 5 * short, "{short} and {long}");
+fn longer_run_has_more_faults() {
+    let short = count_restarts(|| Nemesis::during(4 * SECOND));
+    let long = count_restarts(|| Nemesis::during(80 * SECOND));
+
+    assert!(short > 0, "{short} and {long}");
+    assert!(long > 5 * short, "{short} and {long}");
 }
 
 #[test]
-fn without_crashes_no_host_loses_power_either() {
-    assert_eq!(restarts(|| Nemesis::during(20 * SECOND).without(FaultKind::Crash)), 0);
+fn excluding_crashes_also_excludes_power_loss() {
+    assert_eq!(count_restarts(|| Nemesis::during(20 * SECOND).without(FaultKind::Crash)), 0);
 }
 
-/// A crash at a random time would hardly ever fall into the same millisecond as one of these replies.
+/// The run fails only if the node crashes in the same millisecond as a write reply arrives, which a randomly
+/// timed crash would almost never do.
 #[test]
-fn a_crash_just_after_a_reply_is_found_and_shrunk() {
+fn crash_just_after_a_reply_is_found_and_shrunk() {
     let result = Simulation::new().fixed_seeds(1..51).try_run(async |sim| {
         let node = add_node(&sim, 1, Bug::None);
         sim.client("alice", async move |host| {
@@ -40,6 +45,7 @@ fn a_crash_just_after_a_reply_is_found_and_shrunk() {
                     let _ = nodes.read(()).all().await;
                     sleep(10 * MS).await;
                 }
+
                 if nodes.write(Value::default()).all().await.is_ok() {
                     let replied = sim::elapsed();
                     node.on_crash(move || assert_ne!(sim::elapsed(), replied));
@@ -47,8 +53,10 @@ fn a_crash_just_after_a_reply_is_found_and_shrunk() {
             }
             Ok(())
         });
+
         sim.nemesis(Nemesis::during(3 * SECOND).mostly_bursts()).await;
     });
+
     let failure = result.unwrap_err();
     let last = failure.faults().last().unwrap();
     assert!(last.contains("node1 is down, just as alice"), "{failure}");
@@ -56,7 +64,7 @@ fn a_crash_just_after_a_reply_is_found_and_shrunk() {
 }
 
 #[test]
-fn calls_miss_only_the_hosts_that_may_be_hit_and_only_until_the_end() {
+fn calls_are_held_only_for_victims_and_only_while_the_nemesis_runs() {
     Simulation::new().fixed_seeds(1..9).must_reach(["a gap"]).check_repeats().run(async |sim| {
         let [_, victim] = [1, 2].map(|id| add_node(&sim, id, Bug::None));
         sim.client("alice", async |host| {
@@ -65,10 +73,15 @@ fn calls_miss_only_the_hosts_that_may_be_hit_and_only_until_the_end() {
                 nodes.read(()).threshold(1).await?;
                 sleep(50 * MS).await;
             }
+
             nodes.read(()).all().await?;
             Ok(())
         });
-        sim.nemesis(Nemesis::during(500 * MS).only([FaultKind::Hold]).among([&victim]).mostly_bursts()).await;
-        sim::count("a gap", sim.trace().to_string().contains("is held, just as alice calls Read").into());
+
+        let nemesis = Nemesis::during(500 * MS).only([FaultKind::Hold]).among([&victim]).mostly_bursts();
+        sim.nemesis(nemesis).await;
+
+        let was_held = sim.trace().to_string().contains("is held, just as alice calls Read");
+        sim::count("a gap", was_held.into());
     });
 }

@@ -1,4 +1,5 @@
-//! `Cluster::finish` excuses exactly those panics that have failed a call of the test.
+//! Tests that `Cluster::finish` reports every handler panic, except those that made one of the test's calls
+//! fail.
 
 use std::panic::AssertUnwindSafe;
 
@@ -10,7 +11,8 @@ use tokio::time::sleep;
 
 use crate::{MS, SECOND};
 
-/// A plan has a letter for each of three nodes: `.` replies, `f` fails, and `p` panics. `S`, `F` and `P` do so after 100 ms.
+/// A service whose requests are *plans*, with one character for each of three nodes. A node replies on `.`,
+/// fails on `f`, and panics on `p`. With `S`, `F` and `P`, it succeeds, fails or panics after 100 ms.
 #[gorums_macros::service(package = "test")]
 trait Actor {
     #[quorumcall(concurrent)]
@@ -23,10 +25,10 @@ trait Actor {
     async fn follow(&self, ctx: &ServerContext, plan: String, updates: Updates<()>) -> Result<(), Status>;
     #[quorumcall(upload)]
     async fn put(&self, ctx: &ServerContext, plans: Requests<String>) -> Result<(), Status>;
-    /// Calls `act` on a majority, and passes an error on.
+    /// Calls `act` on a majority, and propagates any error.
     #[quorumcall(concurrent)]
     async fn relay(&self, ctx: &ServerContext, plan: String) -> Result<(), Status>;
-    /// Calls `act` on a majority, and replies whether that has succeeded.
+    /// Calls `act` on a majority, and returns whether that call succeeded.
     #[quorumcall(concurrent)]
     async fn attempt(&self, ctx: &ServerContext, plan: String) -> Result<bool, Status>;
 }
@@ -42,6 +44,7 @@ impl Actor for Member {
         if letter.is_ascii_uppercase() {
             sleep(100 * MS).await;
         }
+
         match letter.to_ascii_lowercase() {
             b'p' => panic!("as planned"),
             b'f' => Err(Status::internal("as planned")),
@@ -91,16 +94,18 @@ async fn start() -> Cluster {
     .await
 }
 
-/// The number of panics for which `finish` fails the test.
+/// Finishes the cluster, and returns the number of panics that `finish` reports.
 async fn reported_panics(cluster: Cluster) -> usize {
     sleep(SECOND).await;
     let Err(failure) = AssertUnwindSafe(cluster.finish()).catch_unwind().await else { return 0 };
+
     let text = failure.downcast::<String>().unwrap();
     assert!(text.starts_with("handlers have panicked"), "{text}");
     text.matches("as planned").count()
 }
 
-/// Checks how many panics are reported after each plan. The caller is a client, and then a member, which also calls itself.
+/// Makes `call` with each plan, and checks the number of reported panics. Each plan runs twice: once from a
+/// client, and once from a member, which also calls itself.
 async fn check(plans: &[(&str, usize)], call: impl AsyncFn(&Configuration, String)) {
     for (plan, expected) in plans {
         for is_member in [false, true] {
@@ -108,18 +113,20 @@ async fn check(plans: &[(&str, usize)], call: impl AsyncFn(&Configuration, Strin
             sleep(SECOND).await;
             let nodes =
                 if is_member { cluster.system(2).configuration().clone() } else { cluster.configuration() };
+
             call(&nodes, (*plan).to_owned()).await;
             assert_eq!(reported_panics(cluster).await, *expected, "{plan}, called by a member: {is_member}");
         }
     }
 }
 
-/// For a call that needs two nodes. It hides the panic in the first plans, and would fail without it in the last one.
+/// Plans for a call that needs two nodes, each with the number of reported panics. In the first two plans,
+/// the quorum masks the panic. In the last plan, the call would fail even without the panic.
 const MAJORITY: &[(&str, usize)] =
     &[("p..", 1), (".P.", 1), ("pp.", 0), ("ppp", 0), ("ppP", 0), (".pf", 0), ("ffP", 1)];
 
 #[tokio::test(start_paused = true)]
-async fn rpcs() {
+async fn panic_is_excused_unless_the_rpc_times_out_first() {
     check(&[(".p.", 0), (".P.", 1)], async |nodes, plan| {
         nodes.nodes()[1].ask(plan).timeout(50 * MS).await.unwrap_err();
     })
@@ -127,13 +134,13 @@ async fn rpcs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quorum_calls() {
+async fn panic_that_fails_a_quorum_call_is_excused() {
     check(MAJORITY, async |nodes, plan| drop(nodes.act(plan).majority().await)).await;
     check(MAJORITY, async |nodes, plan| drop(nodes.act(plan).send().correctable(2).done().await)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_times_out_even_without_the_panic() {
+async fn panic_is_reported_if_the_call_would_time_out_anyway() {
     check(&[("pFF", 1), ("p.F", 0)], async |nodes, plan| {
         nodes.act(plan).timeout(50 * MS).majority().await.unwrap_err();
     })
@@ -141,19 +148,19 @@ async fn a_call_that_times_out_even_without_the_panic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streaming_calls_and_uploads() {
+async fn panic_that_fails_a_streaming_call_or_upload_is_excused() {
     let plans = &[("pSS", 1), ("pp.", 0), ("ppP", 0)];
     check(plans, async |nodes, plan| drop(nodes.follow(plan).send().majority().await)).await;
     check(plans, async |nodes, plan| drop(nodes.put(stream::iter([plan])).majority().await)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_way_messages() {
+async fn panic_in_one_way_handler_is_always_reported() {
     check(&[("pp.", 2)], async |nodes, plan| nodes.tell(plan).await.unwrap()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_errors_that_the_test_reads_from_the_replies() {
+async fn panic_is_excused_only_if_the_test_reads_its_error() {
     check(&[("pp.", 0)], async |nodes, plan| drop(nodes.act(plan).send().into_map().await)).await;
     check(&[("pp.", 1)], async |nodes, plan| _ = nodes.act(plan).send().of_node(1).count().await).await;
     check(&[("pp.", 2)], async |nodes, plan| _ = nodes.act(plan).send().successes().count().await).await;
@@ -161,13 +168,13 @@ async fn only_errors_that_the_test_reads_from_the_replies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn functions_of_each() {
+async fn panic_that_fails_a_call_to_each_is_excused() {
     check(MAJORITY, async |nodes, plan| drop(nodes.each(|node| node.ask(plan.clone())).majority().await))
         .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_of_members() {
+async fn panic_that_fails_a_call_through_members_is_excused() {
     check(&[("p..", 1), ("ppP", 0)], async |nodes, plan| {
         let rule = |_: &_| gorums::quorum::majority();
         drop(Members::new(nodes.clone()).call(|nodes| nodes.act(plan.clone())).decide(rule).await);
@@ -176,7 +183,7 @@ async fn calls_of_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nested_calls() {
+async fn panic_in_nested_calls_is_excused_only_if_the_outer_call_fails() {
     check(MAJORITY, async |nodes, plan| drop(nodes.only([1]).relay(plan).all().await)).await;
     check(&[("ppP", 0), ("PPP", 0), ("p..", 3)], async |nodes, plan| drop(nodes.relay(plan).all().await))
         .await;
@@ -184,19 +191,21 @@ async fn nested_calls() {
         .await;
 }
 
-/// The first calls of two clients have the same message id.
+/// Every client's first call has the same message id, so the id alone cannot tell these calls apart.
 #[tokio::test(start_paused = true)]
-async fn a_failed_call_does_not_excuse_the_same_panic_in_another() {
+async fn failed_call_does_not_excuse_the_same_panic_in_another_call() {
     let mut cluster = start().await;
     let clients = [(); 3].map(|()| cluster.configuration());
+
     for (nodes, needed) in clients.iter().zip([2, 3, 2]) {
         assert_eq!(nodes.act("pSS".into()).threshold(needed).await.is_ok(), needed == 2);
     }
+
     assert_eq!(reported_panics(cluster).await, 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn take_panics_also_returns_those_that_are_excused() {
+async fn take_panics_includes_excused_panics() {
     let mut cluster = start().await;
     cluster.configuration().act("p..".into()).all().await.unwrap_err();
     assert_eq!(cluster.take_panics(), ["test.Actor.Act: as planned"]);

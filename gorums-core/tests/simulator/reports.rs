@@ -1,4 +1,4 @@
-//! How messages and log lines appear in a trace.
+//! Tests how messages and log events appear in a trace.
 
 use gorums::testing::sim::{self, FaultKind, Nemesis, Simulation};
 use gorums::{Server, Status};
@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::register::{Bug, RegisterClient, Value, add_node};
-use crate::{MS, SECOND, once};
+use crate::{MS, SECOND, run_once};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Ballot {
     term: u64,
 }
 
-/// It has no `Debug`, and its bytes are valid protobuf by chance.
+/// A message that does not implement `Debug`, and whose encoding happens to be valid protobuf.
 #[derive(Clone, Serialize, Deserialize)]
 struct Secret(u8, u8);
 
@@ -30,14 +30,15 @@ impl Voter for () {
 }
 
 #[test]
-fn a_message_appears_by_its_debug_or_as_bytes() {
-    once(async |sim| {
+fn trace_shows_messages_as_debug_output_or_bytes() {
+    run_once(async |sim| {
         sim.node(1, async |host| host.serve(Server::builder().add_service(VoterServer::new(()))).await);
         sim.client("alice", async |host| {
             host.configuration().connect_lazy()?.vote(Ballot { term: 300 }).all().await?;
             Ok(())
         });
         sim.join_clients().await;
+
         let trace = sim.trace().to_string();
         assert!(trace.contains("Vote #1 Ballot { term: 300 }"), "{trace}");
         assert!(trace.contains(r#"reply #1 b"\x08\x01""#), "{trace}");
@@ -45,20 +46,23 @@ fn a_message_appears_by_its_debug_or_as_bytes() {
 }
 
 #[test]
-fn a_detailed_trace_has_the_names_of_protobuf_fields_and_log_lines() {
+fn detailed_trace_shows_field_names_and_log_events() {
     assert_eq!(sim::stamp(), "");
-    once(async |sim| {
+
+    run_once(async |sim| {
         sim.trace_details();
         add_node(&sim, 1, Bug::None);
         sim.client("alice", async |host| {
             sleep(SECOND).await;
             tracing::info!(term = 3, "two\nlines");
             assert_eq!(sim::stamp(), "seed 1 1.000 alice");
+
             let nodes = host.configuration().connect_lazy()?;
             nodes.write(Value { version: 1, number: 7 }).all().await?;
             Ok(nodes.read(()).all().await.map(drop)?)
         });
         sim.join_clients().await;
+
         let trace = sim.trace().to_string();
         assert!(trace.contains("reply #2 Value { version: 1, number: 7 }"), "{trace}");
         assert!(trace.contains(r"1.000  alice: INFO two\nlines term=3"), "{trace}");
@@ -66,16 +70,18 @@ fn a_detailed_trace_has_the_names_of_protobuf_fields_and_log_lines() {
 }
 
 #[test]
-fn replies_name_their_method_and_calls_after_a_restart_have_new_numbers() {
-    once(async |sim| {
+fn replies_name_their_method_and_call_numbers_are_not_reused() {
+    run_once(async |sim| {
         add_node(&sim, 1, Bug::None);
         let alice = sim.host("alice", async |host| {
             host.configuration().connect_lazy()?.read(()).all().await?;
             std::future::pending().await
         });
+
         sleep(SECOND).await;
         alice.restart();
         sleep(SECOND).await;
+
         let trace = sim.trace().to_string();
         for label in
             ["Read #1", "Read at node1 -> alice: reply #1", "Read #2", "Read at node1 -> alice: reply #2"]
@@ -85,7 +91,7 @@ fn replies_name_their_method_and_calls_after_a_restart_have_new_numbers() {
     });
 }
 
-/// The one type of message of a consensus library.
+/// A single message type for the whole protocol, as consensus libraries often use.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Packet {
     from: u32,
@@ -114,8 +120,14 @@ impl Library for () {
     }
 }
 
-/// Node 1 sends node 2 heartbeats, and one in twenty of its messages is an election.
-fn add_library(sim: &sim::Sim, is_one_way: bool) {
+#[derive(Clone, Copy)]
+enum CallKind {
+    OneWay,
+    Rpc,
+}
+
+/// Adds two nodes. Node 1 sends heartbeats to node 2, except that every twentieth message is an election.
+fn add_library(sim: &sim::Sim, kind: CallKind) {
     sim.node(2, async |host| host.serve(Server::builder().add_service(LibraryServer::new(()))).await);
     sim.node(1, async move |host| {
         let peer = host.configuration().connect_lazy()?.node(2).unwrap().clone();
@@ -127,10 +139,10 @@ fn add_library(sim: &sim::Sim, is_one_way: bool) {
                 } else {
                     Body::Heartbeat { entries: vec![elect; term as usize % 3] }
                 };
-                let _ = if is_one_way {
-                    peer.deliver(Packet { from: 1, body }).await
-                } else {
-                    peer.ask(body).await
+
+                let _ = match kind {
+                    CallKind::OneWay => peer.deliver(Packet { from: 1, body }).await,
+                    CallKind::Rpc => peer.ask(body).await,
                 };
                 sleep(5 * MS).await;
             }
@@ -139,33 +151,40 @@ fn add_library(sim: &sim::Sim, is_one_way: bool) {
 }
 
 #[test]
-fn a_trace_names_the_variants_of_a_method() {
-    for (is_one_way, labels) in [
-        (true, ["Deliver/Heartbeat #1 ", "Deliver/Heartbeat #2 ", "Deliver/Elect #20 "]),
-        (false, ["Ask/Heartbeat #1 ", "Ask/Heartbeat at node2 -> node1: reply #2 ", "Ask/Elect at node2"]),
+fn trace_names_the_enum_variant_of_each_message() {
+    for (kind, labels) in [
+        (CallKind::OneWay, ["Deliver/Heartbeat #1 ", "Deliver/Heartbeat #2 ", "Deliver/Elect #20 "]),
+        (
+            CallKind::Rpc,
+            ["Ask/Heartbeat #1 ", "Ask/Heartbeat at node2 -> node1: reply #2 ", "Ask/Elect at node2"],
+        ),
     ] {
-        once(async move |sim| {
-            add_library(&sim, is_one_way);
+        run_once(async move |sim| {
+            add_library(&sim, kind);
             sleep(SECOND).await;
+
             let trace = sim.trace().to_string();
-            assert!(labels.iter().all(|label| trace.contains(label)), "{trace}");
+            for label in labels {
+                assert!(trace.contains(label), "{label} in {trace}");
+            }
         });
     }
 }
 
 #[test]
-fn bursts_prefer_the_rare_variant_of_a_method() {
+fn bursts_prefer_rare_enum_variants() {
     let mut faults = Vec::new();
     for seed in 1..=4 {
-        let listing = Simulation::new().fixed_seeds(seed..seed + 1).shrink(false).try_run(async |sim| {
-            add_library(&sim, true);
+        let result = Simulation::new().fixed_seeds(seed..seed + 1).shrink(false).try_run(async |sim| {
+            add_library(&sim, CallKind::OneWay);
             sleep(SECOND).await;
             sim.nemesis(Nemesis::during(6 * SECOND).only([FaultKind::Hold]).mostly_bursts()).await;
-            panic!("only a failure lists the faults");
+            panic!("fail on purpose, to get the list of faults");
         });
-        faults.extend_from_slice(listing.unwrap_err().faults());
+        faults.extend_from_slice(result.unwrap_err().faults());
     }
+
     let count = |variant| faults.iter().filter(|fault| fault.contains(variant)).count();
-    // By chance, one in twenty would be an election.
+    // Without a preference, only one in twenty faults would be triggered by an election.
     assert!(count("Deliver/Elect") * 4 > count("Deliver/Heartbeat"), "{faults:#?}");
 }

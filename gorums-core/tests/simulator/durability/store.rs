@@ -1,4 +1,5 @@
-//! The store of one node: a write-ahead log with checksums and group commit, and a snapshot that replaces the log now and then.
+//! One node's store: a write-ahead log with checksums and group commit, which is periodically compacted into
+//! a snapshot.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
@@ -13,12 +14,12 @@ use super::bugs::Bug;
 use crate::MS;
 
 pub const KEYS: usize = 4;
-/// The size of a record. A snapshot has one for each key, and so fills more than one sector.
-const RECORD: usize = 200;
-/// The log is replaced by a snapshot when it has so many records.
-const LONGEST_LOG: usize = 8;
+/// The size of a record in bytes. A snapshot holds one record per key, so it spans more than one sector.
+const RECORD_LEN: usize = 200;
+/// The log is compacted into a snapshot once it holds this many records.
+const MAX_LOG_RECORDS: usize = 8;
 
-/// The value of a key. A write with a higher version wins, and then one with a higher value.
+/// The value of a key. The write with the higher version wins, and the higher value breaks ties.
 #[derive(Clone, Copy, PartialEq, Hash, prost::Message)]
 pub struct Entry {
     #[prost(uint32, tag = "1")]
@@ -42,7 +43,7 @@ impl Entry {
 
     fn encode(&self) -> Vec<u8> {
         let mut record = [self.checksum(), self.key.into(), self.version].map(u64::to_le_bytes).concat();
-        record.resize(RECORD - 8, 1);
+        record.resize(RECORD_LEN - 8, 1);
         record.extend(self.value.to_le_bytes());
         record
     }
@@ -50,7 +51,7 @@ impl Entry {
     fn decode(record: &[u8], bug: Option<Bug>) -> Option<Self> {
         let field = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().unwrap());
         let entry =
-            Self { key: (field(8) % KEYS as u64) as u32, version: field(16), value: field(RECORD - 8) };
+            Self { key: (field(8) % KEYS as u64) as u32, version: field(16), value: field(RECORD_LEN - 8) };
         (entry.checksum() == field(0) || bug == Some(Bug::NoChecksum)).then_some(entry)
     }
 }
@@ -58,13 +59,14 @@ impl Entry {
 pub struct Store {
     log: File,
     snapshot: File,
-    /// The newest entry of each key that is on the disk.
+    /// The newest durable entry for each key.
     entries: Mutex<Vec<Entry>>,
     log_len: AtomicUsize,
-    /// How many records this process has appended, and how many of them are synced. A sync holds the lock.
+    /// The number of records that this process has appended.
     appended: AtomicU64,
+    /// The number of appended records that are synced. The lock is held during a sync.
     synced: tokio::sync::Mutex<u64>,
-    /// Writes share it, and a snapshot has it alone.
+    /// Writes hold this lock shared, and compaction holds it exclusively.
     compaction: RwLock<()>,
     bug: Option<Bug>,
 }
@@ -73,21 +75,20 @@ impl Store {
     pub async fn open(host: &Host, bug: Option<Bug>) -> io::Result<Arc<Self>> {
         let [log, snapshot] = ["log", "snapshot"].map(|name| host.file(name));
         let read = |file: &File| {
-            let records = file.read()?;
-            io::Result::Ok(
-                records
-                    .chunks_exact(RECORD)
-                    .map_while(|record| Entry::decode(record, bug))
-                    .collect::<Vec<_>>(),
-            )
+            let bytes = file.read()?;
+            let entries = bytes.chunks_exact(RECORD_LEN).map_while(|record| Entry::decode(record, bug));
+            io::Result::Ok(entries.collect::<Vec<_>>())
         };
-        let (logged, saved) = (read(&log)?, read(&snapshot)?);
+        let logged = read(&log)?;
+        let saved = read(&snapshot)?;
+
         if bug != Some(Bug::TornTailStays) {
-            log.set_len((logged.len() * RECORD) as u64)?;
+            log.set_len((logged.len() * RECORD_LEN) as u64)?;
         }
         if bug != Some(Bug::NoSyncAtStart) {
             tokio::try_join!(log.sync(), snapshot.sync())?;
         }
+
         let store = Self {
             log,
             snapshot,
@@ -106,21 +107,25 @@ impl Store {
         self.entries.lock().unwrap()[key as usize]
     }
 
-    /// Returns when the entry, or a newer one, is on the disk. Do not cancel it.
+    /// Stores the entry, and returns once it or a newer one is durable. This method is not cancel safe.
     pub async fn put(self: Arc<Self>, entry: Entry) -> io::Result<()> {
         if entry.rank() <= self.get(entry.key).rank() {
             return Ok(());
         }
-        if self.log_len.load(SeqCst) >= LONGEST_LOG {
+
+        if self.log_len.load(SeqCst) >= MAX_LOG_RECORDS {
             self.compact().await?;
         }
+
         let _writing = self.compaction.read().await;
         self.log.append(&entry.encode())?;
         self.log_len.fetch_add(1, SeqCst);
-        let (record, store) = (self.appended.fetch_add(1, SeqCst) + 1, self.clone());
+        let record = self.appended.fetch_add(1, SeqCst) + 1;
         if self.bug == Some(Bug::ReadBeforeSync) {
             self.apply(entry);
         }
+
+        let store = self.clone();
         match self.bug {
             Some(Bug::AckBeforeSync) => drop(tokio::spawn(async move { store.commit(record).await })),
             Some(Bug::AckBeforeBlockingJob) => {
@@ -131,11 +136,12 @@ impl Store {
             }
             _ => self.commit(record).await?,
         }
+
         self.apply(entry);
         Ok(())
     }
 
-    /// Syncs the log up to this record, unless the sync of another write has covered it.
+    /// Syncs the log up to `record`, unless another write's sync has already covered it.
     async fn commit(&self, record: u64) -> io::Result<()> {
         let mut synced = self.synced.lock().await;
         if *synced < record {
@@ -151,10 +157,11 @@ impl Store {
     }
 
     async fn compact(&self) -> io::Result<()> {
-        let _alone = self.compaction.write().await;
-        if self.log_len.load(SeqCst) < LONGEST_LOG {
+        let _exclusive = self.compaction.write().await;
+        if self.log_len.load(SeqCst) < MAX_LOG_RECORDS {
             return Ok(());
         }
+
         let records: Vec<_> = self.entries.lock().unwrap().iter().flat_map(Entry::encode).collect();
         if self.bug == Some(Bug::SnapshotInPlace) {
             self.snapshot.write_at(0, &records)?;
@@ -164,6 +171,7 @@ impl Store {
         if self.bug != Some(Bug::TruncateBeforeSnapshotSync) {
             self.snapshot.sync().await?;
         }
+
         self.log.set_len(0)?;
         tokio::try_join!(self.log.sync(), self.snapshot.sync())?;
         self.log_len.store(0, SeqCst);
@@ -171,9 +179,9 @@ impl Store {
     }
 
     fn apply(&self, entry: Entry) {
-        let held = &mut self.entries.lock().unwrap()[entry.key as usize];
-        if entry.rank() > held.rank() {
-            *held = entry;
+        let current = &mut self.entries.lock().unwrap()[entry.key as usize];
+        if entry.rank() > current.rank() {
+            *current = entry;
         }
     }
 }
