@@ -31,7 +31,7 @@ pub async fn churn(violations: &mut Violations) {
     after(violations, "clients", Server::builder(), async |world, ids| world.visit(ids, World::client).await)
         .await;
     after(violations, "clients with limits", limited, async |world, ids| {
-        world.visit(ids, World::client).await
+        world.visit(ids, World::client).await;
     })
     .await;
 
