@@ -61,7 +61,7 @@ fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_block_arrives_however_it_was_saved() {
+async fn parses_every_pem_block_despite_formatting() {
     let root = authority(7, None);
     let other = authority(8, None);
     let intermediate = authority(9, Some(&root));
