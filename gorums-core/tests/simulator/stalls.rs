@@ -44,7 +44,7 @@ fn stall_report_shows_each_distinct_error_once() {
     for phase in [Phase::Outage, Phase::Calm] {
         let failure = stall(phase, |count| match count {
             0 => "the disk is full".to_owned(),
-            _ if count % 2 == 0 => "no leader".to_owned(),
+            _ if count.is_multiple_of(2) => "no leader".to_owned(),
             _ => "timed out".to_owned(),
         });
 
