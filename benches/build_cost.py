@@ -221,10 +221,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--methods", type=int, default=30, help="of the larger program (default: 30)")
     parser.add_argument("--profile", choices=PROFILES, help="measure only this build")
-    parser.add_argument("--page", type=Path, help="also put the table between its marks on this page")
+    parser.add_argument("--page", type=Path, help="also replace the table between its markers in this file")
     options = parser.parse_args()
     if options.methods < 2:
-        parser.error("--methods has to be at least 2")
+        parser.error("--methods must be at least 2")
     if options.page and PAGE_MARK not in options.page.read_text(encoding="utf-8"):
         parser.error(f"{options.page} needs the lines `{PAGE_MARK.strip()}` and `{END_MARK}`")
 

@@ -19,8 +19,8 @@ fn connect(criterion: &mut Criterion) {
         group.bench_function(BenchmarkId::from_parameter(size), |bencher| {
             bencher.to_async(&runtime).iter(|| async {
                 let configuration = Configuration::builder().nodes(&addresses).connect().await;
-                let configuration = configuration.expect("live servers");
-                configuration.echo(Payload::of(16)).all().await.expect("live servers");
+                let configuration = configuration.expect("the servers should be up");
+                configuration.echo(Payload::of(16)).all().await.expect("the servers should be up");
                 configuration.close().await;
             });
         });

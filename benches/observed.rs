@@ -58,7 +58,7 @@ fn calls(criterion: &mut Criterion, name: &str, runtime: &Runtime, configuration
         bencher.to_async(runtime).iter(|| async {
             let sent: Vec<_> = (0..CALLS).map(|_| configuration.echo(Payload::of(16)).send()).collect();
             for replies in sent {
-                replies.majority().await.expect("three live nodes");
+                replies.majority().await.expect("the nodes should reply");
             }
         });
     });
@@ -76,7 +76,7 @@ fn watched(criterion: &mut Criterion) {
                 remote_with(3, |builder| builder.metrics("bench", Duration::from_secs(1))).await;
             // A method's metric handles are registered on its first call, so make one call while the recorder
             // is set.
-            configuration.echo(Payload::of(16)).all().await.expect("three live nodes");
+            configuration.echo(Payload::of(16)).all().await.expect("the nodes should reply");
             configuration
         })
     });

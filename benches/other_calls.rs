@@ -48,7 +48,7 @@ fn many_replies(criterion: &mut Criterion) {
     criterion.bench_function("correctable, level 3", |bencher| {
         bencher.to_async(&runtime).iter(|| async {
             let mut correctable = configuration.echo(Payload::of(16)).correctable(3);
-            correctable.done().await.expect("three live nodes").clone()
+            correctable.done().await.expect("the nodes should reply").clone()
         });
     });
 

@@ -66,7 +66,7 @@ fn in_flight(criterion: &mut Criterion) {
             bencher.to_async(&runtime).iter(|| async {
                 let sent: Vec<_> = (0..calls).map(|_| configuration.echo(Payload::of(16)).send()).collect();
                 for replies in sent {
-                    replies.majority().await.expect("three live nodes");
+                    replies.majority().await.expect("the nodes should reply");
                 }
             });
         });

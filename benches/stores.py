@@ -102,7 +102,7 @@ class Cluster:
         nodes, load = self.cpu_seconds() - nodes, cpu_seconds_of_ended_children() - load
         figures = re.search(r"(\d+)/s +p50 (\S+) ms.* p99 (\S+) ms", ended.stdout)
         if ended.returncode or not figures:
-            raise RuntimeError(f"`{' '.join(command)}` has failed:\n{ended.stdout}{ended.stderr}")
+            raise RuntimeError(f"`{' '.join(command)}` failed:\n{ended.stdout}{ended.stderr}")
         return [*map(float, figures.groups()), nodes / seconds, load / seconds]
 
     def cpu_seconds(self) -> float:
@@ -176,7 +176,7 @@ def main() -> None:
     parser.add_argument("--page", type=Path, help="also replace the table in this file, such as docs/performance.md")
     args = parser.parse_args()
     if args.rounds < 1:
-        parser.error("--rounds has to be at least 1")
+        parser.error("--rounds must be at least 1")
     with ExitStack() as cleanup:
         clusters = [
             Cluster(kind, program, args.port + 2 * len(NODES) * index, cleanup)

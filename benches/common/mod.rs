@@ -79,19 +79,19 @@ pub(crate) fn server() -> ServerBuilder {
 
 /// Creates a runtime with one worker thread per core.
 pub(crate) fn runtime() -> Runtime {
-    Runtime::new().expect("a runtime")
+    Runtime::new().expect("the runtime should start")
 }
 
 /// Creates a single-threaded runtime.
 pub(crate) fn current_thread() -> Runtime {
-    Builder::new_current_thread().enable_all().build().expect("a runtime")
+    Builder::new_current_thread().enable_all().build().expect("the runtime should start")
 }
 
 /// Starts `size` servers in this process on loopback TCP, and returns their addresses.
 pub(crate) async fn serve(size: usize) -> Vec<String> {
     let mut addresses = Vec::new();
     for _ in 0..size {
-        let server = server().bind("127.0.0.1:0").await.expect("a free port");
+        let server = server().bind("127.0.0.1:0").await.expect("the server should bind");
         addresses.push(server.local_addr().to_string());
         tokio::spawn(server.serve());
     }
@@ -109,7 +109,7 @@ pub(crate) async fn remote_with(
     options: impl FnOnce(ConfigurationBuilder) -> ConfigurationBuilder,
 ) -> Configuration {
     let builder = Configuration::builder().nodes(serve(size).await);
-    options(builder).connect().await.expect("live servers")
+    options(builder).connect().await.expect("the servers should be up")
 }
 
 /// Starts `size` servers on an in-memory network, and connects to them.
@@ -120,10 +120,18 @@ pub(crate) async fn in_memory(size: usize) -> Configuration {
         tokio::spawn(server().serve_with_incoming(network.listen(address)));
     }
 
-    Configuration::builder().connector(network).nodes(addresses).connect().await.expect("live servers")
+    Configuration::builder()
+        .connector(network)
+        .nodes(addresses)
+        .connect()
+        .await
+        .expect("the servers should be up")
 }
 
 /// Returns a configuration that contains only the local node.
 pub(crate) fn local() -> Configuration {
-    Configuration::builder().local_node(1, EchoServer::new(Echoes)).connect_lazy().expect("one local node")
+    Configuration::builder()
+        .local_node(1, EchoServer::new(Echoes))
+        .connect_lazy()
+        .expect("the configuration should be valid")
 }

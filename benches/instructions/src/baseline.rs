@@ -41,10 +41,11 @@ impl Baseline {
             match line.split_once(':') {
                 _ if line.starts_with('#') => tools.push(line.trim_start_matches(['#', ' ']).to_owned()),
                 Some((operation, count)) => {
-                    let count = count.trim().parse().map_err(|_| format!("not a number: {line}"))?;
+                    let count =
+                        count.trim().parse().map_err(|_| format!("invalid instruction count: {line}"))?;
                     counted.push((operation.to_owned(), count));
                 }
-                None => return Err(format!("neither a tool nor a figure: {line}")),
+                None => return Err(format!("expected a tool version or an instruction count: {line}")),
             }
         }
         Ok(Self { tools, counted })
@@ -104,7 +105,7 @@ impl fmt::Display for Verdict {
         match self.current > baseline {
             _ if self.is_good() => Ok(()),
             true => write!(f, "  TAKES MORE THAN IT DID"),
-            false => write!(f, "  takes less than it did: the baseline is to keep that"),
+            false => write!(f, "  takes less than it did: update the baseline"),
         }
     }
 }
@@ -142,8 +143,7 @@ mod tests {
         assert!(lines[0].starts_with("encode "), "{lines:?}");
         assert!(lines[0].ends_with(" 1101   +10.1 % of 1000  TAKES MORE THAN IT DID"), "{lines:?}");
         assert!(
-            lines[1]
-                .ends_with(" 899   -10.1 % of 1000  takes less than it did: the baseline is to keep that"),
+            lines[1].ends_with(" 899   -10.1 % of 1000  takes less than it did: update the baseline"),
             "{lines:?}"
         );
         assert!(lines[2].ends_with(" 7  IS NOT IN THE BASELINE"), "{lines:?}");

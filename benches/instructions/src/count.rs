@@ -23,7 +23,8 @@ pub(crate) fn tools() -> Result<Vec<String>, String> {
 /// Runs `operation` the given number of times in a child process. Returns the instruction count and the
 /// process's standard output.
 pub(crate) fn run(operation: &str, times: u64) -> Result<(u64, String), String> {
-    let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
+    let program =
+        std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
     let mut valgrind = Command::new("valgrind");
     valgrind
         .args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"])
@@ -36,8 +37,7 @@ pub(crate) fn run(operation: &str, times: u64) -> Result<(u64, String), String> 
     let text = String::from_utf8_lossy(&output.stderr);
     let line = text.lines().find_map(|line| line.split_once('I')?.1.trim().strip_prefix("refs:"));
     let count = line.and_then(|count| count.trim().replace(',', "").parse().ok());
-    let count =
-        count.ok_or_else(|| format!("valgrind does not say how many instructions there were:\n{text}"))?;
+    let count = count.ok_or_else(|| format!("no instruction count in valgrind's output:\n{text}"))?;
     Ok((count, String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
@@ -47,5 +47,5 @@ fn output(command: &mut Command) -> Result<Output, String> {
     if output.status.success() {
         return Ok(output);
     }
-    Err(format!("{program} has failed:\n{}", String::from_utf8_lossy(&output.stderr)))
+    Err(format!("{program} failed:\n{}", String::from_utf8_lossy(&output.stderr)))
 }

@@ -23,7 +23,7 @@ const NOT_COMPARED: u8 = 77;
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if let [count::COMMAND, operation, times] = arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        operations::run(operation, times.parse().expect("a number"));
+        operations::run(operation, times.parse().expect("the argument should be a number"));
         return ExitCode::SUCCESS;
     }
 
@@ -61,11 +61,12 @@ fn compare() -> Result<ExitCode, String> {
     if old.tools != new.tools {
         print!("{new}");
         println!(
-            "\nNOT COMPARED: the baseline was counted with other tools, and says nothing about these figures."
+            "\nNOT COMPARED: the baseline was recorded with different tools, so its counts do not apply."
         );
         println!("  baseline: {}\n  here:     {}", old.tools.join(", "), new.tools.join(", "));
         println!(
-            "Write it anew with BLESS=1 cargo run --release -p instructions, of the code before the change."
+            "To regenerate it, check out the code before your change and run: \
+             BLESS=1 cargo run --release -p instructions"
         );
         return Ok(ExitCode::from(NOT_COMPARED));
     }
@@ -78,7 +79,7 @@ fn compare() -> Result<ExitCode, String> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    println!("\nIf this is meant to be: BLESS=1 cargo run --release -p instructions");
+    println!("\nIf this change is intended, run: BLESS=1 cargo run --release -p instructions");
     Ok(ExitCode::FAILURE)
 }
 

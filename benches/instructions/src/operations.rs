@@ -63,14 +63,15 @@ pub(crate) const OPERATIONS: &[Operation] = &[
 
 /// Runs the named operation `times` times.
 pub(crate) fn run(name: &str, times: u64) {
-    let operation = OPERATIONS.iter().find(|operation| operation.name == name).expect("an operation");
+    let operation =
+        OPERATIONS.iter().find(|operation| operation.name == name).expect("the operation should exist");
     (operation.run)(times);
 }
 
 /// Creates a runtime with a paused clock. With a real clock, the counts would depend on how fast Valgrind
 /// runs, because gorums flushes a batch early once it has waited too long.
 fn paused_runtime() -> Runtime {
-    Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime")
+    Builder::new_current_thread().enable_all().start_paused(true).build().expect("the runtime should start")
 }
 
 fn message() -> Bytes {
@@ -98,7 +99,7 @@ fn encode_reply(times: u64) {
 fn parse_request(times: u64) {
     let message = message().slice(PREFIX..);
     for _ in 0..times {
-        black_box(parse(black_box(&message))).expect("a message");
+        black_box(parse(black_box(&message))).expect("the message should parse");
     }
 }
 
@@ -107,7 +108,7 @@ fn cut(times: u64) {
     let mut messages = Messages::new(4 << 20);
     for _ in 0..times {
         messages.add(data.clone());
-        while let Some(message) = messages.next_message().expect("messages") {
+        while let Some(message) = messages.next_message().expect("the messages should parse") {
             black_box(message);
         }
     }
@@ -141,7 +142,7 @@ fn local_call(times: u64) {
     paused_runtime().block_on(async {
         let configuration = local();
         for _ in 0..times {
-            configuration.echo(Payload::of(16)).all().await.expect("the own node");
+            configuration.echo(Payload::of(16)).all().await.expect("the local node should reply");
         }
     });
 }
@@ -151,7 +152,7 @@ fn rpc(times: u64) {
         let configuration = in_memory(1).await;
         let node = &configuration.nodes()[0];
         for _ in 0..times {
-            node.repeat(Payload::of(16)).await.expect("a live node");
+            node.repeat(Payload::of(16)).await.expect("the node should reply");
         }
     });
 }
@@ -161,7 +162,7 @@ fn quorum_call(times: u64) {
         let configuration = in_memory(3).await;
         for _ in 0..times {
             // Wait for all replies, so that no work carries over into the next call.
-            configuration.echo(Payload::of(16)).all().await.expect("three live nodes");
+            configuration.echo(Payload::of(16)).all().await.expect("the nodes should reply");
         }
     });
 }
@@ -172,7 +173,7 @@ fn quorum_calls(times: u64) {
         for _ in 0..times {
             let calls = (0..BATCH).map(|_| configuration.echo(Payload::of(16)).send());
             for replies in calls.collect::<Vec<_>>() {
-                replies.all().await.expect("three live nodes");
+                replies.all().await.expect("the nodes should reply");
             }
         }
     });
@@ -183,7 +184,7 @@ fn multicasts(times: u64) {
         let configuration = in_memory(3).await;
         for _ in 0..times {
             for _ in 0..BATCH {
-                configuration.note(Payload::of(16)).send().expect("room in the queue");
+                configuration.note(Payload::of(16)).send().expect("the queue should have room");
             }
             wait_until_handled(&configuration).await;
         }
@@ -192,5 +193,5 @@ fn multicasts(times: u64) {
 
 /// Waits until all previously sent messages have been handled.
 async fn wait_until_handled(configuration: &Configuration) {
-    configuration.echo(Payload::of(0)).all().await.expect("three live nodes");
+    configuration.echo(Payload::of(0)).all().await.expect("the nodes should reply");
 }

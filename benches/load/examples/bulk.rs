@@ -65,7 +65,7 @@ impl Blob {
     async fn rate(&self, transfer: impl Future<Output = Result<u64>>) -> Result<f64> {
         let start = Instant::now();
         let size = transfer.await?;
-        ensure!(size == (self.chunk.len() * self.count) as u64, "{size} bytes have arrived");
+        ensure!(size == (self.chunk.len() * self.count) as u64, "unexpected transfer size: {size} bytes");
         Ok(size as f64 / f64::from(1 << 20) / start.elapsed().as_secs_f64())
     }
 }
@@ -136,8 +136,8 @@ async fn measure(blob: Blob) -> Result<()> {
 
         // The child prints the addresses of its gorums server and its tonic server.
         let mut line = String::new();
-        BufReader::new(child.stdout.take().context("no output")?).read_line(&mut line)?;
-        let (ours, theirs) = line.trim().split_once(' ').context("a node has not started")?;
+        BufReader::new(child.stdout.take().context("cannot read the node's stdout")?).read_line(&mut line)?;
+        let (ours, theirs) = line.trim().split_once(' ').context("a node failed to start")?;
 
         addresses.push(ours.to_owned());
         clients.push(BulkClient::new(Endpoint::from_shared(format!("http://{theirs}"))?.connect().await?));
@@ -174,8 +174,11 @@ async fn measure(blob: Blob) -> Result<()> {
         child.wait()?;
     }
 
-    ensure!(grown.iter().all(|mib| *mib < 64), "a process has grown by 64 MiB or more");
-    ensure!(up >= 0.8 * tonic_up && down >= 0.8 * tonic_down, "gorums has under 0.8 of tonic's rate");
+    ensure!(grown.iter().all(|mib| *mib < 64), "a process's memory usage grew by 64 MiB or more");
+    ensure!(
+        up >= 0.8 * tonic_up && down >= 0.8 * tonic_down,
+        "gorums reached less than 80% of tonic's throughput"
+    );
     Ok(())
 }
 

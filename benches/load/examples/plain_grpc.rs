@@ -100,7 +100,7 @@ async fn main() -> Result<()> {
         lowest = lowest.min(own).min(mounted);
     }
 
-    ensure!(lowest >= MIN_RATIO, "a gorums server has only {lowest:.2} of tonic's rate");
+    ensure!(lowest >= MIN_RATIO, "a gorums server reached only {lowest:.2} times tonic's throughput");
     Ok(())
 }
 

@@ -68,7 +68,7 @@ async fn measure() -> Result<()> {
 async fn time(nodes: &Configuration, chunks: impl RequestStream<Bytes>) -> Result<Duration> {
     let start = Instant::now();
     let size = nodes.put(chunks).no_timeout().all().await?;
-    ensure!(size == BYTES_PER_NODE as u64, "{size} bytes have arrived");
+    ensure!(size == BYTES_PER_NODE as u64, "unexpected transfer size: {size} bytes");
     Ok(start.elapsed())
 }
 

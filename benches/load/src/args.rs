@@ -55,7 +55,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Measure the memory of idle connections: per node, for both ends together
+    /// Measure the memory that idle connections use per node, counting both ends
     Idle {
         #[command(flatten)]
         load: LoadArgs,
@@ -83,7 +83,7 @@ pub(crate) enum Command {
         #[arg(long)]
         workers: Option<usize>,
     },
-    /// Run the load of `raft bench` and `storage bench` against an etcd member; this overwrites the
+    /// Run the `raft bench` and `storage bench` workload against an etcd member; this overwrites the
     /// `bench/..` keys
     Etcd {
         /// The member's client address, without TLS

@@ -62,21 +62,22 @@ impl CallType {
 
     pub(crate) fn description(self) -> &'static str {
         match self {
-            Self::Rpc => "a call to the first node, which replies",
-            Self::QuorumFirst => "a quorum call, until the first node has replied",
-            Self::QuorumMajority => "a quorum call, until a majority has replied",
-            Self::QuorumAll => "a quorum call, until all nodes have replied",
-            Self::QuorumThreshold => "a quorum call, until --quorum-size nodes have replied",
+            Self::Rpc => "a unary call to the first node",
+            Self::QuorumFirst => "a quorum call that waits for the first reply",
+            Self::QuorumMajority => "a quorum call that waits for a majority",
+            Self::QuorumAll => "a quorum call that waits for all nodes",
+            Self::QuorumThreshold => "a quorum call that waits for --quorum-size replies",
             Self::Async => {
-                "send() first and --quorum-size replies later: each caller has --pipeline calls open"
+                "calls send(), then awaits --quorum-size replies; each caller keeps --pipeline calls in \
+                 flight"
             }
-            Self::Correctable => "a correctable call, up to level --quorum-size",
-            Self::Streaming => "a streaming call: every node replies --updates times, and all of it is read",
-            Self::Unicast => "a one-way message to the first node, until it was handed to the transport",
-            Self::UnicastQueued => "a one-way message to the first node, until it was queued",
-            Self::Multicast => "a one-way message to all nodes, until it was handed to the transports",
-            Self::MulticastQueued => "a one-way message to all nodes, until it was queued",
-            Self::Local => "a call to the own node, within the process",
+            Self::Correctable => "a correctable call that waits for level --quorum-size",
+            Self::Streaming => "a streaming call that reads --updates replies from every node",
+            Self::Unicast => "a one-way message to the first node; waits until it is handed to the transport",
+            Self::UnicastQueued => "a one-way message to the first node; waits until it is queued",
+            Self::Multicast => "a one-way message to all nodes; waits until it is handed to every transport",
+            Self::MulticastQueued => "a one-way message to all nodes; waits until it is queued",
+            Self::Local => "an in-process call to the local node",
         }
     }
 
@@ -106,7 +107,7 @@ impl CallType {
         let found: Vec<_> = Self::ALL.into_iter().filter(|call| pattern.is_match(call.name())).collect();
         if found.is_empty() {
             let names: Vec<_> = Self::ALL.map(Self::name).to_vec();
-            bail!("no call type matches `{pattern}`: they are {}", names.join(", "));
+            bail!("no call type matches `{pattern}`: expected one of {}", names.join(", "));
         }
         Ok(found)
     }
@@ -129,7 +130,10 @@ mod tests {
         assert_eq!(matching("^quorum-(first|all)$").unwrap(), [CallType::QuorumFirst, CallType::QuorumAll]);
 
         let error = matching("nothing").unwrap_err().to_string();
-        assert!(error.starts_with("no call type matches `nothing`: they are rpc, quorum-first, "), "{error}");
+        assert!(
+            error.starts_with("no call type matches `nothing`: expected one of rpc, quorum-first, "),
+            "{error}"
+        );
     }
 
     #[test]

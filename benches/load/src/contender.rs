@@ -93,7 +93,7 @@ async fn wait_for_quorum<E: fmt::Display>(
             Some(Err(error)) => last_error = Some(error),
             None => {
                 let reason = last_error.map_or_else(String::new, |error| format!(": {error}"));
-                bail!("{received} of {needed} replies came{reason}");
+                bail!("received only {received} of {needed} replies{reason}");
             }
         }
     }
@@ -105,7 +105,7 @@ fn check(reply: &Bytes, job: &Job) -> Result<()> {
     let len = reply.len();
     let expected = job.request.reply_bytes as usize;
     if len != expected {
-        bail!("a reply has {len} bytes and not {expected}");
+        bail!("expected a reply of {expected} bytes, got {len}");
     }
     Ok(())
 }

@@ -38,7 +38,7 @@ pub(crate) fn run(address: &str, load: &Load) -> Result<()> {
 
         let get = move |key| range.clone().call(KeyValue { key, value: Bytes::new() });
         let put = move |key, value| put.clone().call(KeyValue { key, value });
-        ensure!(load.run(get, put).await == ExitCode::SUCCESS, "the load on `{address}` has failed");
+        ensure!(load.run(get, put).await == ExitCode::SUCCESS, "the benchmark against `{address}` failed");
         Ok(())
     })
 }
@@ -77,7 +77,7 @@ impl Method {
         body.put_u32(message.encoded_len().try_into()?);
         message.encode(&mut body)?;
 
-        timeout(TIMEOUT, self.exchange(body.into())).await.context("etcd does not answer")?
+        timeout(TIMEOUT, self.exchange(body.into())).await.context("etcd is not responding")?
     }
 
     async fn exchange(self, body: Bytes) -> Result<()> {
@@ -95,7 +95,7 @@ impl Method {
 
         // A call that fails immediately carries its status in the headers instead of the trailers.
         let trailers = reply.trailers().await?.unwrap_or(head.headers);
-        ensure!(trailers.get("grpc-status").is_some_and(|code| code == "0"), "etcd answered {trailers:?}");
+        ensure!(trailers.get("grpc-status").is_some_and(|code| code == "0"), "etcd returned {trailers:?}");
         Ok(())
     }
 }

@@ -69,7 +69,7 @@ fn run(command: Command) -> Result<()> {
         Command::Etcd { address, load } => etcd::run(&address, &load),
         Command::Measure { measurement } => {
             let measurement: Measurement =
-                serde_json::from_str(&measurement).context("a measurement as JSON is needed")?;
+                serde_json::from_str(&measurement).context("expected a JSON-encoded measurement")?;
             stdout::print(&serde_json::to_string(&measurement.run_in_this_process()?)?)
         }
         Command::Node => servers::process::run(),

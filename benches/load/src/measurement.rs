@@ -69,15 +69,15 @@ impl Measurement {
     }
 
     fn run_in_child_process(&self) -> Result<Sample> {
-        let program = std::env::current_exe().context("cannot find this program")?;
+        let program = std::env::current_exe().context("cannot locate the current executable")?;
         let output = Command::new(program)
             .args([COMMAND, &serde_json::to_string(self)?])
             .stderr(Stdio::inherit())
             .output()
-            .context("cannot start another process of this program")?;
+            .context("cannot spawn the measurement process")?;
 
-        ensure!(output.status.success(), "the process that measures has failed");
-        serde_json::from_slice(&output.stdout).context("the process that measures has said something else")
+        ensure!(output.status.success(), "the measurement process failed");
+        serde_json::from_slice(&output.stdout).context("cannot parse the output of the measurement process")
     }
 
     fn run_as<C: Contender>(&self) -> Result<Sample> {

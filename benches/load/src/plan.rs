@@ -56,13 +56,13 @@ impl Plan {
         }
 
         if series.iter().any(|of_plan| of_plan.iter().all(|(_, samples)| samples.is_empty())) {
-            bail!("every measurement has failed");
+            bail!("all measurements failed");
         }
 
         let row = |(setup, samples): (Setup, Vec<Sample>)| {
             let sample = median(&samples)?;
             if let Some(error) = &sample.error {
-                progress.note(&format!("{setup}: {} errors, the first: {error}", sample.errors));
+                progress.note(&format!("{setup}: {} errors; first error: {error}", sample.errors));
             }
             Some(Row { setup, sample, rounds: samples.len() })
         };
@@ -84,7 +84,7 @@ impl Plan {
             let threads: Vec<_> = singles.map(|plan| scope.spawn(move || plan.run(progress))).collect();
             let mut rows = Vec::new();
             for thread in threads {
-                rows.extend(thread.join().map_err(|_| anyhow!("a measurement has panicked"))??);
+                rows.extend(thread.join().map_err(|_| anyhow!("a measurement panicked"))??);
             }
             Ok(rows)
         })

@@ -34,7 +34,7 @@ pub(crate) fn draw(rows: &[Row], axis: Option<Axis>, baseline: Kind, directory: 
 
 /// Writes a plot into `directory`, creating the directory if necessary.
 pub(crate) fn save(directory: &Path, name: &str, svg: &str) -> Result<()> {
-    std::fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
+    std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let file = directory.join(name).with_extension("svg");
     std::fs::write(&file, svg).with_context(|| format!("cannot write {}", file.display()))
 }

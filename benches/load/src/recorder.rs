@@ -119,7 +119,7 @@ impl Recorder {
 
 #[expect(clippy::expect_used, reason = "the bounds are constants that the crate allows")]
 fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 3).expect("1 < a minute, and 3 digits")
+    Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 3).expect("the histogram bounds should be valid")
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -49,7 +49,7 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
     for section in sections {
         let Some(measured) = figures.iter().find(|measured| measured.section == section.name) else {
             bail!(
-                "{} has no figures of `{}`: leave --redraw out",
+                "{} has no results for `{}`: run without --redraw",
                 args.out.join(FIGURES).display(),
                 section.name
             );
@@ -70,7 +70,7 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
         fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
     }
 
-    stdout::print(&format!("{written} sections are in {} and {}", args.out.display(), args.page.display()))
+    stdout::print(&format!("wrote {written} sections to {} and {}", args.out.display(), args.page.display()))
 }
 
 fn chosen(only: &[String]) -> Result<Vec<&'static Section>> {
@@ -78,7 +78,7 @@ fn chosen(only: &[String]) -> Result<Vec<&'static Section>> {
         let names: Vec<_> = Section::all().map(|section| section.name).collect();
         ensure!(
             names.contains(&name.as_str()),
-            "there is no section `{name}`: they are {}",
+            "unknown section `{name}`: expected one of {}",
             names.join(", ")
         );
     }
@@ -109,8 +109,7 @@ fn measure(sections: &[&'static Section], args: &ReportArgs, figures: &mut Vec<M
         let run = if only_waits { Plan::run_side_by_side } else { Plan::run_together };
 
         let started = Instant::now();
-        let mut rows =
-            run(&plans, &progress).with_context(|| format!("in the section `{}`", section.name))?;
+        let mut rows = run(&plans, &progress).with_context(|| format!("in section `{}`", section.name))?;
 
         // The distributions take a lot of space, so keep them only if they are plotted.
         if !section.drawings.iter().any(|drawing| matches!(drawing, Drawing::Distribution(_))) {
@@ -134,7 +133,7 @@ fn measure(sections: &[&'static Section], args: &ReportArgs, figures: &mut Vec<M
 
 fn parse(command: &str) -> Result<Measuring> {
     let args = Args::try_parse_from(["gorums-bench"].into_iter().chain(command.split_whitespace()))?;
-    args.command.measuring().with_context(|| format!("`{command}` measures nothing"))?
+    args.command.measuring().with_context(|| format!("`{command}` is not a measurement command"))?
 }
 
 fn draw(section: &Section, rows: &[Row], directory: &Path) -> Result<()> {
@@ -171,7 +170,7 @@ fn fragment(section: &Section, measured: &Measured, args: &ReportArgs) -> String
 }
 
 fn read(directory: &Path) -> Result<Vec<Measured>> {
-    fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
+    fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let file = directory.join(FIGURES);
     if !file.exists() {
         return Ok(Vec::new());
@@ -179,7 +178,7 @@ fn read(directory: &Path) -> Result<Vec<Measured>> {
 
     let text = fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
     serde_json::from_slice(&text)
-        .with_context(|| format!("{} is of another version: remove it", file.display()))
+        .with_context(|| format!("{} was written by a different version: delete it", file.display()))
 }
 
 /// Replaces a section's results, and keeps all sections in page order.

@@ -50,10 +50,10 @@ pub(crate) fn serve(addresses: &[String], contender: Kind, workers: Option<usize
         }
 
         tokio::select! {
-            interrupted = signal::ctrl_c() => interrupted.context("cannot wait for an interrupt"),
+            interrupted = signal::ctrl_c() => interrupted.context("cannot listen for Ctrl-C"),
             ended = servers.join_next() => match ended {
-                Some(ended) => ended?.context("a server has ended"),
-                None => bail!("there is nothing to serve"),
+                Some(ended) => ended?.context("a server stopped unexpectedly"),
+                None => bail!("no addresses to listen on"),
             },
         }
     })

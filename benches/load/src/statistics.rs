@@ -78,7 +78,7 @@ pub(crate) struct UsageReader(Configuration);
 impl UsageReader {
     pub(crate) async fn connect(addresses: &[String]) -> Result<Self> {
         let configuration = Configuration::builder().nodes(addresses).connect().await;
-        Ok(Self(configuration.context("the servers tell no statistics")?))
+        Ok(Self(configuration.context("cannot get statistics from the servers")?))
     }
 
     /// Returns each server's resource usage so far, in no particular order.

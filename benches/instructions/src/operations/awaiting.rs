@@ -56,7 +56,7 @@ impl Store for Actor {
     async fn ordered(&self, _: &ServerContext, request: Payload) -> Result<Payload, Status> {
         let (reply, answer) = oneshot::channel();
         let _ = self.requests.send((request, reply));
-        answer.await.map_err(|_| Status::internal("the actor has ended"))
+        answer.await.map_err(|_| Status::internal("the actor has stopped"))
     }
 
     async fn concurrent(&self, ctx: &ServerContext, request: Payload) -> Result<Payload, Status> {
@@ -99,7 +99,7 @@ pub(super) fn each(times: u64) {
         let nodes = three_nodes(|server| server).await;
         for _ in 0..times {
             let calls = (0..BATCH).map(|_| nodes.each(|node| node.concurrent(Payload::of(16))).all());
-            try_join_all(calls).await.expect("three live nodes");
+            try_join_all(calls).await.expect("the nodes should reply");
         }
     });
 }
@@ -109,7 +109,7 @@ pub(super) fn intercepted(times: u64) {
         if call.metadata().contains_key("traceparent") {
             next.run(call).await
         } else {
-            Err(Status::invalid_argument("no trace"))
+            Err(Status::invalid_argument("missing trace id"))
         }
     };
     let call = |nodes: &Configuration| {
@@ -131,7 +131,7 @@ fn batches(
         let nodes = three_nodes(options).await;
         for _ in 0..times {
             for replies in (0..BATCH).map(|_| call(&nodes).send()).collect::<Vec<_>>() {
-                replies.all().await.expect("three live nodes");
+                replies.all().await.expect("the nodes should reply");
             }
         }
     });
@@ -143,11 +143,12 @@ async fn three_nodes(options: impl Fn(ServerBuilder) -> ServerBuilder) -> Config
     let client = || Configuration::builder().connector(network.clone()).nodes(addresses);
 
     for address in addresses {
-        let service = StoreServer::new(Actor::start(client().connect_lazy().expect("three addresses")));
+        let service =
+            StoreServer::new(Actor::start(client().connect_lazy().expect("the addresses should be valid")));
         tokio::spawn(
             options(Server::builder().add_service(service)).serve_with_incoming(network.listen(address)),
         );
     }
 
-    client().connect().await.expect("live servers")
+    client().connect().await.expect("the servers should be up")
 }

@@ -128,20 +128,21 @@ impl LoadArgs {
         let cells: Vec<_> = cells.collect::<Result<_>>()?;
         ensure!(
             cells.iter().any(|cell| contenders.iter().any(|kind| kind.can_do(cell))),
-            "no contender can do this: only gorums has one-way messages that wait for the transport, streams, local nodes \
-             and asynchronous calls, and raw-tcp has one-way messages that are queued; `gorums-bench list` says more. \
-             --tls and --work need gorums or tonic, and --style and --handler forward need gorums. \
-             gorums-balanced, gorums-adaptive and tonic-p2c need --calls quorum-first"
+            "no selected contender supports these options. Only gorums supports streams, local nodes, \
+             asynchronous calls and one-way messages that wait for the transport; raw-tcp supports queued \
+             one-way messages (see `gorums-bench list`). --tls and --work require gorums or tonic; --style \
+             and --handler forward require gorums; gorums-balanced, gorums-adaptive and tonic-p2c require \
+             --calls quorum-first"
         );
 
         if !self.remotes.is_empty() {
             ensure!(
                 contenders.len() == 1,
-                "servers at --remotes are of one contender: name it with --contenders"
+                "--remotes requires a single contender: select it with --contenders"
             );
             ensure!(
                 scenario == Scenario::Calls,
-                "this is measured with servers of this process: leave --remotes out"
+                "this benchmark requires in-process servers: remove --remotes"
             );
         }
 
@@ -149,7 +150,7 @@ impl LoadArgs {
             warm_up: self.timing.warm_up,
             duration: self.timing.duration.unwrap_or(defaults.duration),
         };
-        ensure!(!timing.duration.is_zero(), "--duration has to be longer than 0");
+        ensure!(!timing.duration.is_zero(), "--duration must be greater than 0");
 
         Ok(Plan {
             cells,
@@ -168,8 +169,8 @@ impl LoadArgs {
                 Ok(kind) => vec![kind],
                 Err(_) if name == "all" => Kind::ALL.to_vec(),
                 Err(_) => bail!(
-                    "there is no contender `{name}`: they are {}, or `all` of them; and {} and {}. \
-                     For quorum-first, there are also {}, {} and {}",
+                    "unknown contender `{name}`: expected one of {} (or `all` for these four), {} or {}. \
+                     quorum-first also supports {}, {} and {}",
                     Kind::ALL.map(Kind::name).join(", "),
                     Kind::TonicEight,
                     Kind::TonicStream,
@@ -179,7 +180,7 @@ impl LoadArgs {
                 ),
             };
             for kind in named {
-                ensure!(!kinds.contains(&kind), "--contenders names {kind} twice");
+                ensure!(!kinds.contains(&kind), "--contenders lists {kind} twice");
                 kinds.push(kind);
             }
         }
@@ -200,48 +201,49 @@ impl LoadArgs {
         let local_node = is_local_call || self.local_node;
         ensure!(
             self.remotes.is_empty() || nodes <= remotes,
-            "{nodes} nodes need {} more --remotes: start them with `gorums-bench serve`, or ask for fewer --nodes",
+            "{nodes} nodes need {} more --remotes: start them with `gorums-bench serve`, or reduce --nodes",
             nodes - remotes
         );
         ensure!(
             scenario != Scenario::BlackHole || nodes > 1,
-            "of one node, none can fail: give at least 2 --nodes"
+            "`black-hole` requires at least 2 nodes: increase --nodes"
         );
 
         let quorum_size = self.quorum_size.unwrap_or(nodes / 2 + 1);
         ensure!(
             is_local_call || quorum_size <= nodes,
-            "a quorum of {quorum_size} needs as many nodes: there are {nodes}, see --nodes"
+            "quorum size {quorum_size} exceeds the number of nodes ({nodes}): increase --nodes"
         );
         let needed = call.needed(nodes, quorum_size);
         ensure!(
             scenario != Scenario::BlackHole || needed < nodes,
-            "{call} waits for all {nodes} nodes, of which one never replies: choose another type with --calls"
+            "{call} waits for all {nodes} nodes, but one of them never replies: choose another call type \
+             with --calls"
         );
 
         let links = self.conditions.round_trips.len();
         let others = nodes - usize::from(local_node);
         ensure!(
             links == 0 || links == others,
-            "--round-trips has {links} values: give one for each of {others} nodes"
+            "--round-trips has {links} values: expected {others}, one per remote node"
         );
         ensure!(
             scenario != Scenario::Idle || self.conditions == Conditions::default(),
-            "idle connections are measured without conditions: leave out {}",
+            "`idle` does not support these options: {}",
             self.conditions.describe()
         );
         ensure!(
             self.conditions.handler != Handler::Forward
                 || !(local_node || self.conditions.processes || self.conditions.tls),
-            "--handler forward needs plain servers of this process: leave out --local-node, --processes and --tls"
+            "--handler forward cannot be used with --local-node, --processes or --tls"
         );
         ensure!(
             self.conditions.style == CallStyle::Plain || call == CallType::QuorumMajority,
-            "--style is for quorum-majority, and not for {call}: leave out --calls"
+            "--style applies only to quorum-majority, not {call}: remove --calls"
         );
         ensure!(
             !self.conditions.parallel || call == CallType::QuorumMajority,
-            "--parallel is for quorum-majority, and not for {call}: leave out --calls"
+            "--parallel applies only to quorum-majority, not {call}: remove --calls"
         );
 
         let pipelined = call == CallType::Async;

@@ -10,7 +10,7 @@ pub(crate) struct ReportArgs {
     /// Measure as little as possible, to check that everything works
     #[arg(long)]
     pub(crate) quick: bool,
-    /// Run only the named sections; the page has each name in a comment above its table
+    /// Run only the named sections; each name appears in a comment above that section's table in --page
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) only: Vec<String>,
     /// The directory for the plots, the tables and the results as JSON

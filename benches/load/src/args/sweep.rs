@@ -45,7 +45,7 @@ impl Axis {
             Self::Nodes => "nodes",
             Self::Payload => "payload",
             Self::InFlight => "calls in flight",
-            Self::Clients => "clients, each with connections of its own",
+            Self::Clients => "clients, each with its own connections",
             Self::Rate => "offered load (calls/s)",
             Self::Workers => "worker threads",
         }
@@ -86,7 +86,7 @@ impl Axis {
             Self::InFlight => load.in_flight = Some(positive(value)?),
             Self::Clients => load.clients = positive(value)?,
             Self::Rate => load.rate = Some(positive(value)?),
-            Self::Workers => load.workers = Some(value.parse().map_err(|_| "a number is needed".to_owned())?),
+            Self::Workers => load.workers = Some(value.parse().map_err(|_| "expected a number".to_owned())?),
         }
         Ok(())
     }
@@ -102,15 +102,16 @@ impl SweepArgs {
         for value in values {
             let mut load = load.clone();
             if let Err(reason) = self.axis.set(&mut load, &value) {
-                bail!("--values has `{value}`: {reason}");
+                bail!("invalid value `{value}` in --values: {reason}");
             }
 
-            let plan = load.plan(Scenario::Calls).with_context(|| format!("--values has `{value}`"))?;
+            let plan =
+                load.plan(Scenario::Calls).with_context(|| format!("invalid value `{value}` in --values"))?;
             match &mut combined {
                 Some(combined) => combined.cells.extend(plan.cells),
                 None => combined = Some(plan),
             }
         }
-        combined.context("--values is empty: give some, as in `--values 1,4,16`")
+        combined.context("--values is empty: specify at least one value, such as `--values 1,4,16`")
     }
 }

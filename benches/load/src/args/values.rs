@@ -9,15 +9,15 @@ pub(super) fn bytes(text: &str) -> Result<usize, String> {
         "k" | "kib" => 1 << 10,
         "m" | "mib" => 1 << 20,
         _ => {
-            return Err("a size is a number of bytes, or of KiB as in `16k`, or of MiB as in `1m`".to_owned());
+            return Err("expected a size in bytes, KiB (`16k`) or MiB (`1m`)".to_owned());
         }
     };
 
-    let number: usize = number.parse().map_err(|_| "a size begins with a number".to_owned())?;
+    let number: usize = number.parse().map_err(|_| "a size must start with a number".to_owned())?;
     number
         .checked_mul(unit)
         .filter(|size| *size <= crate::message::MAX_REPLY - OVERHEAD)
-        .ok_or_else(|| "messages are limited to 4 MiB, with what goes around the payload".to_owned())
+        .ok_or_else(|| "messages are limited to 4 MiB, including the envelope".to_owned())
 }
 
 /// The number of bytes reserved for the envelope around a payload.
@@ -26,9 +26,9 @@ const OVERHEAD: usize = 1 << 10;
 /// Parses a positive integer.
 pub(super) fn positive(text: &str) -> Result<usize, String> {
     match text.parse() {
-        Ok(0) => Err("at least 1 is needed".to_owned()),
+        Ok(0) => Err("must be at least 1".to_owned()),
         Ok(number) => Ok(number),
-        Err(_) => Err("a number from 1 up is needed".to_owned()),
+        Err(_) => Err("expected a positive integer".to_owned()),
     }
 }
 

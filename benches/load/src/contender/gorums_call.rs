@@ -258,7 +258,7 @@ impl Gorums {
     }
 
     fn first_node(&self) -> Result<gorums::Node> {
-        self.nodes.nodes().first().cloned().context("there is no node")
+        self.nodes.nodes().first().cloned().context("the configuration has no nodes")
     }
 }
 
@@ -270,7 +270,7 @@ fn trace() -> MetadataMap {
 
 async fn require_trace(call: ServerCall, next: Next) -> Result<gorums::Reply, Status> {
     if !call.metadata().contains_key(TRACE_KEY) {
-        return Err(Status::invalid_argument("the request belongs to no trace"));
+        return Err(Status::invalid_argument("the request has no trace id"));
     }
     next.run(call).await
 }
@@ -285,7 +285,7 @@ async fn read_all(mut replies: Replies<Reply>, job: &Job) -> Result<()> {
     }
 
     if received != expected {
-        bail!("{received} replies came and not {expected}");
+        bail!("expected {expected} replies, got {received}");
     }
     Ok(())
 }

@@ -48,8 +48,8 @@ impl Measurement {
         let job = self.job();
         let result = timeout(PATIENCE, client.call(&job)).await;
         result
-            .unwrap_or_else(|_| Err(anyhow!("it takes longer than {PATIENCE:?}")))
-            .context("the first call fails")
+            .unwrap_or_else(|_| Err(anyhow!("timed out after {PATIENCE:?}")))
+            .context("the first call failed")
     }
 
     async fn with_callers<C: Contender>(

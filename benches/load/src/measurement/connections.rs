@@ -44,7 +44,7 @@ impl Measurement {
     async fn connected<C: Contender>(&self) -> Result<Arc<C>> {
         let servers = Servers::start::<C>(&self.setup, &self.environment).await?;
         let client = self.client::<C>(&servers).await?;
-        client.call(&self.job()).await.context("the first call fails")?;
+        client.call(&self.job()).await.context("the first call failed")?;
         Ok(client)
     }
 
@@ -66,7 +66,7 @@ impl Measurement {
 
             let connecting = Instant::now();
             let client = self.client::<C>(&servers).await?;
-            client.call(&job).await.context("the first call fails")?;
+            client.call(&job).await.context("the first call failed")?;
             if warm {
                 recorder.succeeded(0, connecting.elapsed());
             }

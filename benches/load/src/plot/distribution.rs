@@ -30,7 +30,7 @@ pub(crate) fn distribution(title: &str, rows: &[Row]) -> Result<String> {
 
     let chart = Chart {
         title,
-        x_title: "part of the calls that took at most so long",
+        x_title: "percentile of calls",
         x: Scale { from: 0.0, to: furthest, is_logarithmic: false, ticks: ticks(furthest) },
         y: Scale::logarithmic(all().map(|quantile| quantile.us), scale::time),
         lines: rows.iter().enumerate().map(line).collect(),

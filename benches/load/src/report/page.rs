@@ -31,7 +31,7 @@ pub(super) fn replace<'a>(page: &Path, fragments: Vec<Fragment<'a>>) -> Result<V
 fn replaced(page: &str, name: &str, fragment: &str) -> Result<Option<String>> {
     let mark = format!("<!-- figures: {name} -->");
     let Some((before, rest)) = page.split_once(&mark) else { return Ok(None) };
-    let Some((_, after)) = rest.split_once(END) else { bail!("`{mark}` has no `{END}` after it") };
+    let Some((_, after)) = rest.split_once(END) else { bail!("`{mark}` has no matching `{END}`") };
     Ok(Some(format!("{before}{mark}\n{}\n{END}{after}", fragment.trim_end())))
 }
 

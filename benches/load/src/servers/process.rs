@@ -30,11 +30,13 @@ pub(super) struct NodeProcess {
 
 impl NodeProcess {
     pub(super) async fn start(setup: &Setup, options: &HostOptions) -> Result<(Self, SocketAddr)> {
-        let mut command = Command::new(std::env::current_exe().context("cannot find this program")?);
+        let mut command =
+            Command::new(std::env::current_exe().context("cannot locate the current executable")?);
         command.arg(COMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().context("cannot start the process of a node")?;
+        let mut child = command.spawn().context("cannot spawn a node process")?;
 
-        let (input, output) = child.stdin.take().zip(child.stdout.take()).context("a node has no pipes")?;
+        let (input, output) =
+            child.stdin.take().zip(child.stdout.take()).context("cannot open the node's stdin and stdout")?;
         let mut node = Self { input, output: BufReader::new(output).lines(), _child: child };
 
         let settings = serde_json::to_string(&(setup.contender, setup.workers, options))?;
@@ -47,8 +49,8 @@ impl NodeProcess {
     }
 
     async fn ask<T: DeserializeOwned>(&mut self, line: &str) -> Result<T> {
-        self.input.write_all(format!("{line}\n").as_bytes()).await.context("a node has ended")?;
-        let response = self.output.next_line().await?.context("a node has ended")?;
+        self.input.write_all(format!("{line}\n").as_bytes()).await.context("a node exited unexpectedly")?;
+        let response = self.output.next_line().await?.context("a node exited unexpectedly")?;
         Ok(serde_json::from_str(&response)?)
     }
 }

@@ -12,13 +12,13 @@ fn assert_error(args: &[&str], expected: &str) {
 fn unknown_name_error_lists_valid_names() {
     assert_error(
         &["run", "--calls", "quorums"],
-        "no call type matches `quorums`: they are rpc, quorum-first,",
+        "no call type matches `quorums`: expected one of rpc, quorum-first,",
     );
     assert_error(&["run", "--calls", "("], "unclosed group");
 
-    let contenders = "there is no contender `grpc`: they are gorums, tonic, tarpc, raw-tcp, or `all` of them";
+    let contenders = "unknown contender `grpc`: expected one of gorums, tonic, tarpc, raw-tcp (or `all`";
     assert_error(&["run", "--contenders", "grpc"], contenders);
-    assert_error(&["run", "--contenders", "tonic,tonic"], "--contenders names tonic twice");
+    assert_error(&["run", "--contenders", "tonic,tonic"], "--contenders lists tonic twice");
 
     assert_error(
         &["sweep", "--axis", "size"],
@@ -29,31 +29,37 @@ fn unknown_name_error_lists_valid_names() {
 #[test]
 #[ignore = "slow: runs benchmarks"]
 fn rejects_invalid_numbers() {
-    assert_error(&["run", "--nodes", "0"], "at least 1 is needed");
-    assert_error(&["run", "--in-flight", "many"], "a number from 1 up is needed");
-    assert_error(&["run", "--payload", "1g"], "a number of bytes, or of KiB as in `16k`");
+    assert_error(&["run", "--nodes", "0"], "must be at least 1");
+    assert_error(&["run", "--in-flight", "many"], "expected a positive integer");
+    assert_error(&["run", "--payload", "1g"], "a size in bytes, KiB (`16k`)");
     assert_error(&["run", "--payload", "5m"], "messages are limited to 4 MiB");
     assert_error(&["run", "--duration", "soon"], "--duration");
-    assert_error(&["run", "--duration", "0s"], "--duration has to be longer than 0");
+    assert_error(&["run", "--duration", "0s"], "--duration must be greater than 0");
     assert_error(
         &["sweep", "--axis", "nodes", "--values", "3,x"],
-        "--values has `x`: a number from 1 up is needed",
+        "invalid value `x` in --values: expected a positive integer",
     );
 }
 
 #[test]
 #[ignore = "slow: runs benchmarks"]
 fn rejects_conflicting_options() {
-    let quorum = "a quorum of 4 needs as many nodes: there are 3, see --nodes";
+    let quorum = "quorum size 4 exceeds the number of nodes (3): increase --nodes";
     assert_error(&["run", "--quorum-size", "4"], quorum);
-    assert_error(&["sweep", "--axis", "nodes", "--values", "5,3", "--quorum-size", "4"], "--values has `3`");
+    assert_error(
+        &["sweep", "--axis", "nodes", "--values", "5,3", "--quorum-size", "4"],
+        "invalid value `3` in --values",
+    );
     assert_error(
         &["run", "--calls", "multicast$", "--contenders", "tonic,tarpc"],
-        "no contender can do this",
+        "no selected contender supports these options",
     );
-    assert_error(&["run", "--local-node", "--contenders", "raw-tcp"], "no contender can do this");
-    assert_error(&["black-hole", "--calls", "quorum-all"], "of which one never replies");
-    assert_error(&["black-hole", "--nodes", "1"], "give at least 2 --nodes");
+    assert_error(
+        &["run", "--local-node", "--contenders", "raw-tcp"],
+        "no selected contender supports these options",
+    );
+    assert_error(&["black-hole", "--calls", "quorum-all"], "one of them never replies");
+    assert_error(&["black-hole", "--nodes", "1"], "requires at least 2 nodes");
     assert_error(&["run", "--json", "--csv"], "cannot be used with");
 }
 
@@ -64,11 +70,11 @@ fn rejects_invalid_remote_setups() {
     let more = "3 nodes need 2 more --remotes: start them with `gorums-bench serve`";
 
     assert_error(&[&one[..], &["--nodes", "3"]].concat(), more);
-    assert_error(&[&one[..], &["--contenders", "all"]].concat(), "servers at --remotes are of one contender");
+    assert_error(&[&one[..], &["--contenders", "all"]].concat(), "--remotes requires a single contender");
 
-    assert_error(&["idle", "--remotes", "127.0.0.1:1"], "servers of this process");
+    assert_error(&["idle", "--remotes", "127.0.0.1:1"], "requires in-process servers");
     assert_error(&["serve", "nowhere"], "cannot listen on `nowhere`");
 
     // Nothing listens on port 1.
-    assert_error(&[&one[..], &["--rounds", "1"]].concat(), "every measurement has failed");
+    assert_error(&[&one[..], &["--rounds", "1"]].concat(), "all measurements failed");
 }

@@ -18,7 +18,7 @@ fn report_inserts_tables_and_plots_into_page() {
     fs::write(&page, text).unwrap();
 
     let stderr = expect_failure(&[&report[..], &["--redraw"]].concat());
-    assert!(stderr.contains("has no figures of `latency`: leave --redraw out"), "{stderr}");
+    assert!(stderr.contains("has no results for `latency`: run without --redraw"), "{stderr}");
 
     assert!(output(&report).status.success());
     let written = fs::read_to_string(&page).unwrap();
@@ -113,7 +113,7 @@ fn metrics_overhead_is_reported_relative_to_baseline() {
 fn unknown_section_error_lists_valid_sections() {
     let stderr = expect_failure(&["report", "--only", "speed"]);
     assert!(
-        stderr.contains("there is no section `speed`: they are handlers, calls, light-load,"),
+        stderr.contains("unknown section `speed`: expected one of handlers, calls, light-load,"),
         "{stderr}"
     );
 }

@@ -98,7 +98,7 @@ fn latency_includes_simulated_work_and_round_trips() {
     }
 
     let stderr = expect_failure(&["run", "--round-trips", "1ms"]);
-    assert!(stderr.contains("--round-trips has 1 values: give one for each of 3 nodes"), "{stderr}");
+    assert!(stderr.contains("--round-trips has 1 values: expected 3, one per remote node"), "{stderr}");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn style_option_applies_only_to_gorums_majority_calls() {
     }
 
     let stderr = expect_failure(&["run", "--style", "each", "--calls", "rpc"]);
-    assert!(stderr.contains("--style is for quorum-majority, and not for rpc"), "{stderr}");
+    assert!(stderr.contains("--style applies only to quorum-majority, not rpc"), "{stderr}");
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn list_prints_every_call_type() {
     let list = String::from_utf8(output.stdout).unwrap();
     assert_eq!(list.lines().count(), 13);
     assert!(list.contains(
-        "multicast-queued   a one-way message to all nodes, until it was queued (gorums, raw-tcp)"
+        "multicast-queued   a one-way message to all nodes; waits until it is queued (gorums, raw-tcp)"
     ));
 }
 
@@ -220,7 +220,7 @@ fn load_balancing_contenders_support_only_quorum_first() {
     }
 
     let stderr = expect_failure(&["run", "--contenders", names]);
-    assert!(stderr.contains("need --calls quorum-first"), "{stderr}");
+    assert!(stderr.contains("require --calls quorum-first"), "{stderr}");
 }
 
 #[test]
@@ -238,5 +238,5 @@ fn handlers_that_never_await_run_with_and_without_parallel() {
     }
 
     let stderr = expect_failure(&["run", "--parallel", "--calls", "rpc"]);
-    assert!(stderr.contains("--parallel is for quorum-majority, and not for rpc"), "{stderr}");
+    assert!(stderr.contains("--parallel applies only to quorum-majority, not rpc"), "{stderr}");
 }

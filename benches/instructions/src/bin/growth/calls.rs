@@ -42,7 +42,7 @@ async fn cancelled(calls: u32) {
 
     // Cancel the newest call first, so that each request is still waiting for its turn when it is cancelled.
     while calls.pop().is_some() {}
-    nodes.echo(7).all().await.expect("a free turn");
+    nodes.echo(7).all().await.expect("the call should get its turn");
 }
 
 async fn waiting_senders(senders: u32) {
@@ -58,7 +58,7 @@ async fn waiting_senders(senders: u32) {
 
     let mut senders: JoinSet<_> = (0..senders).map(|_| message().queued()).collect();
     sleep(20 * PAUSE).await;
-    assert!(senders.try_join_next().is_none(), "all senders wait");
+    assert!(senders.try_join_next().is_none(), "all senders should be waiting");
 }
 
 async fn uploads(calls: u32) {
@@ -82,7 +82,7 @@ async fn order_keys(keys: u32) {
     let network = Network::new();
     // The default stream limit is only enough for the small run.
     serve(&network, 1, server().max_streams(256));
-    let nodes = client(&network, 1).connect().await.expect("a live server");
+    let nodes = client(&network, 1).connect().await.expect("the server should be up");
     let with_key = |key| nodes.with_options(CallOptions::new().order_key(key));
     let ordered: Vec<Configuration> = (1..=keys as u8).map(with_key).collect();
 

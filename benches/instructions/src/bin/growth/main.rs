@@ -44,8 +44,8 @@ fn main() -> ExitCode {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
 
     if let [count::COMMAND, name, number] = arguments[..] {
-        let workload = workloads().find(|workload| workload.name == name).expect("a scene");
-        world::run((workload.run)(number.parse().expect("a number")));
+        let workload = workloads().find(|workload| workload.name == name).expect("the workload should exist");
+        world::run((workload.run)(number.parse().expect("the argument should be a number")));
         println!("{}", HEAP.peak_usage());
         return ExitCode::SUCCESS;
     }
@@ -63,7 +63,7 @@ fn print_table(filters: &[&str]) -> Result<(), String> {
     let matches = |filter: &str| workloads().any(|workload| workload.name.contains(filter));
     if let Some(unknown) = filters.iter().find(|filter| !matches(filter)) {
         let names: Vec<_> = workloads().map(|workload| workload.name).collect();
-        return Err(format!("no row has {unknown:?} in its name; the rows are:\n  {}", names.join("\n  ")));
+        return Err(format!("no row name contains {unknown:?}; available rows:\n  {}", names.join("\n  ")));
     }
 
     eprintln!("{}", count::tools()?.join(", "));
@@ -90,7 +90,7 @@ fn print_table(filters: &[&str]) -> Result<(), String> {
     if too_steep.is_empty() {
         return Ok(());
     }
-    Err(format!("a ratio is over {MAX_RATIO} for:\n  {}", too_steep.join("\n  ")))
+    Err(format!("the growth ratio exceeds {MAX_RATIO} for:\n  {}", too_steep.join("\n  ")))
 }
 
 #[derive(Clone, Copy)]
@@ -102,8 +102,10 @@ struct Cost {
 impl Cost {
     fn of(workload: &Workload, number: u64) -> Result<Self, String> {
         let (instructions, printed) = count::run(workload.name, number)?;
-        let peak_heap =
-            printed.trim().parse().map_err(|_| format!("{} has printed {printed:?}", workload.name))?;
+        let peak_heap = printed
+            .trim()
+            .parse()
+            .map_err(|_| format!("unexpected output from {}: {printed:?}", workload.name))?;
         Ok(Self { instructions, peak_heap })
     }
 

@@ -46,8 +46,8 @@ async fn named(number: u32, server: ServerBuilder) {
 
     let mut clients = Vec::new();
     for _ in 0..number {
-        let nodes = client(&network, 1).connect_lazy().expect("an address");
-        nodes.echo(7).all().await.expect("a live server");
+        let nodes = client(&network, 1).connect_lazy().expect("the address should be valid");
+        nodes.echo(7).all().await.expect("the server should be up");
         clients.push(nodes);
     }
     assert_eq!(server.stats().named_clients, clients.len());
@@ -73,7 +73,7 @@ async fn called_back(number: u32) {
     let mut clients = Vec::new();
     for _ in 0..number {
         let builder = client(&network, 1).serve_callbacks(WorkServer::new(Worker));
-        clients.push(builder.connect().await.expect("a live server"));
+        clients.push(builder.connect().await.expect("the server should be up"));
     }
 
     let calls: JoinSet<_> = server.clients().iter().map(|client| client.hold(7).into_future()).collect();
@@ -106,22 +106,22 @@ async fn banned(bans: u32) {
     let network = Network::new();
     let server = serve(&network, 1, server());
     ban(&server, bans + 1);
-    client(&network, 1).connect().await.expect_err("a ban");
+    client(&network, 1).connect().await.expect_err("the client should be banned");
 }
 
 async fn refused_clients(number: u32) {
     let network = Network::new();
     ban(&serve(&network, 1, server()), number);
     for _ in 0..number {
-        client(&network, 1).connect().await.expect_err("a ban");
+        client(&network, 1).connect().await.expect_err("the client should be banned");
     }
 }
 
 async fn refused_requests(calls: u32) {
     let network = Network::new();
     serve(&network, 1, server().peer_limits(PeerLimits::new().requests_per_second(1)));
-    let nodes = client(&network, 1).connect().await.expect("a live server");
-    nodes.echo(7).all().await.expect("a request within the limit");
+    let nodes = client(&network, 1).connect().await.expect("the server should be up");
+    nodes.echo(7).all().await.expect("the request should be within the limit");
 
     let calls: JoinSet<_> = (0..calls).map(|_| nodes.echo(7).all()).collect();
     // The server reads more slowly after many rejections, so a few requests fall within the limit again.
@@ -144,14 +144,15 @@ async fn open(
     request: http::request::Builder,
     body: Option<Bytes>,
 ) -> (SendStream<Bytes>, RecvStream) {
-    let io = network.connect(address(1).into()).await.expect("a listener");
-    let (mut requests, connection) = h2::client::handshake(io).await.expect("HTTP/2");
+    let io = network.connect(address(1).into()).await.expect("the server should be listening");
+    let (mut requests, connection) = h2::client::handshake(io).await.expect("the handshake should succeed");
     tokio::spawn(connection);
 
-    let (response, mut sent) =
-        requests.send_request(request.body(()).expect("a request"), false).expect("a stream");
+    let (response, mut sent) = requests
+        .send_request(request.body(()).expect("the request should be valid"), false)
+        .expect("the stream should open");
     if let Some(body) = body {
-        sent.send_data(body, true).expect("an open stream");
+        sent.send_data(body, true).expect("the stream should be open");
     }
-    (sent, response.await.expect("a response").into_body())
+    (sent, response.await.expect("the server should respond").into_body())
 }

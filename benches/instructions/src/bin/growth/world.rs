@@ -62,7 +62,7 @@ impl Work for Worker {
 
     async fn hold(&self, ctx: &ServerContext, _: u64) -> Result<u64, Status> {
         ctx.cancelled().await;
-        Err(Status::cancelled("the caller has gone"))
+        Err(Status::cancelled("the caller cancelled the call"))
     }
 
     async fn watch(&self, _: &ServerContext, value: u64, mut updates: Updates<u64>) -> Result<(), Status> {
@@ -85,7 +85,11 @@ impl Work for Worker {
 
 /// Runs a workload with a paused clock, and then gives its background tasks time to shut down.
 pub(crate) fn run(workload: impl Future<Output = ()>) {
-    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .start_paused(true)
+        .build()
+        .expect("the runtime should start");
     runtime.block_on(async {
         workload.await;
         sleep(Duration::from_secs(2)).await;
@@ -130,5 +134,5 @@ pub(crate) fn client(network: &Network, nodes: u32) -> ConfigurationBuilder {
 pub(crate) async fn cluster(nodes: u32) -> (Vec<ServerHandle>, Configuration) {
     let network = Network::new();
     let servers = (1..=nodes).map(|node| serve(&network, node, server())).collect();
-    (servers, client(&network, nodes).connect().await.expect("live servers"))
+    (servers, client(&network, nodes).connect().await.expect("the servers should be up"))
 }

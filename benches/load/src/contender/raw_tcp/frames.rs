@@ -90,7 +90,7 @@ impl<R: AsyncReadExt + Unpin> FrameReader<R> {
         let Some(mut head) = self.buffer.get(..HEAD) else { return Ok(None) };
         let len = head.get_u32() as usize;
         if !(HEAD - LENGTH..=2 * MAX_REPLY).contains(&len) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the length of a frame is impossible"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid frame length"));
         }
         if self.buffer.len() < LENGTH + len {
             return Ok(None);
