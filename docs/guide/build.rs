@@ -30,7 +30,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         let page = page?;
         if page.path().extension().is_some_and(|extension| extension == "md") {
             let text = complete(&fs::read_to_string(page.path())?);
-            let text = text.ok_or_else(|| format!("{}: a test without a block", page.path().display()))?;
+            let text = text.ok_or_else(|| {
+                format!("{}: a test comment is not followed by a code block", page.path().display())
+            })?;
             fs::write(out_dir.join(page.file_name()), text)?;
         }
     }

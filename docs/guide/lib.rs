@@ -251,7 +251,7 @@ where
 type Code<'a, E> = Pin<Box<dyn Future<Output = Result<(), E>> + 'a>>;
 
 fn run_boxed(code: Code<'_, Box<dyn Error + Send + Sync>>) {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let runtime = tokio::runtime::Runtime::new().expect("the runtime should start");
     if let Err(error) = runtime.block_on(code) {
         panic!("{error}");
     }

@@ -96,6 +96,8 @@ pub fn run(code: impl Future<Output = Result<(), Box<dyn Error>>>) {
 fn run_boxed(code: Code<'_, Box<dyn Error>>) {
     PRINTED.take();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-    let ended = runtime.expect("a runtime").block_on(async { tokio::time::timeout(PATIENCE, code).await });
-    ended.expect("the recipe is stuck").expect("the recipe has failed");
+    let ended = runtime
+        .expect("the runtime should start")
+        .block_on(async { tokio::time::timeout(PATIENCE, code).await });
+    ended.expect("the recipe timed out").expect("the recipe failed");
 }

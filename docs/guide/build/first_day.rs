@@ -51,7 +51,7 @@ pub(crate) fn blocks<const N: usize>(page: &str, language: &str) -> Result<[Stri
     let all = text.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
     let chosen = all.filter(|(label, _)| label.starts_with(language)).map(|(_, code)| code.to_owned());
 
-    let wrong_count = |_| format!("{page}: the build script expects {N} blocks of {language}").into();
+    let wrong_count = |_| format!("{page}: the build script expects {N} {language} code blocks").into();
     chosen.collect::<Vec<_>>().try_into().map_err(wrong_count)
 }
 
@@ -63,6 +63,6 @@ fn diff_side(diff: &str, omitted: char) -> String {
 /// Replaces the first occurrence of `old`, and fails if there is none.
 fn replace(code: &str, old: &str, new: &str) -> Result<String, Box<dyn Error>> {
     let (before, after) =
-        code.split_once(old).ok_or_else(|| format!("the first day's code lacks:\n{old}"))?;
+        code.split_once(old).ok_or_else(|| format!("the tutorial's code does not contain:\n{old}"))?;
     Ok([before, new, after].concat())
 }
