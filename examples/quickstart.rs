@@ -86,7 +86,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // A call that needs all three nodes now fails.
     match configuration.all().read(()).await {
         Ok(value) => show(&value),
-        Err(error) => report(&format!("all three cannot answer any more: {error}")),
+        Err(error) => report(&format!("reading from all three nodes failed: {error}")),
     }
 
     configuration.close().await;

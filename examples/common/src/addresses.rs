@@ -29,8 +29,8 @@ fn is_wildcard(address: &str) -> bool {
 pub fn warn_of_undialable<'a>(members: impl IntoIterator<Item = (u32, &'a str)>) {
     for (id, address) in undialable(&Vec::from_iter(members)) {
         tracing::warn!(
-            "other machines cannot dial node {id} at {address}: name it by an address of its machine, and give this one only to \
-             its --listen"
+            "other machines cannot dial node {id} at {address}: list it under an address that they can \
+             reach, and use this one only for its --listen"
         );
     }
 }

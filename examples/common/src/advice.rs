@@ -6,10 +6,10 @@ use std::io::{self, Write};
 /// Library phrases and their replacements, applied in order. An empty replacement removes advice that has no
 /// matching flag.
 const REWORDINGS: &[(&str, &str)] = &[
-    ("set `.tls(..)`", "give --tls-ca, --tls-cert and --tls-key"),
-    ("call `.tls(..)`", "give --tls-ca, --tls-cert and --tls-key"),
-    ("add an identity to its `ClientTls`", "give it --tls-cert and --tls-key"),
-    ("add an identity to `ClientTls`", "give --tls-cert and --tls-key"),
+    ("set `.tls(..)`", "pass --tls-ca, --tls-cert and --tls-key"),
+    ("call `.tls(..)`", "pass --tls-ca, --tls-cert and --tls-key"),
+    ("add an identity to its `ClientTls`", "start it with --tls-cert and --tls-key"),
+    ("add an identity to `ClientTls`", "pass --tls-cert and --tls-key"),
     ("`ClientTls`", "--tls-ca"),
     ("`ServerTls::client_ca_pem`", "--tls-ca"),
     ("set `ClientTls::server_name` to", "address the node by"),

@@ -54,14 +54,14 @@ pub enum Found {
 pub enum Error {
     /// The data belongs to the named program.
     #[error(
-        "this is the data of another program, {0}. Nothing was changed: open it with that program, or choose another \
-         directory"
+        "this data belongs to another program, {0}. Nothing was changed: open it with that program, or \
+         choose another directory"
     )]
     OtherProgram(String),
     /// The data was written by a later release.
     #[error(
-        "the data has format {found} of {name}, which is newer than format {known} of this release. Nothing was changed: \
-         open it with a newer release"
+        "the data uses {name} format {found}, but this release supports only up to format {known}. Nothing \
+         was changed: open it with a newer release"
     )]
     Newer {
         /// The name of the format.
@@ -73,8 +73,8 @@ pub enum Error {
     },
     /// The data lacks a table that the format requires.
     #[error(
-        "the data is not in the format of {name}: the table {table:?} is missing among {found:?}. Nothing was changed: \
-         open it with the program that wrote it, or replace the node"
+        "the data is not in the {name} format: table {table:?} is missing (found {found:?}). Nothing was \
+         changed: open it with the program that wrote it, or replace the node"
     )]
     MissingTable {
         /// The name of the format.
@@ -125,7 +125,7 @@ fn prepare(
     for parent in directory.ancestors().skip(1).take(missing.max(1)) {
         match sync(parent) {
             // The parent of a mounted volume may be read-only or inaccessible.
-            Err(error) if missing == 0 => tracing::debug!("{} was not synced: {error}", parent.display()),
+            Err(error) if missing == 0 => tracing::debug!("cannot sync {}: {error}", parent.display()),
             synced => synced?,
         }
     }
@@ -231,7 +231,7 @@ impl Unchecked {
                 transaction.open_table(MARK)?.insert(format.name, format.version)?;
                 transaction.commit()?;
                 if found != Found::Empty {
-                    tracing::info!("migrated a file of {} to format {}", format.name, format.version);
+                    tracing::info!("migrated a {} file to format {}", format.name, format.version);
                 }
             }
             Ok::<_, redb::Error>(())
@@ -239,7 +239,7 @@ impl Unchecked {
         write()?;
 
         if self.monitor.is_low() {
-            tracing::info!("the disk is nearly full: compacting a file of {}", format.name);
+            tracing::info!("the disk is nearly full: compacting a {} file", format.name);
             self.database.compact().map_err(redb::Error::from)?;
         }
         Ok(self.database)

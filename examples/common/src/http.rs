@@ -90,14 +90,14 @@ pub async fn serve(listener: TcpListener, pages: Pages) {
 
 fn respond(pages: &Pages, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     if request.method() != Method::GET {
-        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".to_owned());
+        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".to_owned());
     }
 
     let page = match request.uri().path() {
         "/health" => &pages.health,
         "/ready" => &pages.ready,
         "/metrics" => &pages.metrics,
-        _ => return text(StatusCode::NOT_FOUND, "there are /health, /ready and /metrics\n".to_owned()),
+        _ => return text(StatusCode::NOT_FOUND, "not found; try /health, /ready or /metrics\n".to_owned()),
     };
 
     let mut response = match page() {

@@ -24,7 +24,7 @@ pub fn read_value(file: &Path, limit_mib: u64) -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
     let length = source.take(limit + 1).read_to_end(&mut value)?;
     if length as u64 > limit {
-        return Err(io::Error::other(format!("it is longer than {limit_mib} MiB, the limit for a value")));
+        return Err(io::Error::other(format!("the value exceeds the limit of {limit_mib} MiB")));
     }
     Ok(value)
 }

@@ -158,7 +158,7 @@ impl Stats {
     fn add(&mut self, joined: Result<Self, JoinError>) {
         let other = match joined {
             Ok(other) => other,
-            Err(error) => return notice(&format!("a caller has stopped: {error}")),
+            Err(error) => return notice(&format!("a client task failed: {error}")),
         };
 
         for (kind, times) in other.times {
@@ -190,7 +190,7 @@ impl Stats {
             notice("error: cannot write the results to stdout");
         }
         if let Some(error) = self.last_error {
-            notice(&format!("the last failure: {error}"));
+            notice(&format!("last error: {error}"));
         }
 
         if self.failed == 0 && is_written { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -59,8 +59,8 @@ pub struct Usage {
 /// The disk has no room for new values.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "the disk is full: {} MiB are free, and {} MiB are kept for deletions. Enlarge it, or delete keys and then restart the \
-     nodes one at a time, which gives their space back",
+    "the disk is full: {} MiB are free, and {} MiB are reserved for deletions. Enlarge the disk, or delete \
+     keys and then restart the nodes one at a time to reclaim the space",
     .free >> 20,
     RESERVE >> 20
 )]
@@ -90,8 +90,8 @@ impl Monitor {
             if is_hung != self.0.hung.borrow().is_some() {
                 self.0.hung.send_replace(is_hung.then_some(limit));
                 match self.check_responsive() {
-                    Ok(()) => tracing::info!("the disk answers again"),
-                    Err(reason) => tracing::error!("{reason}: repair it, or replace the node"),
+                    Ok(()) => tracing::info!("the disk is responding again"),
+                    Err(reason) => tracing::error!("{reason}: repair the disk, or replace the node"),
                 }
             }
         }
@@ -137,7 +137,7 @@ impl Monitor {
                 return Full { free }.to_string();
             }
             format!(
-                "the disk is nearly full: {} MiB are free, and new values have to leave {} MiB",
+                "the disk is nearly full: {} MiB are free, and {} MiB are reserved for deletions",
                 free >> 20,
                 RESERVE >> 20
             )
@@ -182,13 +182,13 @@ impl Monitor {
         if free >= needed + keep_free {
             // Small values can fit on a nearly full disk, so log the recovery only once there is ample space.
             if free >= 2 * RESERVE && self.0.was_full.swap(false, Relaxed) {
-                tracing::info!("the disk has room again");
+                tracing::info!("the disk has enough free space again");
             }
             return Ok(reservation);
         }
 
         if !self.0.was_full.swap(true, Relaxed) {
-            tracing::warn!("refusing new values: {}", Full { free });
+            tracing::warn!("rejecting new values: {}", Full { free });
         }
         Err(Full { free })
     }
@@ -227,16 +227,24 @@ impl Monitor {
         let mut registry = Registry::with_prefix(format!("{prefix}_disk"));
 
         for (name, help, value) in [
-            ("hung", "1 while the disk does not answer", Some(self.check_responsive().is_err().into())),
-            ("missing", "1 while a file of the node is gone", Some(self.check_present().is_err().into())),
-            ("size_bytes", "What the files of the node take", usage.map(|usage| usage.size)),
-            ("free_bytes", "What is free on their file system", usage.map(|usage| usage.free)),
+            ("hung", "1 if the disk is unresponsive", Some(self.check_responsive().is_err().into())),
+            (
+                "missing",
+                "1 if one of the node's data files is missing",
+                Some(self.check_present().is_err().into()),
+            ),
+            ("size_bytes", "Total size of the node's data files", usage.map(|usage| usage.size)),
+            (
+                "free_bytes",
+                "Free space on the file system that holds the node's data",
+                usage.map(|usage| usage.free),
+            ),
         ] {
             if let Some(value) = value {
                 registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));
             }
         }
-        registry.register("sync_seconds", "How long syncs took", self.0.syncs.seconds.clone());
+        registry.register("sync_seconds", "Duration of disk syncs", self.0.syncs.seconds.clone());
 
         let mut text = String::new();
         // Writing to a string cannot fail.
@@ -368,7 +376,7 @@ impl Activity {
 }
 
 fn describe_hang(limit: Duration) -> String {
-    format!("the disk hangs: a write has taken more than {limit:?}")
+    format!("the disk is unresponsive: a write has been pending for more than {limit:?}")
 }
 
 #[cfg(unix)]

@@ -131,7 +131,7 @@ fn expand_home(path: &str) -> Result<OsString, String> {
     }
 
     let home = env::home_dir()
-        .ok_or_else(|| format!("there is no home directory for `{path}`: write the whole path"))?;
+        .ok_or_else(|| format!("cannot find the home directory to expand `{path}`: use an absolute path"))?;
     Ok(home.join(rest).into())
 }
 
@@ -148,7 +148,7 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
         let name = name.get_ref().as_ref();
         if let DeValue::Table(table) = value.get_ref() {
             let Some(subcommand) = command.find_subcommand(name) else {
-                return Err(format!("there is no command `{name}`"));
+                return Err(format!("unknown command `{name}`"));
             };
 
             let shared = command.get_arguments().filter(|arg| arg.is_global_set()).filter_map(Arg::get_long);
@@ -157,7 +157,7 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
             let mut options = table.keys().map(|key| &**key.get_ref());
             if let Some(option) = options.find(|option| shared.contains(option) && !is_own(option)) {
                 return Err(format!(
-                    "`{option}` is an option of all commands: move it from `[{name}]` to the top of the file"
+                    "`{option}` is a global option: move it from `[{name}]` to the top of the file"
                 ));
             }
 
@@ -170,7 +170,7 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
             let Some(arg) = command.get_arguments().find(|arg| has_name(arg) && is_allowed(arg)) else {
                 let owner = command.get_subcommands().find(|command| command.get_arguments().any(has_name));
                 let advice = owner.map(|owner| format!(" here: move it under `[{}]`", owner.get_name()));
-                return Err(format!("there is no option `{name}`{}", advice.unwrap_or_default()));
+                return Err(format!("unknown option `{name}`{}", advice.unwrap_or_default()));
             };
 
             let id = arg.get_id().clone();
@@ -214,10 +214,10 @@ fn text_of(value: &DeValue<'_>) -> String {
 ///
 /// The text is invalid. The error says why.
 pub fn node(text: &str) -> Result<(u32, String), String> {
-    let (id, address) = text.split_once('=').ok_or("write a node as id=host:port")?;
-    let id = id.trim().parse().map_err(|_| format!("{id:?} is not the id of a node"))?;
+    let (id, address) = text.split_once('=').ok_or("expected id=host:port")?;
+    let id = id.trim().parse().map_err(|_| format!("{id:?} is not a valid node id"))?;
     if !(1..1 << 20).contains(&id) {
-        return Err("ids go from 1 to 1048575".to_owned());
+        return Err("node ids must be between 1 and 1048575".to_owned());
     }
     Ok((id, address.trim().to_owned()))
 }
@@ -244,7 +244,7 @@ pub fn node_list(nodes: impl IntoIterator<Item = (impl Display, impl Display)>) 
 pub fn duration(text: &str) -> Result<Duration, String> {
     match Duration::try_from_secs_f64(seconds(text)?) {
         Ok(duration) if duration >= Duration::from_millis(1) => Ok(duration),
-        _ => Err("it must be 1 ms or more".to_owned()),
+        _ => Err("must be at least 1 ms".to_owned()),
     }
 }
 
@@ -265,7 +265,8 @@ fn seconds(text: &str) -> Result<f64, String> {
         other => return Err(format!("`{other}` is not a unit of time: use `s`, `ms`, `m`, `h` or `d`")),
     };
 
-    let seconds: f64 = number.trim().parse().map_err(|_| "write it as `2s`, `500ms` or `0.5`".to_owned())?;
+    let seconds: f64 =
+        number.trim().parse().map_err(|_| "expected a duration such as `2s`, `500ms` or `0.5`".to_owned())?;
     Ok(seconds * unit)
 }
 
@@ -329,9 +330,9 @@ mod tests {
     #[test]
     fn reports_mistakes_in_file() {
         for (text, expected) in [
-            ("node = ['1=a:1']", "there is no option `node`"),
-            ("[serve]\nidd = 1", "there is no option `idd`"),
-            ("[server]\nid = 1", "there is no command `server`"),
+            ("node = ['1=a:1']", "unknown option `node`"),
+            ("[serve]\nidd = 1", "unknown option `idd`"),
+            ("[server]\nid = 1", "unknown command `server`"),
             ("timeout = 'soon'\n[serve]\nid = 1", "`soon` is not"),
             ("nodes = ['a:1']\n[serve]\nid = 1", "id=host:port"),
             ("timeout", "TOML"),

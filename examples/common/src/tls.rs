@@ -31,12 +31,12 @@ impl TlsOptions {
         let identity = match (&self.tls_cert, &self.tls_key) {
             (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
             (None, None) => None,
-            _ => return Err("--tls-cert and --tls-key need each other"),
+            _ => return Err("--tls-cert and --tls-key must be used together"),
         };
 
         match &self.tls_ca {
             Some(ca) => Ok(Some(Tls { ca: ca.clone(), identity })),
-            None if identity.is_some() => Err("TLS needs --tls-ca"),
+            None if identity.is_some() => Err("TLS requires --tls-ca"),
             None => Ok(None),
         }
     }
@@ -49,7 +49,7 @@ impl TlsOptions {
     pub fn of_node(&self) -> Result<Option<Tls>, &'static str> {
         match self.tls()? {
             Some(Tls { identity: None, .. }) => {
-                Err("a node with --tls-ca needs --tls-cert and --tls-key too")
+                Err("a node with --tls-ca also requires --tls-cert and --tls-key")
             }
             tls => Ok(tls),
         }

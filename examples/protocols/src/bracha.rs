@@ -170,7 +170,7 @@ impl Node {
                         Err(error) if matches!(error.kind(), NodeErrorKind::Closed) => return,
                         Err(error) if error.is_transient() => sleep(PAUSE).await,
                         Err(error) => {
-                            eprintln!("{step:?} was refused: {error:#}");
+                            eprintln!("{step:?} was rejected: {error:#}");
                             sleep(LONG_PAUSE).await;
                         }
                     }

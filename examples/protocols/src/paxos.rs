@@ -24,7 +24,7 @@ pub type Proposal = (Ballot, u64);
 
 /// An acceptor's rejection, which contains the higher ballot that it has promised.
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
-#[error("promised to follow {0:?}")]
+#[error("already promised a higher ballot: {0:?}")]
 pub struct Refusal(pub Ballot);
 
 impl ServiceError for Refusal {

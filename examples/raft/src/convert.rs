@@ -12,7 +12,7 @@ use crate::types::{Entry, LogId, Membership, Payload, SnapshotMeta, StoredMember
 
 /// The error for a message with a missing or invalid field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed: {0}")]
+#[error("missing or invalid field: {0}")]
 pub struct Malformed(&'static str);
 
 fn required<T>(part: Option<T>, name: &'static str) -> Result<T, Malformed> {
@@ -74,7 +74,7 @@ impl TryFrom<proto::Membership> for Membership {
         if voters.is_empty() && members.is_empty() {
             return Ok(Self::default());
         }
-        Self::new(voters, members).map_err(|_| Malformed("a voter is not a member"))
+        Self::new(voters, members).map_err(|_| Malformed("voters (each voter must be a member)"))
     }
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn entry(entry: proto::Entry) -> Result<Entry, Malformed> {
         Some(entry::Payload::Command(command)) => Payload::Normal(command),
         Some(entry::Payload::Membership(membership)) => Payload::Membership(membership.try_into()?),
     };
-    Ok(Entry { log_id: required(entry.id, "the id of an entry")?.into(), payload })
+    Ok(Entry { log_id: required(entry.id, "entry id")?.into(), payload })
 }
 
 impl From<AppendEntriesRequest<Types>> for proto::AppendRequest {
@@ -115,7 +115,7 @@ impl TryFrom<proto::AppendRequest> for AppendEntriesRequest<Types> {
 
     fn try_from(request: proto::AppendRequest) -> Result<Self, Malformed> {
         Ok(Self {
-            vote: required(request.leader, "the leader")?.into(),
+            vote: required(request.leader, "leader")?.into(),
             prev_log_id: request.previous.map(Into::into),
             entries: request.entries.into_iter().map(entry).collect::<Result<_, _>>()?,
             leader_commit: request.committed.map(Into::into),
@@ -142,7 +142,7 @@ impl TryFrom<proto::AppendReply> for AppendEntriesResponse<Types> {
 
     fn try_from(reply: proto::AppendReply) -> Result<Self, Malformed> {
         use append_reply::Result::{Conflict, Higher, Partial, Success};
-        Ok(match required(reply.result, "the result of an append")? {
+        Ok(match required(reply.result, "append result")? {
             Success(_) => Self::Success,
             Partial(appended) => Self::PartialSuccess(appended.last.map(Into::into)),
             Conflict(_) => Self::Conflict,
@@ -165,7 +165,7 @@ impl TryFrom<proto::VoteRequest> for VoteRequest<Types> {
     type Error = Malformed;
 
     fn try_from(request: proto::VoteRequest) -> Result<Self, Malformed> {
-        let candidate = required(request.candidate, "the candidate")?.into();
+        let candidate = required(request.candidate, "candidate")?.into();
         let mut vote = Self::new(candidate, request.last.map(Into::into));
         vote.leadership_transfer = request.transfer;
         Ok(vote)
@@ -186,7 +186,7 @@ impl TryFrom<proto::VoteReply> for VoteResponse<Types> {
     type Error = Malformed;
 
     fn try_from(reply: proto::VoteReply) -> Result<Self, Malformed> {
-        let vote: Vote = required(reply.vote, "the vote")?.into();
+        let vote: Vote = required(reply.vote, "vote")?.into();
         Ok(Self::new(vote, reply.last.map(Into::into), reply.granted))
     }
 }
@@ -205,7 +205,7 @@ impl TryFrom<proto::TransferRequest> for TransferLeaderRequest<Types> {
     type Error = Malformed;
 
     fn try_from(request: proto::TransferRequest) -> Result<Self, Malformed> {
-        let from = required(request.from, "the leader that hands over")?.into();
+        let from = required(request.from, "outgoing leader")?.into();
         Ok(Self::new(from, request.to, request.last.map(Into::into)))
     }
 }
@@ -224,7 +224,7 @@ impl TryFrom<proto::SnapshotMeta> for SnapshotMeta {
     type Error = Malformed;
 
     fn try_from(meta: proto::SnapshotMeta) -> Result<Self, Malformed> {
-        let membership = required(meta.membership, "the membership")?.try_into()?;
+        let membership = required(meta.membership, "membership")?.try_into()?;
         Ok(Self {
             last_log_id: meta.last.map(Into::into),
             last_membership: StoredMembership::new(meta.membership_id.map(Into::into), membership),
@@ -234,5 +234,5 @@ impl TryFrom<proto::SnapshotMeta> for SnapshotMeta {
 
 /// Converts a message's required ballot to a vote.
 pub(crate) fn vote(ballot: Option<proto::Ballot>) -> Result<Vote, Malformed> {
-    required(ballot, "the vote").map(Into::into)
+    required(ballot, "vote").map(Into::into)
 }

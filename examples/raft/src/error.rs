@@ -22,7 +22,7 @@ pub enum Error {
     #[error("too many calls are in progress on this node")]
     Overloaded,
     /// No quorum confirmed the leader in time. The call had no effect.
-    #[error("no quorum has confirmed in time that this node leads")]
+    #[error("timed out waiting for a quorum to confirm this node's leadership")]
     Unconfirmed,
     /// The leader could not be reached. The call had no effect.
     #[error("{} cannot be reached", leader_text(.leader))]
@@ -32,11 +32,11 @@ pub enum Error {
     },
     /// The write was in flight when the deadline passed or the leader changed, so it may or may not take
     /// effect. If it is resent in the same session, it takes effect exactly once.
-    #[error("it is not known whether the write takes effect")]
+    #[error("the write may or may not take effect")]
     OutcomeUnknown,
     /// The write's session has expired, or has moved on to a later write. This attempt wrote nothing, but an
     /// earlier attempt at the same write may have taken effect.
-    #[error("the session of the write has expired")]
+    #[error("the write's session has expired")]
     SessionExpired,
     /// The request is invalid.
     #[error("{0}")]
@@ -66,7 +66,9 @@ fn leader_text(leader: &LeaderHint) -> String {
 
 fn not_leader(leader: Option<&LeaderHint>) -> String {
     match leader {
-        Some(leader) => format!("this node does not lead: node {} ({}) does", leader.node, leader.address),
+        Some(leader) => {
+            format!("this node is not the leader: the leader is node {} ({})", leader.node, leader.address)
+        }
         None => "no leader is known".to_owned(),
     }
 }

@@ -389,7 +389,7 @@ impl Node {
 
     async fn stop_engine(&self) {
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!("the engine did not stop in good order: {error}");
+            tracing::warn!("the Raft engine did not shut down cleanly: {error}");
         }
     }
 

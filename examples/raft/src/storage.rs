@@ -159,7 +159,7 @@ fn open_error(name: &str, error: DatabaseError) -> io::Error {
             format!("{name} is damaged: {what}. {REPLACE}")
         }
         DatabaseError::DatabaseAlreadyOpen => {
-            format!("{name}: {error} A node runs on this directory: stop it first")
+            format!("{name}: {error} Another node is using this directory: stop it first")
         }
         error => format!("{name}: {error}"),
     })

@@ -61,7 +61,7 @@ impl fmt::Display for proto::Command {
         match &self.kind {
             Some(command::Kind::Batch(batch)) => write!(f, "{} operations", batch.operations.len()),
             Some(command::Kind::Application(command)) => {
-                write!(f, "{} bytes of the application", command.len())
+                write!(f, "{} bytes of application data", command.len())
             }
             None => f.write_str("nothing"),
         }

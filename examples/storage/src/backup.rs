@@ -83,31 +83,35 @@ pub enum BackupError {
     #[error(transparent)]
     File(#[from] io::Error),
     /// The destination already exists and is not a backup.
-    #[error("this exists and is not a backup: choose another name")]
+    #[error("the file already exists and is not a backup: choose another name")]
     WouldOverwrite,
     /// The directory has no keys or does not belong to a member, and its backup would replace an existing
     /// one.
     #[error(
-        "this backup may be better than the directory, whose node has no keys or was no member: use the directory of another \
-         node, or choose another name"
+        "refusing to overwrite this backup from a node that has no keys or was not a member: use another \
+         node's directory, or choose another name"
     )]
     WouldLose,
     /// The store is empty, and its backup would replace an existing one that has keys.
     #[error(
-        "the store is empty, and this backup is not: restore it, choose another name, or replace it with --force"
+        "the store is empty, but the existing backup is not: restore it, choose another name, or replace it \
+         with --force"
     )]
     EmptyStore,
     /// The file is not a backup.
-    #[error("this is not a file that `storage backup` wrote")]
+    #[error("this file was not created by `storage backup`")]
     NoBackup,
     /// The file was written by a later release, in the given format version.
-    #[error("the backup has format {0}: restore it with a newer release")]
+    #[error("the backup uses format {0}: restore it with a newer release")]
     Newer(u32),
     /// The file was truncated or modified.
-    #[error("the backup is damaged, because {0}: use another copy")]
+    #[error("the backup is damaged ({0}): use another copy")]
     Damaged(&'static str),
     /// The store contains this key, but the backup lacks it or has a different value.
-    #[error("the store has other data, such as the key \"{}\": restore into a new store", .0.escape_ascii())]
+    #[error(
+        "the store already contains other data, such as the key \"{}\": restore into a new store",
+        .0.escape_ascii()
+    )]
     NotEmpty(Bytes),
     /// Keys were deleted in the store, so it is not new.
     #[error("keys were deleted in this store, and a restore could bring them back: restore into a new store")]
@@ -119,7 +123,7 @@ pub enum BackupError {
     #[error("{:#}", .0.cause())]
     Store(#[from] Error),
     /// A restore failed after it had started writing.
-    #[error("the store may have a part of the backup: run the restore again to finish it: {0}")]
+    #[error("the backup may be partially restored (run the restore again to finish): {0}")]
     Unfinished(Box<Self>),
 }
 

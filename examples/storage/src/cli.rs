@@ -48,14 +48,16 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
     match command {
         None if args.compat.are_used() => block_on(&runtime, compat::run(&args)),
         Some(_) if args.compat.are_used() => Err(Failure::usage(
-            "--listen and --cluster do not go before a command: write `serve --listen` or `cluster --nodes`",
+            "--listen and --cluster cannot precede a command: use `serve --listen` or `cluster --nodes`",
         )),
         None => client::run(&runtime, args, &logs),
         // Reject a misplaced `--data`, or the node would silently keep its data only in memory.
         Some(Command::Serve(Serve { data: None, .. }) | Command::Cluster(Cluster { data: None, .. }))
             if args.prompt.data.is_some() =>
         {
-            Err(Failure::usage("--data before a command is for the prompt: write it after the command"))
+            Err(Failure::usage(
+                "--data before a command applies only to the prompt: move it after the command",
+            ))
         }
         Some(Command::Serve(options)) => {
             block_on(&runtime, serve::run(options, args.connection, &args.interceptors))

@@ -51,7 +51,7 @@ pub(crate) async fn collect(replica: Replica, pause: Duration) -> Result<(), Sta
             && replica.is_member()
             && let Err(error) = forget(&replica, &mut start, pause).await
         {
-            tracing::debug!("cannot forget deleted keys yet: {}", error.message());
+            tracing::debug!("cannot garbage-collect deleted keys yet: {}", error.message());
         }
     }
 }

@@ -96,7 +96,7 @@ impl Disk {
         if let Some(owner) = owner.map_err(|error| failed(error.to_string()))?
             && owner != u64::from(node.get())
         {
-            return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
+            return Err(failed(format!("this data belongs to node {owner}, not node {node}")));
         }
 
         let monitor = Monitor::of(directory);
@@ -109,7 +109,7 @@ impl Disk {
             let shared = shared.clone();
             move || {
                 if panic::catch_unwind(AssertUnwindSafe(|| shared.run(queue))).is_err() {
-                    shared.fail("its thread has panicked: see stderr".to_owned());
+                    shared.fail("the disk thread panicked: see stderr".to_owned());
                 }
             }
         });
@@ -274,12 +274,12 @@ pub(crate) fn read_stopped<T>(
     let path = directory.join(FILE);
     let open = || -> Result<T, Box<dyn std::error::Error>> {
         if path.metadata()?.len() == 0 {
-            return Err("it is empty".into());
+            return Err("the file is empty".into());
         }
 
         let file = Unchecked::open_read_only(&path).map_err(|error| match error {
-            DatabaseError::DatabaseAlreadyOpen => "its node is running: stop it first".to_owned(),
-            error => format!("{error}: use the directory of another node"),
+            DatabaseError::DatabaseAlreadyOpen => "the node is still running: stop it first".to_owned(),
+            error => format!("{error}: use another node's directory"),
         })?;
         if file.check(&tables::FORMAT)? == Found::Unmarked {
             // The file is read-only, so the migration takes place only in memory.
@@ -299,12 +299,13 @@ pub(crate) fn read_stopped<T>(
             let (keys, _) = tables::count(&disk, tables::DELETED)?;
             if keys == 0 {
                 return Err(format!(
-                    "node {own} is no member of a store, and has no keys: use the directory of a member"
+                    "node {own} is not a member of a store, and has no keys: use a member's directory"
                 )
                 .into());
             }
             tracing::warn!(
-                "node {own} had left the store or not finished joining it: any number of keys may be missing"
+                "node {own} had left the store or had not finished joining it: any number of keys may be \
+                 missing"
             );
         }
 
@@ -376,7 +377,7 @@ impl Shared {
     /// Returns the error that callers get after the disk has failed. Their writes may or may not be on disk.
     fn status(&self) -> Status {
         let reason = self.failure.borrow().clone().unwrap_or_default();
-        Status::internal(format!("the disk of this node has failed: {reason}"))
+        Status::internal(format!("this node's disk has failed: {reason}"))
     }
 }
 
@@ -399,7 +400,7 @@ impl fmt::Debug for Disk {
 /// Explains why a file could not be opened, and what to do.
 fn reason(error: DatabaseError) -> String {
     match error {
-        DatabaseError::DatabaseAlreadyOpen => "another process uses it".to_owned(),
+        DatabaseError::DatabaseAlreadyOpen => "the file is in use by another process".to_owned(),
         DatabaseError::Storage(StorageError::Corrupted(what)) => damaged(&what),
         DatabaseError::Storage(StorageError::Io(error))
             if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) =>
@@ -411,13 +412,13 @@ fn reason(error: DatabaseError) -> String {
 }
 
 fn damaged(what: &str) -> String {
-    format!("it is damaged: {what}. {}", how_to_replace("this one"))
+    format!("the file is damaged: {what}. {}", how_to_replace("this node"))
 }
 
 /// Returns the error message for a node that was a member, but now has an empty disk.
 pub(crate) fn lost_disk(own: u32) -> String {
     format!(
-        "node {own} has lost its disk, and with it acknowledged writes. {}",
+        "node {own} has lost its disk, including writes that it had acknowledged. {}",
         how_to_replace(&format!("node {own}"))
     )
 }
@@ -425,9 +426,10 @@ pub(crate) fn lost_disk(own: u32) -> String {
 /// Returns instructions for replacing a node whose data is unusable.
 pub(crate) fn how_to_replace(node: &str) -> String {
     format!(
-        "Start a node with a new id and an empty directory, and replace {node} with `storage replace`. If no majority of the \
-         members is left, stop a good node, save it with `storage backup <file> --from <directory>`, and fill a new store with \
-         `storage restore <file>`; without a good node, restore your last backup"
+        "Start a node with a new id and an empty directory, and replace {node} with `storage replace`. If a \
+         majority of the members is lost, stop a healthy node, back it up with \
+         `storage backup <file> --from <directory>`, and populate a new store with \
+         `storage restore <file>`; if no healthy node is left, restore your last backup"
     )
 }
 

@@ -93,9 +93,9 @@ impl Founders {
                 let theirs = other.ids();
                 let ours = self.ids();
                 return Err(format!(
-                    "the store was started by nodes {theirs:?}, not {ours:?}: to join it, start this node with --listen and \
-                     without itself in --nodes, and then run `storage join`. To take over from a failed node, \
-                     run `storage replace` instead. Either way, the id must be new"
+                    "the store was started by nodes {theirs:?}, not {ours:?}: to join it, start this node \
+                     with --listen, omit it from --nodes, and then run `storage join`. To take over from a \
+                     failed node, run `storage replace` instead. Either way, the id must be new"
                 ));
             }
             if other.disk(own) != self.disk(own) {
@@ -240,8 +240,8 @@ fn warn_of_other_list(own: u32, founders: &Founders, other: &Founders) {
     // If every list had the same wrong address for one node, that node alone could reach all its peers, and
     // has started a store.
     let advice = if other.missing().is_empty() {
-        ". The other node has started a store, and keeps its list: if that list is wrong and the store has no data, stop that \
-         node, and start it on an empty directory"
+        ". The other node has already started a store and will keep its list: if that list is wrong and the \
+         store has no data, stop that node, and start it on an empty directory"
     } else {
         ""
     };

@@ -232,7 +232,9 @@ impl Service for Services {
                     voter.check_current().await?;
                 }
                 if is_naming_blocked {
-                    return Err(Status::unavailable("a founder of this store has to be upgraded first"));
+                    return Err(Status::unavailable(
+                        "one of this store's initial members must be upgraded first",
+                    ));
                 }
 
                 let Some(monitor) = monitor else { return next.run(call).await };
@@ -292,7 +294,7 @@ async fn log_changes(replica: Replica) -> Result<(), Status> {
 
         if view.is_changing() {
             let next = node_list(view.next_members());
-            tracing::info!("node {id}: in epoch {epoch}, the members change from {members} to {next}");
+            tracing::info!("node {id}: in epoch {epoch}, the members are changing from {members} to {next}");
         } else if epoch > 0 {
             tracing::info!("node {id}: in epoch {epoch}, the members are {members}");
         }

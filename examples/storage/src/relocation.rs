@@ -33,8 +33,8 @@ impl Disk {
 
         if saved.awaits_relocated_peers() && ids(nodes) == ids(&saved.view) && *nodes != saved.view {
             return reject(format!(
-                "this directory was relocated to {before}, where no store has started, and --nodes differs: start each node \
-                 with --relocate and the same --nodes"
+                "this directory was relocated to {before}, but that store has not started yet and --nodes \
+                 lists different addresses: start each node with --relocate and the same --nodes"
             ));
         }
 
@@ -44,8 +44,8 @@ impl Disk {
 
         if let Some(given) = saved.other_address_in(nodes) {
             tracing::warn!(
-                "node {own}: its store knows the members as {before}. If {given} is the right address of this node, run `storage \
-                 join {own}={given}`"
+                "node {own}: the store's member list is {before}. If {given} is this node's correct \
+                 address, run `storage join {own}={given}`"
             );
         }
 
@@ -65,9 +65,10 @@ impl Disk {
         }
 
         reject(format!(
-            "this directory belongs to the store at {before}, and neither --listen nor --nodes has one of these. If it is a copy, \
-             or all nodes have moved, start each node with --relocate and all new addresses in --nodes: they become a separate \
-             store. Otherwise, list the members in --nodes, and if this node has moved, run `storage join {own}=<its address>`"
+            "this directory belongs to the store at {before}, but neither --listen nor --nodes contains any \
+             of these addresses. If it is a copy, or all nodes have moved, start each node with --relocate \
+             and all new addresses in --nodes to form a separate store. Otherwise, list the members in \
+             --nodes, and if this node has moved, run `storage join {own}=<its address>`"
         ))
     }
 
@@ -94,23 +95,25 @@ impl Disk {
         let given = ids(nodes);
         if !given.contains(&own.get()) {
             return reject(format!(
-                "--relocate needs the new addresses of all members in --nodes, also that of node {own}: give each node the \
-                 same list. This directory knows the members {members:?}"
+                "--relocate needs the new addresses of all members in --nodes, including node {own}: use \
+                 the same list on every node. The members recorded in this directory are {members:?}"
             ));
         }
         if saved.is_named_in(nodes) && !saved.is_relocated() {
             return reject(format!(
-                "this directory belongs to the store at {before}, and --nodes has some of these. For a separate store, list \
-                 only new addresses. To stay in that store, start without --relocate, and if this node has moved, run `storage \
-                 join {own}=<its address>`"
+                "this directory belongs to the store at {before}, and --nodes contains some of these \
+                 addresses. For a separate store, list only new addresses. To stay in that store, start \
+                 without --relocate, and if this node has moved, run `storage join {own}=<its address>`"
             ));
         }
         if members != given {
             return reject(format!(
-                "this directory knows the members {members:?} of epoch {}, not {given:?}. Give each node the same --nodes: the \
-                 members of the directory with the highest epoch. If this node has missed a change, leave it stopped, and once \
-                 the others run, replace it with a new node and `storage replace`. If they are no majority, use `storage backup \
-                 <file> --from <directory>` on the newest one, and `storage restore <file>` on a new store",
+                "this directory records the members {members:?} in epoch {}, not {given:?}. Use the same \
+                 --nodes on every node, listing the members from the directory with the highest epoch. If \
+                 this node has missed a change, leave it stopped, and once the others are running, replace \
+                 it with a new node using `storage replace`. If they do not form a majority, run \
+                 `storage backup <file> --from <directory>` on the newest one, and `storage restore <file>` \
+                 on a new store",
                 saved.view.epoch()
             ));
         }
@@ -124,7 +127,7 @@ impl Disk {
         })?;
 
         let after = node_list(nodes.members());
-        tracing::warn!("node {own}: the data of {before} now belongs to a separate store at {after}");
+        tracing::warn!("node {own}: the data from {before} now belongs to a separate store at {after}");
         Ok(())
     }
 }
@@ -222,8 +225,9 @@ impl Saved {
 
     fn not_a_member_message(&self) -> String {
         format!(
-            "this is not the directory of a member, so it cannot move to other addresses: check --data. If node {} has left or \
-             not joined yet, start a node with a new id and an empty directory, without --relocate, and run `storage join`",
+            "this directory does not belong to a member, so it cannot be relocated: check --data. If node \
+             {} has left or has not joined yet, start a node with a new id and an empty directory, without \
+             --relocate, and run `storage join`",
             self.own
         )
     }

@@ -267,7 +267,7 @@ impl Storage for Replica {
         let is_first = !self.inner.is_open.load(Relaxed);
         if !is_first && founders.is_none_or(|founders| !founders.missing().is_empty()) {
             // The node may have lost its disk, along with its earlier promises.
-            return Err(io::Error::other("the other founders of the store are not known yet"));
+            return Err(io::Error::other("the store's other initial members are not known yet"));
         }
 
         // `members` already has the new view. If this node is no longer in it, the node misses all writes from now on, and must
@@ -400,9 +400,9 @@ impl Registers for Replica {
         tokio::select! {
             biased;
             copied = copy_from_members(self, &request.sources) => copied,
-            () = ctx.cancelled() => Err(Status::cancelled("the caller no longer waits for the copy")),
+            () = ctx.cancelled() => Err(Status::cancelled("the caller is no longer waiting for the copy")),
             () = async { while views.next().await.is_some_and(is_ongoing) {} } => {
-                Err(Status::aborted("the change is over"))
+                Err(Status::aborted("the membership change is no longer in progress"))
             }
         }
     }

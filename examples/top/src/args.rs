@@ -51,7 +51,7 @@ pub(crate) struct Top {
 /// Parses a duration such as `500ms` or `2s`, which must be between 50 ms and one hour.
 fn interval(text: &str) -> Result<Duration, String> {
     let invalid =
-        || format!("`{text}` is not a valid time: use a value from 50ms to 3600s, such as 500ms or 2s");
+        || format!("`{text}` is not a valid interval: use a value from 50ms to 3600s, such as 500ms or 2s");
     let (number, millis_per_unit) = match text.strip_suffix("ms") {
         Some(number) => (number, 1),
         None => (text.strip_suffix('s').ok_or_else(invalid)?, 1_000),

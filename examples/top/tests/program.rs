@@ -107,7 +107,7 @@ async fn connects_with_ids_and_tls_or_shows_the_cause() {
     let nodes = [format!("7={}", server.local_addr()), format!("9={closed}")];
     tokio::spawn(server.serve());
 
-    for (options, expected) in [(&client_options[..], " connected "), (&[], "give --tls-ca")] {
+    for (options, expected) in [(&client_options[..], " connected "), (&[], "pass --tls-ca")] {
         let mut command = top(&nodes, &["--once"]);
         command.args(options);
         let (_, table) = run(command).await;
@@ -126,7 +126,7 @@ async fn invalid_arguments_are_explained() {
     for (arguments, expected) in [
         (vec!["top"], "ADDRESS"),
         (vec!["top", "localhost"], "it has no port"),
-        (vec!["top", "a:1", "--every", "soon"], "is not a valid time"),
+        (vec!["top", "a:1", "--every", "soon"], "is not a valid interval"),
         (vec!["top", "a:1,a:1"], "a:1"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_gorums"));

@@ -140,7 +140,9 @@ impl Client {
     /// attempt's error or [`Error::TimedOut`].
     pub async fn get_batch(&self, count: u32) -> Result<Timestamps, Error> {
         if !(1..=MAX_BATCH).contains(&count) {
-            return Err(Error::Invalid(format!("a batch has 1 to {MAX_BATCH} timestamps, and not {count}")));
+            return Err(Error::Invalid(format!(
+                "the batch size must be between 1 and {MAX_BATCH}, got {count}"
+            )));
         }
 
         let deadline = Instant::now() + self.inner.timeout;

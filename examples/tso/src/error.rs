@@ -18,12 +18,13 @@ pub enum Error {
         leader: Option<LeaderHint>,
     },
     /// The leader's reserved window is used up, and is being extended.
-    #[error("the leader has no timestamps to grant at this moment")]
+    #[error("the leader has no timestamps to grant right now")]
     Exhausted,
     /// The leader's clock is so far behind the granted timestamps that new ones would not reflect the real
     /// time.
     #[error(
-        "timestamps are {ahead:?} ahead of the leader's clock: correct it, or if it is right, restart the node with a larger --max-ahead"
+        "timestamps are {ahead:?} ahead of the leader's clock: fix the clock or, if it is correct, restart \
+         the node with a larger --max-ahead"
     )]
     ClockBehind {
         /// How far the timestamps are ahead of the clock.
@@ -37,7 +38,7 @@ pub enum Error {
     #[error("{0}")]
     Invalid(String),
     /// The caller's timeout expired.
-    #[error("no timestamp in time")]
+    #[error("timed out waiting for a timestamp")]
     TimedOut,
     /// The remote call failed.
     #[error(transparent)]
@@ -46,8 +47,10 @@ pub enum Error {
 
 fn not_serving(leader: Option<&LeaderHint>) -> String {
     match leader {
-        Some(leader) => format!("this node does not serve: node {} ({}) leads", leader.node, leader.address),
-        None => "this node does not serve, and knows no leader".to_owned(),
+        Some(leader) => {
+            format!("this node is not serving: the leader is node {} ({})", leader.node, leader.address)
+        }
+        None => "this node is not serving, and no leader is known".to_owned(),
     }
 }
 

@@ -117,7 +117,7 @@ pub(crate) fn recover_with_floor(state: &mut ApplicationState<'_, '_>, floor: u6
 }
 
 pub(crate) fn decode_saved(saved: Option<Bytes>) -> io::Result<Option<Mark>> {
-    let damaged = || io::Error::other("the mark in the state is damaged");
+    let damaged = || io::Error::other("the stored high-water mark is damaged");
     saved.map(|bytes| Mark::decode(&bytes).ok_or_else(damaged)).transpose()
 }
 

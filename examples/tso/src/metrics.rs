@@ -34,17 +34,21 @@ impl Meters {
     pub(crate) fn text(&self, is_serving: bool, ahead: Duration) -> String {
         let mut registry = Registry::with_prefix("tso");
         let Self { granted, calls, refused, fences, extensions, transient, latency } = self.clone();
-        registry.register("timestamps_granted", "Timestamps that were granted", granted);
+        registry.register("timestamps_granted", "Timestamps granted", granted);
         registry.register("calls", "Calls that were granted timestamps", calls);
-        registry.register("calls_refused", "Calls that were not", refused);
-        registry.register("call_seconds", "How long calls of clients took", latency);
-        registry.register("fences", "Fences that went up", fences);
-        registry.register("extensions", "Extensions of the window", extensions);
-        registry.register("transient_failures", "Accesses to the mark that failed for a moment", transient);
+        registry.register("calls_refused", "Calls that were not granted timestamps", refused);
+        registry.register("call_seconds", "Duration of client calls", latency);
+        registry.register("fences", "Leadership fences established", fences);
+        registry.register("extensions", "Extensions of the timestamp window", extensions);
+        registry.register(
+            "transient_failures",
+            "Transient failures to read or raise the high-water mark",
+            transient,
+        );
 
         let serving = Gauge::<i64>::default();
         serving.set(i64::from(is_serving));
-        registry.register("serving", "1 if this node serves timestamps", serving);
+        registry.register("serving", "1 if this node is serving timestamps", serving);
 
         let ahead_seconds = Gauge::<i64>::default();
         ahead_seconds.set(ahead.as_secs().cast_signed());

@@ -146,7 +146,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
             match trouble {
                 Trouble::Permanent(reason) => {
                     self.allocator.poison(&reason);
-                    tracing::error!("stopped serving for good: {reason}");
+                    tracing::error!("permanently stopped serving: {reason}");
                     return Err(Poison(reason));
                 }
                 Trouble::NotLeader(leader) => self.allocator.idle(leader),
@@ -179,7 +179,9 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 Err(Trouble::Transient(reason)) => {
                     self.meters.transient.inc();
                     if attempt >= FIRST_WARNING && (attempt - FIRST_WARNING).is_multiple_of(WARNING_EVERY) {
-                        tracing::warn!("the fence of term {term} failed {attempt} times: {reason}");
+                        tracing::warn!(
+                            "cannot establish the fence for term {term} after {attempt} attempts: {reason}"
+                        );
                     }
                 }
                 done => return done,
@@ -204,7 +206,10 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         let floor = above.max(self.clock.now_ms());
         let ahead = Duration::from_millis(floor.saturating_sub(self.clock.now_ms()));
         if ahead > self.options.max_ahead {
-            tracing::warn!("the mark is {ahead:?} ahead of the clock, so timestamps will not tell the time");
+            tracing::warn!(
+                "the high-water mark is {ahead:?} ahead of the clock, so timestamps will not reflect the \
+                 real time"
+            );
         }
 
         let mark = mark_ahead(term, floor, self.options.failover_advance)?;
@@ -215,7 +220,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
             Some(Defect::BelowTheFloor) => self.allocator.serve_below(term, floor, mark.physical),
             None => self.allocator.serve(term, floor, mark.physical),
         }
-        tracing::info!("serving in term {term}, from {floor} ms on");
+        tracing::info!("serving in term {term}, starting at {floor} ms");
         Ok(())
     }
 
@@ -224,7 +229,9 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         let mut backoff = INITIAL_BACKOFF;
         loop {
             let Some((next, end)) = self.allocator.bounds() else {
-                return Trouble::Permanent("the fence is up, and nothing is served".into());
+                return Trouble::Permanent(
+                    "the fence is established, but there is no timestamp window to extend".into(),
+                );
             };
 
             let now = self.clock.now_ms().max(next.physical());
@@ -247,7 +254,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 }
                 Err(Trouble::Transient(reason)) => {
                     self.meters.transient.inc();
-                    tracing::debug!("the window was not extended: {reason}");
+                    tracing::debug!("cannot extend the timestamp window: {reason}");
                     sleep(backoff).await;
                     backoff = (backoff * 2).min(MAX_BACKOFF);
                 }
@@ -261,7 +268,9 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         let raising = self.raising.insert(tokio::spawn(async move { store.persist(mark).await }));
         let raised = raising.await;
         self.raising = None;
-        raised.unwrap_or_else(|panic| Err(Trouble::Permanent(format!("raising the mark panicked: {panic}"))))
+        raised.unwrap_or_else(|panic| {
+            Err(Trouble::Permanent(format!("panicked while raising the high-water mark: {panic}")))
+        })
     }
 
     /// Waits for any abandoned write to the mark, which must not take effect after the mark is read.
@@ -277,7 +286,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
 /// Returns the mark that lies `ahead` after the millisecond `from`.
 fn mark_ahead(epoch: u64, from: u64, ahead: Duration) -> Result<Mark, Trouble> {
     let physical = from.checked_add(ahead.as_millis() as u64).filter(|physical| *physical < MAX_PHYSICAL);
-    let physical = physical.ok_or_else(|| Trouble::Permanent(format!("{from} ms is no time of a clock")))?;
+    let physical = physical.ok_or_else(|| Trouble::Permanent(format!("time {from} ms is out of range")))?;
     Ok(Mark { epoch, physical })
 }
 

@@ -69,7 +69,8 @@ impl SharedClock {
                 Verdict::Others { mut nodes, off_ms, .. } => {
                     if was_shared {
                         tracing::warn!(
-                            "the clock of this node is {off_ms:+} ms from those of nodes {nodes:?}: correct it"
+                            "this node's clock is off by {off_ms:+} ms relative to nodes {nodes:?}: correct \
+                             it"
                         );
                     }
 
@@ -77,18 +78,19 @@ impl SharedClock {
                     nodes.sort_by_cached_key(|_| common::unique_number());
                     for node in nodes {
                         if self.raft.transfer(node).await.is_ok() {
-                            tracing::warn!("handing leadership over to node {node}, whose clock is right");
+                            tracing::warn!("transferring leadership to node {node}, whose clock is correct");
                             break;
                         }
                     }
                 }
                 Verdict::Split { .. } if was_shared => {
                     tracing::warn!(
-                        "no majority of the clocks agrees: following no jump until they are corrected"
+                        "no majority of the nodes agrees on the time: ignoring clock jumps until the clocks \
+                         are corrected"
                     );
                 }
                 Verdict::Own if !was_shared => {
-                    tracing::info!("a majority shares the clock of this node again");
+                    tracing::info!("this node's clock agrees with a majority again");
                 }
                 _ => {}
             }
@@ -125,8 +127,9 @@ impl SharedClock {
             }
         }
 
-        let verdict =
-            readings.verdict().ok_or_else(|| Trouble::Transient("no majority has told its time".into()))?;
+        let verdict = readings
+            .verdict()
+            .ok_or_else(|| Trouble::Transient("cannot read the clocks of a majority of the nodes".into()))?;
 
         let mut state = self.state();
         state.origin = match verdict {

@@ -77,7 +77,7 @@ impl MarkStore for RaftStore {
         };
         match Mark::decode(&bytes) {
             Some(mark) => Ok(Some(mark)),
-            None => Err(Trouble::Permanent("the mark in the state is damaged".into())),
+            None => Err(Trouble::Permanent("the stored high-water mark is damaged".into())),
         }
     }
 
@@ -89,11 +89,11 @@ impl MarkStore for RaftStore {
         match Raised::decode(&reply) {
             Raised::Done => Ok(()),
             Raised::Fenced(epoch) => Err(Trouble::Fenced(epoch)),
-            Raised::Backwards => {
-                Err(Trouble::Permanent("the mark of an earlier leader is not below that of the fence".into()))
-            }
+            Raised::Backwards => Err(Trouble::Permanent(
+                "the fence's high-water mark does not exceed an earlier leader's mark".into(),
+            )),
             Raised::Malformed => Err(Trouble::Permanent(
-                "the state machine does not know the command, or its mark is damaged".into(),
+                "the state machine does not recognize the command, or its high-water mark is damaged".into(),
             )),
         }
     }

@@ -61,7 +61,8 @@ impl Connection {
         let member = self.nodes.iter().find(|(member_id, _)| *member_id == id);
         let listed_address = member.map(|(_, address)| address.as_str());
 
-        join.or(listed_address)
-            .ok_or(SetupError::Usage("the node is none of --nodes; to be added to a cluster, give --join"))
+        join.or(listed_address).ok_or(SetupError::Usage(
+            "this node is not listed in --nodes; to join an existing cluster, pass --join",
+        ))
     }
 }

@@ -39,7 +39,7 @@ impl RecoverOptions {
             _ if self.dry_run => Ok(None),
             Some(address) => Ok(Some(address.clone())),
             None => Err(SetupError::Usage(
-                "give --dry-run to find the newest directory, and then --address to recover it",
+                "pass --dry-run to find the newest directory, then --address to recover it",
             )),
         }
     }

@@ -67,7 +67,7 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
                 let place = number * BLOCK;
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
-                    format!("the disk has corrupted the {BLOCK} bytes at offset {place}"),
+                    format!("disk corruption in the {BLOCK}-byte block at offset {place}"),
                 ));
             }
             sums[number] = sum;

@@ -38,7 +38,11 @@ fn rejected_data_is_not_modified() {
 
     for (disk, format, message) in [
         (&marked, Format { name: "raft", ..VERSION_2 }, "another program, storage"),
-        (&marked, Format { version: 1, ..VERSION_2 }, "format 2 of storage, which is newer than format 1"),
+        (
+            &marked,
+            Format { version: 1, ..VERSION_2 },
+            "storage format 2, but this release supports only up to format 1",
+        ),
         (&marked, renamed, "\"numbers\" is missing"),
         (&unmarked, renamed, "\"numbers\" is missing"),
         (&unmarked, Format { name: "raft", version: 3, tables: &["log"] }, "another program, storage"),

@@ -15,7 +15,7 @@ use crate::options::node_list;
 use crate::processes::free_addresses;
 
 const POLLING: Polling = Polling { interval: Duration::from_millis(20), limit: Duration::from_secs(60) };
-const SECOND_CLUSTER: &str = "could found a second cluster";
+const SECOND_CLUSTER: &str = "could start a second cluster";
 
 /// The program under test, with its README and a client. The client methods take the value for `--nodes`.
 pub trait Subject {

@@ -46,7 +46,7 @@ impl Disk {
 
     /// Returns the contents, including unsynced writes.
     pub fn bytes(&self) -> Vec<u8> {
-        self.state().file.read().expect("the file is opened again after each power failure")
+        self.state().file.read().expect("the file should be reopened after each power failure")
     }
 
     /// Lets `count` more syncs succeed. Later ones fail, until the next power failure.
@@ -111,7 +111,7 @@ impl StorageBackend for DiskBackend {
         let mut state =
             self.disk.changed.wait_while(self.disk.state(), is_held).unwrap_or_else(PoisonError::into_inner);
         if state.last_sync == Some(state.syncs) {
-            return Err(io::Error::other("the power is failing"));
+            return Err(io::Error::other("simulated power failure"));
         }
 
         self.file.sync_blocking()?;

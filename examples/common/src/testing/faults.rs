@@ -107,7 +107,7 @@ impl fmt::Debug for MachineFaults {
 
 /// Treats an exit caused by a disk failure during startup as a crash. Other errors fail the simulation.
 pub fn exit_if_disk_failed(host: &Host, ended: Result) -> Result {
-    if ended.as_ref().is_err_and(|error| error.to_string().contains("the power is failing")) {
+    if ended.as_ref().is_err_and(|error| error.to_string().contains("simulated power failure")) {
         host.crash();
         return Ok(());
     }

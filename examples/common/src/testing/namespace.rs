@@ -44,7 +44,7 @@ pub fn run(test: &str, inside: impl Future<Output = ()>) {
     // A misspelled name would match no test, and the child process would still report success.
     let mut list = Command::new(std::env::current_exe().unwrap());
     let listed = list.args(["--list", "--exact", test]).output().unwrap().stdout;
-    assert!(listed.starts_with(test.as_bytes()), "there is no test {test}");
+    assert!(listed.starts_with(test.as_bytes()), "test {test} not found");
 
     let probe = format!(
         "nsenter --version && {UNSHARE} sh -c 'ip link add name bridge type bridge && ip link add type veth && \

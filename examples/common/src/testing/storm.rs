@@ -38,7 +38,7 @@ impl fmt::Display for Figures {
 
         let longest = gaps.iter().max().copied().unwrap_or_default();
         let changes = gaps.len();
-        write!(f, "; no service for at most {longest:.1?} after {changes} changes with a connected majority")
+        write!(f, "; longest outage {longest:.1?} across {changes} changes with a connected majority")
     }
 }
 
@@ -64,7 +64,7 @@ impl<'a> Storm<'a> {
     pub fn new(hosts: &'a mut Hosts, served: Served, cuts_clients: bool) -> Self {
         let seed = std::env::var("GORUMS_SEED").ok();
         let seed = seed.map_or_else(|| rand::random_range(0..1_000_000), |seed| seed.parse().unwrap());
-        report("partitions", &format!("GORUMS_SEED={seed} replays this"));
+        report("partitions", &format!("set GORUMS_SEED={seed} to replay this run"));
 
         Self {
             members: hosts.nodes().into_iter().map(|(id, _)| id).collect(),
@@ -166,7 +166,7 @@ impl<'a> Storm<'a> {
                 let gap = self.served.gap(since);
                 assert!(
                     gap < LIMIT,
-                    "seed {}: no service for {gap:?} although {majority:?} are connected:\n{}",
+                    "seed {}: unavailable for {gap:?} although nodes {majority:?} are connected:\n{}",
                     self.figures.seed,
                     self.log
                 );
@@ -174,7 +174,7 @@ impl<'a> Storm<'a> {
 
             let gap = self.served.gap(since);
             self.figures.gaps.push(gap);
-            self.note(&format!("no service for at most {gap:.1?}"));
+            self.note(&format!("longest outage {gap:.1?}"));
             self.harm(rng, majority);
         }
     }
@@ -185,7 +185,7 @@ impl<'a> Storm<'a> {
 
     /// Resumes or restarts these nodes, and restores their links to each other and to the clients.
     fn spare(&mut self, spared: &BTreeSet<u32>) {
-        self.note(&format!("{spared:?} are well and connected"));
+        self.note(&format!("{spared:?} are healthy and connected"));
         for id in spared {
             if self.paused.remove(id) {
                 self.hosts.node(*id).as_ref().unwrap().signal("CONT");
@@ -211,17 +211,17 @@ impl<'a> Storm<'a> {
             }
             _ if spared.contains(&victim) => {}
             6..8 if self.hosts.node(victim).is_none() => {
-                self.note(&format!("{victim} is started"));
+                self.note(&format!("starting {victim}"));
                 self.hosts.spawn(victim);
             }
             6..8 => {
-                self.note(&format!("{victim} is killed"));
+                self.note(&format!("killing {victim}"));
                 self.figures.kills += 1;
                 self.paused.remove(&victim);
                 self.hosts.node(victim).take().unwrap().kill();
             }
             _ if self.paused.remove(&victim) => {
-                self.note(&format!("{victim} goes on"));
+                self.note(&format!("resuming {victim}"));
                 self.hosts.node(victim).as_ref().unwrap().signal("CONT");
             }
             _ => {
@@ -229,7 +229,7 @@ impl<'a> Storm<'a> {
                     node.signal("STOP");
                     self.figures.pauses += 1;
                     self.paused.insert(victim);
-                    self.note(&format!("{victim} is paused"));
+                    self.note(&format!("paused {victim}"));
                 }
             }
         }

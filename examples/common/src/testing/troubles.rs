@@ -138,7 +138,7 @@ pub fn check_certificates(program: fn() -> Command, prefix: &str) {
 
     let node = start(now + DAY);
     node.assert_status(&client, "the certificate expires at");
-    node.assert_status(&[], "give --tls-ca, --tls-cert and --tls-key");
+    node.assert_status(&[], "pass --tls-ca, --tls-cert and --tls-key");
 
     let metrics = node.wait_for_page("/metrics", 200);
     let sample = |name| -> u64 {

@@ -164,7 +164,7 @@ impl Cluster {
         operation(Version::Old);
         operation(Version::New);
 
-        report("operations of the old and the new client", &format!("{done:?}"));
+        report("operations completed by the old and new clients", &format!("{done:?}"));
     }
 
     /// Upgrades a key-value store. Each client version increments a counter that the other version reads, and

@@ -10,8 +10,8 @@ use common::options::node;
 use crate::cli::config::Serve;
 
 /// The help text for `--nodes`, which overrides the one in [`Connection`].
-const NODES_HELP: &str = "The nodes, as `1=host:port,2=host:port`. For `serve`, all members of the cluster; use \
-                          the same list on all of them";
+const NODES_HELP: &str = "The nodes, as `1=host:port,2=host:port`. For `serve`, list all cluster members, \
+    and use the same list on every node";
 
 /// A replicated key-value store on Raft: nodes, a client, and tools.
 ///

@@ -62,7 +62,7 @@ pub(crate) struct Serve {
 /// Creates a client for the nodes in `connection`.
 pub(crate) fn new_client(connection: &Connection) -> Result<Client, Failure> {
     if connection.nodes.is_empty() {
-        return Err(Failure::Usage("no nodes: set --nodes 1=host:port,.. or RAFT_NODES".into()));
+        return Err(Failure::Usage("no nodes specified: set --nodes 1=host:port,... or RAFT_NODES".into()));
     }
 
     let client = Client::builder()

@@ -38,7 +38,8 @@ pub(crate) enum Failure {
     #[error("the key {0:?} has no value")]
     NoValue(String),
     #[error(
-        "the node of this watch is removed or cut off, so it may miss changes: read again, and watch again"
+        "the node serving this watch was removed or cut off, so the watch may miss changes: reread the keys \
+         and start a new watch"
     )]
     CutOff,
     #[error("cannot read from the terminal: {0}")]

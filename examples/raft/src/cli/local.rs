@@ -108,7 +108,7 @@ impl Local {
         let failed = |reason: String| Failure::Spawn { id, reason };
         let index = self.index(id)?;
         if self.running[index].as_mut().is_some_and(Process::is_running) {
-            return Err(failed("it is running".into()));
+            return Err(failed("it is already running".into()));
         }
 
         let mut arguments = processes::arguments(id, &self.nodes, &self.data);

@@ -54,7 +54,7 @@ pub(crate) fn run(runtime: &Runtime, client: &Client, local: &mut Local) -> Resu
             Ok(text) => text,
             Err(ReadlineError::Eof) => return Ok(()),
             Err(ReadlineError::Interrupted) => {
-                notice("(`exit` or Ctrl-D leaves)");
+                notice("(to quit, type `exit` or press Ctrl-D)");
                 continue;
             }
             Err(error) => return Err(error.into()),

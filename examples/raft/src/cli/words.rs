@@ -6,7 +6,9 @@ use common::output::notice;
 pub(crate) fn split(line: &str) -> Result<Vec<String>, &'static str> {
     let mistakes = Mistakes::find(line.trim_end());
     if mistakes.has_bare_return {
-        return Err(r"lines end with CR here: convert them to LF or CRLF, as with tr '\r' '\n'");
+        return Err(
+            r"CR line endings are not supported: convert them to LF or CRLF, for example with tr '\r' '\n'",
+        );
     }
     if let Some(next) = mistakes.needlessly_escaped.map(char::escape_debug) {
         notice(&format!(
@@ -14,7 +16,7 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, &'static str> {
         ));
     }
 
-    shlex::split(line).ok_or("a quote is not closed")
+    shlex::split(line).ok_or("missing closing quote")
 }
 
 /// Returns whether a line is complete: all its quotes are closed, and it does not end with a continuation

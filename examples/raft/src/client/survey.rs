@@ -13,7 +13,7 @@ use crate::cluster_id;
 use crate::error::Error;
 use crate::proto::{Consistency, GetRequest, IdentifyRequest, IdentityNodeClient, KvNodeClient, Member};
 
-const ADVICE: &str = "Correct the list, or name the cluster (--cluster-id)";
+const ADVICE: &str = "Correct the node list, or select a cluster with --cluster-id";
 
 /// The result of a survey.
 #[derive(Clone, Debug)]
@@ -114,7 +114,8 @@ fn mixed(nodes: &Configuration, answers: &[Answer]) -> Option<Error> {
     let (first, id) = clusters.next()?;
     let (other, other_id) = clusters.find(|(_, other)| *other != id)?;
     Some(Error::Invalid(format!(
-        "the nodes are of different clusters: {first} is of cluster {id}, and {other} of cluster {other_id}. {ADVICE}"
+        "the nodes belong to different clusters: {first} is in cluster {id}, but {other} is in cluster \
+         {other_id}. {ADVICE}"
     )))
 }
 
@@ -147,7 +148,8 @@ fn judge(nodes: &Configuration, answers: &[Answer]) -> Finding {
         return Finding::Cluster(id);
     }
     Finding::Undecided(Error::Invalid(format!(
-        "the nodes may be of different clusters: {} is of cluster {id}, which does not know {}. {ADVICE}",
+        "the nodes may belong to different clusters: {} is in cluster {id}, which does not include {}. \
+         {ADVICE}",
         name(&first.node),
         strangers.join(", ")
     )))

@@ -59,7 +59,7 @@ impl Admission {
         }
         if is_certain {
             return Err(Status::failed_precondition(format!(
-                "this node is of cluster {expected}, not of {theirs}"
+                "this node belongs to cluster {expected}, not {theirs}"
             )));
         }
 
@@ -70,7 +70,7 @@ impl Admission {
 
         self.doubted.send_replace(Some(theirs));
         Err(Status::failed_precondition(format!(
-            "this node has no cluster id yet, and none of its members has confirmed cluster {theirs}"
+            "this node has no cluster id yet, and no member has confirmed cluster {theirs}"
         )))
     }
 

@@ -31,7 +31,8 @@ use crate::types::{LogId, SnapshotMeta, Types, Vote, term_of};
 pub(crate) const FILES_ARE_GONE: u64 = 0;
 
 /// The error message for a node that is staying out of elections after a restart.
-pub(super) const RESTARTED: &str = "this node has restarted, and a leader may still rely on its last answer";
+pub(super) const RESTARTED: &str =
+    "this node recently restarted, and a leader's lease may still depend on its last reply";
 
 /// Implements the `Peer` service.
 #[derive(Debug)]
@@ -72,7 +73,7 @@ impl PeerService {
     fn check_directory(&self) -> Result<(), Status> {
         match self.peers.acknowledgements.flaw() {
             Some(Flaw::OldCopy(_)) => {
-                Err(Status::failed_precondition("this node runs on an old copy of its directory"))
+                Err(Status::failed_precondition("this node is running on an old copy of its directory"))
             }
             Some(_) => Err(Status::failed_precondition("this node has diverged from its cluster")),
             None => Ok(()),
@@ -103,7 +104,7 @@ impl PeerService {
         let both = last.zip(self.term_and_committed().1);
         let has_diverged = both.is_some_and(|(last, own)| last > own && exclude_each_other(last, own));
         if has_diverged || last < self.peers.acknowledgements.missing_entry() {
-            return Err(Status::unavailable("the candidate lacks a committed entry"));
+            return Err(Status::unavailable("the candidate is missing a committed entry"));
         }
         Ok(())
     }
@@ -120,7 +121,9 @@ impl PeerService {
 pub(crate) fn check_certificate(ctx: &ServerContext, certified: bool) -> Result<(), Status> {
     let is_node = || ctx.peer_certificates().is_some_and(|chain| !chain.node_ids().is_empty());
     if certified && !is_node() {
-        return Err(Status::permission_denied("only nodes may call this: the certificate names none"));
+        return Err(Status::permission_denied(
+            "only nodes may call this method, but the certificate contains no node id",
+        ));
     }
     Ok(())
 }
@@ -134,7 +137,7 @@ fn stopped(error: &RaftError<Types>) -> Status {
 }
 
 fn out_of_turn() -> Status {
-    Status::aborted("not the chunk that comes next: begin again")
+    Status::aborted("snapshot chunk is out of order: restart the transfer")
 }
 
 fn disk(error: &io::Error) -> Status {

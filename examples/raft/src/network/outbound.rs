@@ -44,8 +44,9 @@ pub(crate) fn network(
     let has_one_order = options.has(Defect::OneOrder);
 
     let network = Network::new(move |&target, member| {
-        let node =
-            peers.node(target, member).ok_or_else(|| Unreachable::from_string("its address is not one"))?;
+        let node = peers
+            .node(target, member)
+            .ok_or_else(|| Unreachable::from_string("the peer's address is invalid"))?;
         Ok(PeerTransport {
             target,
             node,
@@ -131,10 +132,10 @@ impl PeerTransport {
 
         match self.peers.release(self.target) {
             Release::Current => Ok(()),
-            Release::Unknown => Err(Unreachable::from_string("it is not connected").into()),
+            Release::Unknown => Err(Unreachable::from_string("the peer is not connected").into()),
             Release::Old => {
                 self.peers.withheld.send_replace(entry.log_id.index());
-                Err(Unreachable::from_string("its release needs a snapshot").into())
+                Err(Unreachable::from_string("the peer runs an older release and needs a snapshot").into())
             }
         }
     }
@@ -199,7 +200,7 @@ impl Transport<Types> for PeerTransport {
             return Ok(Ok(()));
         }
 
-        tracing::info!("node {} does not take leadership over: {}", self.target, reply.refusal);
+        tracing::info!("node {} rejected the leadership transfer: {}", self.target, reply.refusal);
         let expected = *request.from_leader();
         Ok(Err(TransferLeaderError::VoteChanged { expected, actual: expected }))
     }
@@ -212,7 +213,7 @@ impl Transport<Types> for PeerTransport {
         call: Call,
     ) -> Result<SnapshotResponse<Types>, RpcError> {
         let SnapshotData::View(view) = snapshot.snapshot else {
-            return Err(NetworkError::from_string("a snapshot that was just received is not sent on").into());
+            return Err(NetworkError::from_string("cannot forward a snapshot that was just received").into());
         };
 
         let transfer = common::unique_number();

@@ -75,7 +75,7 @@ impl Peers {
         let configuration = (self.connect)(self.builder().node(id, member.address.clone()));
         let configuration = configuration.cluster_id(self.knowledge.borrow().expected()).connect_lazy();
         let configuration =
-            configuration.inspect_err(|error| tracing::warn!("node {id} cannot be called: {error}")).ok()?;
+            configuration.inspect_err(|error| tracing::warn!("cannot call node {id}: {error}")).ok()?;
 
         let node = configuration.node(id).cloned();
         links.insert(id, Link { address: member.address.clone(), configuration, free_bytes: None });

@@ -54,12 +54,12 @@ impl Standing {
 
         match *self.state.borrow() {
             State::Waiting if needs_log => {
-                Err(Status::unavailable("this node has no log, so it does not vote"))
+                Err(Status::unavailable("this node has no log, so it cannot vote"))
             }
             State::Waiting | State::TakesPart => Ok(()),
-            State::Enrolling => {
-                Err(Status::unavailable("this node is empty, and waits for the other founders"))
-            }
+            State::Enrolling => Err(Status::unavailable(
+                "this node has no data yet, and is waiting for the other initial members",
+            )),
             State::Lost => Err(Status::failed_precondition(self.loss())),
         }
     }
@@ -96,8 +96,9 @@ impl Standing {
 
     fn loss(&self) -> String {
         format!(
-            "node {} is empty, but its peers count it as a member that has taken part. {FIRST_START}; peers of 0.1.3 need an \
-             upgrade for that. Otherwise, its data is gone. {REPLACE}, while a majority of the members is up",
+            "node {} has no data, but its peers consider it an established member. {FIRST_START}; any peers \
+             running 0.1.3 must be upgraded first. Otherwise, its data is gone. {REPLACE}, while a majority \
+             of the members is up",
             self.id
         )
     }

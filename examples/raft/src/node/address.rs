@@ -22,8 +22,8 @@ impl Node {
         let theirs: BTreeMap<_, _> = request.founders.clone().into_iter().collect();
         if let Some(own) = self.inner.listed.get().filter(|own| **own != theirs) {
             tracing::warn!(
-                "node {} has started with --nodes {}, but this node with {}. If a list is wrong, restart its node with the right \
-                 one, and follow the advice in its log",
+                "node {} was started with --nodes {}, but this node was started with {}. Restart the node \
+                 whose list is wrong, and follow the advice in its log",
                 request.node,
                 text_of(&theirs),
                 text_of(own)
@@ -41,7 +41,8 @@ impl Node {
         let saved: BTreeMap<_, _> = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
         if members.log_id().index() == Some(0) && !saved.keys().eq(listed.keys()) {
             tracing::warn!(
-                "this node keeps the members of its first start, {}. If {} is right, change them with `raft member`",
+                "this node still uses the member list from its first start, {}. If {} is correct, change \
+                 the members with `raft member`",
                 text_of(&saved),
                 text_of(&listed)
             );
@@ -58,7 +59,7 @@ impl Node {
 
             let name = if id == self.id() { "this node".to_owned() } else { format!("node {id}") };
             tracing::warn!(
-                "the cluster knows {name} at {old}. If {new} is right, run `raft member remove {id}`, \
+                "the cluster expects {name} at {old}. If {new} is correct, run `raft member remove {id}`, \
                  `raft member add {id}={new}` and `raft member promote {id}`"
             );
             moved_voters += usize::from(members.voter_ids().any(|voter| voter == id));
@@ -82,9 +83,9 @@ impl Node {
             let is_member = members.get_node(&self.id()).is_some();
             if is_member && !others.is_empty() && !others.iter().any(|id| listed.contains_key(id)) {
                 tracing::warn!(
-                    "--nodes {} names no other member, so this node could found a second cluster if it loses its directory. \
-                     Restart it with the full list of members, and give that list to all nodes and clients. So far, the \
-                     members are {}",
+                    "--nodes {} lists no other member, so this node could start a second cluster if it \
+                     loses its directory. Restart it with the full list of members, and use that list on \
+                     all nodes and clients. The current members are {}",
                     text_of(&listed),
                     node_list(members.nodes().map(|(id, member)| (id, &member.address)))
                 );
@@ -111,7 +112,7 @@ impl Node {
 
             match raft.change_membership(change.clone(), true).await {
                 Ok(_) | Err(RaftError::Fatal(_)) => return,
-                Err(error) => tracing::warn!("the address of this node is still {saved}: {error}"),
+                Err(error) => tracing::warn!("cannot update this node's address from {saved}: {error}"),
             }
             sleep(self.inner.options.heartbeat_interval).await;
         }

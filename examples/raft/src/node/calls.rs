@@ -105,7 +105,7 @@ impl Node {
             if self.inner.reader.wait_applied(index).await {
                 Ok(())
             } else {
-                Err(Error::Stopped("the state is gone".into()))
+                Err(Error::Stopped("the state machine has shut down".into()))
             }
         };
 

@@ -39,7 +39,7 @@ impl Node {
                 let assignment = Assignment { id: knowledge.borrow().expected(), takes_revision };
                 match write(&self.inner.raft, assignment.command()).await {
                     Ok(_) => return,
-                    Err(error) => tracing::debug!("the cluster id was not assigned: {error}"),
+                    Err(error) => tracing::debug!("cannot assign the cluster id: {error}"),
                 }
             }
             sleep(options.heartbeat_interval).await;

@@ -39,8 +39,11 @@ impl Node {
     fn check_files_with(&self, free_at_followers: Option<u64>) -> Result<(), String> {
         self.disk().check_present().map_err(|reason| format!("node {}: {reason}", self.id()))?;
         if free_at_followers == Some(FILES_ARE_GONE) {
-            return Err("the files of a follower were deleted, and there is no majority without it. `status` names the node"
-                .to_owned());
+            return Err(
+                "a follower's files were deleted, and there is no majority without it. Run `status` to see \
+                 which node is affected"
+                    .to_owned(),
+            );
         }
         Ok(())
     }
@@ -59,9 +62,9 @@ impl Node {
         };
 
         let free = self.disk().free().into_iter().chain(free_at_followers).min();
-        self.disk()
-            .admit_within(free, COPIES * bytes, false)
-            .map_err(|full| Error::Invalid(format!("{full}. `status` names the node and its problem")))
+        self.disk().admit_within(free, COPIES * bytes, false).map_err(|full| {
+            Error::Invalid(format!("{full}. Run `status` to see which node is affected and why"))
+        })
     }
 
     /// Returns the most bytes that would fit on enough followers to form a majority with this node.
@@ -104,7 +107,7 @@ impl Node {
             while let Some((id, answer)) = answers.next().await {
                 let is_better = answer.is_ok_and(|other| !other.is_hung && (own.is_hung || !other.is_low));
                 if is_better && self.transfer(id).await.is_ok() {
-                    tracing::warn!("handing leadership over to node {id}, whose disk is in better shape");
+                    tracing::warn!("transferring leadership to node {id}, which has a healthier disk");
                     break;
                 }
             }

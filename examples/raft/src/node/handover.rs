@@ -36,7 +36,7 @@ impl Node {
             return Ok(());
         }
         if !self.inner.raft.voter_ids().any(|voter| voter == to) {
-            return Err(Error::Invalid(format!("node {to} does not vote: promote it first")));
+            return Err(Error::Invalid(format!("node {to} is not a voter: promote it first")));
         }
 
         // The target campaigns without waiting for this node's lease to expire, so give up the lease now.
@@ -66,7 +66,7 @@ impl Node {
             biased;
             () = async { drop(leadership.wait_for(|now| now.other().is_some()).await) } => {}
             () = self.offer_leadership() => {}
-            () = sleep(limit) => tracing::warn!("no other node has taken leadership over within {limit:?}"),
+            () = sleep(limit) => tracing::warn!("no other node took over as leader within {limit:?}"),
         }
     }
 
@@ -110,7 +110,7 @@ impl Node {
     /// voter is left to try.
     async fn offer_leadership(&self) {
         while let Some(successor) = self.find_successor().await {
-            tracing::info!("handing leadership over to node {successor}");
+            tracing::info!("transferring leadership to node {successor}");
             if self.start_transfer(successor).await.is_err() {
                 return;
             }

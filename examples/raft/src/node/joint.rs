@@ -50,7 +50,7 @@ impl Node {
         let mut changes = self.inner.raft.server_metrics();
         loop {
             if let Err(error) = self.finish_change().await {
-                tracing::debug!("the change of the voters is still unfinished: {error}");
+                tracing::debug!("cannot finish the voter change yet: {error}");
                 sleep(self.inner.options.election_timeout).await;
             } else if changes.changed().await.is_err() {
                 return;
@@ -78,10 +78,12 @@ impl Node {
         self.wait_until_shown(finished.log_id).await;
         drop(permit);
 
-        tracing::info!("finished a change of the voters that was interrupted");
+        tracing::info!("finished an interrupted voter change");
         let voters = joint.membership().get_joint_config().last().cloned().unwrap_or_default();
         for id in joint.voter_ids().filter(|id| !voters.contains(id)) {
-            tracing::warn!("node {id} is a learner now. If it was to leave, run `raft member remove {id}`");
+            tracing::warn!(
+                "node {id} is now a learner. If you meant to remove it, run `raft member remove {id}`"
+            );
         }
         Ok(())
     }

@@ -152,10 +152,12 @@ fn facts(metrics: &RaftMetrics<Types>, promises: &Promises) -> Facts {
 
 fn describe(leadership: &Leadership) -> String {
     match leadership {
-        Leadership::Leading { term, .. } => format!("this node leads in term {term}"),
-        Leadership::Unconfirmed { term } => format!("no quorum confirms that this node leads in term {term}"),
+        Leadership::Leading { term, .. } => format!("this node is the leader in term {term}"),
+        Leadership::Unconfirmed { term } => {
+            format!("this node's leadership is not confirmed by a quorum in term {term}")
+        }
         Leadership::Following { leader: Some(leader), .. } => {
-            format!("node {} leads in term {}", leader.node, leader.term)
+            format!("node {} is the leader in term {}", leader.node, leader.term)
         }
         Leadership::Following { leader: None, term } => format!("no leader is known in term {term}"),
     }

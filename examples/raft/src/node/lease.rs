@@ -33,7 +33,8 @@ impl Node {
         sleep_until(self.inner.votes_from).await;
         if let Err(error) = log.save_election_timeout(new).await {
             tracing::warn!(
-                "cannot save the election timeout, so the next start waits for {old:?} again: {error}"
+                "cannot save the election timeout, so this node will wait {old:?} again after its next \
+                 restart: {error}"
             );
         }
     }

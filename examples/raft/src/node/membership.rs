@@ -57,7 +57,8 @@ impl Node {
         }
         if self.inner.options.is_first_start && standing.takes_part() {
             tracing::warn!(
-                "this node has data: remove `--first-start`, which could hide the loss of its directory"
+                "this node already has data: remove `--first-start`, which could hide the loss of its \
+                 directory"
             );
         }
 
@@ -110,7 +111,7 @@ impl Node {
         if let Some(known) = self.member(id).filter(|known| known.address != address) {
             // Only the leader can be sure, because a follower may have missed the node's removal.
             self.leads().map_err(|error| self.hinted(error))?;
-            let error = format!("node {id} is a member already, at {}: remove it first", known.address);
+            let error = format!("node {id} is already a member at {}: remove it first", known.address);
             return Err(Error::Invalid(error));
         }
 

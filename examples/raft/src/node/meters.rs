@@ -74,11 +74,11 @@ impl Node {
     pub fn metrics(&self) -> Result<String, std::fmt::Error> {
         let mut registry = Registry::with_prefix("raft");
         let Meters { calls, latency, overloaded } = &self.inner.meters;
-        registry.register("calls", "Calls of clients that have ended", calls.clone());
-        registry.register("call_seconds", "How long calls of clients took", latency.clone());
+        registry.register("calls", "Completed client calls", calls.clone());
+        registry.register("call_seconds", "Duration of client calls", latency.clone());
         registry.register(
             "overloaded",
-            "Calls that were refused because too many were in progress",
+            "Calls rejected because too many were in progress",
             overloaded.clone(),
         );
         registry.register_collector(Box::new(State(self.clone())));
@@ -106,19 +106,19 @@ impl Collector for State {
         let attempts = self.0.inner.forwarder.attempts();
 
         let gauges = [
-            ("leading", "1 if this node leads, confirmed by a quorum", u64::from(status.confirmed)),
-            ("ready", "1 if this node takes part", u64::from(self.0.is_ready())),
-            ("term", "The term", status.term),
-            ("last_index", "The last entry of the log", status.last_index),
-            ("committed_index", "The last entry that is known to be committed", status.committed),
-            ("applied_index", "The last entry that is applied", status.applied),
-            ("snapshot_index", "The entry up to which the state is on disk", status.snapshot),
-            ("waiting_calls", "Calls of clients in progress", status.waiting),
-            ("queued_writes", "Writes that wait to be proposed", status.queued),
-            ("waiting_reads", "Reads that wait for a round of ReadIndex", self.0.inner.reads.len() as u64),
+            ("leading", "1 if a quorum has confirmed this node as the leader", u64::from(status.confirmed)),
+            ("ready", "1 if this node is participating in the cluster", u64::from(self.0.is_ready())),
+            ("term", "Current Raft term", status.term),
+            ("last_index", "Index of the last log entry", status.last_index),
+            ("committed_index", "Index of the last entry known to be committed", status.committed),
+            ("applied_index", "Index of the last applied entry", status.applied),
+            ("snapshot_index", "Index of the last entry included in the on-disk state", status.snapshot),
+            ("waiting_calls", "Client calls in progress", status.waiting),
+            ("queued_writes", "Writes waiting to be proposed", status.queued),
+            ("waiting_reads", "Reads waiting for a ReadIndex round", self.0.inner.reads.len() as u64),
             (
                 "circuit_open",
-                "1 if calls to the leader are stopped",
+                "1 if the circuit breaker for calls to the leader is open",
                 u64::from(self.0.inner.forwarder.is_open()),
             ),
         ];
@@ -127,8 +127,8 @@ impl Collector for State {
         }
 
         for (name, help, value) in [
-            ("forwards", "Calls that were made to the leader", attempts.made),
-            ("forwards_failed", "Those that it did not answer", attempts.failed),
+            ("forwards", "Calls forwarded to the leader", attempts.made),
+            ("forwards_failed", "Forwarded calls that the leader did not answer", attempts.failed),
         ] {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
@@ -136,9 +136,9 @@ impl Collector for State {
 
         let of_peers: [(&str, &str, Value); 4] = [
             ("peer_reachable", "1 if the peer is connected", |peer| u64::from(peer.reachable)),
-            ("peer_queued", "Messages that wait to be written to the peer", |peer| peer.queued),
+            ("peer_queued", "Messages waiting to be sent to the peer", |peer| peer.queued),
             ("peer_dropped", "Messages to the peer that were dropped or failed", |peer| peer.dropped),
-            ("peer_matched_index", "The last entry that the peer is known to have", |peer| {
+            ("peer_matched_index", "Index of the last entry known to be replicated to the peer", |peer| {
                 peer.matched.unwrap_or(0)
             }),
         ];

@@ -63,8 +63,8 @@ impl Node {
         let waited = timeout(2 * patience, enough).await;
         waited.unwrap_or_else(|_| {
             Err(self.refusal(format!(
-                "the cluster would lose its quorum: of the voters {voters:?}, nodes {silent:?} do not answer, or are far behind. \
-                 Start or remove those first, or give --force"
+                "the cluster would lose its quorum: of the voters {voters:?}, nodes {silent:?} are \
+                 unresponsive or far behind. Start or remove them first, or pass --force"
             )))
         })
     }
@@ -84,7 +84,7 @@ impl Node {
         let last = self.last_index();
         let ready =
             self.wait_for_peers(|peers| (peers.has(id, last) && peers.answers(id, patience)).then_some(()));
-        let refusal = |_| Err(self.refusal(format!("node {id} does not answer, or is far behind")));
+        let refusal = |_| Err(self.refusal(format!("node {id} is unresponsive or far behind")));
         timeout(2 * patience, ready).await.unwrap_or_else(refusal)
     }
 

@@ -33,10 +33,10 @@ impl Node {
         let window = self.inner.options.election_timeout * TIMEOUTS_UNTIL_UNREADY;
         match &*self.inner.leadership.borrow() {
             Leadership::Leading { .. } => Ok(()),
-            Leadership::Unconfirmed { .. } => Err("no quorum confirms that this node leads"),
+            Leadership::Unconfirmed { .. } => Err("this node's leadership is not confirmed by a quorum"),
             Leadership::Following { leader: None, .. } => Err("no leader is known"),
             Leadership::Following { .. } if self.inner.contact.is_within(window) => Ok(()),
-            Leadership::Following { .. } => Err("this node gets no entries from a leader with a quorum"),
+            Leadership::Following { .. } => Err("this node is not receiving entries from a confirmed leader"),
         }
     }
 
@@ -94,7 +94,7 @@ impl Node {
             match (self.inner.is_cut_off.send_replace(is_cut_off), readiness) {
                 (false, Err(NO_MEMBER)) if is_cut_off => tracing::warn!("not ready: {NO_MEMBER}"),
                 (false, Err(reason)) if is_cut_off => tracing::warn!(
-                    "not ready: {reason}. If the majority has moved or is lost for good, {}",
+                    "not ready: {reason}. If the majority has moved or is permanently lost, {}",
                     recovery_advice(self.inner.program)
                 ),
                 (true, Ok(())) => tracing::info!("this node is ready"),

@@ -83,7 +83,7 @@ impl Node {
                 if needs_proof {
                     tracing::warn!("{waiting}. Start them if you can. {FIRST_START}");
                 } else {
-                    tracing::info!("{waiting}. Start them, or give the current members in `--nodes`");
+                    tracing::info!("{waiting}. Start them, or list the current members in `--nodes`");
                 }
                 report_at += REPORT_EVERY;
                 continue;
@@ -126,7 +126,7 @@ impl Node {
                     }
                     Err(error) if is_refusal(&error) && !has_warned => {
                         has_warned = true;
-                        tracing::warn!("node {id} refuses this node as a founder: {error:#}");
+                        tracing::warn!("node {id} rejected this node as an initial member: {error:#}");
                     }
                     Err(error) => tracing::debug!("node {id} has not enrolled this node: {error:#}"),
                 }
@@ -163,7 +163,9 @@ impl Node {
                 return Ok(());
             }
         }
-        Err(Status::failed_precondition("this node has other members: check --nodes, or use --join"))
+        Err(Status::failed_precondition(
+            "this node has a different member list: check --nodes, or use --join",
+        ))
     }
 
     /// Handles roster jobs one at a time, and tells the network layer which peers have participated before.
@@ -193,7 +195,7 @@ impl Node {
                         if has_begun && !disks.has_begun {
                             disks.has_begun = true;
                             if let Err(error) = log.save_disks(&disks).await {
-                                tracing::warn!("cannot store that the cluster has had a leader: {error}");
+                                tracing::warn!("cannot record that the cluster has had a leader: {error}");
                             }
                         }
                         let _ = reply.send(disks.has_begun);
@@ -218,7 +220,8 @@ impl Node {
 
         if has_lost_data {
             tracing::warn!(
-                "node {} has lost its data, or starts late: its own error says what to do",
+                "node {} has lost its data or is starting late: see that node's error message for \
+                 instructions",
                 request.node
             );
         } else if !disks.enrolled.contains_key(&request.node) {
@@ -273,7 +276,7 @@ impl Roster for RosterService {
             .is_some_and(|chain| chain.node_ids().iter().any(|id| *id == request.node));
         if self.certified && !is_named {
             return Err(Status::permission_denied(format!(
-                "the certificate does not name node {}",
+                "the certificate is not valid for node {}",
                 request.node
             )));
         }
@@ -297,7 +300,7 @@ async fn has_old_node_begun(peer: &gorums::Node, timeout: std::time::Duration) -
         // The node rejected the status request, so the safe assumption is that there has been a leader.
         Err(error) if is_refusal(&error) => Some(true),
         Err(error) => {
-            tracing::debug!("node {} has not told its status: {error:#}", peer.id());
+            tracing::debug!("cannot get the status of node {}: {error:#}", peer.id());
             None
         }
     }

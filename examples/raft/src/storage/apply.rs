@@ -208,7 +208,7 @@ fn number(bytes: &[u8]) -> io::Result<u64> {
 /// Splits a row of the store into its revision and value.
 pub(crate) fn split(row: &[u8]) -> io::Result<(u64, Bytes)> {
     let (revision, value) =
-        row.split_at_checked(8).ok_or_else(|| io::Error::other("a value without a revision"))?;
+        row.split_at_checked(8).ok_or_else(|| io::Error::other("a stored value has no revision"))?;
     Ok((number(revision)?, Bytes::copy_from_slice(value)))
 }
 

@@ -20,16 +20,17 @@ impl Flaw {
     pub(crate) fn explain(self, node: Id, program: &str) -> String {
         match self {
             Self::OldCopy(entry) => format!(
-                "node {node} has gone back in time: its directory is an old copy, or its disk has dropped writes. The log lacks \
-                 entry {}. {REPLACE}",
+                "node {node} has gone back in time: its directory is an old copy, or its disk has dropped \
+                 writes. The log is missing entry {}. {REPLACE}",
                 entry.index()
             ),
             Self::Diverged(entry) => format!(
-                "node {node} has diverged from its cluster: its leader never had its entry {}. This happens when nodes are \
-                 restored from copies of different ages. Keep this directory, because it may have writes that the others lack. \
-                 To go on with their data, start a node with a new id, an empty directory and `--join <host:port>`, and run \
-                 `raft member replace {node} <new id>=<host:port>`. If they have no majority, {}. To go on with this \
-                 node's data, recover this directory even if it is not the newest",
+                "node {node} has diverged from its cluster: its leader never had its entry {}. This happens \
+                 when nodes are restored from copies of different ages. Keep this directory, because it may \
+                 have writes that the others lack. To continue with their data, start a node with a new id, \
+                 an empty directory and `--join <host:port>`, and run \
+                 `raft member replace {node} <new id>=<host:port>`. If they have no majority, {}. To \
+                 continue with this node's data, recover this directory even if it is not the newest",
                 entry.index(),
                 recovery_advice(program)
             ),

@@ -14,16 +14,16 @@ use crate::storage::{log_tables, state_tables};
 use crate::types::Id;
 
 /// The advice for a node that has lost data.
-pub(crate) const REPLACE: &str = "Without it, the cluster could lose writes that this node has acknowledged. Put a new node in \
-     its place, with an id and a directory that were never used. Start it with `--join <host:port>`, and run \
-     `raft member replace <old id> <new id>=<host:port>`";
+pub(crate) const REPLACE: &str = "Without the missing data, the cluster could lose writes that this node \
+    has acknowledged. Replace this node with one that has a new id and a new directory: start it with \
+    `--join <host:port>`, and run `raft member replace <old id> <new id>=<host:port>`";
 
 /// Checks that the log and the state belong together and to this node, and that neither is missing. An empty
 /// database is passed as `None`. Returns the identity that both files should store.
 pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) -> io::Result<u64> {
     let lost = |what: &str| Err(io::Error::other(format!("{what}. {REPLACE}")));
-    let no_log = || lost("the log (log.redb) is missing or empty, and the state (state.redb) is there");
-    let no_state = || lost("the state (state.redb) is missing or empty, and the log (log.redb) is there");
+    let no_log = || lost("the log (log.redb) is missing or empty, but the state (state.redb) exists");
+    let no_state = || lost("the state (state.redb) is missing or empty, but the log (log.redb) exists");
 
     let Some(log) = log.map(log_tables::summary).transpose()? else {
         return if state.is_some() { no_log() } else { Ok(common::unique_number()) };
@@ -31,7 +31,7 @@ pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) 
 
     // An unused log has made no promises, and may be left over from a start with the wrong id.
     if let Some(other) = log.node.filter(|other| *other != node && log.is_used) {
-        return Err(io::Error::other(format!("this is the data of node {other}, not of node {node}")));
+        return Err(io::Error::other(format!("this data belongs to node {other}, not node {node}")));
     }
 
     let identity = log.identity.unwrap_or_else(common::unique_number);
@@ -43,7 +43,7 @@ pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) 
     let applied = state_tables::meta(&state.begin_read().map_err(io::Error::other)?)?.last_log_id;
     match (log.identity, state_tables::identity(state)?) {
         (Some(log), Some(state)) if log == state => Ok(identity),
-        (Some(_), Some(_)) => lost("the log (log.redb) and the state (state.redb) are not of the same node"),
+        (Some(_), Some(_)) => lost("the log (log.redb) and the state (state.redb) belong to different nodes"),
         (None, Some(_)) => no_log(),
         // Format 1 has no identity, and its migration may have been interrupted between the two files, so
         // compare their contents instead.
@@ -57,7 +57,10 @@ pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) 
 /// entry only lists the initial members.
 pub(crate) fn owner(log: Option<&Database>, state: Option<&Database>) -> io::Result<Id> {
     let empty = || {
-        io::Error::other("the log or the state is empty: name the directory of a node that has taken part")
+        io::Error::other(
+            "the log or the state is empty: specify the directory of a node that has participated in the \
+             cluster",
+        )
     };
     let (log, state) = log.zip(state).ok_or_else(empty)?;
 
@@ -103,7 +106,7 @@ mod tests {
         for (log, state, expected) in [
             (&Disk::new(), &state, "the log (log.redb) is missing"),
             (&log, &Disk::new(), "the state (state.redb) is missing"),
-            (&log, &other_state, "not of the same node"),
+            (&log, &other_state, "belong to different nodes"),
         ] {
             let error = open(log, state).map(drop).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -160,7 +160,7 @@ impl LogStore {
     }
 
     async fn submit(&self, job: Job) -> io::Result<()> {
-        self.jobs.send(job).await.map_err(|_| io::Error::other("the thread of the log has ended"))
+        self.jobs.send(job).await.map_err(|_| io::Error::other("the log thread has stopped"))
     }
 
     /// Runs `work` after all previously submitted jobs, and waits for its result.
@@ -171,7 +171,7 @@ impl LogStore {
         let (done, result) = oneshot::channel();
         // The caller may have stopped waiting for the result.
         self.submit(Job::Other(Box::new(move |tables| drop(done.send(work(tables)))))).await?;
-        result.await.map_err(|_| io::Error::other("the thread of the log has ended"))?
+        result.await.map_err(|_| io::Error::other("the log thread has stopped"))?
     }
 }
 

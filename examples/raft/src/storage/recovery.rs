@@ -44,15 +44,16 @@ impl Recovered {
     pub fn next_steps(&self, directory: &Path) -> String {
         let Self { cluster_id, node, address, last_index, last_term, program } = self;
         format!(
-            "node {node} is now the only member of the new cluster {cluster_id}, with the writes up to entry {last_index} of term {last_term}\n\
-             writes that only other directories have are lost: if `{program} recover --dry-run` shows that one of those is \
-             newer, recover the newest instead\n\
+            "node {node} is now the only member of the new cluster {cluster_id}, with the writes up to \
+             entry {last_index} of term {last_term}\n\
+             writes that exist only in other directories are lost: if `{program} recover --dry-run` shows \
+             that one of those is newer, recover the newest instead\n\
              keep the other directories until you have checked the data of the new cluster\n\
              start this node with `{program} serve --id {node} --data {} --nodes {node}={address}`\n\
              start each other node with a new, empty directory and `--join <host:port>`, and run \
              `raft member add <id>=<host:port>` and `raft member promote <id>`\n\
-             last, restart all nodes and clients with the full list of members in --nodes; otherwise, this node founds a second \
-             cluster if it loses its directory",
+             finally, restart all nodes and clients with the full list of members in --nodes; otherwise, \
+             this node will start a second cluster if it loses its directory",
             directory.display()
         )
     }
@@ -140,7 +141,7 @@ pub(crate) fn recovery_advice(program: &str) -> String {
 pub(super) fn check_files_exist(directory: &Path) -> io::Result<()> {
     for file in [LOG_FILE, STATE_FILE] {
         if !directory.join(file).try_exists()? {
-            let error = format!("there is no {file}: name the directory of a node that has run");
+            let error = format!("{file} not found: specify the directory of a node that has run before");
             return Err(io::Error::new(io::ErrorKind::NotFound, error));
         }
     }
@@ -151,7 +152,7 @@ pub(super) fn check_files_exist(directory: &Path) -> io::Result<()> {
 pub(super) fn check_same_copy(applied: Option<LogId>, purged: Option<LogId>) -> io::Result<()> {
     if applied < purged {
         return Err(io::Error::other(format!(
-            "{STATE_FILE} is older than {LOG_FILE}: use two files of the same copy"
+            "{STATE_FILE} is older than {LOG_FILE}: both files must come from the same copy of the directory"
         )));
     }
     Ok(())

@@ -206,7 +206,7 @@ impl Stage {
     pub(crate) fn install(&self, transfer: u64, meta: &SnapshotMeta) -> io::Result<()> {
         let staged = *self.staged();
         if staged != (Staged::Whole { transfer }) {
-            return Err(io::Error::other("the snapshot is not there any more"));
+            return Err(io::Error::other("the snapshot is no longer available"));
         }
 
         install(&self.database, meta)?;
@@ -224,7 +224,7 @@ impl Stage {
                 Ok(true) => {}
                 Ok(false) => self.aside.notified().await,
                 Err(error) => {
-                    tracing::warn!("the state before a snapshot was not deleted: {error}");
+                    tracing::warn!("cannot delete the state that a snapshot replaced: {error}");
                     return;
                 }
             }

@@ -204,7 +204,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
         let SnapshotData::Staged(transfer) = data else {
-            return Err(io::Error::other("a view of the own state needs not be installed"));
+            return Err(io::Error::other("cannot install a snapshot of this node's own state"));
         };
 
         let this = self.clone();
@@ -216,7 +216,7 @@ impl RaftStateMachine<Types> for StateMachine {
             this.read_cluster_id()?;
 
             this.feed.publish(applied, Some(Updated::Replaced));
-            tracing::info!("caught up to entry {applied} with a snapshot of the leader");
+            tracing::info!("caught up to entry {applied} using a snapshot from the leader");
             Ok(())
         };
         self.worker.run(install).await

@@ -116,7 +116,7 @@ pub(crate) fn origin(read: &redb::ReadTransaction) -> io::Result<Origin> {
         Some([1]) => Ok(Origin::Format1),
         Some([2]) => Ok(Origin::Format2),
         Some([3]) => Ok(Origin::Format3),
-        _ => Err(io::Error::other("the state does not say in which format it began")),
+        _ => Err(io::Error::other("the state's original format version is missing or invalid")),
     }
 }
 

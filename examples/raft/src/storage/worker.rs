@@ -52,7 +52,7 @@ impl Worker {
         let (done, result) = oneshot::channel();
         // The caller may have stopped waiting for the result.
         let job: Job = Box::new(move || drop(done.send(job())));
-        let ended = || io::Error::other("the thread of the storage has ended");
+        let ended = || io::Error::other("the storage thread has stopped");
         jobs.send(job).await.map_err(|_| ended())?;
         result.await.map_err(|_| ended())?
     }

@@ -239,7 +239,7 @@ async fn client_trusts_sole_responder_only_if_its_members_match_node_list() {
     world.links.link(0, 2).unwrap().set_both(Traffic::Hold);
 
     let error = world.client(&[1, 2, 6]).put("k", "mixed").await.unwrap_err();
-    assert!(error.to_string().contains("may be of different clusters"), "{error}");
+    assert!(error.to_string().contains("may belong to different clusters"), "{error}");
 
     assert_eq!(world.client(&A).cluster_id().await.unwrap(), Some(world.id(3)));
     assert_reads(&world.client(&B), "4").await;

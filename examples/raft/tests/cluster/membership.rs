@@ -126,10 +126,10 @@ async fn promotion_and_transfer_require_responsive_members() {
 
     for (expected, result) in [
         ("is not a member", client.promote(9).await),
-        ("does not answer", client.promote(3).await),
-        ("does not answer", client.set_voters(vec![1, 3]).await.map(drop)),
+        ("is unresponsive", client.promote(3).await),
+        ("is unresponsive", client.set_voters(vec![1, 3]).await.map(drop)),
         ("is not a member", client.transfer(9).await),
-        ("does not vote", client.transfer(2).await),
+        ("is not a voter", client.transfer(2).await),
     ] {
         let error = result.unwrap_err();
         assert!(matches!(&error, Error::Invalid(text) if text.contains(expected)), "{expected}: {error:?}");
@@ -198,7 +198,7 @@ async fn interrupted_voter_change_is_reported_as_ambiguous() {
 async fn failed_replacement_reports_that_learner_was_added() {
     let reject = |call: ServerCall, next: Next| async move {
         if call.method() == "raft.Admin.Promote" {
-            return Err(Error::Invalid("node 2 does not answer".into()).into());
+            return Err(Error::Invalid("node 2 is unresponsive".into()).into());
         }
         next.run(call).await
     };
@@ -213,7 +213,7 @@ async fn failed_replacement_reports_that_learner_was_added() {
     let text = error.to_string();
     assert!(error.is_ambiguous(), "{error:?}");
     assert!(text.contains("added"), "{error:?}");
-    assert!(text.contains("does not answer"), "{error:?}");
+    assert!(text.contains("is unresponsive"), "{error:?}");
     assert_eq!(cluster.node(2).status().role, "learner");
     cluster.finish().await;
 }
@@ -337,7 +337,7 @@ async fn rejects_changes_that_would_lose_quorum() {
             cluster.node(1).remove(3).await.map(Some),
         ] {
             assert!(
-                matches!(&result, Err(Error::Invalid(text)) if text.contains("nodes {2} do not")),
+                matches!(&result, Err(Error::Invalid(text)) if text.contains("nodes {2} are unresponsive")),
                 "{result:?}"
             );
         }

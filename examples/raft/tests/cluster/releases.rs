@@ -188,7 +188,7 @@ async fn rejects_newer_format_or_missing_file_without_modifying_data() {
                 let mut mark = write.open_table(TableDefinition::<&str, u32>::new("format")).unwrap();
                 mark.insert("raft", 99).unwrap();
             });
-            assert_rejected(&disks, "format 99 of raft, which is newer").await;
+            assert_rejected(&disks, "raft format 99, but this release supports only").await;
 
             disks[file] = Disk::new();
             assert_rejected(&disks, "is missing or empty").await;

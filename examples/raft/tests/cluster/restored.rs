@@ -275,5 +275,5 @@ async fn directory_is_bound_to_node_id_only_after_participating() {
     [&log, &state].into_iter().for_each(Disk::lose_power);
 
     let error = start(1).await.unwrap_err().to_string();
-    assert!(error.contains("the data of node 2, not of node 1"), "{error}");
+    assert!(error.contains("belongs to node 2, not node 1"), "{error}");
 }

@@ -106,7 +106,7 @@ fn typo_in_initial_node_list_is_reported_and_correctable() {
     for (id, third) in [(1, &typo), (2, &three), (3, &three)] {
         start(&mut cluster, id, third);
     }
-    wait_for_log(&cluster, 2, &["WARN", "node 1 has started with", &typo]);
+    wait_for_log(&cluster, 2, &["WARN", "node 1 was started with", &typo]);
     status_under_node_1(&|status| status.contains(&format!("the leader dials {typo}")));
 
     cluster.stop(1);

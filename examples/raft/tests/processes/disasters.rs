@@ -86,7 +86,7 @@ fn recovery_advice_starts_with_dry_run() {
 #[test]
 fn node_with_peers_missing_from_its_list_warns_once_per_start() {
     let mut cluster = Processes::start("grown", 1, 2, |_| Vec::new());
-    let warnings = |cluster: &Processes, id| log(cluster, id).matches("could found a second cluster").count();
+    let warnings = |cluster: &Processes, id| log(cluster, id).matches("could start a second cluster").count();
     cluster.ok(&["put", "k", "v", "--timeout=60s"]);
     assert_eq!(warnings(&cluster, 1), 0);
 
@@ -110,7 +110,7 @@ fn status_shows_unfinished_voter_change_until_leader_completes_it() {
     let removed = (leader + 1) % 3 + 1;
     cluster.kill(dead);
     let is_unfinished = |cluster: &Processes| {
-        cluster.ok(&["status", "--timeout=30s"]).contains("unfinished change of the voters from {1, 2, 3} to")
+        cluster.ok(&["status", "--timeout=30s"]).contains("unfinished voter change from {1, 2, 3} to")
     };
     assert!(!is_unfinished(&cluster));
 

@@ -56,7 +56,7 @@ fn reports_invalid_commands_and_continues() {
 
     assert_eq!(run.code, Some(1), "{run:?}");
     assert_eq!(run.out, "ok, revision 1\n", "{run:?}");
-    for expected in ["<KEY>", "there is no node 7", "a quote is not closed"] {
+    for expected in ["<KEY>", "there is no node 7", "missing closing quote"] {
         assert!(run.err.contains(expected), "{run:?}");
     }
 }
@@ -86,7 +86,7 @@ fn stores_values_verbatim_or_warns() {
     assert_eq!(values, ["C:new (revision 1)", r"C:\old (revision 2)", r"a\xff\n (revision 3)"], "{run:?}");
     assert_eq!(run.err.matches("the backslash before").count(), 1, "{run:?}");
     assert!(run.err.contains("before `n`"), "{run:?}");
-    assert!(run.err.contains("lines end with CR"), "{run:?}");
+    assert!(run.err.contains("CR line endings"), "{run:?}");
 }
 
 #[test]

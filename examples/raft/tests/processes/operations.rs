@@ -118,8 +118,8 @@ fn reads_options_from_file_and_reports_invalid_ones() {
     std::fs::write(&file, "node = 3").unwrap();
     let data = cluster.directory(1);
     for (arguments, expected) in [
-        (&["get", "k"][..], "no nodes: set --nodes"),
-        (&["--config", file.to_str().unwrap(), "get", "k"], "there is no option `node`"),
+        (&["get", "k"][..], "no nodes specified: set --nodes"),
+        (&["--config", file.to_str().unwrap(), "get", "k"], "unknown option `node`"),
         (&["--config", "/nowhere/raft.toml", "get", "k"], "/nowhere/raft.toml"),
         (&["serve"], "--id <ID>"),
         (&["serve", "--id", "1"], "--data <DIRECTORY>"),
@@ -164,8 +164,8 @@ fn leader_transfers_leadership_before_exiting() {
     assert!(process.wait().success());
 
     let log = std::fs::read_to_string(cluster.directory(leader).with_extension("log")).unwrap();
-    let (_, since) = log.rsplit_once("this node leads in term").unwrap();
-    assert!(since.contains(" leads in term"), "the node did not log a successor: {log}");
+    let (_, since) = log.rsplit_once("this node is the leader in term").unwrap();
+    assert!(since.contains(" is the leader in term"), "the node did not log a successor: {log}");
 }
 
 #[test]

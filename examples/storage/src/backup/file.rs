@@ -139,7 +139,7 @@ impl<'a> Reader<'a> {
         }
 
         match this.number()? {
-            0 => Err(BackupError::Damaged("its version is 0")),
+            0 => Err(BackupError::Damaged("invalid format version 0")),
             VERSION => Ok(this),
             newer => Err(BackupError::Newer(newer)),
         }
@@ -150,16 +150,16 @@ impl<'a> Reader<'a> {
         let length = self.number()?;
         if length == END {
             if *self.hash.clone().finish().as_ref() != *self.read(SHA256_OUTPUT_LEN)? {
-                return Err(BackupError::Damaged("its checksum is wrong"));
+                return Err(BackupError::Damaged("checksum mismatch"));
             }
             let has_ended = self.file.read(&mut [0])? == 0;
-            return has_ended.then_some(None).ok_or(BackupError::Damaged("there are bytes after its end"));
+            return has_ended.then_some(None).ok_or(BackupError::Damaged("unexpected trailing bytes"));
         }
 
         let within = |length: u32, limit| {
             Some(length as usize)
                 .filter(|length| *length <= limit)
-                .ok_or(BackupError::Damaged("a length is too large"))
+                .ok_or(BackupError::Damaged("a length field is too large"))
         };
         let key = self.read(within(length, MAX_KEY)?)?;
         let length = self.number()?;
@@ -176,7 +176,7 @@ impl<'a> Reader<'a> {
     fn read(&mut self, length: usize) -> Result<Bytes, BackupError> {
         let mut bytes = vec![0; length];
         self.file.read_exact(&mut bytes).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => BackupError::Damaged("its end is missing"),
+            io::ErrorKind::UnexpectedEof => BackupError::Damaged("unexpected end of file"),
             _ => error.into(),
         })?;
         self.hash.update(&bytes);

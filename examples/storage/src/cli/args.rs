@@ -231,12 +231,13 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
 
-    /// Limit each repair, of this node or a peer, to this many MiB per second; a run of copied keys counts as
-    /// at least 8 KiB.
+    /// The maximum rate of each repair of this node or a peer, in MiB per second. Each run of copied keys
+    /// counts as at least 8 KiB.
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..4096))]
     pub(crate) repair_rate: u32,
 
-    /// Make --data part of a separate store, or fail. Give each node the same --nodes, with all members at new addresses.
+    /// Turn the data in --data into a separate store, and fail if that is not possible. Use the same --nodes
+    /// on every node, listing all members at their new addresses.
     #[arg(long)]
     pub(crate) relocate: bool,
 
@@ -271,7 +272,9 @@ impl Connection {
     /// Returns a builder for `members`, with the connection options applied.
     pub(crate) fn builder(&self, members: Vec<(u32, String)>) -> Result<ConfigurationBuilder, Failure> {
         if members.is_empty() {
-            return Err(Failure::Usage("no nodes: set --nodes 1=host:port,... or STORAGE_NODES".to_owned()));
+            return Err(Failure::Usage(
+                "no nodes specified: set --nodes 1=host:port,... or STORAGE_NODES".to_owned(),
+            ));
         }
 
         let builder = Configuration::builder().timeout(self.timeout);
@@ -308,12 +311,12 @@ fn quorum(text: &str) -> Result<Quorum, &'static str> {
         ("majority", _) => Ok(Quorum::Majority),
         ("all", _) => Ok(Quorum::All),
         (_, Ok(nodes @ 1..)) => Ok(Quorum::Threshold(nodes)),
-        _ => Err("write `majority`, `all`, or a number from 1 up"),
+        _ => Err("expected `majority`, `all`, or a positive integer"),
     }
 }
 
 pub(crate) fn id(text: &str) -> Result<u32, String> {
-    text.parse().map_err(|_| format!("`{text}` is not the id of a node"))
+    text.parse().map_err(|_| format!("`{text}` is not a valid node id"))
 }
 
 /// Parses `id=host:port`, or a bare `id`.
@@ -321,7 +324,9 @@ fn new_node(text: &str) -> Result<NewNode, String> {
     if text.contains('=') {
         return common::options::node(text).map(|(id, address)| NewNode { id, address: Some(address) });
     }
-    let id = text.parse().map_err(|_| format!("`{text}` is not a node: write it as `4=host:port`"))?;
+    let id = text.parse().map_err(|_| {
+        format!("`{text}` is not a valid node: expected an id and an address, such as `4=host:port`")
+    })?;
     Ok(NewNode { id, address: None })
 }
 

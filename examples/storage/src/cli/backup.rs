@@ -21,7 +21,9 @@ fn destination<'a>(file: &'a Path, force: bool, stdout: &'a mut Stdout) -> Resul
         return Ok(if force { Destination::ForcedFile(file) } else { Destination::File(file) });
     }
     if stdout.is_terminal() {
-        return Err(Failure::usage("a backup is not for a terminal: redirect it, or name a file"));
+        return Err(Failure::usage(
+            "refusing to write a backup to a terminal: redirect stdout, or specify a file",
+        ));
     }
     Ok(Destination::Stream(stdout))
 }
@@ -49,8 +51,8 @@ pub(crate) fn save_directory(directory: &Path, file: &Path, force: bool) -> Resu
     let saved = backup::save_directory_to(directory, destination(file, force, &mut io::stdout())?, bar(0));
     let code = finish("saved", file, saved, &View::default())?;
     output::notice(
-        "warning: this is one node's copy. Acknowledged writes and deletions are missing if this node was down, cut off or \
-         behind, and writes that failed may be there.",
+        "warning: this is one node's copy. Acknowledged writes and deletions are missing if this node was \
+         down, cut off or behind, and failed writes may be included.",
     );
     Ok(code)
 }
@@ -92,7 +94,7 @@ fn reason(error: &BackupError, view: &View) -> String {
     match error {
         BackupError::Store(error) => render::quorum_error(error.cause(), view),
         BackupError::Unfinished(cause) => format!(
-            "the store may have a part of the backup: run the restore again to finish it: {}",
+            "the backup may be partially restored (run the restore again to finish): {}",
             reason(cause, view)
         ),
         error => error.to_string(),

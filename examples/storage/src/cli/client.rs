@@ -48,15 +48,19 @@ pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode
     let is_local = connection.nodes.is_empty();
 
     if is_local && connection.tls.tls().map_err(Failure::usage)?.is_some() {
-        return Err(Failure::usage("--tls-ca requires --nodes: servers in this process need no TLS"));
+        return Err(Failure::usage("--tls-ca requires --nodes: in-process nodes do not use TLS"));
     }
     // If `--interceptors` or `--data` comes from the environment, it may be meant for `serve`, so do not
     // reject it.
     if !is_local && !interceptors.is_empty() && env::var_os("STORAGE_INTERCEPTORS").is_none() {
-        return Err(Failure::usage("--interceptors works only for nodes in this process, without --nodes"));
+        return Err(Failure::usage(
+            "--interceptors applies only to in-process nodes, and cannot be used with --nodes",
+        ));
     }
     if !is_local && prompt.data.is_some() && env::var_os("STORAGE_DATA").is_none() {
-        return Err(Failure::usage("--data works only for nodes in this process, without --nodes"));
+        return Err(Failure::usage(
+            "--data applies only to in-process nodes, and cannot be used with --nodes",
+        ));
     }
 
     let start = || runtime.block_on(LocalCluster::start(connection.clone(), interceptors, prompt.data));
@@ -90,7 +94,7 @@ async fn greet(runner: &mut Runner, is_local: bool) {
     runner.dial().await;
     if is_local {
         runner.shows_replies = true;
-        output::result("These nodes of a store run in this process:\n");
+        output::result("These storage nodes are running in this process:\n");
     }
 
     output::result(&runner.node_table());
@@ -142,7 +146,7 @@ pub(crate) async fn get_file(
 pub(crate) async fn health(connection: &Connection) -> Result<ExitCode, Failure> {
     let if_ready = |reply: Result<NodeStatus, gorums::NodeError>, node: &gorums::Node| match reply {
         Ok(status) if !status.ready => {
-            Err(gorums::NodeError::from_status(node, gorums::Status::unavailable("it is not ready")))
+            Err(gorums::NodeError::from_status(node, gorums::Status::unavailable("the node is not ready")))
         }
         reply => reply,
     };

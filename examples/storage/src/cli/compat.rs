@@ -51,7 +51,7 @@ impl Flags {
         if !peers.contains(&own) {
             if self.advertise.is_none() && bound.ip().is_unspecified() && !peers.is_empty() {
                 return Err(Failure::Usage(format!(
-                    "the peers cannot know this server as {own}: give the address that they use with --advertise"
+                    "peers cannot reach this server at {own}: set --advertise to the address that they use"
                 )));
             }
 
@@ -72,7 +72,7 @@ fn trimmed(addresses: &[String]) -> Vec<String> {
 pub(crate) async fn run(args: &Args) -> Result<ExitCode, Failure> {
     if args.prompt.data.is_some() && std::env::var_os("STORAGE_DATA").is_none() {
         return Err(Failure::usage(
-            "--listen and --cluster keep no data: use `storage serve` or `storage cluster`",
+            "--listen and --cluster do not store data: use `storage serve` or `storage cluster`",
         ));
     }
     if let Some(address) = &args.compat.listen {
@@ -108,7 +108,7 @@ async fn serve(address: &str, args: &Args) -> Result<ExitCode, Failure> {
 
     output::result(&format!("listening on {local}"));
     tracing::info!(
-        "--listen is deprecated, and serves only the tour of the calls: `storage serve` runs the store"
+        "--listen is deprecated, and serves only the demo calls: use `storage serve` to run the store"
     );
 
     tokio::select! {

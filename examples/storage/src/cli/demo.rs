@@ -37,7 +37,7 @@ impl Replica {
 
     fn peers(&self) -> Result<&Configuration, Status> {
         let missing = || {
-            Status::failed_precondition("this server knows no peers for nested calls: add them with --nodes")
+            Status::failed_precondition("this server has no peers for nested calls: add them with --nodes")
         };
         if self.members.len() > 1 { Ok(&self.members) } else { Err(missing()) }
     }
@@ -127,7 +127,7 @@ impl Storage for Replica {
 /// Converts a failed nested call into a status. It identifies the failed nodes by address, because the caller
 /// may know them by different ids.
 fn nested_call_status(error: &QuorumError) -> Status {
-    let outcome = format!("its nested call succeeded on {} of {} nodes", error.replies(), error.size());
+    let outcome = format!("the nested call succeeded on only {} of {} nodes", error.replies(), error.size());
     let nodes = error.nodes().iter().map(|error| format!("\n{}: {}", error.address(), reason(error)));
     let text = nodes.fold(outcome, |text, line| text + &line);
 

@@ -62,7 +62,7 @@ async fn nofoo(call: ServerCall, next: Next) -> Result<Reply, Status> {
         String::new()
     };
     if key == "foo" {
-        return Err(Status::permission_denied("no foo here: the server runs with the interceptor `nofoo`"));
+        return Err(Status::permission_denied("the `nofoo` interceptor rejects requests for the key `foo`"));
     }
     next.run(call).await
 }

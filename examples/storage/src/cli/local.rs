@@ -140,7 +140,7 @@ impl LocalCluster {
     fn open(&self, id: u32) -> Result<Disk, Failure> {
         let id = NodeId::new(id)
             .filter(|id| id.get() < 1 << 20)
-            .ok_or_else(|| Failure::usage("ids go from 1 to 1048575"))?;
+            .ok_or_else(|| Failure::usage("node ids must be between 1 and 1048575"))?;
         Ok(Disk::open(self.data.path().join(id.to_string()), id)?)
     }
 

@@ -16,16 +16,16 @@ pub(crate) fn text(status: &NodeStatus, operations: &Operations) -> String {
     let comparing = status.comparison.map_or(0, |comparison| u64::from(comparison.node));
     for (name, help, value) in [
         ("ready", "1 if the node is a member and ready", u64::from(status.ready)),
-        ("epoch", "The version of the member list that the node knows", status.epoch),
+        ("epoch", "Version of the node's member list", status.epoch),
         ("keys", "Keys, including deleted ones that are not yet garbage-collected", status.keys),
         ("deleted_keys", "Deleted keys that are not yet garbage-collected", status.deleted),
-        ("comparing_with", "The node that this one compares its keys with, or 0", comparing),
+        ("comparing_with", "Id of the peer that this node is comparing keys with, or 0 if none", comparing),
     ] {
         registry.register(name, help, ConstGauge::new(value.cast_signed()));
     }
 
     for (name, help, value) in [
-        ("reads", "Reads of keys and of pages", status.reads),
+        ("reads", "Key reads and page reads", status.reads),
         ("writes", "Entries received in writes", status.writes),
         ("syncs", "Commits to the disk, each with one or more writes", status.syncs),
         ("copied", "Entries copied from other nodes", status.copied),
@@ -39,7 +39,11 @@ pub(crate) fn text(status: &NodeStatus, operations: &Operations) -> String {
         hints.get_or_create(&[("peer", peer.node)]).set(peer.hints.cast_signed());
     }
     registry.register("peer_connected", "1 if the peer is connected", connected);
-    registry.register("peer_hints", "Keys that the peer has missed and this node will send to it", hints);
+    registry.register(
+        "peer_hints",
+        "Keys that the peer has missed and that are waiting to be sent to it",
+        hints,
+    );
 
     operations.register(&mut registry);
 

@@ -29,7 +29,7 @@ impl Default for Operations {
 
 impl Operations {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("call_seconds", "How long this node took for calls", self.seconds.clone());
+        registry.register("call_seconds", "Time that this node spent handling calls", self.seconds.clone());
         registry.register("call_errors", "Calls that failed at this node", self.errors.clone());
     }
 

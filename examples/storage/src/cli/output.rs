@@ -72,7 +72,7 @@ pub(crate) fn is_terminal() -> bool {
 
 /// Returns the message that a stalled progress bar shows.
 pub(crate) fn waiting_for(nodes: impl Iterator<Item = NodeId>) -> String {
-    format!("waiting: no answer from nodes {:?}", nodes.map(NodeId::get).collect::<Vec<_>>())
+    format!("waiting for a reply from nodes {:?}", nodes.map(NodeId::get).collect::<Vec<_>>())
 }
 
 /// Shows progress on stderr. On a terminal, it draws a bar that is erased on drop. Otherwise, it prints
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(bar(40, "copied", 80), "[==========               ] copied");
 
         let reason = waiting_for((1001..=1005).filter_map(NodeId::new));
-        assert!(bar(40, &reason, 80).ends_with("no answer from nodes [1001, 1002, 1003, 1004, 1005]"));
+        assert!(bar(40, &reason, 80).ends_with("for a reply from nodes [1001, 1002, 1003, 1004, 1005]"));
         assert!((1..=120).all(|columns| bar(999, &reason, columns).len() < columns));
     }
 }

@@ -32,7 +32,8 @@ pub(crate) async fn run(
     // Install the signal handlers first, before anyone can see that the node is running and try to stop it.
     let requested = terminate::requested()?;
 
-    let id = NodeId::new(options.id).ok_or_else(|| Failure::usage("ids go from 1 to 1048575"))?;
+    let id =
+        NodeId::new(options.id).ok_or_else(|| Failure::usage("node ids must be between 1 and 1048575"))?;
     let tls = connection.tls.of_node().map_err(Failure::usage)?;
     let mut members = connection.members();
     let own = members.iter().position(|(id, _)| *id == options.id);

@@ -84,7 +84,7 @@ pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Statu
                 sleep_until(started + time_for(&replica, bytes)).await;
             }
             Err(error) => {
-                tracing::debug!("hints wait: {error}");
+                tracing::debug!("cannot deliver hints yet: {error}");
                 sleep(PAUSE).await;
             }
         }
@@ -105,7 +105,7 @@ pub(crate) async fn keep_up(replica: Replica, peer: Node) -> Result<(), Status> 
                 let _ = timeout(COMPARE_EVERY, long_absence(&replica, &peer)).await;
             }
             Err(error) => {
-                tracing::debug!("comparing with node {} starts again: {error}", peer.id());
+                tracing::debug!("restarting the comparison with node {}: {error}", peer.id());
                 sleep(PAUSE).await;
             }
         }
@@ -125,7 +125,7 @@ pub(crate) async fn transfer(members: Members) -> Result<(), Error> {
             return Err(error.into());
         }
 
-        tracing::debug!("the copy to the next members starts again: {error}");
+        tracing::debug!("restarting the copy to the new members: {error}");
         sleep(PAUSE).await;
     }
 }

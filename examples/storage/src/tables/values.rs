@@ -49,8 +49,12 @@ impl<'a> Value<'a> {
         let pieces = self.transaction.open_table(PIECES)?;
         let mut value = Vec::with_capacity(self.length);
         for offset in (0..self.length as u32).step_by(PIECE) {
-            let missing =
-                || redb::Error::Corrupted(format!("a piece of \"{}\" is missing", self.key.escape_ascii()));
+            let missing = || {
+                redb::Error::Corrupted(format!(
+                    "part of the value of \"{}\" is missing",
+                    self.key.escape_ascii()
+                ))
+            };
             value.extend_from_slice(pieces.get((self.key, offset))?.ok_or_else(missing)?.value());
         }
         Ok(value.into())

@@ -193,14 +193,17 @@ fn values_and_backups_can_be_piped() {
     assert_eq!(String::from_utf8_lossy(&saved.stderr), "saved 1 keys, 7 bytes\n");
 
     let truncated = piped(&["--nodes", &new.address, "restore", "-"], &saved.stdout[..40]);
-    assert_failed(&truncated.into(), "its end is missing");
+    assert_failed(&truncated.into(), "unexpected end of file");
 
     for source in ["-", "/dev/stdin"] {
         assert!(piped(&["--nodes", &new.address, "restore", source], &saved.stdout).status.success());
     }
     assert_eq!(piped(&["--nodes", &new.address, "get", "k"], b"").stdout, [&value[..], b"\n"].concat());
 
-    assert_failed(&run(&["--nodes", &new.address, "put-file", "k", "/dev/zero"]), "longer than 2 MiB");
+    assert_failed(
+        &run(&["--nodes", &new.address, "put-file", "k", "/dev/zero"]),
+        "exceeds the limit of 2 MiB",
+    );
 }
 
 #[test]

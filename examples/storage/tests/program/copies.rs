@@ -238,9 +238,9 @@ fn node_that_missed_a_join_is_replaced_after_relocation() {
         &copy,
         1,
         &["--relocate", "--nodes", &three],
-        "[1, 2, 3, 4] of epoch 3, not [1, 2, 3]",
+        "[1, 2, 3, 4] in epoch 3, not [1, 2, 3]",
     );
-    for advice in ["[1, 2, 3] of epoch 1", "highest epoch", "leave it stopped", "storage replace"] {
+    for advice in ["[1, 2, 3] in epoch 1", "highest epoch", "leave it stopped", "storage replace"] {
         assert_start_fails(&copy, 3, &["--relocate", "--nodes", &all], advice);
     }
 

@@ -46,7 +46,7 @@ fn wrong_id_does_not_claim_unused_directory() {
     drop((servers, fourth));
     for id in ["2", "4"] {
         let wrong = cluster.run(&["serve", "--id", "1", "--data", cluster.data.join(id).to_str().unwrap()]);
-        assert_failed(&wrong, &format!("the data of node {id}, not of node 1"));
+        assert_failed(&wrong, &format!("belongs to node {id}, not node 1"));
     }
 }
 

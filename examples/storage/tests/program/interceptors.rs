@@ -15,7 +15,7 @@ fn nofoo_interceptor_rejects_requests_for_foo() {
 
     assert_eq!(run.out, "Write OK\nbar = x\n");
     assert_eq!(run.code, Some(1));
-    assert!(run.err.contains("no foo here: the server runs with the interceptor `nofoo`"), "{run:?}");
+    assert!(run.err.contains("the `nofoo` interceptor rejects requests for the key `foo`"), "{run:?}");
 }
 
 /// The first interceptor is the outermost, so it does not see the metadata that inner interceptors add to a
@@ -24,8 +24,8 @@ fn nofoo_interceptor_rejects_requests_for_foo() {
 fn logging_interceptor_sees_metadata_added_by_outer_interceptor() {
     for (interceptors, logged) in [
         ("metadata,logging,nofoo", "proto.Storage.WriteRPC from 127.0.0.1:"),
-        ("metadata,logging,nofoo", " [metadata]: PermissionDenied: no foo here"),
-        ("logging,metadata,nofoo", ": PermissionDenied: no foo here"),
+        ("metadata,logging,nofoo", " [metadata]: PermissionDenied: the `nofoo` interceptor"),
+        ("logging,metadata,nofoo", ": PermissionDenied: the `nofoo` interceptor"),
     ] {
         let run = run(&["--interceptors", interceptors, "-v", "-e", "rpc 1 write foo x"]);
         assert!(run.err.contains(logged), "{run:?}");
@@ -53,9 +53,9 @@ fn invalid_interceptor_and_tls_options_are_reported() {
     assert_eq!(remote.code, Some(2));
 
     let incomplete = run(&["serve", "--id", "1", "--nodes", "127.0.0.1:0", "--tls-ca", "ca.pem"]);
-    assert!(incomplete.err.contains("needs --tls-cert and --tls-key too"), "{incomplete:?}");
+    assert!(incomplete.err.contains("also requires --tls-cert and --tls-key"), "{incomplete:?}");
     assert_eq!(incomplete.code, Some(2));
 
     let local = run(&["--tls-ca", "ca.pem", "-e", "nodes"]);
-    assert!(local.err.contains("servers in this process need no TLS"), "{local:?}");
+    assert!(local.err.contains("in-process nodes do not use TLS"), "{local:?}");
 }

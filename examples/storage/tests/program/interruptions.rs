@@ -89,7 +89,7 @@ async fn stalled_restore_reports_cause_and_can_be_rerun() {
     let second = Gated::start(&new.addresses, &founders, "storage.Registers.Write", 1).await;
     let _first = new.start(1);
     let mut restore = spawn_program(&["--nodes", &new.addresses.join(","), "-t", "20s", "restore", &file]);
-    restore.wait_for_log("waiting: no answer from nodes [2]");
+    restore.wait_for_log("waiting for a reply from nodes [2]");
     restore.kill();
     assert!((1..600).contains(&second.node.reporter()().unwrap().keys));
 
@@ -131,7 +131,8 @@ async fn error_during_membership_change_names_both_quorums_and_change_can_be_und
     drop((join, third));
 
     let file = cluster.data.join("backup").display().to_string();
-    let message = "no quorum: the members are changing, so a quorum of nodes [1, 2, 3] and one of nodes [1, 2, 3, 4] are needed";
+    let message =
+        "no quorum: the members are changing, so quorums of both [1, 2, 3] and [1, 2, 3, 4] are needed";
     let old_backup = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/backup-1");
     for command in [["get", "k"], ["-e", "put k w"], ["backup", &file], ["restore", old_backup]] {
         let run = cluster.run(&command);
@@ -152,6 +153,6 @@ mod sustained {
     #[ignore = "slow: runs for a fixed time"]
     async fn stalled_join_reports_unresponsive_node() {
         let (_servers, mut join) = stalled_join(&Cluster::new("stalled")).await;
-        join.wait_for_log("waiting: no answer from nodes [4]");
+        join.wait_for_log("waiting for a reply from nodes [4]");
     }
 }

@@ -160,7 +160,7 @@ fn member_cannot_move_to_address_where_it_does_not_answer() {
     for wrong in [&free_addresses(1)[0], &stranger.address, &newcomer.address] {
         assert_failed(
             &cluster.run(&["join", &format!("3={wrong}")]),
-            "node 3 does not answer at its new address",
+            "node 3 is not responding at its new address",
         );
         cluster.ok(&["put", "k", "v"]);
     }
@@ -200,7 +200,7 @@ fn wrong_initial_node_list_can_be_corrected() {
     let options = ["--id", "4", "--listen", &address, "--data", data.to_str().unwrap(), "-q"];
     assert_failed(
         &cluster.run(&[&["--nodes", &address, "serve"], &options[..]].concat()),
-        "without itself in --nodes",
+        "omit it from --nodes",
     );
 
     let _fourth = Server::start(&[&options[..], &["--nodes", &cluster.addresses.join(",")]].concat());

@@ -204,7 +204,7 @@ fn options_are_read_from_config_file_and_environment() {
     fs::write(&file, "nodse = ['a:1']").unwrap();
     let misspelt = run(&["--config", file.to_str().unwrap(), "get", "k"]);
     assert_eq!(misspelt.code, Some(2), "{misspelt:?}");
-    assert!(misspelt.err.contains("there is no option `nodse`"), "{misspelt:?}");
+    assert!(misspelt.err.contains("unknown option `nodse`"), "{misspelt:?}");
 
     let missing = run(&["--config", "/nowhere", "get", "k"]);
     assert_eq!(missing.code, Some(2), "{missing:?}");
@@ -219,10 +219,10 @@ fn unusable_data_directory_is_reported() {
     let node = Server::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--data", path]);
     assert_eq!(run(&["--nodes", &node.address, "put", "k", "v"]).code, Some(0));
 
-    assert_failed(&serve("1", "127.0.0.1:0"), "another process uses it");
+    assert_failed(&serve("1", "127.0.0.1:0"), "in use by another process");
 
     drop(node);
-    assert_failed(&serve("2", "1=127.0.0.1:1,2=127.0.0.1:0"), "the data of node 1, not of node 2");
+    assert_failed(&serve("2", "1=127.0.0.1:1,2=127.0.0.1:0"), "belongs to node 1, not node 2");
 
     let file = data.join("storage.redb");
     let intact = fs::read(&file).unwrap();
@@ -238,7 +238,7 @@ fn unusable_data_directory_is_reported() {
 
         let damaged = serve("1", "127.0.0.1:0");
         assert_eq!(damaged.code, Some(1), "{number}: {damaged:?}");
-        assert!(damaged.err.contains("storage.redb: it is damaged"), "{number}: {damaged:?}");
+        assert!(damaged.err.contains("storage.redb: the file is damaged"), "{number}: {damaged:?}");
         assert!(damaged.err.contains("storage replace"), "{number}: {damaged:?}");
     }
 }
@@ -255,7 +255,7 @@ fn node_with_damaged_file_is_replaced_while_others_keep_serving() {
     let data = cluster.data.join("3");
     fs::write(data.join("storage.redb"), [0x55; 8192]).unwrap();
     let damaged = client(&["serve", "--id", "3", "--data", data.to_str().unwrap()]);
-    assert_failed(&damaged, "it is damaged");
+    assert_failed(&damaged, "the file is damaged");
     assert_eq!(client(&["put", "b", "meanwhile"]).code, Some(0));
 
     let new = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &nodes, "--quiet"]);

@@ -47,7 +47,7 @@ fn quorum_calls_succeed_only_while_a_majority_is_up() {
     }
 
     let run = run_on(&addresses, "cfg 3 nread foo");
-    let node = format!("node 3 ({}): the node answered Unavailable: its nested call ", addresses[2]);
+    let node = format!("node 3 ({}): the node answered Unavailable: the nested call ", addresses[2]);
     assert!(run.err.contains(&node), "{run:?}");
     assert!(run.err.contains(" of 4 nodes\n    127.0.0.1:"), "{run:?}");
 
@@ -58,7 +58,8 @@ fn quorum_calls_succeed_only_while_a_majority_is_up() {
         run.err.contains(&format!("`rpc 4 read foo`: node 4 ({}): no connection", addresses[3])),
         "{run:?}"
     );
-    assert!(run.err.contains(" of 4 nodes, not to all\n  node 1 ("), "{run:?}");
+    assert!(run.err.contains("sent to only "), "{run:?}");
+    assert!(run.err.contains(" of 4 nodes\n  node 1 ("), "{run:?}");
 }
 
 #[test]
@@ -98,7 +99,7 @@ fn nested_calls_need_peers() {
 
     assert_eq!(run.out, "Write OK\nk = v\n");
     assert_eq!(run.code, Some(1));
-    let reason = "the node answered FailedPrecondition: this server knows no peers";
+    let reason = "the node answered FailedPrecondition: this server has no peers";
     assert_eq!(run.err.matches(reason).count(), 2, "{run:?}");
 }
 

@@ -26,7 +26,7 @@ fn store_without_majority_can_be_recovered_as_errors_advise() {
         let failed = cluster.run(&["serve", "--id", id, "--data", cluster.data.join(id).to_str().unwrap()]);
         assert_failed(
             &failed,
-            "`storage backup <file> --from <directory>`, and fill a new store with `storage restore",
+            "`storage backup <file> --from <directory>`, and populate a new store with `storage restore",
         );
     }
 
@@ -53,7 +53,7 @@ fn only_member_with_keys_overwrites_backup() {
     drop(Server::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--data", &path("empty")]));
 
     for file in ["backup", "other"] {
-        assert_failed(&save(&cluster, file, "waiting"), "use the directory of a member");
+        assert_failed(&save(&cluster, file, "waiting"), "use a member's directory");
     }
     assert_failed(&save(&cluster, "backup", "empty"), "choose another name");
     assert_eq!(fs::read(path("backup")).unwrap(), good);

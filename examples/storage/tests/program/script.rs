@@ -54,9 +54,9 @@ fn invalid_command_is_reported_and_script_continues() {
     assert_eq!(run.out, "Write OK\n");
     assert_eq!(run.code, Some(1));
     for expected in [
-        "error: `qc raed k`: there is no operation `raed`; did you mean `read`?\nusage: qc <operation>\n",
-        "error: `frobnicate`: there is no command `frobnicate`; `help` lists all commands\n",
-        "error: `rpc 7 read k`: there is no node 7, only 1, 2, 3, 4\n",
+        "error: `qc raed k`: unknown operation `raed`; did you mean `read`?\nusage: qc <operation>\n",
+        "error: `frobnicate`: unknown command `frobnicate`; `help` lists all commands\n",
+        "error: `rpc 7 read k`: there is no node 7; the nodes are 1, 2, 3, 4\n",
         "error: `qc write k`: `write` needs a value\nusage: qc write <key> <value>\n",
     ] {
         assert!(run.err.contains(expected), "{}", run.err);
@@ -71,9 +71,9 @@ fn stdin_script_reports_errors_by_line_and_stops_at_exit() {
     assert_eq!(run.out, "Write OK\nk = a;b\n");
     assert_eq!(run.code, Some(1));
     for expected in [
-        "error: line 4: `qc bad`: there is no operation `bad`",
-        "error: line 5: `\\\"open`: the closing \" is missing\n",
-        "error: line 6: `qc read \u{fffd}`: this is not UTF-8\n",
+        "error: line 4: `qc bad`: unknown operation `bad`",
+        "error: line 5: `\\\"open`: missing closing \"\n",
+        "error: line 6: `qc read \u{fffd}`: invalid UTF-8\n",
     ] {
         assert!(run.err.contains(expected), "{}", run.err);
     }
@@ -278,5 +278,5 @@ fn rejects_lines_ending_in_bare_carriage_return() {
     let run = script(b"# a comment\rput a 1\r\nput\rb 2\r\nput c '\r'\r\nscan\r\n");
     assert_eq!(run.out, "OK\nc = \r\n");
     assert_eq!(run.code, Some(5));
-    assert_eq!(run.err.matches("lines end with CR").count(), 2, "{run:?}");
+    assert_eq!(run.err.matches("CR line endings").count(), 2, "{run:?}");
 }

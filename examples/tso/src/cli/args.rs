@@ -32,7 +32,7 @@ pub(crate) struct Args {
 /// Creates a client for the nodes in `connection`.
 pub(crate) fn new_client(connection: &Connection) -> Result<Client, Failure> {
     if connection.nodes.is_empty() {
-        return Err(Failure::Usage("no nodes: set --nodes 1=host:port,.. or TSO_NODES".into()));
+        return Err(Failure::Usage("no nodes specified: set --nodes 1=host:port,... or TSO_NODES".into()));
     }
 
     let client = Client::builder()
@@ -169,7 +169,7 @@ pub(crate) enum Scenario {
     Burst,
     /// The leader is killed every 2 s.
     KillerLoop,
-    /// Reading or raising the mark fails for a while, even during elections.
+    /// Reading or raising the high-water mark fails for a while, even during elections.
     FenceFaults,
     /// The nodes' clocks jump back and forth, even during elections.
     ClockJumps,

@@ -147,7 +147,7 @@ async fn latency(client: &Client, duration: Duration, connection: &Connection) -
             let begun = Instant::now();
             let ping = node.ping(TimestampsRequest { count: 1 }).await;
             if let Err(error) = ping {
-                notice(&format!("a bare call failed: {error:#}"));
+                notice(&format!("a no-op call failed: {error:#}"));
             }
             pings.push(begun.elapsed());
         }

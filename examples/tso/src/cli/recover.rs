@@ -40,11 +40,12 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
 /// read as a timestamp, even the largest number of milliseconds falls in the first days of 1970.
 pub(crate) fn floor(text: &str) -> Result<Floor, String> {
     let number: u64 =
-        text.parse().map_err(|_| "write a timestamp or its milliseconds, as `tso get` prints them")?;
+        text.parse().map_err(|_| "expected a timestamp or its millisecond part, as printed by `tso get`")?;
 
     let is_timestamp = number > Timestamp::from_raw(u64::MAX).physical();
     let physical = if is_timestamp { Timestamp::from_raw(number).physical() } else { number };
-    Floor::new(physical).ok_or_else(|| "too few timestamps are left above it: check its digits".to_owned())
+    Floor::new(physical)
+        .ok_or_else(|| "the value is too close to the maximum timestamp: check it for typos".to_owned())
 }
 
 fn describe_mark(saved: u64, floor: Option<Floor>) -> String {
@@ -64,12 +65,13 @@ fn warning(saved: u64, floor: Option<Floor>, now_ms: u64) -> Option<String> {
     let advice = if mark > saved {
         "Check --floor, because the mark can never be lowered"
     } else {
-        "Just after a stop, up to --window-ahead is normal. Otherwise, timestamps can go back if this directory has missed \
-         later marks: before you start the node, run `tso recover` with --floor and the highest timestamp that any client has got"
+        "Just after a shutdown, a lead of up to --window-ahead is normal. Otherwise, timestamps can go \
+         backwards if this directory has missed later marks: before you start the node, run `tso recover` \
+         with --floor set to the highest timestamp that any client has received"
     };
     Some(format!(
-        "warning: the mark is {ahead:?} ahead of the clock. {advice}. While the mark is more than --max-ahead ahead, the node \
-         grants no timestamps until a second node votes"
+        "warning: the mark is {ahead:?} ahead of the clock. {advice}. While the mark is more than \
+         --max-ahead ahead, the node grants no timestamps until a second node becomes a voter"
     ))
 }
 

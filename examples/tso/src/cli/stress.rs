@@ -53,7 +53,10 @@ async fn stress(options: &StressOptions, connection: Connection) -> Result<ExitC
     }
     let mut processes = Processes::start(3, &serve_options).await?;
     let admin = Client::builder().nodes(processes.nodes.clone()).timeout(STARTUP_TIMEOUT).build()?;
-    admin.get().await.map_err(|error| Failure::Stress(format!("no first timestamp: {error:#}")))?;
+    admin
+        .get()
+        .await
+        .map_err(|error| Failure::Stress(format!("cannot get the first timestamp: {error:#}")))?;
 
     let nodes = Connection::new(processes.nodes.clone(), CALL_TIMEOUT);
     let load = Load::start(options, &nodes)?;
@@ -78,11 +81,14 @@ fn report(
     faults: u32,
 ) -> Result<ExitCode, Failure> {
     let summary = check::check(histories, period.start.into_std(), period.end.into_std())
-        .map_err(|wrong| Failure::Violation(format!("a timestamp is wrong: {wrong}")))?;
+        .map_err(|wrong| Failure::Violation(format!("incorrect timestamp: {wrong}")))?;
 
     let injects_faults = !matches!(options.scenario, Scenario::Steady | Scenario::Burst | Scenario::Running);
     if summary.calls == 0 || (injects_faults && faults == 0) {
-        return Err(Failure::Stress(format!("{} calls and {faults} faults prove nothing", summary.calls)));
+        return Err(Failure::Stress(format!(
+            "inconclusive run with {} calls and {faults} faults",
+            summary.calls
+        )));
     }
 
     #[allow(clippy::cast_precision_loss)] // The count stays far below 2^53.
@@ -97,7 +103,7 @@ fn report(
 
     match options.max_gap {
         Some(max) if summary.longest_gap > max => Err(Failure::Violation(format!(
-            "no timestamp for {:?}, longer than {max:?}",
+            "no timestamp was granted for {:?}, which exceeds the limit of {max:?}",
             summary.longest_gap
         ))),
         _ => Ok(ExitCode::SUCCESS),
@@ -161,6 +167,6 @@ async fn inject_faults(
 async fn send_faults(admin: &Client, node: u32, faults: FaultsRequest) {
     let ordered = timeout(ELECTION_TIMEOUT, admin.order_faults(node, faults)).await;
     if !matches!(ordered, Ok(Ok(()))) {
-        tracing::debug!("node {node} took no order: {ordered:?}");
+        tracing::debug!("cannot inject faults into node {node}: {ordered:?}");
     }
 }

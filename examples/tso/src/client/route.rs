@@ -145,7 +145,7 @@ impl Route {
             match with_member(&known.configuration, hint.node, &hint.address) {
                 Ok(extended) => known.configuration = extended,
                 Err(error) => {
-                    tracing::debug!("a hint that cannot be followed: {error}");
+                    tracing::debug!("cannot follow the leader hint: {error}");
                     return false;
                 }
             }

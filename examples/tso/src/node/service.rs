@@ -20,7 +20,7 @@ impl Tso for TsoService {
         request: TimestampsRequest,
     ) -> Result<Timestamps, Status> {
         if !(1..=MAX_BATCH).contains(&request.count) {
-            let error = format!("a batch has 1 to {MAX_BATCH} timestamps, and not {}", request.count);
+            let error = format!("the batch size must be between 1 and {MAX_BATCH}, got {}", request.count);
             return Err(Error::Invalid(error).into());
         }
 

@@ -146,8 +146,8 @@ fn leader_hands_over_on_sigterm_and_its_directory_is_recoverable() {
     assert!(Command::new("kill").args(["-TERM", &process.id().to_string()]).status().unwrap().success());
     let log = std::io::read_to_string(process.stderr.take().unwrap()).unwrap();
     assert!(process.wait().unwrap().success());
-    let (_, since) = log.rsplit_once("this node leads in term").unwrap();
-    assert!(since.contains(" leads in term"), "the node did not log a successor: {log}");
+    let (_, since) = log.rsplit_once("this node is the leader in term").unwrap();
+    assert!(since.contains(" is the leader in term"), "the node did not log a successor: {log}");
 
     let recovered = run(&["recover", "--data", &directory(leader), "--address", &addresses[2]]);
     assert!(text(&recovered.stdout).contains("`tso serve --id"), "{recovered:?}");
@@ -181,10 +181,10 @@ fn in_process_bench_needs_no_cluster() {
 #[test]
 fn reports_invalid_arguments_and_unreachable_nodes() {
     for (arguments, code, expected) in [
-        (&["get"][..], 2, "no nodes: set --nodes"),
-        (&["--nodes", "1=a:1", "get", "0"], 1, "a batch has 1 to 65536 timestamps"),
+        (&["get"][..], 2, "no nodes specified: set --nodes"),
+        (&["--nodes", "1=a:1", "get", "0"], 1, "the batch size must be between 1 and 65536"),
         (&["--nodes", "1=127.0.0.1:1", "--timeout", "500ms", "get"], 1, "no connection"),
-        (&["--nodes", "2=a:1", "serve", "--id", "1", "--data", "/nowhere"], 2, "none of --nodes"),
+        (&["--nodes", "2=a:1", "serve", "--id", "1", "--data", "/nowhere"], 2, "not listed in --nodes"),
         (&["--nodes", "1=127.0.0.1:1", "--timeout", "100ms", "status"], 1, ""),
         (&["get", "many"], 2, "many"),
         (&["status", "now"], 2, "now"),
@@ -234,7 +234,7 @@ mod sustained {
         let output = run(&["stress", "inject-violation", "--duration", "6s"]);
         let err = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{}{err}", text(&output.stdout));
-        assert!(err.contains("a timestamp is wrong: "), "{err}");
+        assert!(err.contains("incorrect timestamp: "), "{err}");
     }
 
     #[test]

@@ -51,9 +51,11 @@ impl Admin for AdminService {
     async fn add_learner(&self, ctx: &ServerContext, request: AddRequest) -> Result<ChangeReply, Status> {
         let member = request.member.ok_or_else(|| Status::invalid_argument("the address is missing"))?;
         if !(1..1 << 20).contains(&request.node) {
-            return Err(
-                Error::Invalid(format!("{} is not an id: they go from 1 to 2^20 - 1", request.node)).into()
-            );
+            return Err(Error::Invalid(format!(
+                "invalid node id {}: must be between 1 and 2^20 - 1",
+                request.node
+            ))
+            .into());
         }
 
         let added = self.node.add_learner(request.node, member.address);

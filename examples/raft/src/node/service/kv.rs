@@ -45,7 +45,7 @@ impl KvService {
         let result = tokio::select! {
             biased;
             result = in_turn(ctx, call) => result,
-            () = ctx.cancelled() => return Err(Status::cancelled("nobody waits for the answer any more")),
+            () = ctx.cancelled() => return Err(Status::cancelled("the caller is no longer waiting")),
         };
 
         self.node.count(method, &result, started.elapsed());
@@ -62,7 +62,7 @@ impl KvService {
             // A request may be resent after its connection breaks. Without a session, the node could not
             // recognize the duplicate.
             if write.session.is_none() {
-                return Err(Error::Invalid("a write needs a session: see OpenSession".into()));
+                return Err(Error::Invalid("a write requires a session: see OpenSession".into()));
             }
             check(&write.change)?;
             self.node.write(write, deadline(ctx)).await
@@ -84,18 +84,22 @@ fn check(change: &operation::Change) -> Result<(), Error> {
     };
 
     if key.len() > MAX_KEY {
-        return Err(Error::Invalid(format!("a key of {} bytes is longer than {MAX_KEY}", key.len())));
+        return Err(Error::Invalid(format!(
+            "a key of {} bytes exceeds the limit of {MAX_KEY} bytes",
+            key.len()
+        )));
     }
     match value {
-        Some(value) if value.len() > MAX_VALUE => {
-            Err(Error::Invalid(format!("a value of {} bytes is longer than {MAX_VALUE}", value.len())))
-        }
+        Some(value) if value.len() > MAX_VALUE => Err(Error::Invalid(format!(
+            "a value of {} bytes exceeds the limit of {MAX_VALUE} bytes",
+            value.len()
+        ))),
         _ => Ok(()),
     }
 }
 
 fn missing() -> Status {
-    Error::Invalid("the request does not say what to do".into()).into()
+    Error::Invalid("the request specifies no operation".into()).into()
 }
 
 impl Kv for KvService {
@@ -157,7 +161,7 @@ impl Kv for KvService {
                 biased;
                 received = feed.recv() => received,
                 () = &mut cut_off => return no_leader(),
-                () = ctx.cancelled() => return Err(Status::cancelled("nobody watches any more")),
+                () = ctx.cancelled() => return Err(Status::cancelled("the watcher has disconnected")),
             };
             let changes = match received {
                 Ok(Updated::Changes(changes)) => changes,

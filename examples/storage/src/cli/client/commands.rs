@@ -33,7 +33,7 @@ pub(crate) enum Command {
     /// Like `qc`, on some of the nodes: `1:3` for nodes 1 to 3, `1,3` for nodes 1 and 3.
     #[command(name = "cfg")]
     Subset {
-        /// Some nodes, as `1:3` or `1,3`.
+        /// A set of nodes, such as `1:3` or `1,3`.
         #[arg(value_parser = |text: &str| node_selection(text, &[]))]
         nodes: Ids,
         #[command(subcommand)]
@@ -93,9 +93,9 @@ type Ids = Vec<u32>;
 /// A call to one node.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum RpcOperation {
-    /// Print the value that the node has.
+    /// Print the node's value for a key.
     Read(Read),
-    /// Write the value, with the current time.
+    /// Write the value, timestamped with the current time.
     Write(Write),
 }
 
@@ -261,35 +261,36 @@ mod tests {
     #[test]
     fn parse_errors_include_a_hint_or_usage() {
         for (line, expected) in [
-            ("foo", "there is no command `foo`; `help` lists all commands"),
-            ("node", "there is no command `node`; did you mean `nodes`?"),
+            ("foo", "unknown command `foo`; `help` lists all commands"),
+            ("node", "unknown command `node`; did you mean `nodes`?"),
             ("write k v", "`write` is an operation: specify the nodes, as in `qc write <key> <value>`"),
             (
                 "qc",
                 "`qc` needs an operation, one of read, write, cread, nread, nwrite\nusage: qc <operation>",
             ),
-            ("qc raed k", "there is no operation `raed`; did you mean `read`?\nusage: qc <operation>"),
+            ("qc raed k", "unknown operation `raed`; did you mean `read`?\nusage: qc <operation>"),
             (
                 "rpc 1 delete k",
-                "there is no operation `delete`; there are read, write\nusage: rpc <node> <operation>",
+                "unknown operation `delete`; expected one of read, write\nusage: rpc <node> <operation>",
             ),
             (
                 "rpc 1 cread k",
-                "there is no operation `cread`; did you mean `read`?\nusage: rpc <node> <operation>",
+                "unknown operation `cread`; did you mean `read`?\nusage: rpc <node> <operation>",
             ),
             ("qc read", "`read` needs a key\nusage: qc read <key>"),
             ("rpc 1 write k", "`write` needs a value\nusage: rpc <node> write <key> <value>"),
-            ("rpc 5 read k", "there is no node 5, only 1, 2, 3, 4\nusage: rpc <node> <operation>"),
-            ("ucast a k v", "`a` is not the id of a node\nusage: ucast <node> <key> <value>"),
-            ("cfg", "`cfg` needs some nodes, as `1:3` or `1,3`\nusage: cfg <nodes> <operation>"),
+            ("rpc 5 read k", "there is no node 5; the nodes are 1, 2, 3, 4\nusage: rpc <node> <operation>"),
+            ("ucast a k v", "`a` is not a valid node id\nusage: ucast <node> <key> <value>"),
+            ("cfg", "`cfg` needs a set of nodes, such as `1:3` or `1,3`\nusage: cfg <nodes> <operation>"),
             (
                 "cfg 3:1 read k",
-                "no nodes match `3:1`: write it as first:last\nusage: cfg <nodes> <operation>",
+                "no nodes match `3:1`: expected a range of the form first:last\n\
+                 usage: cfg <nodes> <operation>",
             ),
             ("log maybe", "`maybe` is neither `on` nor `off`\nusage: log on|off"),
             (
                 "qc write k two words",
-                "`words` is one word too many; put quotes around words that belong together\n\
+                "unexpected argument `words`; put quotes around values that contain spaces\n\
                  usage: qc write <key> <value>",
             ),
         ] {

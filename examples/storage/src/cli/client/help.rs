@@ -17,7 +17,7 @@ pub(crate) fn help(topic: Option<&str>) -> String {
     } else {
         lines.push(format!("{TITLE}Commands{TITLE:#}"));
         lines.extend(grammar.get_subcommands().map(entry));
-        lines.push(format!("\n{TITLE}Operations{TITLE:#} (rpc has only the first two)"));
+        lines.push(format!("\n{TITLE}Operations{TITLE:#} (rpc supports only the first two)"));
         lines.extend(
             grammar.find_subcommand("qc").into_iter().flat_map(clap::Command::get_subcommands).map(entry),
         );
@@ -32,8 +32,8 @@ fn entry(command: &clap::Command) -> String {
 }
 
 const NOTES: &str = "
-`put`, `get`, `delete` and `scan` use the replicated store. `rpc`, `qc`, `cfg`, `ucast` and `mcast` demonstrate the kinds
-of calls, on separate keys that each node keeps in memory.
+`put`, `get`, `delete` and `scan` use the replicated store. `rpc`, `qc`, `cfg`, `ucast` and `mcast` demonstrate the call
+types, using separate keys that each node keeps in memory.
 
 Put words with spaces in 'single' or \"double\" quotes. A backslash escapes the next character. Separate commands with `;`.
 

@@ -29,7 +29,7 @@ pub(super) async fn check(
         let report = node.report(()).options(store.members().cluster_options());
         let answered = report.await.map_err(CallFailure::NotMoved)?.node;
         if answered != id {
-            let other = Status::failed_precondition(format!("it is node {answered}"));
+            let other = Status::failed_precondition(format!("the address belongs to node {answered}"));
             return Err(CallFailure::NotMoved(NodeError::from_status(node, other)));
         }
     }

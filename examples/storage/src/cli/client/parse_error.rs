@@ -18,11 +18,11 @@ pub(crate) fn explain(error: &clap::Error, position: &Position<'_>) -> String {
 
     let message = match (position.stray_word(), position.next_argument()) {
         (Some(word), _) if command.has_subcommands() => {
-            unknown("operation", word, names(command), &format!("there are {operations}"))
+            unknown("operation", word, names(command), &format!("expected one of {operations}"))
         }
         (Some(word), _) => {
             format!(
-                "`{}` is one word too many; put quotes around words that belong together",
+                "unexpected argument `{}`; put quotes around values that contain spaces",
                 word.escape_debug()
             )
         }
@@ -48,7 +48,7 @@ pub(crate) fn unknown_command(grammar: &Command, name: &str) -> String {
 /// Formats an error that suggests a similar name, or falls back to `hint` if there is none.
 fn unknown<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>, hint: &str) -> String {
     let hint = closest(name, known).map_or(hint.to_owned(), |known| format!("did you mean `{known}`?"));
-    format!("there is no {what} `{}`; {hint}", name.escape_debug())
+    format!("unknown {what} `{}`; {hint}", name.escape_debug())
 }
 
 /// Returns the known name that is most similar to `name`, if any is close enough.

@@ -35,8 +35,10 @@ pub(crate) enum Open {
 impl fmt::Display for Open {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Quote(quote) => write!(f, "the closing {quote} is missing"),
-            Self::Escape => f.write_str("nothing follows the \\ at the end; write \\\\ for a backslash"),
+            Self::Quote(quote) => write!(f, "missing closing {quote}"),
+            Self::Escape => {
+                f.write_str("trailing \\ at the end of the line; use \\\\ for a literal backslash")
+            }
         }
     }
 }
@@ -125,7 +127,7 @@ pub(crate) fn node_selection(text: &str, ids: &[u32]) -> Result<Vec<u32>, String
         let chosen = bound(first, 0)?..=bound(last, u32::MAX)?;
         let chosen: Vec<_> = ids.iter().copied().filter(|id| chosen.contains(id)).collect();
         return if chosen.is_empty() {
-            Err(format!("no nodes match `{text}`: write it as first:last"))
+            Err(format!("no nodes match `{text}`: expected a range of the form first:last"))
         } else {
             Ok(chosen)
         };
@@ -134,7 +136,7 @@ pub(crate) fn node_selection(text: &str, ids: &[u32]) -> Result<Vec<u32>, String
     let mut chosen = text.split(',').map(|text| node_id(text, ids)).collect::<Result<Vec<_>, _>>()?;
     chosen.sort_unstable();
     match chosen.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(format!("node {} is in `{text}` twice", pair[0])),
+        Some(pair) => Err(format!("node {} appears twice in `{text}`", pair[0])),
         None => Ok(chosen),
     }
 }
@@ -146,7 +148,7 @@ pub(crate) fn node_id(text: &str, ids: &[u32]) -> Result<u32, String> {
         return Ok(id);
     }
     let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
-    Err(format!("there is no node {id}, only {}", ids.join(", ")))
+    Err(format!("there is no node {id}; the nodes are {}", ids.join(", ")))
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ pub(crate) fn run(
     if let Some(path) = history
         && let Err(error) = editor.save_history(path)
     {
-        output::notice(&format!("cannot save the history in {}: {error}", path.display()));
+        output::notice(&format!("cannot save the history to {}: {error}", path.display()));
     }
     result
 }
@@ -107,7 +107,7 @@ fn config() -> rustyline::Result<Config> {
 fn load(editor: &mut PromptEditor, path: &Path) {
     match editor.load_history(path) {
         Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => output::notice(&format!("cannot read the history in {}: {error}", path.display())),
+        Err(error) => output::notice(&format!("cannot read the history from {}: {error}", path.display())),
         Ok(()) => {}
     }
 }

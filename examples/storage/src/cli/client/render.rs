@@ -144,7 +144,7 @@ pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
             format!("{key} was not updated on a majority: newer timestamps on {nodes}")
         }
         CallFailure::ServersElsewhere => {
-            "the nodes do not run in this process: see their own logs".to_owned()
+            "the nodes are not running in this process: see their own logs".to_owned()
         }
         CallFailure::FaultElsewhere => {
             "this works only for nodes in this process: run `storage` without --nodes".to_owned()
@@ -155,20 +155,20 @@ pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
             quorum_error(error.cause(), view) + note
         }
         CallFailure::NoValue(key) => format!("{} was not found", printable(key)),
-        CallFailure::NoStatus => "no node has answered".to_owned(),
+        CallFailure::NoStatus => "no node responded".to_owned(),
         CallFailure::Change(error) if is_mixed(error) => quorum_error(error, view),
         CallFailure::Change(error) => {
             let lines = error.nodes().iter().map(node_error);
-            lines.fold("changing the members failed".to_owned(), |text, line| text + "\n  " + &line)
+            lines.fold("the membership change failed".to_owned(), |text, line| text + "\n  " + &line)
         }
         CallFailure::NotMoved(error) => format!(
-            "node {} does not answer at its new address, so nothing was changed: check the address, and start the node there \
-             with its data\n  {}",
+            "node {} is not responding at its new address, so nothing was changed: check the address, and \
+             start the node there with its data\n  {}",
             error.node(),
             node_error(error)
         ),
         CallFailure::NoAddress(id) => {
-            format!("the address of node {id} is missing: write it as `{id}=host:port`")
+            format!("missing address for node {id}: use `{id}=host:port`")
         }
         CallFailure::Start(failure) => format!("{failure:#}"),
         CallFailure::Interrupted => "interrupted".to_owned(),
@@ -191,9 +191,9 @@ pub(crate) fn quorum_error(error: &QuorumError, view: &View) -> String {
     let needed = if error.needed() > 0 { error.needed() } else { majority(size) };
     let in_time = if any_timed_out(error) { " in time" } else { "" };
     let outcome = match error.kind() {
-        QuorumErrorKind::SendFailure => format!("sent to {replies} of {size} nodes, not to all"),
+        QuorumErrorKind::SendFailure => format!("sent to only {replies} of {size} nodes"),
         _ if view.is_changing() => format!(
-            "no quorum{in_time}: the members are changing, so a quorum of nodes {:?} and one of nodes {:?} are needed",
+            "no quorum{in_time}: the members are changing, so quorums of both {:?} and {:?} are needed",
             view.members().map(|(id, _)| id.get()).collect::<Vec<_>>(),
             view.next_members().map(|(id, _)| id.get()).collect::<Vec<_>>()
         ),

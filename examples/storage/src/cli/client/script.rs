@@ -30,12 +30,14 @@ pub(crate) fn run_stdin(runtime: &Runtime, session: &mut Session) {
         match stdin.read_until(b'\n', &mut bytes) {
             Ok(0) => return,
             Ok(_) => {}
-            Err(error) => return session.fail(Source::Script(number), "", &format!("cannot read: {error}")),
+            Err(error) => {
+                return session.fail(Source::Script(number), "", &format!("cannot read the input: {error}"));
+            }
         }
 
         let source = Source::Script(number);
         let Ok(line) = std::str::from_utf8(&bytes) else {
-            session.fail(source, &String::from_utf8_lossy(bytes.trim_ascii()), "this is not UTF-8");
+            session.fail(source, &String::from_utf8_lossy(bytes.trim_ascii()), "invalid UTF-8");
             continue;
         };
 
@@ -59,7 +61,7 @@ fn run_line(runtime: &Runtime, session: &mut Session, line: &str, source: Source
         session.fail(
             source,
             first,
-            "lines end with CR here: convert them to LF or CRLF, as with tr '\\r' '\\n'",
+            "CR line endings are not supported: convert them to LF or CRLF, for example with tr '\\r' '\\n'",
         );
         return Next::Continue;
     }

@@ -59,7 +59,8 @@ impl Session {
             let location =
                 if let Source::Script(number) = source { format!("line {number}: ") } else { String::new() };
             output::notice(&format!(
-                "warning: {location}the backslash before `{next}` is dropped, also within quotes: write \\\\ to keep a backslash"
+                "warning: {location}the backslash before `{next}` is dropped, even inside quotes: write \
+                 \\\\ to keep a backslash"
             ));
         }
 
@@ -115,7 +116,8 @@ impl Session {
         let is_first = !std::mem::replace(&mut self.has_changed_store, true);
         if is_first && self.runner.is_temporary() && !matches!(source, Source::Prompt) {
             output::notice(
-                "note: this store is temporary, and is deleted at the end: set --nodes, STORAGE_NODES or --data",
+                "note: this store is temporary, and is deleted on exit: to keep the data, set --nodes, \
+                 STORAGE_NODES or --data",
             );
         }
     }

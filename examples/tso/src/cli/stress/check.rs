@@ -60,7 +60,8 @@ fn check_real_time_order(by_end: &[&Call]) -> Result<(), String> {
         }
         if call.first <= highest && finished > 0 {
             return Err(format!(
-                "{} of term {} was granted although {highest} was there before it was asked for",
+                "timestamp {} (term {}) is not greater than {highest}, which was granted before the call \
+                 started",
                 call.first, call.epoch
             ));
         }
@@ -122,7 +123,7 @@ mod tests {
         for ((invalid, start, end), expected) in [
             (histories(&[&[(0, 10, 100)], &[(0, 10, 103)]]), "twice"),
             (histories(&[&[(0, 10, 100), (11, 12, 96)]]), "after"),
-            (histories(&[&[(0, 10, 100)], &[(11, 12, 96)]]), "was there before"),
+            (histories(&[&[(0, 10, 100)], &[(11, 12, 96)]]), "before the call started"),
         ] {
             let error = check(invalid, start, end).unwrap_err();
             assert!(error.contains(expected), "{error}");
