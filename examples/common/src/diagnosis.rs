@@ -133,7 +133,7 @@ fn clock_problem(reading: Duration, call: RangeInclusive<Duration>) -> Option<St
     let behind = call.start().saturating_sub(reading);
     let (offset, direction) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
     (offset > CLOCK_TOLERANCE)
-        .then(|| format!("the clock is {:.1} s {direction} this machine's clock", offset.as_secs_f64()))
+        .then(|| format!("the clock is {:.1} s {direction} that of this machine", offset.as_secs_f64()))
 }
 
 /// Describes why a call to a node failed, without naming the node.
@@ -180,7 +180,7 @@ mod tests {
         let problem = |reading| clock_problem(at(reading), at(100)..=at(110));
 
         assert_eq!([99, 105, 111].map(problem), [None, None, None]);
-        assert_eq!(problem(70).unwrap(), "the clock is 30.0 s behind this machine's clock");
-        assert_eq!(problem(112).unwrap(), "the clock is 2.0 s ahead of this machine's clock");
+        assert_eq!(problem(70).unwrap(), "the clock is 30.0 s behind that of this machine");
+        assert_eq!(problem(112).unwrap(), "the clock is 2.0 s ahead of that of this machine");
     }
 }

@@ -59,8 +59,8 @@ pub struct Usage {
 /// The disk has no room for new values.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "the disk is full: {} MiB are free, and {} MiB are reserved for deletions. Enlarge the disk, or delete \
-     keys and then restart the nodes one at a time to reclaim the space",
+    "the disk is full: {} MiB are free, and {} MiB are kept for deletions. Enlarge it, or delete keys and then restart the \
+     nodes one at a time, which gives their space back",
     .free >> 20,
     RESERVE >> 20
 )]
@@ -130,14 +130,15 @@ impl Monitor {
         self.0.syncs.problem(std::time::Instant::now())
     }
 
-    /// Describes each of the disk's current problems.
+    /// Describes each of the disk's current problems. Scripts read these texts from `status --json`, so do not
+    /// reword them.
     pub fn problems(&self) -> Vec<String> {
         let space = self.free().filter(|_| self.is_low()).map(|free| {
             if free <= RESERVE {
                 return Full { free }.to_string();
             }
             format!(
-                "the disk is nearly full: {} MiB are free, and {} MiB are reserved for deletions",
+                "the disk is nearly full: {} MiB are free, and new values have to leave {} MiB",
                 free >> 20,
                 RESERVE >> 20
             )
@@ -376,7 +377,7 @@ impl Activity {
 }
 
 fn describe_hang(limit: Duration) -> String {
-    format!("the disk is unresponsive: a write has been pending for more than {limit:?}")
+    format!("the disk hangs: a write has taken more than {limit:?}")
 }
 
 #[cfg(unix)]

@@ -130,7 +130,7 @@ async fn leader_with_hung_disk_reports_it_and_is_replaced() {
 
     let pages = raft::pages(cluster.node(hung), Extras::default());
     for page in [pages.health, pages.ready] {
-        assert!(page().unwrap_err().contains("the disk is unresponsive"));
+        assert!(page().unwrap_err().contains("the disk hangs"));
     }
     cluster.kill(hung).await;
 }

@@ -142,10 +142,10 @@ mod sustained {
         strace.wait_for_log("attached");
 
         cluster.ok(&["put", "k", "w"]);
-        hung.process.wait_for_log("the disk is unresponsive");
+        hung.process.wait_for_log("the disk hangs");
         let (code, page) = http(&http_address, "/health").unwrap();
         assert_eq!(code, 503, "{page}");
-        assert!(page.contains("the disk is unresponsive"), "{page}");
+        assert!(page.contains("the disk hangs"), "{page}");
 
         let new = Server::start(&["-q", "--id", "4", "--nodes", &nodes, "--listen", "127.0.0.1:0"]);
         cluster.ok(&["replace", "1", &format!("4={}", new.address)]);
