@@ -62,7 +62,7 @@ pub(crate) async fn join_founders(
         {
             tracing::info!(
                 target: "storage::spelling",
-                "node {}: taking the id of its store, {id}, from another founder",
+                "node {}: adopting store id {id} from another initial member",
                 replica.id()
             );
             let named = view.with_cluster_id(*id);
