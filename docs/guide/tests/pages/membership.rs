@@ -220,20 +220,20 @@ impl World {
 
     /// Returns a configuration of the initial members, for a client whose certificate contains `id`.
     fn seeds(&self, id: Option<u32>) -> Configuration {
-        self.dialling(id, "client").node_map(founders()).connect_lazy().unwrap()
+        self.dialling(id, "client").node_map(initial_members()).connect_lazy().unwrap()
     }
 
     fn member(&self, id: u32, server: ServerBuilder, transfer: Transfer) -> System {
         let builder: SystemBuilder = System::builder().own(id).nodes((1..=4).map(address));
         let builder = builder.server(server.tls(self.server_tls(&format!("node{id}"), Some(id))));
         let builder = builder.configuration(self.dialling(Some(id), &address(id)));
-        serve(builder.with_incoming(self.network.listen(address(id))).unwrap(), founders(), transfer)
+        serve(builder.with_incoming(self.network.listen(address(id))).unwrap(), initial_members(), transfer)
     }
 }
 
-fn serve(bound: BoundSystem, founders: Vec<(u32, String)>, transfer: Transfer) -> System {
-    let is_founder = founders.iter().any(|(id, _)| *id == bound.id().get());
-    let first = if is_founder { View::first(founders) } else { View::default() };
+fn serve(bound: BoundSystem, initial_members: Vec<(u32, String)>, transfer: Transfer) -> System {
+    let is_initial_member = initial_members.iter().any(|(id, _)| *id == bound.id().get());
+    let first = if is_initial_member { View::first(initial_members) } else { View::default() };
     let member =
         Member::open(bound.id(), Members::new(bound.configuration().clone()), Memory::default(), first);
     bound.add_service(register()).add_service(member.unwrap().transfer(transfer)).serve()
@@ -243,7 +243,7 @@ fn register() -> impl gorums::Service {
     RegisterServer::new(guide::Memory::default())
 }
 
-fn founders() -> Vec<(u32, String)> {
+fn initial_members() -> Vec<(u32, String)> {
     (1..=3).map(|id| (id, address(id))).collect()
 }
 

@@ -14,7 +14,7 @@ use crate::processes::free_addresses;
 /// succeed. Returns their output.
 pub fn follow_advice(program: impl Fn() -> Command, commands: [&[&str]; 2]) -> [String; 2] {
     let addresses = free_addresses(3).unwrap();
-    let data = Directory::new(None, &format!("late-founder-{}", addresses[0].replace(':', "-")));
+    let data = Directory::new(None, &format!("late-member-{}", addresses[0].replace(':', "-")));
     fs::create_dir_all(data.path()).unwrap();
     let nodes = format!("--nodes={}", node_list((1..).zip(&addresses)));
 

@@ -47,15 +47,15 @@ pub(super) enum RosterJob {
 impl Node {
     /// Enrols this node's directory with enough of the other initial members. Returns false if the node turns
     /// out to have lost its data.
-    pub(super) async fn enrol(&self, founders: &BTreeMap<Id, Member>) -> bool {
+    pub(super) async fn enrol(&self, initial_members: &BTreeMap<Id, Member>) -> bool {
         let options = &self.inner.options;
         let request = EnrolRequest {
             node: self.id(),
             disk: self.inner.disk,
-            founders: founders.clone().into_iter().collect(),
+            founders: initial_members.clone().into_iter().collect(),
         };
 
-        let others = founders.iter().filter(|(id, _)| **id != self.id());
+        let others = initial_members.iter().filter(|(id, _)| **id != self.id());
         let mut silent: BTreeSet<_> = others.clone().map(|(id, _)| *id).collect();
         let mut answers: FuturesUnordered<_> =
             others.map(|(id, member)| self.ask_initial_member(*id, member, &request)).collect();
@@ -65,8 +65,9 @@ impl Node {
         let mut objections_until = None;
         loop {
             let needs_proof = has_begun && !options.is_first_start;
-            let needed = if needs_proof { founders.len().div_ceil(2) } else { founders.len() / 2 };
-            let has_enough = founders.len() - 1 - silent.len() >= needed;
+            let needed =
+                if needs_proof { initial_members.len().div_ceil(2) } else { initial_members.len() / 2 };
+            let has_enough = initial_members.len() - 1 - silent.len() >= needed;
             let deadline = if has_enough {
                 *objections_until.get_or_insert_with(|| Instant::now() + options.election_timeout)
             } else {

@@ -145,8 +145,8 @@ impl LocalCluster {
     }
 
     fn serve(&mut self, id: u32, listener: TcpListener, disk: Disk) -> Result<(), Failure> {
-        let founders = self.nodes.iter().filter(|(id, _)| *id <= SIZE).cloned();
-        let founders = if id <= SIZE { View::first(founders) } else { View::default() };
+        let initial_members = self.nodes.iter().filter(|(id, _)| *id <= SIZE).cloned();
+        let initial_members = if id <= SIZE { View::first(initial_members) } else { View::default() };
 
         let system = System::builder()
             .own(id)
@@ -159,7 +159,7 @@ impl LocalCluster {
             let _runtime = host.handle.enter();
             let bound = system.with_listener(listener.into_std()?)?;
             let bound = bound.add_service(Checks::new(disk.monitor(), None).service());
-            Member::serve(bound, disk.clone(), &founders, Options::default())?
+            Member::serve(bound, disk.clone(), &initial_members, Options::default())?
         };
 
         self.running.insert(id, Running { member, disk, host });
@@ -269,12 +269,12 @@ impl Member {
     pub(crate) fn serve(
         bound: BoundSystem,
         disk: Disk,
-        founders: &View,
+        initial_members: &View,
         options: Options,
     ) -> Result<Self, Failure> {
         let id = bound.id();
         let nodes = bound.configuration().clone();
-        let started = Node::start(id, disk, nodes.clone(), founders, options);
+        let started = Node::start(id, disk, nodes.clone(), initial_members, options);
         let (node, services) = started.map_err(|status| Failure::Stopped(status.message().to_owned()))?;
 
         let demo = StorageServer::new(Replica::new(id, nodes));

@@ -70,7 +70,7 @@ pub(crate) async fn run(
     members.push((options.id, known_as));
     warn_of_undialable(connection.members().iter().map(|(id, address)| (*id, address.as_str())));
     // A node that is not in --nodes joins an existing store.
-    let founders = if own.is_some() { View::first(members.clone()) } else { View::default() };
+    let initial_members = if own.is_some() { View::first(members.clone()) } else { View::default() };
 
     // The gateway serves plain gRPC clients. It connects on the first such call.
     let mut gateway = connection.builder(members.clone())?;
@@ -85,7 +85,7 @@ pub(crate) async fn run(
     }
     let store = connection.store_on(gateway.connect_lazy()?);
 
-    let listed = if own.is_some() { founders.clone() } else { View::first(connection.members()) };
+    let listed = if own.is_some() { initial_members.clone() } else { View::first(connection.members()) };
     let check = if options.relocate { Disk::relocate } else { Disk::check_addresses };
     check(&disk, id, address, &listed).map_err(|status| Failure::Stopped(status.message().to_owned()))?;
 
@@ -101,7 +101,7 @@ pub(crate) async fn run(
     let system = System::builder().own(id).node_map(members).server(server).configuration(configuration);
     let node_options = Options { repair_rate: options.repair_rate << 20, ..Options::default() };
     let bound = system.with_listener(listener)?.add_service(checks.service());
-    let member = Member::serve(bound, disk, &founders, node_options)?;
+    let member = Member::serve(bound, disk, &initial_members, node_options)?;
     if options.data.is_none() {
         tracing::warn!("node {id}: the data is only in memory; set --data to store it on disk");
     }

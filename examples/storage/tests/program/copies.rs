@@ -108,7 +108,7 @@ fn store_restored_from_newest_rolling_copy_keeps_new_writes() {
 #[test]
 fn copy_with_unknown_addresses_requires_relocate() {
     let (mut original, servers) = start_cluster("unlisted");
-    let founders = original.addresses.join(",");
+    let initial_members = original.addresses.join(",");
     let (fourth, address) = start_new_node(&original, 4);
     original.ok(&["--read-quorum", "all", "-e", &format!("join 4={address}; scan")]);
     original.addresses.push(address.clone());
@@ -120,7 +120,7 @@ fn copy_with_unknown_addresses_requires_relocate() {
     // A node that has joined can restart at its own address without `--nodes`.
     drop(serve(&original, 4, &["--listen", &address]).unwrap());
     drop(serve(&original, 4, &["--listen", &address.replace("127.0.0.1", "0.0.0.0")]).unwrap());
-    let _fourth = serve(&original, 4, &["--listen", &address, "--nodes", &founders]).unwrap();
+    let _fourth = serve(&original, 4, &["--listen", &address, "--nodes", &initial_members]).unwrap();
 
     let others = copy.addresses[..3].join(",");
     for (id, list) in [(4, &["--nodes", &others][..]), (4, &[]), (1, &[])] {

@@ -25,7 +25,7 @@ struct Gated {
 
 impl Gated {
     /// Starts the node at the last address in `addresses`. It accepts `calls` calls to `method`.
-    async fn start(addresses: &[String], founders: &View, method: &'static str, calls: usize) -> Self {
+    async fn start(addresses: &[String], initial_members: &View, method: &'static str, calls: usize) -> Self {
         let calls_left = Arc::new(AtomicUsize::new(calls));
         let rejected = Arc::new(Notify::new());
 
@@ -48,7 +48,8 @@ impl Gated {
 
         let disk = Disk::in_memory(bound.id()).unwrap();
         let nodes = bound.configuration().clone();
-        let (node, services) = Node::start(bound.id(), disk, nodes, founders, Options::default()).unwrap();
+        let (node, services) =
+            Node::start(bound.id(), disk, nodes, initial_members, Options::default()).unwrap();
         Self { system: bound.add_service(services).serve(), node, calls_left, rejected }
     }
 }
@@ -85,8 +86,8 @@ async fn stalled_restore_reports_cause_and_can_be_rerun() {
     fs::remove_dir_all(old.data).unwrap();
 
     // Node 2 accepts only one write, so the second page reaches only node 1.
-    let founders = View::first((1_u32..).zip(&new.addresses));
-    let second = Gated::start(&new.addresses, &founders, "storage.Registers.Write", 1).await;
+    let initial_members = View::first((1_u32..).zip(&new.addresses));
+    let second = Gated::start(&new.addresses, &initial_members, "storage.Registers.Write", 1).await;
     let _first = new.start(1);
     let mut restore = spawn_program(&["--nodes", &new.addresses.join(","), "-t", "20s", "restore", &file]);
     restore.wait_for_log("waiting for a reply from nodes [2]");

@@ -114,10 +114,10 @@ async fn ambiguous_write_determines_exit_code() {
     let bound = bound.unwrap().remove(0);
 
     let id = bound.id();
-    let founders = View::first([(id, bound.address())]);
+    let initial_members = View::first([(id, bound.address())]);
     let disk = Disk::in_memory(id).unwrap();
     let nodes = bound.configuration().clone();
-    let (_node, services) = Node::start(id, disk, nodes, &founders, Options::default()).unwrap();
+    let (_node, services) = Node::start(id, disk, nodes, &initial_members, Options::default()).unwrap();
     let system = bound.add_service(services).serve();
 
     for (commands, code) in [("put k v", 3), ("get k", 4), ("put k v; get k", 3), ("put k v; mistake", 3)] {
@@ -130,22 +130,23 @@ async fn ambiguous_write_determines_exit_code() {
 fn member_with_lost_disk_is_replaced_and_data_stays_readable() {
     let addresses = free_addresses(4);
     let data = directory("members");
-    let founders = addresses[..3].join(",");
+    let initial_members = addresses[..3].join(",");
     let start = |id: usize, options: &[&str]| {
         let id = id.to_string();
         let data = data.join(&id);
-        let common = ["--id", &id, "--nodes", &founders, "--data", data.to_str().unwrap(), "--quiet"];
+        let common = ["--id", &id, "--nodes", &initial_members, "--data", data.to_str().unwrap(), "--quiet"];
         Server::start(&[&common, options].concat())
     };
 
     let mut servers: Vec<_> = (1..=3).map(|id| start(id, &[])).collect();
-    let client = |arguments: &[&str]| run(&[&["--nodes", &founders], arguments].concat());
+    let client = |arguments: &[&str]| run(&[&["--nodes", &initial_members], arguments].concat());
     assert_eq!(client(&["put", "k", "v", "--timeout", "20s"]).code, Some(0));
 
     // A node that has lost its file cannot restart, because the other nodes detect the loss.
     servers[1].process.kill();
     fs::remove_file(data.join("2/storage.redb")).unwrap();
-    let lost = run(&["serve", "--id", "2", "--nodes", &founders, "--data", data.join("2").to_str().unwrap()]);
+    let lost =
+        run(&["serve", "--id", "2", "--nodes", &initial_members, "--data", data.join("2").to_str().unwrap()]);
     assert_failed(&lost, "node 2 has lost its disk");
 
     let _replacement = start(4, &["--listen", &addresses[3]]);

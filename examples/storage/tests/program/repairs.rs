@@ -258,10 +258,10 @@ async fn sole_initial_member_detects_lost_disk() {
     timeout(60 * SECOND, world.node(1).failed()).await.expect_err("the node still has its disk");
 
     // With all members in `--nodes`, node 1 looks like an initial member of a new store.
-    for founders in [3, 1] {
+    for initial_members in [3, 1] {
         world.kill(1).await;
         world.lose_disk(1);
-        world.founders = founders;
+        world.initial_members = initial_members;
         world.start_node(1);
 
         // The other nodes call node 1 as soon as it restarts.

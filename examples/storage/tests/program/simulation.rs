@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use crate::operation::{get, set};
 use crate::world::{MS, SECOND};
 
-const FOUNDERS: usize = 3;
+const INITIAL_MEMBERS: usize = 3;
 const NODES: u64 = 6;
 const CLIENTS: u64 = 5;
 const KEYS: u64 = 8;
@@ -40,7 +40,7 @@ fn every_key_is_linearizable() {
         (1..=NODES).for_each(|id| drop(Machine::start(&sim, id)));
         sleep(BEGUN).await;
 
-        sim.client("operator", async |host| change_members(&Members::new(founders(&host)?)).await);
+        sim.client("operator", async |host| change_members(&Members::new(initial_members(&host)?)).await);
         for number in 1..=CLIENTS {
             let history = history.clone();
             let has_scans = sim.seed().is_multiple_of(2);
@@ -150,7 +150,7 @@ fn calls_succeed_after_membership_change_fails_before_copying() {
         sleep(SECOND).await;
 
         sim.client("client", async move |host| {
-            let store = Store::numbered(Members::new(founders(&host)?), 1 << 32);
+            let store = Store::numbered(Members::new(initial_members(&host)?), 1 << 32);
             store.members().change(Change::leave(3), 5 * SECOND).await?;
 
             joiner.rejects_copies.store(true, Relaxed);
@@ -189,10 +189,10 @@ impl Machine {
         let id = host.id();
         let disk = Disk::on(self.disk.borrow().backend(), id)?;
 
-        let first_view = View::first(host.nodes().into_iter().take(FOUNDERS));
-        let first_view = if id.get() as usize <= FOUNDERS { first_view } else { View::default() };
+        let first_view = View::first(host.nodes().into_iter().take(INITIAL_MEMBERS));
+        let first_view = if id.get() as usize <= INITIAL_MEMBERS { first_view } else { View::default() };
         let options = Options { forget_every: 310 * MS, ..Options::default() };
-        let (node, services) = Node::start(id, disk, founders(host)?, &first_view, options)?;
+        let (node, services) = Node::start(id, disk, initial_members(host)?, &first_view, options)?;
         self.monitor.replace(Some(node.monitor().clone()));
 
         let rejects_copies = self.rejects_copies.clone();
@@ -227,20 +227,21 @@ async fn delay(call: ServerCall, next: Next) -> std::result::Result<gorums::Repl
     next.run(call).await
 }
 
-fn founders(host: &Host) -> Result<Configuration> {
+fn initial_members(host: &Host) -> Result<Configuration> {
     founders_with_timeout(host, 300 * MS)
 }
 
 fn founders_with_timeout(host: &Host, timeout: Duration) -> Result<Configuration> {
-    let founders =
-        Configuration::builder().node_map(host.nodes().into_iter().take(FOUNDERS)).connector(host.clone());
-    Ok(founders.connect_timeout(100 * MS).keepalive(SECOND, SECOND).timeout(timeout).connect_lazy()?)
+    let initial_members = Configuration::builder()
+        .node_map(host.nodes().into_iter().take(INITIAL_MEMBERS))
+        .connector(host.clone());
+    Ok(initial_members.connect_timeout(100 * MS).keepalive(SECOND, SECOND).timeout(timeout).connect_lazy()?)
 }
 
 /// Runs random operations until all faults are healed. A scan detects a lost write on any key, but it also
 /// repairs every key. Without scans, the client uses only two keys, so that it still detects lost writes.
 async fn client(host: &Host, number: u64, has_scans: bool, history: &History) -> Result {
-    let mut store = Store::numbered(Members::new(founders(host)?), number << 32);
+    let mut store = Store::numbered(Members::new(initial_members(host)?), number << 32);
     for step in (1..).take_while(|_| elapsed() < HEALED) {
         if chance(0.05) {
             // Switch to a new client that knows the same nodes but not the epoch.

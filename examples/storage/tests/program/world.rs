@@ -22,9 +22,9 @@ pub const SECOND: Duration = Duration::from_secs(1);
 
 pub struct World {
     network: Network,
-    /// The number of initial members. Nodes `1..=founders` start the store together, and all nodes and
+    /// The number of initial members. Nodes `1..=initial_members` start the store together, and all nodes and
     /// clients know their addresses.
-    pub founders: u32,
+    pub initial_members: u32,
     nodes: BTreeMap<u32, Host>,
     options: Options,
     /// The source of random request delays, or `None` if requests are not delayed.
@@ -44,16 +44,16 @@ pub fn address(node: u32) -> String {
 
 impl World {
     /// Starts the initial members and waits until they are ready.
-    pub async fn start(founders: u32, options: Options) -> Self {
+    pub async fn start(initial_members: u32, options: Options) -> Self {
         let mut this = Self {
             network: Network::default(),
-            founders,
+            initial_members,
             nodes: BTreeMap::new(),
             options,
             delays: Arc::default(),
         };
-        (1..=founders).for_each(|node| this.start_node(node));
-        for node in 1..=founders {
+        (1..=initial_members).for_each(|node| this.start_node(node));
+        for node in 1..=initial_members {
             this.node(node).ready().await;
         }
         this
@@ -63,8 +63,8 @@ impl World {
     fn configuration_for(&self, caller_address: &str, seed: u32) -> Configuration {
         let builder = Configuration::builder().connector(self.network.from(caller_address));
         let builder = builder.jitter_seed(seed.into()).connect_timeout(100 * MS).keepalive(SECOND, SECOND);
-        let founders = (1..=self.founders).map(|node| (node, address(node)));
-        builder.timeout(300 * MS).node_map(founders).connect_lazy().unwrap()
+        let initial_members = (1..=self.initial_members).map(|node| (node, address(node)));
+        builder.timeout(300 * MS).node_map(initial_members).connect_lazy().unwrap()
     }
 
     /// Creates a client of the store.
@@ -144,10 +144,11 @@ impl World {
         let faults = listener.faults();
         let disk = self.nodes.remove(&node).map(|host| host.disk).unwrap_or_default();
 
-        let founders = (1..=self.founders).map(|node| (node, address(node)));
-        let founders = if node <= self.founders { View::first(founders) } else { View::default() };
+        let initial_members = (1..=self.initial_members).map(|node| (node, address(node)));
+        let initial_members =
+            if node <= self.initial_members { View::first(initial_members) } else { View::default() };
         let opened = Disk::on(disk.backend(), id).unwrap();
-        let (running, services) = Node::start(id, opened, nodes, &founders, self.options).unwrap();
+        let (running, services) = Node::start(id, opened, nodes, &initial_members, self.options).unwrap();
 
         let delays = self.delays.clone();
         let delay = move |call: ServerCall, next: Next| {

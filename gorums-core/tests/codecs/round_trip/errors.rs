@@ -92,7 +92,7 @@ async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
                 let adds_ambiguity = matches!(kind, CallType::Upload | CallType::QuorumUpload)
                     || route == Route::Nested && AMBIGUOUS_CODES.contains(&status.code());
                 // The message is truncated only when it is sent over the wire.
-                let max_text = if route == Route::OwnNode { usize::MAX } else { MAX_ERROR };
+                let max_text = if route == Route::LocalNode { usize::MAX } else { MAX_ERROR };
 
                 error.service_error().map(values) == read.map(values)
                     && status.code() == if sent.code == 0 { Code::Unknown } else { sent.code() }

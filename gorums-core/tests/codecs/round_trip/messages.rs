@@ -70,7 +70,7 @@ async fn every_route_matches_codec_round_trip() {
                         assert!(seen.is_empty(), "{context}");
                         assert!(format!("{error:#}").contains(&cause.to_string()), "{context}");
                     }
-                    (Ok(None), Err(_)) if route != Route::OwnNode => assert!(seen.is_empty(), "{context}"),
+                    (Ok(None), Err(_)) if route != Route::LocalNode => assert!(seen.is_empty(), "{context}"),
                     (result, _) => {
                         let expected_reply = (!kind.is_one_way()).then(|| sent.clone());
                         assert_eq!(result.ok(), Some(expected_reply), "{context}");

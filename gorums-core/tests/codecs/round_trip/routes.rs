@@ -15,7 +15,7 @@ use test_support::{for_tonic, spawn_at};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Route {
     Remote,
-    OwnNode,
+    LocalNode,
     CallBack,
     Mounted,
     /// The call passes through a handler that forwards the request, its metadata and the result.
@@ -23,7 +23,7 @@ pub(crate) enum Route {
 }
 
 pub(crate) const ROUTES: [Route; 5] =
-    [Route::Remote, Route::OwnNode, Route::CallBack, Route::Mounted, Route::Nested];
+    [Route::Remote, Route::LocalNode, Route::CallBack, Route::Mounted, Route::Nested];
 pub(crate) const TWO_WAY: [CallType; 5] = [
     CallType::Rpc,
     CallType::QuorumCall,
@@ -85,7 +85,7 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
         let mut client = None;
         let nodes = match route {
             Route::Remote => dial("back:1"),
-            Route::OwnNode => builder().local_node(1, echo.clone()).connect_lazy().unwrap(),
+            Route::LocalNode => builder().local_node(1, echo.clone()).connect_lazy().unwrap(),
             Route::CallBack => {
                 client =
                     Some(builder().nodes(["back:1"]).serve_callbacks(echo.clone()).connect().await.unwrap());

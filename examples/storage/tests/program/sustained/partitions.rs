@@ -38,10 +38,10 @@ fn all_nodes_are_replaced_under_load_and_faults() {
 async fn storm() {
     let directory = concat!(env!("CARGO_TARGET_TMPDIR"), "/partitions");
     let mut hosts = Hosts::start(directory, 5, env!("CARGO_BIN_EXE_storage"), &[]);
-    let founders = hosts.nodes();
+    let initial_members = hosts.nodes();
     let connect = || {
         let options = CallOptions::new().timeout(TIMEOUT).retry(Retry::until_deadline());
-        let nodes = Configuration::builder().node_map(founders.clone()).call_options(options);
+        let nodes = Configuration::builder().node_map(initial_members.clone()).call_options(options);
         Store::new(Members::new(nodes.connect_lazy().unwrap()))
     };
 
