@@ -55,8 +55,8 @@ use crate::wire;
 /// The flow-control window of each stream. It limits the data that is in flight or waiting for a busy
 /// handler.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// The flow-control window shared by all of a client's streams. Only the main stream holds waiting requests,
-/// because the others carry no callbacks.
+/// The flow-control window shared by all of a client's streams. Two stream windows are enough, because only
+/// the main stream carries callbacks, and so only its window can be filled by waiting requests.
 const CONNECTION_WINDOW: u32 = 2 * STREAM_WINDOW;
 /// The maximum frame size. Data on one stream waits for at most one frame from each other stream.
 pub(crate) const MAX_FRAME: u32 = 256 << 10;
@@ -80,8 +80,8 @@ const MAX_UNSEEN_RESETS: usize = 1024;
 /// counts that data as a client error, and closes the connection after 1,024 of these errors.
 const MAX_REMEMBERED_RESETS: usize = 1 << 16;
 const RESET_MEMORY: Duration = Duration::from_secs(4);
-/// `h2` expires resets on the real clock, so they must never expire in a simulation. Their number must then
-/// be unlimited too.
+/// How long `h2` remembers a reset stream in a simulation. `h2` measures this time on the real clock, so
+/// resets must never expire, and the number remembered must be unlimited too.
 #[cfg(feature = "testing")]
 const SIMULATED_RESET_MEMORY: Duration = Duration::MAX;
 
@@ -216,8 +216,9 @@ const OFFERED_FEATURES: &str = "cancel,end,short,window,retire,credit,backlog";
 
 /// Returns the features that a server offers to the client behind `hop`.
 ///
-/// Older clients take the `window` feature to describe their own hop's window, and stop sending requests if
-/// that window is smaller. The feature is therefore omitted unless the hop grants a full window.
+/// Older clients assume that the `window` feature describes the window of their next hop, even if that hop is
+/// a proxy, and they stop sending requests if the actual window is smaller. The feature is therefore omitted
+/// unless the hop grants a full window.
 pub(crate) fn offered_features(hop: &Hop) -> HeaderValue {
     let is_direct = hop.has_full_window();
     HeaderValue::from_static(if is_direct {

@@ -109,7 +109,7 @@ struct ChannelHandling {
     offered: Offered,
     channel: Arc<Channel>,
     tasks: Tasks,
-    /// Cancelled once every request on the most recent stream has had its turn.
+    /// Cancelled once every request on the most recent stream has started and released its turn.
     last: Mutex<Option<CancellationToken>>,
 }
 
@@ -145,7 +145,7 @@ impl Handling for ChannelHandling {
 
     fn end(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            // If the services were never offered, their requests can never finish, so do not wait for them.
+            // If the services were never installed, requests for them can never finish, so skip the wait.
             if self.offered.services.offered.is_cancelled() {
                 tokio::select! {
                     biased;

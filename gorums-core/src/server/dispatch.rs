@@ -107,12 +107,13 @@ impl Dispatcher {
         self
     }
 
-    /// Returns a token that is cancelled once every request has had its turn. The next stream waits for it.
+    /// Returns a token that is cancelled once all of this stream's requests have started and released their
+    /// turns. The client's next stream waits for this token.
     pub(crate) fn dispatched(&self) -> CancellationToken {
         self.handover.dispatched()
     }
 
-    /// Returns whether every request received so far has had its turn.
+    /// Returns whether every request received so far has started and released its turn.
     fn has_dispatched_all(&self) -> bool {
         !self.handover.is_blocked() && self.waiting.is_empty() && self.session.turn() == self.next_turn
     }
@@ -145,8 +146,8 @@ impl Dispatcher {
         }
     }
 
-    /// Rejects a request immediately, unless the peer is not reading. In that case the rejection is queued, so that it
-    /// consumes the peer's flow-control credit.
+    /// Rejects a request immediately, unless the peer is not reading its replies. In that case the rejection
+    /// is queued like a request, so that it uses up flow-control credit and the peer cannot keep sending.
     #[cold]
     fn refuse(&mut self, mut request: Request, status: Status, cx: &mut Context<'_>) {
         if self.session.is_congested() {
@@ -250,7 +251,8 @@ impl Dispatch for Dispatcher {
     fn expected_replies(&self) -> usize {
         let running = self.session.handlers_that_may_reply();
 
-        // Delaying replies requires a second thread, which writes them if a handler blocks its worker's thread.
+        // Only delay replies on a runtime with several threads. If a handler blocks its thread, another
+        // thread must write the delayed replies.
         let has_second_thread =
             || Handle::try_current().is_ok_and(|runtime| runtime.metrics().num_workers() > 1);
         if running > 0 && !self.slice.is_spent() && has_second_thread() {
@@ -267,7 +269,8 @@ impl Dispatch for Dispatcher {
     }
 
     fn start(&mut self, cx: &mut Context<'_>) {
-        // Starting a request charges it to its handler. Clear the queue's charge first to avoid counting it twice.
+        // A request's memory is charged to its handler once it starts. Clear the queue's charge first, so
+        // that the memory is not counted twice.
         if self.metering.is_some()
             && self.can_start_handler()
             && let Some(charge) = self.metering.as_mut().and_then(|metering| metering.waiting.as_mut())
@@ -331,7 +334,7 @@ impl Dispatch for Dispatcher {
     }
 
     fn finish(mut self: Box<Self>) -> BoxFuture<'static, ()> {
-        // Freeze the memory charge until the last request has had its turn.
+        // Keep the memory charge unchanged until the last request has started and released its turn.
         let metering = self.metering.take();
         Box::pin(async move {
             self.methods.services.offered.cancelled().await;

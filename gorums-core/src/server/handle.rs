@@ -116,7 +116,8 @@ impl ServerHandle {
         group: Group,
         mut enough: impl FnMut(&Configuration) -> bool,
     ) -> Option<Configuration> {
-        // Yield if necessary, because this function returns immediately once the server has shut down.
+        // Once the server has shut down, this function returns immediately. Yield if necessary, so that a
+        // caller that loops cannot starve other tasks.
         cooperate().await;
 
         let mut changes = self.shared.registry.changes(group);

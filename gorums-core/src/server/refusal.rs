@@ -33,7 +33,7 @@ pub(crate) struct Admitted {
     pub(crate) claim: ClientClaim,
     pub(crate) certificates: Option<PeerCertificates>,
     pub(crate) permit: Arc<Permit>,
-    /// The caller that opened the main stream, if this stream is for another order key.
+    /// If this is an additional stream for an order key, the caller that opened the main stream.
     pub(crate) main: Option<Caller>,
 }
 
@@ -108,8 +108,8 @@ pub(crate) async fn admit(
     })
 }
 
-/// Logs a rejection if a stream ended because its data could not be decoded. Go clients never surface that
-/// status themselves.
+/// Logs a rejection if a stream ended because its data could not be decoded. The server must log this,
+/// because Go clients never report the resulting status.
 pub(crate) fn log_if_unreadable(server: &Shared, address: Option<SocketAddr>, error: &TransportError) {
     if matches!(error, TransportError::Compression(_) | TransportError::Frame(_) | TransportError::Message(_))
     {

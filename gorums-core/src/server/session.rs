@@ -48,9 +48,9 @@ use crate::wire::{self, LoadReport};
 /// Handlers that are waiting for nested calls do not count towards the handler limit. The total, including
 /// those handlers, is capped at this multiple of the limit.
 const MAX_NESTED: usize = 16;
-/// How many bytes of a stream's requests may wait for `max_concurrent_handlers` without counting as running.
-/// This equals the minimum request credit, so it at most doubles the memory used by a stream's waiting
-/// requests.
+/// How many bytes of a stream's requests may wait for a `max_concurrent_handlers` slot without counting as
+/// running handlers. The value equals the minimum request credit, so this exemption at most doubles the
+/// memory used by a stream's waiting requests.
 const MAX_UNCOUNTED_BYTES: u32 = 4 << 20;
 
 /// The state of a stream that its handlers share.
@@ -60,9 +60,9 @@ pub(crate) struct Session {
     pub(crate) handler_limit: usize,
     /// The maximum message size. This end assumes that the peer uses the same limit.
     pub(crate) max_message_size: usize,
-    /// No request starts while the outbox holds at least this many bytes. The local node's outbox holds only
-    /// control messages, and must be emptied first, because one of them may cancel a request that was
-    /// reported as not run.
+    /// No request starts while the outbox holds at least this many bytes. For the local node, the outbox must
+    /// be completely empty: it holds only control messages, and one of them may cancel a request that has
+    /// already been reported as not run.
     outbox_limit: usize,
     /// Carries callbacks to the caller.
     pub(crate) channel: Arc<Channel>,
@@ -75,7 +75,7 @@ pub(crate) struct Session {
     /// Set if a stopping system must wait for these handlers separately, because they do not run in its
     /// server's tasks.
     pub(crate) drain: Option<Arc<SessionDrain>>,
-    /// Overrides the peer's metadata once the local node's configuration has received new metadata.
+    /// Replaces the peer's original metadata. Set when the local node's configuration is given new metadata.
     pub(crate) renewed_metadata: Mutex<Option<Arc<MetadataMap>>>,
     /// The turn number of the request that is allowed to start.
     turn: AtomicU64,

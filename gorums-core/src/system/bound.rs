@@ -23,8 +23,9 @@ use crate::system::System;
 use crate::system::current::Current;
 use crate::util::task::Task;
 
-/// Caps how long a stop waits for handlers. Some handlers end only when their calls fail with `Closed`, and
-/// would otherwise delay the stop for the whole drain timeout, however long it is.
+/// The maximum time that a stopping system waits for handlers. Some handlers end only when their calls fail
+/// with `Closed`. Without this cap, they would delay shutdown for the whole drain timeout, which may be very
+/// long.
 const MAX_WAIT_FOR_HANDLERS: Duration = Duration::from_secs(10);
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -43,8 +44,8 @@ pub(crate) struct SystemParts {
 }
 
 impl SystemParts {
-    /// Waits for the handlers running on the configuration's channels, which can still make calls in the
-    /// meantime.
+    /// Waits for the handlers that are running on the configuration's channels. The handlers can still make
+    /// calls in the meantime.
     pub(crate) fn finish_handlers(&self) -> Task {
         let limit = self.configuration.get().pool().options().drain_timeout.min(MAX_WAIT_FOR_HANDLERS);
         let drain = self.drain.clone();

@@ -15,7 +15,8 @@ pub(crate) struct Current {
     /// The server holds only a weak reference to this, because the configuration refers back to the server.
     pub(super) newest: Arc<Mutex<Configuration>>,
     lent: OnceLock<Box<Lent>>,
-    /// Keeps the local node alive, so that it is still local if it leaves the committee and rejoins.
+    /// Keeps the local node alive, so that calls to it stay in-process if it leaves the committee and later
+    /// rejoins.
     _own: Option<Node>,
 }
 

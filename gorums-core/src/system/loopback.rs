@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Once;
 
-/// Logs a warning, once per process, if the local member's `address` resolved to a loopback address without
-/// naming one explicitly.
+/// Logs a warning, once per process, if the local member's `address` is an ordinary host name that resolved
+/// to a loopback address.
 pub(super) fn warn_if_unintended(address: &str, bound: SocketAddr) {
     static WARNING: Once = Once::new();
     if is_unintended(address, bound) {

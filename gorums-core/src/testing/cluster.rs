@@ -453,8 +453,8 @@ impl Running {
     async fn kill(self) {
         match &self {
             Self::Server { handle, .. } => handle.abort().await,
-            // Abort both halves concurrently, so that neither handlers nor outgoing requests make further
-            // progress.
+            // Abort the server and the configuration concurrently, so that neither handlers nor outgoing
+            // requests make further progress.
             Self::System(system) => {
                 tokio::join!(system.server().abort(), system.configuration().abort());
             }

@@ -46,7 +46,7 @@ pub enum Traffic {
     Link {
         /// The one-way delay.
         delay: Duration,
-        /// The bandwidth; at least 800.
+        /// The bandwidth, which is at least 800 bits per second.
         bits_per_second: u64,
     },
 }

@@ -119,8 +119,8 @@ impl ServerConnection {
     ) -> Poll<Result<Option<AcceptedStream>, TransportError>> {
         let accepted = ready!(self.poll(cx, |http2, cx| http2.poll_accept(cx).map(Option::transpose)))?;
 
-        // Another stream may already be waiting. Wake the task as well, because waking a part does not do so
-        // if another part is already due.
+        // Poll again, because another stream may already be waiting. Wake the task explicitly, because
+        // `Parts::wake` does not wake it if another part is already scheduled.
         self.parts.wake(HTTP2);
         cx.waker().wake_by_ref();
 

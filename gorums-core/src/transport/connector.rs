@@ -120,7 +120,7 @@ impl Connector for TcpConnector {
 #[derive(Default)]
 pub(crate) struct TcpDialler {
     lookup: Lookup,
-    /// The address of the last connection, until the right node is confirmed to be there.
+    /// The address of the last connection. It is cleared once the expected node has answered there.
     unconfirmed: Option<SocketAddr>,
     /// Addresses that accepted a connection but did not lead to the node, oldest failure first. They are
     /// tried last.
@@ -184,8 +184,8 @@ impl TcpDialler {
 
 /// How long to wait for one address before also trying the host's next address.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// The head start when the next address is a suspect. It is long enough for a distant node to win, but
-/// shorter than the default connect timeout.
+/// The delay before trying the next address if that address has previously failed to lead to the node. It is
+/// long enough for a distant node to answer first, but shorter than the default connect timeout.
 const HEAD_START_OVER_SUSPECT: Duration = Duration::from_secs(1);
 
 /// Connects to whichever address answers first, since some of a host's addresses may be unreachable.
@@ -224,8 +224,8 @@ async fn connect_to_any(
     }
 }
 
-/// Connects without preventing a node on this host from binding its port. The kernel picks the local port,
-/// and may pick one that belongs to a restarting node.
+/// Connects in a way that still lets a node on this host bind the connection's local port. The kernel chooses
+/// that port, and may choose one that belongs to a restarting node.
 async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // `SO_REUSEADDR` lets a listener bind this connection's local port. On Windows, the option has a

@@ -19,8 +19,8 @@ use crate::transport::status::{read_error, write_status};
 use crate::transport::{Hop, MAX_FRAME, STREAM_WINDOW, SharedTraffic, Traffic, TransportError};
 use crate::wire;
 
-/// The length from which a piece is sent as its own frame. `h2` makes a system call for each long frame, so
-/// it is cheaper to copy shorter pieces into one.
+/// Pieces of at least this length are sent as separate frames. `h2` makes a system call for each long frame,
+/// so it is cheaper to copy shorter pieces into a single frame.
 const OWN_FRAME: usize = 128 << 10;
 
 /// The two directions of a node stream.
@@ -29,8 +29,8 @@ pub(crate) struct Duplex {
     source: Source,
     /// `None` once the peer is known not to use lean frames.
     lean: Option<LeanStream>,
-    /// Whether [`poll_end`](Self::poll_end) is waiting on `h2`, in which case only lean frames can have
-    /// arrived.
+    /// Whether [`poll_end`](Self::poll_end) has registered a waker with `h2`. While this is set, receiving
+    /// only needs to check for lean frames.
     is_end_watched: bool,
     hop: Hop,
     /// Send capacity that has been reserved but not used.

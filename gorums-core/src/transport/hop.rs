@@ -14,8 +14,8 @@ const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// The maximum number of bytes of settings to read.
 const MAX_LEN: usize = 16 * SETTING.len();
 
-/// The other end of a connection. Every check returns `false` until the first frame arrives, and always for a
-/// default `Hop`.
+/// The other end of a connection. Its `is_` and `has_` methods return `false` until the first frame arrives.
+/// For a default `Hop`, they always return `false`.
 #[derive(Clone, Default)]
 pub(crate) struct Hop(Option<Arc<OnceLock<Vec<u8>>>>);
 

@@ -57,8 +57,9 @@ fn provider() -> Arc<CryptoProvider> {
     installed.cloned().unwrap_or_else(|| Arc::new(tokio_rustls::rustls::crypto::ring::default_provider()))
 }
 
-/// Returns the process-wide default provider. Only the rustls builders can derive it from the features of
-/// rustls. If there is no provider, they panic with instructions for installing one.
+/// Returns the process-wide default provider. This goes through a rustls builder, because only the builders
+/// can select a provider based on the enabled rustls features. If there is no provider, the builder panics
+/// with instructions for installing one.
 #[cfg(not(feature = "tls"))]
 #[allow(deprecated, reason = "the builder that newer versions recommend has to be given a provider")]
 fn provider() -> Arc<CryptoProvider> {

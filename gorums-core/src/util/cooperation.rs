@@ -13,7 +13,7 @@ use tokio::task::yield_now;
 
 /// The maximum number of self-wakes per yield. `FuturesUnordered` returns to its caller only after two of its
 /// futures have woken themselves, so each level of nesting doubles the number of wake-ups that a yield needs.
-/// This limit allows for five levels, and `each` counts as one.
+/// This limit allows for five levels of nesting, where `each` counts as one level.
 const MAX_WAKE_UPS: u8 = 32;
 
 thread_local! {

@@ -85,8 +85,8 @@ pub struct TcpIncoming {
 }
 
 impl TcpIncoming {
-    /// Resolves `address`, and listens on the first result that can be bound. If resolution fails, the error
-    /// uses `given` to name the address.
+    /// Resolves `address`, and listens on the first result that can be bound. `given` is how the address
+    /// appears in the error if resolution fails.
     pub(crate) async fn bind(address: impl ToSocketAddrs, given: &str) -> Result<Self, ServerError> {
         let resolved = lookup_host(&address).await.map_err(|error| ServerError::bind(given, error))?;
         let resolved: Vec<_> = resolved.collect();

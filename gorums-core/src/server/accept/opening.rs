@@ -34,8 +34,8 @@ pub(crate) fn accepted(
     response
 }
 
-/// Builds the response that rejects a stream. Its features header tells the client that none of its requests
-/// were handled.
+/// Builds the response that rejects a stream. The response includes the features header, from which the
+/// client knows that none of the stream's requests were handled.
 pub(crate) fn refused(status: &Status, hop: &Hop) -> Response<()> {
     let mut response = response(hop);
     write_status(status, hop, response.headers_mut());

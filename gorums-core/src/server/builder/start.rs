@@ -127,7 +127,7 @@ impl ServerBuilder {
     }
 
     /// Builds the state that the server's tasks share. Returns the methods separately, because they are
-    /// offered later.
+    /// installed on the server later.
     pub(crate) fn into_bound(mut self) -> (Acceptor, Methods) {
         let mut methods = std::mem::take(&mut self.methods);
         methods.drops_abandoned_grpc_handlers =

@@ -13,8 +13,8 @@ use tonic::Status;
 
 use crate::server::handler::active::Active;
 
-/// Calls younger than this are never evicted, so a burst of short streams just waits at the limit. This
-/// equals the default call timeout.
+/// Calls younger than this are never evicted, so a burst of short streaming calls simply queues at the
+/// handler limit. The value equals the default call timeout.
 const MIN_AGE: Duration = Duration::from_secs(5);
 
 /// The tracked calls and their start times, oldest first. Some may have already ended.
@@ -29,7 +29,8 @@ impl Watches {
         self.0.push_back((Instant::now(), Arc::downgrade(request)));
     }
 
-    /// Returns when the oldest call may be evicted. These calls may always use up to half of `handler_limit`.
+    /// Returns when the oldest call may be evicted, or `None` if the tracked calls use at most half of
+    /// `handler_limit`.
     pub(crate) fn next_eviction(&self, handler_limit: usize) -> Option<Instant> {
         self.0.front().filter(|_| self.0.len() > handler_limit / 2).map(|(began, _)| *began + MIN_AGE)
     }

@@ -5,15 +5,15 @@ use std::task::Context;
 
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// Orders a stream after its client's previous stream, and before the next. Dropping it unblocks the next
-/// stream.
+/// Makes a stream's requests start after those of the client's previous stream, and before those of its next
+/// stream. Dropping this value unblocks the next stream.
 #[derive(Default)]
 pub(super) struct StreamHandover {
     /// No request starts until all of these tokens are cancelled.
     blockers: Vec<Pin<Box<WaitForCancellationFutureOwned>>>,
-    /// Cancelled when every request of the stream has had its turn.
+    /// Cancelled once all of the stream's requests have started and released their turns.
     dispatched: CancellationToken,
-    /// Set when no more requests are expected, until `dispatched` is cancelled.
+    /// Whether the stream expects no more requests, but has not yet cancelled `dispatched`.
     is_handing_over: bool,
 }
 
@@ -54,7 +54,7 @@ impl StreamHandover {
         self.is_handing_over
     }
 
-    /// Unblocks the next stream. Call it once every request has had its turn.
+    /// Unblocks the next stream. Call this once every request has started and released its turn.
     pub(super) fn complete(&mut self) {
         self.is_handing_over = false;
         self.dispatched.cancel();

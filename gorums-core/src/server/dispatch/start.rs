@@ -81,8 +81,8 @@ impl Dispatcher {
             return false;
         }
 
-        // If the caller will resend the request, start it despite the disconnect. Otherwise, it would run after the
-        // one-way requests that follow it (G1).
+        // If the caller will resend the request, start it despite the disconnect. Otherwise, only the resent
+        // copy would run, after one-way requests that were sent later (G1).
         if self.session.is_closed() && !handler.is_one_way() && !handler.is_resent() {
             let gone = Status::cancelled("the caller disconnected before the handler could start");
             self.session.reply_status(id, method, &gone);

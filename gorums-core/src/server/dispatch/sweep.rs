@@ -23,8 +23,8 @@ use crate::util::alarm::{Alarm, earlier};
 /// default call timeout.
 const OVERDUE: Duration = Duration::from_secs(5);
 
-/// A sweep runs this long after the earliest deadline, and at most once per interval, because it scans every
-/// waiting request.
+/// The delay between the earliest deadline and the next sweep, which is also the minimum interval between
+/// sweeps. Sweeps are rate-limited because each one scans every waiting request.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 
 const EXPIRED: &str = "the deadline passed before the handler could start";

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 /// Once handlers have run for this long, the task writes their replies and yields to other tasks.
 const SLICE: Duration = Duration::from_millis(5);
-/// How stale the clock reading may become. The clock is read less often only while readings are closer
-/// together than this.
+/// The target for how stale the clock reading may become. While consecutive readings are closer together than
+/// this, the number of handlers between readings keeps growing.
 const QUICK: Duration = Duration::from_millis(1);
 const MAX_STRIDE: u32 = 16;
 
@@ -42,7 +42,7 @@ impl TimeSlice {
         self.last_reading.is_some_and(|reading| reading >= deadline)
     }
 
-    /// Forces a clock read after the next handler, whose method may be slow.
+    /// Forces a clock read after the next handler, because that handler may be slower than the previous ones.
     pub(crate) fn reset_estimate(&mut self) {
         self.stride = 0;
     }

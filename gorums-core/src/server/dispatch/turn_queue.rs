@@ -13,13 +13,13 @@ use crate::util::alarm::earlier;
 
 /// With this many waiting requests, the queue counts as crowded.
 const CROWD: usize = 1024;
-/// An empty queue keeps its allocation if it has room for at most this many requests. The stream's window
-/// limits how many requests can wait.
+/// The largest capacity, in requests, that a queue keeps allocated once it is empty. The stream's
+/// flow-control window limits how many requests can wait.
 const MAX_KEPT: usize = 4096;
 /// A queue with more requests than this uses an index to find the request to cancel.
 const MAX_SCANNED: usize = 64;
-/// Waiting requests are slices of received buffers, so they keep other messages in memory. This is how many
-/// bytes of other messages they may keep, in addition to a multiple of their own size.
+/// How many bytes of other messages the waiting requests may keep in memory, in addition to a multiple of
+/// their own size. A request is a slice of a receive buffer, so it keeps the whole buffer alive.
 const MAX_WASTED: usize = 1 << 20;
 
 #[derive(Default)]
@@ -33,12 +33,13 @@ pub(crate) struct TurnQueue {
     index: Option<HashMap<MessageId, u64>>,
     /// How many cancelled requests still occupy a slot.
     cancelled: usize,
-    /// Bytes that stay in memory only because waiting requests are slices of the same buffers.
+    /// The bytes of other messages that stay in memory only because they share a buffer with a waiting
+    /// request.
     wasted: usize,
     /// How many requests at the front of the queue have been copied into their own allocations.
     owned: usize,
-    /// No waiting request expires before this time. It may be the deadline of a request that is no longer
-    /// queued.
+    /// A lower bound on the deadlines of the waiting requests. It may be the deadline of a request that is no
+    /// longer queued.
     earliest_deadline: Option<Instant>,
     /// The earliest time at which a request will have waited for half of its timeout. Cleared once a long
     /// wait is detected.
@@ -71,8 +72,8 @@ impl TurnQueue {
         earlier(self.earliest_deadline, self.earliest_half_time)
     }
 
-    /// Returns whether any request has waited for half of its timeout. If so, stops watching the other queued
-    /// requests for that.
+    /// Returns whether any request has waited for half of its timeout. If so, clears `earliest_half_time`, so
+    /// that the requests already in the queue do not trigger another check.
     pub(crate) fn find_long_wait(&mut self, now: Instant) -> bool {
         let mut earliest = None;
         for request in &self.requests {

@@ -68,7 +68,8 @@ pub(super) struct Memory {
 pub(super) struct Workers {
     /// Idle workers that the dispatcher can use without taking a lock. The last one is used next.
     ready: Vec<Idle>,
-    /// `None` until a handler has had to wait.
+    /// The list to which workers add themselves when they become idle. `None` until the first handler is
+    /// handed to a worker.
     returned: Option<Arc<Returned>>,
     max_idle: usize,
 }
@@ -158,8 +159,8 @@ impl Worker {
         let is_closing = matches!(content, Inbox::Closed);
 
         let mut inbox = self.inbox.lock();
-        // If the inbox is closed, its task was aborted. The undelivered job is then dropped after the lock is
-        // released.
+        // If the inbox is closed, the worker task was aborted. In that case, keep the undelivered job in
+        // `previous`, so that it is dropped after the lock is released.
         let previous =
             if matches!(*inbox, Inbox::Closed) { content } else { mem::replace(&mut *inbox, content) };
         drop(inbox);
@@ -185,8 +186,8 @@ async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
         let mut poll_handler = |cx: &mut Context<'_>| match outbox.must_give_way(&mut given) {
             None => run_with_current_request(&registration.request, || handler.poll(cx)).map(Break),
             Some(GiveWay::Yield) => {
-                // Unlike `yield_now`, waking the task lets another thread steal it if a handler blocks this
-                // thread.
+                // Wake the task directly. Unlike `yield_now`, this lets another thread steal the task if a
+                // handler blocks this thread.
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }

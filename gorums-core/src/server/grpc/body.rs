@@ -13,8 +13,8 @@ use crate::util::sync::Mutex;
 
 /// A request body. Reading it releases flow control capacity, so that the client can send more.
 ///
-/// A service may move the body to a task that outlives the call, so the call holds a [`BodyGuard`] that ends
-/// the body along with it.
+/// A service may move the body to a task that outlives the call. The call therefore holds a [`BodyGuard`],
+/// which ends the body when the call ends.
 pub(super) struct RequestBody(Arc<Mutex<Inbound>>);
 
 /// Ends a request body when dropped.

@@ -47,7 +47,7 @@ pub(in crate::server) async fn run(
         let serving = pin!(serve(&server, &route, (head, body), origin, arrived, (&mut reply, &has_begun)));
         let mut serving = AssertUnwindSafe(serving).catch_unwind();
         match until(deadline, &mut serving).await {
-            // tonic enforces the deadline only until the response begins.
+            // Match tonic, which stops enforcing the deadline once the response has begun.
             None if has_begun.load(Relaxed) && server.options.like_tonic().is_some() => Some(serving.await),
             ended => ended,
         }

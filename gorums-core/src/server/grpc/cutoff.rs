@@ -29,8 +29,8 @@ pub(super) fn deadline_passed() -> Status {
     Status::deadline_exceeded("the deadline has passed at the server")
 }
 
-/// Returns the status for a call whose permit was revoked. The handler may have run, so the code must not
-/// imply that the call was rejected.
+/// Returns the status for a call whose client's permit was revoked. The handler may have run, so the status
+/// code must not imply that the call was rejected.
 pub(super) fn permit_revoked(reason: &Status) -> Status {
     Status::cancelled(reason.message())
 }

@@ -126,8 +126,8 @@ impl PlainGrpc {
             turn: 0,
             method: handler.name(),
             call_type: handler.call_type(),
-            // tonic enforces the deadline only until the response begins, which for a stream is as soon as
-            // its handler starts.
+            // tonic stops enforcing the deadline once the response has begun. A streaming response begins as
+            // soon as its handler starts, so streaming calls get no deadline when imitating tonic.
             deadline: deadline
                 .filter(|_| like_tonic.is_none() || handler.call_type() != CallType::StreamingQuorumCall),
             metadata: Metadata::OfConnection,

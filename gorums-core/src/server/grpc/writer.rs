@@ -37,8 +37,8 @@ pub(super) struct Writer {
     /// Data that is waiting for flow control capacity.
     unsent: Bytes,
     position: Position,
-    /// Whether chunks are watched. If not, `h2` buffers megabytes, so a reply that is still in transit at its
-    /// deadline can complete.
+    /// Whether writing pauses until `h2` has written earlier chunks. If not, `h2` buffers megabytes, which
+    /// lets a reply complete even if it is still in transit at its deadline.
     is_paced: bool,
     bytes_since_watch: usize,
     /// Resolves when `h2` has written the last watched chunk.

@@ -68,7 +68,8 @@ async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_st
         // Check for abandonment first, so that a handler that awaits its cancellation is polled once more and
         // can observe it.
         let is_abandoned = abandoned.as_mut().poll(cx).is_ready();
-        // Skip the first poll, because polling again would let the handler continue in its stream's task.
+        // Do not poll the handler again right after its first poll, because it would then continue in the
+        // stream's task instead of a worker task.
         let should_poll = !mem::take(&mut has_just_run) || is_abandoned;
         if should_poll && running.poll(cx).is_ready() {
             return Poll::Ready(true);
@@ -114,8 +115,8 @@ impl Interceptor for Droppable {
                     return Poll::Ready(Err(dropped(&request)));
                 }
 
-                // Poll once more afterwards, so that an interceptor that awaits its cancellation can observe
-                // it.
+                // Once the request is abandoned, poll the interceptor one more time, so that it can observe
+                // the cancellation if it is waiting for one.
                 ready!(abandoned.as_mut().poll(cx));
                 is_abandoned = true;
             }

@@ -27,8 +27,8 @@ pub(crate) struct Active {
     pub(crate) session: Arc<Session>,
     pub(crate) info: RequestInfo,
     asked_for_cancellation: AtomicBool,
-    /// Set if the handler was told to stop because this end of the link is closing or needs to reclaim its
-    /// slot.
+    /// Set if the handler was asked to stop, either because this end of the link is closing or to make room
+    /// for other handlers.
     cut_short: AtomicBool,
     /// Set once a streaming handler has returned, after which further replies are lost. Only streaming calls
     /// set and reset this flag.
@@ -204,8 +204,8 @@ impl Active {
         self.session.reply_status(self.info.id, self.info.method, status);
     }
 
-    /// Whether the reply stream is incomplete, regardless of what the handler returns. The caller finds out
-    /// when the link closes.
+    /// Whether the handler was asked to stop early, so that its reply stream is incomplete regardless of what
+    /// it returns. The caller detects this when the link closes.
     pub(crate) fn is_cut_short(&self) -> bool {
         self.cut_short.load(Relaxed)
     }

@@ -65,7 +65,8 @@ pub(crate) fn copy_if_small(payload: &mut Payload, metadata: &mut Metadata, size
 
 impl Limited {
     async fn run(self: Arc<Self>, context: ServerContext, payload: Payload, replier: Replier) {
-        // A request must survive the end of its stream, because one-way messages are still handled after that.
+        // Keep waiting even if the request's stream ends, because one-way messages are still handled after
+        // their stream has ended.
         const OUTLIVES_STREAM: bool = true;
 
         // `unconstrained` ensures that the request joins the queue on its first poll.
@@ -93,9 +94,9 @@ impl Limited {
     }
 }
 
-/// Exempts a queued request from `max_concurrent_requests` until this future is dropped, which leaves room
-/// for the calls that running handlers are waiting for. That limit also bounds memory, so only a few MiB of
-/// requests can be exempt at a time.
+/// Exempts a queued request from `max_concurrent_requests` until this future is dropped. This leaves room for
+/// the calls that running handlers are waiting for. `max_concurrent_requests` also bounds memory, so only a
+/// few MiB of requests can be exempt at a time.
 async fn exempt_from_request_limit(request: &Arc<Active>) {
     let reserved = request.session.reserve_uncounted_bytes(request.info.size + REQUEST_OVERHEAD).await;
     let _uncounted = reserved.is_some().then(|| NestedCallGuard::new(request.clone()));

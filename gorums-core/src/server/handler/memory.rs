@@ -35,7 +35,8 @@ impl Future for Running {
     }
 }
 
-/// The previous handler's allocation, unless that handler was still pending and kept it.
+/// A reusable allocation for handler futures. It is empty if the previous handler was still pending and took
+/// the allocation with it.
 #[derive(Default)]
 pub(crate) struct HandlerMemory(pub(crate) Option<Running>);
 

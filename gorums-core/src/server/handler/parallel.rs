@@ -52,8 +52,8 @@ async fn run(start: Arc<Start>, context: ServerContext, payload: Payload, replie
     run_inner(&start, &request, (context, payload, replier)).await;
 }
 
-/// Whether the request would have been dropped had it still been waiting for its turn. On a busy node,
-/// waiting for a thread can take just as long.
+/// Whether the request has expired, was cancelled, or has lost its permit. The dispatcher drops these
+/// requests while they are queued, and on a busy node, waiting for a thread can take just as long.
 fn is_unwanted(request: &Active) -> bool {
     request.is_expired() || request.is_cancelled() || request.session.is_revoked()
 }

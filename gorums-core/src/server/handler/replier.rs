@@ -204,7 +204,8 @@ impl Replier {
         );
 
         if self.session().is_plain_grpc() {
-            // gRPC requires this code, so the status details must record that the handler has run.
+            // gRPC requires `RESOURCE_EXHAUSTED` here. That code could imply that the handler never ran, so
+            // the status details record that it did.
             return self.refuse(&crate::error::nested_call_status(Code::ResourceExhausted, reason, true));
         }
 
@@ -233,7 +234,7 @@ impl Replier {
     /// Replies with an error, unless the caller expects no reply.
     pub(crate) fn refuse(&self, status: &Status) {
         if status.code() == Code::Ok && !self.is_one_way() && !self.request.is_streaming() {
-            // The caller would mistake this status for an empty reply.
+            // The caller would mistake an error with the code `OK` for a successful, empty reply.
             let reason =
                 format!("{} failed with the code OK, which is no error: {}", self.method(), status.message());
             return self.refuse(&Status::internal(reason));

@@ -9,8 +9,8 @@ use crate::server::overload::load::Overloads;
 
 /// A process's method table, shared by all of its dispatchers.
 ///
-/// A service may hold its own server's configuration or handle. To avoid a reference cycle, no handle may
-/// keep this value once it is closed.
+/// A service may hold its own server's configuration or handle. To avoid a reference cycle, a handle that has
+/// been closed must not keep this value.
 ///
 /// The default value is empty, and requests wait until the services are [offered](Self::offer).
 #[derive(Clone, Default)]

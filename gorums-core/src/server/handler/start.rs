@@ -30,7 +30,8 @@ pub(crate) struct Handler {
     pub(super) facts: MethodInfo,
     #[cfg_attr(not(feature = "grpc"), expect(dead_code, reason = "only plain gRPC asks"))]
     pub(crate) is_protobuf: bool,
-    /// Set only for unary methods. Other calls last as long as their callers want, and are never shed.
+    /// The method's load statistics. Only unary methods have them, because other calls stay open for as long
+    /// as the caller chooses, and are never shed.
     pub(crate) load: Option<Arc<MethodLoad>>,
     /// The method's `max_concurrent_handlers` limit.
     pub(crate) limit: Option<Arc<Limit>>,

@@ -130,9 +130,9 @@ impl Measurement {
         let Some(deadline) = deadline else { return };
         let was_overloaded = meter.is_overloaded();
 
-        // A successful reply to a cancelled attempt is still useful if the call is being retried. Under
-        // overload, it counts as late anyway, so that the queue shrinks until calls no longer need a second
-        // attempt.
+        // A successful reply to a cancelled attempt is still useful if the call is being retried. During an
+        // overload, however, count the reply as late, so that the queue shrinks until calls no longer need a
+        // second attempt.
         let serves_retry = is_ok && !was_overloaded && attempt.is_repeated;
         let is_wanted = ended < deadline && (!attempt.is_cancelled || serves_retry);
         let outcome = match (is_wanted, is_ok) {

@@ -15,8 +15,8 @@ use crate::server::session::delay::Delay;
 use crate::util::alarm::earlier;
 use crate::wire::LoadReport;
 
-/// The number of reports sent per timeout period during an overload. At twice the node's capacity, the wait
-/// grows by one such fraction of the timeout between consecutive reports.
+/// The number of reports sent per call timeout during an overload. If the load is twice the node's capacity,
+/// the wait grows by `timeout / REPORTS_PER_TIMEOUT` from one report to the next.
 const REPORTS_PER_TIMEOUT: u32 = 16;
 /// The timer resolution.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
@@ -33,8 +33,8 @@ pub(crate) struct Reporter {
     /// Measures how long this stream's requests wait for their turn.
     turns: Meter,
     last_start: Option<Instant>,
-    /// Whether any queued request has received its turn with time to spare. Until then, turns are not
-    /// measured, because the handlers may be hung, and a shorter queue would not help.
+    /// Whether any queued request has started well before its deadline. Until one has, waiting times are not
+    /// measured, because the handlers may be hung, in which case a shorter queue would not help.
     has_queue_moved: bool,
     /// The last report sent to the caller.
     sent: LoadReport,

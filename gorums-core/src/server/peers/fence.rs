@@ -36,7 +36,7 @@ const MAX_NAME: usize = 64;
 #[derive(Default)]
 pub(crate) struct Fences(Mutex<Clients>);
 
-/// A client is either connected or departed.
+/// The state of each client, which is either connected or has disconnected ("departed").
 #[derive(Default)]
 struct Clients {
     /// The iteration order is random, so nothing may depend on it.
@@ -55,7 +55,7 @@ struct Streams {
     newest: Option<Arc<Marks>>,
     /// The most recently served stream, as long as any of its requests may still start.
     served: Option<Arc<Marks>>,
-    /// The stream that has taken over from `served`, and so does not have to wait for it to end.
+    /// The stream that has taken over from `served`. It may start without waiting for `served` to end.
     followed_by: Option<Arc<Marks>>,
     refused: RefusedIds,
 }
@@ -75,7 +75,7 @@ struct Marks {
 /// The state that a retired stream passes to its successor.
 pub(crate) struct Handover {
     pub(crate) registration: Registration,
-    /// Cancelled once all of the retired stream's requests have had their turns.
+    /// Cancelled once all of the retired stream's requests have started and released their turns.
     pub(crate) passed: CancellationToken,
 }
 
@@ -185,7 +185,8 @@ impl Fence {
         self.own.handover.lock().take().map(|handover| handover.registration)
     }
 
-    /// Takes over from the previous stream, if that stream has retired and made the same claim.
+    /// Takes over from the previous stream, if that stream has retired and both streams claimed the same
+    /// client identity.
     pub(crate) fn take_over(&self, claim: ClientClaim) -> Option<Handover> {
         let older = self.draining.as_ref()?;
         older.caller.get().filter(|caller| caller.claim == claim)?;
@@ -385,7 +386,7 @@ mod tests {
         assert_eq!(fences.len(), 0);
     }
 
-    /// I3. Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` in Go Gorums.
+    /// Checks invariant I3. Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` in Go Gorums.
     #[test]
     fn ending_old_stream_does_not_affect_its_successor() {
         let fences = Arc::new(Fences::default());

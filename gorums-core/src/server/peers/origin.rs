@@ -36,8 +36,8 @@ pub(crate) struct Origin {
 pub(crate) struct OwnConnection {
     /// Cancelled to close the connection.
     pub(crate) evicted: CancellationToken,
-    /// The caller of the first stream. Older clients do not name their main stream, so their order key
-    /// streams are attributed to this caller.
+    /// The caller that opened the connection's first stream. Older client versions do not say which main
+    /// stream an order key's stream belongs to, so those streams are attributed to this caller.
     first_caller: SetOnce<Caller>,
 }
 

@@ -92,8 +92,9 @@ struct State {
     known: OrderedSet<NodeId>,
     /// The [epoch](crate::membership::View::epoch) of the members' view, or 0 if they were configured directly.
     epoch: u64,
-    /// The streams of each client, and of each node that claims a member id, since it may become a member
-    /// later. The newest stream is last; older ones may belong to a different process.
+    /// The open streams of each client and of each node that claims a member id. Claims by non-members are
+    /// included, because the node may become a member later. The newest stream is last; older ones may belong
+    /// to a different process.
     streams: OrderedMap<NodeId, Vec<Node>>,
     /// A cached configuration per [`Group`]. It is built lazily, so that accepting a stream does not require
     /// a scan.
@@ -136,8 +137,8 @@ impl Registry {
         }
     }
 
-    /// Fails if the client expects a different server. A client outside the cluster may use non-member ids as
-    /// arbitrary labels.
+    /// Fails if the client expects a different server. If the client is outside the cluster and expects a
+    /// non-member id, that id is treated as an arbitrary label and is not checked.
     pub(crate) fn check(&self, mut expected: NodeName, claim: ClientClaim) -> Result<(), WrongServer> {
         if self.own.is_some() && expected.cluster.is_none() && !matches!(claim, ClientClaim::Peer(_)) {
             expected.node.take_if(|id| !self.is_member(*id));
@@ -173,7 +174,8 @@ impl Registry {
         id.get() >= FIRST_CLIENT || self.group_of(&self.state.lock(), id).is_some()
     }
 
-    /// Whether this server has assigned `id` to a client. A certificate or a pinned key may name an id in the same range.
+    /// Whether this server has assigned `id` to a client. Being in the client range is not enough, because a
+    /// certificate or a pinned key may also name an id in that range.
     pub(crate) fn has_assigned(&self, id: NodeId) -> bool {
         (FIRST_CLIENT..FIRST_CLIENT + self.state.lock().numbered).contains(&id.get())
     }
@@ -467,7 +469,7 @@ mod tests {
         }
     }
 
-    /// I3. Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` in Go Gorums.
+    /// Checks invariant I3. Based on `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` in Go Gorums.
     #[test]
     fn ending_old_stream_does_not_unregister_its_successor() {
         let registry = registry();

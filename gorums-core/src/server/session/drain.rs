@@ -31,7 +31,8 @@ pub(crate) struct SessionDrain {
     has_begun: AtomicBool,
     /// Cancelled when the drain begins, or the configuration closes.
     closing: CancellationToken,
-    /// The turn of the first late request, or `u64::MAX` until all earlier requests have started.
+    /// The turn of the first request that arrived after the drain began, or `u64::MAX` until all earlier
+    /// requests have started.
     first_late_turn: AtomicU64,
 }
 
@@ -112,8 +113,8 @@ impl DrainHold {
         self.session.has_begun.load(SeqCst)
     }
 
-    /// Returns `true` if all of the `waiting` requests are late, so that this hold can be dropped. In that
-    /// case, every turn from `next_turn` onwards is marked as late.
+    /// Returns `true` if all `waiting` requests arrived after the drain began, in which case this hold can be
+    /// dropped. Every turn from `next_turn` onwards is then marked as late.
     #[cold]
     pub(crate) fn try_release(&mut self, waiting: usize, next_turn: u64) -> bool {
         let end_turn = *self.end_turn.get_or_insert(next_turn + waiting as u64);

@@ -47,7 +47,7 @@ impl ConfigurationSetting {
             drain_timeout,
             transport,
             security,
-            // A system copies this from its server.
+            // Ignored, because a system copies this field from its server.
             access: _,
             headers,
             jitter_seed,

@@ -54,7 +54,7 @@ impl<Req: Clone + Send + Sync + 'static> MockOneWay<Req> {
 
     /// Handles a request on behalf of the mocked service.
     pub async fn handle(&self, context: &ServerContext, request: Req) {
-        // The closure is optional for one-way methods, so ignore the error for a missing one.
+        // A one-way method does not need an answer closure, so ignore the error that reports a missing one.
         let _ = self.script.answer(context, request).await;
     }
 

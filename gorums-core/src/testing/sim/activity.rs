@@ -12,7 +12,7 @@ use super::world::World;
 
 /// The topic for all disk activity. It cannot collide with a method name.
 pub(super) const STORAGE: &str = "(storage)";
-/// A topic is rare if the busiest method has at least this many times as many actions.
+/// A topic is rare if the busiest method occurs at least this many times more often.
 const RARITY: u64 = 4;
 
 /// Something that a host has just done.
@@ -55,8 +55,8 @@ pub(super) struct Activity {
     pub(super) have_nodes_replied: bool,
     /// The workload clients that have a write in progress.
     pub(super) writers: BTreeSet<HostId>,
-    /// The number of running rotations. Rotations wait for writes, so a workload's writers speed up while
-    /// this is nonzero.
+    /// The number of nemesis rotations in progress. A rotation waits for writes to succeed, so a workload's
+    /// writers speed up while this is nonzero.
     pub(super) rotations: usize,
 }
 

@@ -39,11 +39,11 @@ pub(super) struct Coverage {
     pub(super) outages: Option<OutageCoverage>,
 }
 
-/// What the outages have tested. An outage that ended without progress because too many hosts failed is not
-/// counted.
+/// Coverage totals for a workload's outages. An outage is not counted if it ended without progress because
+/// too many hosts had failed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OutageCoverage {
-    /// How long each outage took to show progress.
+    /// How long the service took to make progress in each outage.
     pub(super) times_to_progress: Vec<Duration>,
     /// All hosts except for clients and hosts that have exited.
     pub(super) servers: BTreeSet<ServerId>,

@@ -29,8 +29,8 @@ pub(super) struct Disk {
 /// Describes the unsynced data that a fault waits for.
 #[derive(Clone, Copy)]
 pub(super) struct Unsynced {
-    /// If set, only the file with this index (modulo the number of files) is considered. This gives rarely
-    /// written files their share of faults.
+    /// If set, only the file with this index (modulo the number of files) is considered. This ensures that
+    /// faults also hit files that are rarely written.
     pub(super) file: Option<usize>,
     pub(super) has_changes: fn(&File) -> bool,
 }

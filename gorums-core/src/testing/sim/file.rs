@@ -141,8 +141,8 @@ impl File {
         world.record_damage(running, "a file", damage);
     }
 
-    /// Like [`crash`](Self::crash), but returns the damage. Realistic disks draw it from `own_rng`; other
-    /// disks use the running host's generator.
+    /// Like [`crash`](Self::crash), but returns the damage. With realistic disks, the damage is chosen using
+    /// `own_rng`; otherwise, it is chosen using the running host's generator.
     pub(super) fn crash_in(&self, world: &World, own_rng: impl FnOnce() -> Rng) -> Option<Damage> {
         self.lose_page_cache(if world.has_realistic_disks {
             Tearing::Realistic(own_rng())

@@ -57,7 +57,8 @@ pub struct History<M: Model>(Arc<Mutex<Entries<M>>>);
 #[derive(Default)]
 struct Entries<M: Model> {
     operations: Vec<Record<M>>,
-    /// Counts starts and ends, which gives each one a position in a total order.
+    /// The number of operation starts and ends so far. It gives each start and end a position in a total
+    /// order.
     events: i64,
 }
 

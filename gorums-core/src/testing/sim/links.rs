@@ -9,7 +9,7 @@ use fastrand::Rng;
 use super::trace::HostId;
 use crate::testing::{Direction, Faults, Traffic};
 
-/// The source of a link disturbance, which is also responsible for ending it.
+/// Who started a link disturbance, and is therefore responsible for ending it.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Cause {
     Script,
@@ -145,8 +145,8 @@ impl Links {
         self.twins.iter().map(|twins| twins.copies).collect()
     }
 
-    /// Resolves `name` to the host that `caller` reaches. Returns `None` if the name is unknown, or if the
-    /// caller is a twin and that host talks to the other copy.
+    /// Resolves `name` to the host that `caller` reaches. Returns `None` if the name is unknown, or if
+    /// `caller` has a twin and the named host talks to that twin instead.
     pub(super) fn resolve(&mut self, caller: HostId, name: &str) -> Option<HostId> {
         let target = self.copy_for(caller, *self.names.get(name)?);
         (self.copy_for(target, caller) == caller).then_some(target)

@@ -58,8 +58,8 @@ pub struct Nemesis {
     victims: Option<Vec<Host>>,
     crashes_clients: bool,
     prefers_bursts: bool,
-    /// The number of clients, if the nemesis runs as part of a workload. It is then notified of successful
-    /// operations, and shrinking may shorten its duration.
+    /// The number of clients, if the nemesis runs as part of a workload. In that case, the nemesis is
+    /// notified of successful operations, and shrinking may shorten its duration.
     workload_clients: Option<usize>,
     max_down: Option<usize>,
     lost_disk_share: f64,
@@ -273,7 +273,8 @@ impl Sim {
 
         self.world.state.lock().delays_messages &= nemesis.workload_clients.is_none();
         for host in hosts {
-            // A script with a plain nemesis may expect its next call to succeed, whereas a workload retries.
+            // Reset the connections left over from power losses, because a script with a plain nemesis may
+            // expect its next call to succeed. A workload retries, so only its idle connections are reset.
             host.with_state(|host| host.sockets.reset_orphans(nemesis.prefers_bursts));
         }
     }

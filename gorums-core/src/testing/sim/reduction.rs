@@ -17,8 +17,8 @@ pub(super) struct Reduction {
     pub(super) window: Option<Range<Duration>>,
     /// The workload clients that stay idle, numbered from 1.
     pub(super) idle_clients: BTreeSet<usize>,
-    /// Each value produces different latencies and different random numbers on the hosts. The script and the
-    /// faults stay the same.
+    /// Selects a timing variant. Each value produces different latencies and different random numbers on the
+    /// hosts, while the script and the faults stay the same.
     pub(super) timing: u64,
 }
 

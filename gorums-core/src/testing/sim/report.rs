@@ -19,7 +19,7 @@ use super::run::Run;
 pub struct Report {
     fingerprints: BTreeMap<u64, u64>,
     virtual_time: Duration,
-    /// Excludes jitter and reordering, which may run in the background throughout.
+    /// The duration of the longest fault, excluding jitter and reordering, which may last for the whole run.
     longest_fault: Duration,
     pub(super) real_time: Duration,
     pub(super) coverage: Coverage,

@@ -146,8 +146,8 @@ fn install_panic_hook() {
             Some(world) if world.has_failed() || world.runs_crashed_host() => {}
             Some(world) => {
                 world.fail(describe(&world, panic));
-                // A sweep would print a panic for every shrinking attempt, but a user who reruns one seed may
-                // want the backtrace.
+                // Print the panic only when a single seed is rerun, because the user may then want the
+                // backtrace. A sweep would print one for every shrinking attempt.
                 if std::env::var_os("GORUMS_SEED").is_some() {
                     previous(panic);
                 }

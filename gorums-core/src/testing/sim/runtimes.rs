@@ -16,7 +16,8 @@ use super::stepper::Stepper;
 const BATCH: u32 = 32;
 /// If building one runtime takes longer than this, the operating system probably preempted the thread.
 const INTERRUPTION: Duration = Duration::from_micros(500);
-/// Limits how often a batch is rebuilt, in case the machine is always slow.
+/// The maximum number of attempts to build a batch without being preempted, in case the machine is always
+/// slow.
 const ATTEMPTS: usize = 3;
 
 #[derive(Default)]

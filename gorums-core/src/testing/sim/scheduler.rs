@@ -22,7 +22,7 @@ const SHORTEST_STEP: Duration = Duration::from_millis(1);
 const LONGEST_STEP: Duration = Duration::from_millis(32);
 /// How late the timers of a [dozing](Host::doze) client may be. A node dozes for only one step at a time.
 const LONGEST_LAG: Duration = Duration::from_millis(128);
-/// A host's step grows to the time since it last received anything, divided by this number.
+/// An idle host's step size is the time since it last received anything, divided by this number.
 const STEPS_PER_QUIET_PERIOD: u32 = 16;
 const LONG_STEPS_PER_QUIET_PERIOD: u32 = 4;
 
@@ -39,8 +39,9 @@ pub(super) struct Scheduler {
     /// Whether only a workload's clients make calls. The nodes are then driven by messages, and may
     /// [doze](Host::doze) between them.
     nodes_only_answer: bool,
-    /// Whether a workload's nodes call one another while its nemesis may delay any message anyway. These
-    /// nodes cannot doze, and short steps would take a third of the real time.
+    /// Whether to use longer steps, because a workload's nodes call one another and its nemesis may delay any
+    /// message anyway. These nodes cannot doze, and short steps would account for a third of the run's real
+    /// time.
     has_long_steps: bool,
 }
 
@@ -169,7 +170,7 @@ impl Scheduler {
         world.trace.lock().running = Some(id);
         world.state.lock().hosts[id.0].disk.has_late_jobs = false;
 
-        // Tokio cannot drop a queued job without running it.
+        // Tokio cannot drop a queued blocking job without running it, so run the jobs now.
         world.set_runs_crashed_host(has_crashed);
         host.stepper.run_blocking_jobs();
         world.set_runs_crashed_host(false);
@@ -348,7 +349,8 @@ impl Process {
         self.stepper.run_until_idle(&mut self.main);
 
         match host {
-            // The script runs before the tasks continue, so that the host can crash between two jobs.
+            // Return after the jobs, so that the script runs before the host's tasks continue and can crash
+            // the host between two jobs.
             Some(host) => {
                 if self.are_jobs_due(world, host) && self.stepper.run_blocking_jobs() {
                     world.activity.lock().publish(&Action::Stored(host));

@@ -17,7 +17,7 @@ use super::reduction::Reduction;
 use super::run::{Run, Runner};
 use super::world::FaultRecord;
 
-/// This many faults are easy to follow, so removing more is not worth a long search.
+/// A run with at most this many faults is easy to understand, so removing more is not worth a long search.
 const FEW_FAULTS: usize = 4;
 /// With at most [`FEW_FAULTS`] faults left, the search ends after this many rounds without progress.
 const PATIENCE_WITH_FEW_FAULTS: u32 = 2;
@@ -25,19 +25,19 @@ const PATIENCE_WITH_FEW_FAULTS: u32 = 2;
 const PATIENCE: u32 = 12;
 /// Without a workload, every attempt runs for the full duration, so new timings are not worth trying.
 const PATIENCE_WITHOUT_WORKLOAD: u32 = 1;
-/// The window lengths to try before the failure, in milliseconds. They range from one round to several
-/// elections.
+/// The lengths of fault schedule to try keeping before the failure, in milliseconds. They range from one
+/// protocol round to several elections.
 const WINDOWS_MS: [u64; 8] = [200, 400, 700, 1_100, 1_600, 2_300, 3_300, 4_800];
 /// The maximum number of groups that the faults are split into. With many faults, trying each one separately
 /// would exhaust the budget.
 const MAX_GROUPS: usize = 16;
-/// More than this many faults obscure the cause of a failure, so the search tries harder.
+/// A run with more faults than this is hard to understand, so the search tries additional strategies.
 const MANY_FAULTS: usize = 10;
 /// With many faults, each round tries the short windows this many times. Short windows are cheap, and remove
 /// the most faults.
 const WINDOW_PASSES: usize = 4;
-/// With many faults and a damaged file, each round tries keeping only the crashes, with this many different
-/// timings.
+/// How many different timings each round tries with all faults removed except crashes. This only applies to a
+/// run with many faults and a damaged file.
 const CRASH_TIMINGS: usize = 12;
 
 /// The simplest run that still fails in the same way.

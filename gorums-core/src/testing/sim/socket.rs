@@ -26,7 +26,7 @@ pub(super) struct Sockets {
     /// The state of each socket's [`LinkEnd`], which may outlive the socket.
     ends: Vec<Weak<Mutex<EndState>>>,
     ports_used: u16,
-    /// If set, this generator decides which reads yield to other tasks first.
+    /// If set, this generator decides whether each read first yields to other tasks.
     shuffle: Arc<Mutex<Option<Rng>>>,
     pub(super) is_unpowered: bool,
 }

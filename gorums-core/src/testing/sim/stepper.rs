@@ -123,7 +123,8 @@ impl Stepper {
         let limit = self.origin + limit;
 
         let now = self.runtime.block_on(async {
-            // This timer only stops the clock at the limit. The step itself is ended by the signals.
+            // This timer only keeps the clock from advancing past `limit`. It is `signals` that ends the
+            // step.
             let mut limit = pin!(sleep_until(limit));
             let _ = limit.as_mut().poll(&mut Context::from_waker(Waker::noop()));
             poll_fn(|cx| signals.poll_reached(cx)).await;

@@ -104,7 +104,8 @@ impl StreamTap {
 
         let id = MessageId::from_wire(wire::Message::id_from_head(&head).unwrap_or(0));
         let is_reply = id.initiator() != self.end;
-        // A signal looks like a request, but either end of its call may send it.
+        // A control message, such as a cancellation, looks like a request, but either the caller or the
+        // server may send it.
         let is_signal = !is_reply
             && head.windows(wire::CONTROL.len()).take(METHOD_OFFSET).any(|name| name == wire::CONTROL);
         let callers: &[_] = match (is_reply, is_signal) {

@@ -229,8 +229,8 @@ impl Trace {
             EventKind::Sent(message) => {
                 let to = message.to.map_or("?", |to| &self.hosts[to.0]);
                 if message.is_reply && !message.method.is_empty() {
-                    // Users' tests match on `node1 -> alice: reply #1 ..`, so the method goes in front of
-                    // that text.
+                    // Users' tests match on the text `node1 -> alice: reply #1 ..`, so put the method name
+                    // before that text rather than inside it.
                     let method = message.name(self);
                     let content = message.number_and_content(self);
                     format!("{method} at {host} -> {to}: reply {content}")

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::payload::{self, Printers};
 
-/// The maximum number of variants tracked per method. Any more than this must come from data rather than from
-/// protocol steps.
+/// The maximum number of variants tracked per method. If a method appears to have more, the differences must
+/// come from its data rather than from protocol steps.
 const MAX_VARIANTS: usize = 64;
 
 /// One kind of request that a method carries.
@@ -37,8 +37,8 @@ impl Variants {
         let names = names(&text);
 
         if !self.0.contains_key(method) {
-            // Decoding is slow, so a two-way method in a service with several methods is only decoded again
-            // if its request is an enum.
+            // Decoding is slow, so keep decoding a method's requests only if they are likely to have
+            // variants: the request is an enum, or the method is one-way or the only one in its service.
             let is_enum = names.first().is_some_and(|first| {
                 text.starts_with(first)
                     && !printer.type_name.split(|c| !is_in_word(c)).any(|word| word == *first)

@@ -194,7 +194,8 @@ struct Shared<M: Model> {
     progress: RefCell<Vec<Progress>>,
     /// The outage phase's most recent progress check.
     check: RefCell<Rc<ProgressCheck>>,
-    /// The index of the reader that sits out the current outage, and the signal for it to continue.
+    /// The index of the read-only client that is idle during the current outage, and the token that resumes
+    /// it.
     idle_reader: RefCell<Option<(usize, CancellationToken)>>,
 }
 
@@ -282,7 +283,8 @@ impl Sim {
 
         self.world.announce("the calm phase begins");
         shared.is_calm.set(true);
-        // Errors that the faults caused would crowd out those of the calm phase.
+        // Discard all but the last error from the fault phase, so that the report has room for errors from
+        // the calm phase.
         shared.progress.borrow_mut().iter_mut().for_each(|progress| progress.errors.keep_only_last());
 
         let limit = shared.workload.recovery_time;

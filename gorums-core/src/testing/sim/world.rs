@@ -173,7 +173,8 @@ pub(super) struct Problem {
 }
 
 impl Problem {
-    /// The kind for a run that hit a real-time limit. Rerunning it would take just as long.
+    /// The problem kind for a run that hit a real-time limit. The run is not repeated, because that would
+    /// take just as long.
     pub(super) const TOO_SLOW: &str = "too slow";
 
     pub(super) fn new(kind: impl Into<String>, text: impl Into<String>) -> Self {

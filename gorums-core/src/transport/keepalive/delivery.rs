@@ -14,8 +14,8 @@ use crate::transport::BoxedIo;
 
 /// The slowest supported link, in bytes per second. This is about the speed of a modem.
 const MIN_RATE: u64 = 4 << 10;
-/// The most bytes to allow time for: twice the kernel's limit on unsent data. With more data than that, the
-/// progress of writes shows that the peer is alive.
+/// The maximum number of in-flight bytes that the ping timeout is extended for: twice the kernel's limit on
+/// unsent data. Beyond that amount, successful writes already show that the peer is alive.
 const MAX_BUFFERED: u64 = 512 << 10;
 
 #[derive(Default)]

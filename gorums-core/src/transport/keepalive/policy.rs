@@ -14,7 +14,8 @@ use tokio::time::Instant;
 /// gRPC's minimum of five minutes between pings, plus a margin for pings that are delayed in transit.
 const MIN_TIME: Duration = Duration::from_secs(310);
 
-/// The activity on a stream, or on all streams of a connection, which decides whether a ping is allowed.
+/// The activity on a stream, or on all streams of a connection. The policy uses it to decide whether a ping
+/// is allowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Traffic {
     /// Whether the peer has identified itself as a Rust node.
@@ -27,8 +28,8 @@ pub(crate) struct Traffic {
     pub(crate) received: u64,
 }
 
-/// Decides whether a server may be pinged. The client incurs at most one strike, or two if a ping and a
-/// message cross in transit.
+/// Decides whether a server may be pinged. A gRPC server counts each overly frequent ping as a strike. This
+/// policy incurs at most one strike, or two if a ping and a message cross in transit.
 #[derive(Clone, Debug)]
 pub(crate) struct PingPolicy {
     /// The minimum time between pings that avoids a strike.
@@ -122,7 +123,8 @@ mod tests {
         assert_eq!(pings(&mut policy, 700, announced), [0, 620]);
     }
 
-    /// G12: Rust servers do not limit pings, so the complaint must have come from a proxy or another server.
+    /// G12: Rust servers do not limit pings, so an earlier "too many pings" error must have come from a proxy
+    /// or another server.
     #[test]
     fn past_complaint_does_not_limit_direct_connection_to_rust_server() {
         let mut policy = PingPolicy::default();

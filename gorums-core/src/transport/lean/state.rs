@@ -34,8 +34,8 @@ const SHORT: usize = 4 << 10;
 const SHORT_PIECE: usize = 1 << 10;
 /// The maximum number of reads before the lock is released.
 const MAX_READS: usize = 4;
-/// How often an end that is only receiving shows that it is alive. The sender cannot rely on its ping, which
-/// may be stuck behind its data.
+/// How often an end that is only receiving sends a frame to show that it is alive. The sending end cannot
+/// rely on its own pings, which may be queued behind its data.
 const RECEIPTS: Duration = Duration::from_millis(500);
 
 pub(super) struct State {
@@ -115,7 +115,8 @@ impl State {
         }
 
         self.write();
-        // The byte stream stores only one write waker, so the one from `h2` may have been replaced.
+        // The byte stream stores only one write waker, so the write above may have replaced `h2`'s waker.
+        // Wake `h2` so that it is not left waiting.
         if let Some(writer) = self.http2.writer.take() {
             self.woken.push(writer);
         }
@@ -160,7 +161,8 @@ impl State {
         Poll::Ready(())
     }
 
-    /// Sends a zero credit as a sign of life, if this end has been reading for a while without writing.
+    /// Sends a credit frame for zero bytes as a sign of life, if this end has been reading for a while
+    /// without writing.
     fn acknowledge(&mut self) {
         if self.written_at_last_read != self.written || !self.output.is_empty() || !self.is_lean() {
             self.written_at_last_read = self.written;

@@ -17,8 +17,8 @@ const FAR: Duration = Duration::from_millis(5);
 /// Longer round-trip times are capped at this value.
 const FARTHEST: Duration = Duration::from_millis(500);
 
-/// The size of a receive window, which tracks three times the amount that the receiver consumes per round
-/// trip. A window therefore grows only while the handlers keep up, and never becomes a standing queue.
+/// The size of a receive window. The target size is three times the amount that the receiver consumes per
+/// round trip. A window therefore grows only while the handlers keep up, and never becomes a standing queue.
 pub(super) struct WindowSize {
     budget: &'static AtomicUsize,
     /// The number of bytes that this window has taken from the budget.

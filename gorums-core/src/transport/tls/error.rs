@@ -15,9 +15,9 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error(fmt = cannot_read)]
     Read {
-        /// The file.
+        /// The path of the file.
         from: String,
-        /// The reason.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
     /// The PEM is malformed.
@@ -25,7 +25,7 @@ pub enum TlsError {
     Pem {
         /// The source of the PEM.
         from: String,
-        /// What is wrong with it.
+        /// What is wrong with the PEM.
         reason: String,
     },
     /// The PEM has no certificate.
@@ -51,7 +51,7 @@ pub enum TlsError {
     BadCertificate {
         /// The source of the PEM.
         from: String,
-        /// The reason.
+        /// Why the certificate cannot be used.
         reason: String,
     },
     /// A key cannot be used.
@@ -59,7 +59,7 @@ pub enum TlsError {
     BadKey {
         /// The source of the PEM.
         from: String,
-        /// The reason.
+        /// Why the key cannot be used.
         reason: String,
     },
     /// The key does not match the certificate.
@@ -76,7 +76,7 @@ pub enum TlsError {
     /// The server name is invalid.
     #[error("{name:?} cannot be the name of a server: give a DNS name or an IP address, without a port")]
     ServerName {
-        /// The name.
+        /// The invalid name.
         name: String,
     },
     /// There are no files to reload.
@@ -98,7 +98,7 @@ pub enum TlsError {
     /// The keys do not uniquely identify the nodes.
     #[error("these keys cannot be pinned: {reason}")]
     BadPins {
-        /// The reason.
+        /// Why the keys cannot be pinned.
         reason: String,
     },
     /// These settings have no certificates to set or reload.

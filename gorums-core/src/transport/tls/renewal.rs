@@ -12,8 +12,8 @@ use crate::transport::tls::{TlsError, advice, provider, shown};
 impl Chain {
     /// Fails if `old` is still valid and this chain cannot replace it.
     pub(super) fn check_can_replace(&self, old: &Self) -> Result<(), TlsError> {
-        // Only files are checked, because they may be half-written or meant for another node. Bytes are
-        // passed deliberately by the application.
+        // Only check chains that come from files, because a file may be half-written or meant for another
+        // node. A chain passed as bytes was chosen deliberately by the application.
         if !self.from.is_file() {
             return Ok(());
         }

@@ -10,7 +10,8 @@ use tokio_rustls::rustls::{CertificateError, Error, OtherError, RootCertStore};
 use crate::transport::tls::material::Source;
 use crate::transport::tls::{TlsError, advice, der};
 
-/// A pair of verifiers which ensures that a non-CA certificate vouches only for itself.
+/// A pair of verifiers. Together, they accept a trusted non-CA certificate itself, but no certificate that it
+/// has signed.
 #[derive(Debug)]
 pub(super) struct Trust<V: ?Sized> {
     /// The trusted certificates that are not CAs.

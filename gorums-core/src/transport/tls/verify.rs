@@ -43,7 +43,7 @@ macro_rules! verify_signatures {
 
 /// Checks that a server is the node that was dialled.
 ///
-/// The check is part of the handshake, so a wrong server is notified of the failure and never sees this end's
+/// The check is part of the handshake, so if it fails, the server is notified and never sees this end's
 /// certificate.
 #[derive(Debug)]
 pub(super) enum NodeVerifier {

@@ -70,7 +70,8 @@ pub struct GrpcContext {
     pub(super) names_encoding: bool,
     pub(super) compresses_by_default: bool,
     is_request_compressed: AtomicBool,
-    /// Set when a streaming handler has started, until the response has been notified.
+    /// Whether a streaming handler has started, but the marker that releases the response headers has not
+    /// been queued yet.
     has_new_stream: AtomicBool,
     reply_limit_like_tonic: Option<usize>,
     /// Cancelled when the handler's `Updates` is dropped. Set only if the stream stays open until then.
@@ -141,7 +142,8 @@ impl GrpcContext {
         }
     }
 
-    /// Returns the maximum size of the response's metadata or status. tonic leaves this limit to the client.
+    /// Returns the maximum size of the response's metadata or status. There is no limit under
+    /// `plain_grpc_like_tonic`, because tonic leaves this check to the client.
     pub(super) fn max_headers(&self) -> usize {
         self.reply_limit_like_tonic.map_or(MAX_HEADERS, |_| usize::MAX)
     }
@@ -162,8 +164,8 @@ impl GrpcContext {
         self.permit.stop_counting_connection();
     }
 
-    /// Allows a stream's headers to be sent once its handler has started. Clients wait for the headers, and
-    /// the first reply may never arrive.
+    /// Allows a stream's headers to be sent once its handler has started. They cannot wait for the first
+    /// reply, because clients block on the headers and the handler may never reply.
     pub(super) fn announce_stream(&self) {
         if self.has_new_stream.swap(false, Relaxed) {
             self.push_mark(mark::BEGIN);

@@ -10,7 +10,7 @@ use std::future::pending;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-/// The body reader's half of the check.
+/// The half of the end-of-upload check that the request body's reader holds.
 pub(super) struct EndCheck {
     question: Option<oneshot::Sender<()>>,
     answer: oneshot::Receiver<()>,

@@ -47,7 +47,7 @@ pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Re
     let headers = body.context.take_headers();
 
     if has_failed && !body.has_data() && headers.is_empty() {
-        // gRPC clients retry a call only after a trailers-only response.
+        // Send a trailers-only response, because gRPC clients do not retry a call after any other kind.
         response.headers_mut().extend(body.trailers());
         return response.map(|()| Body::empty());
     }
@@ -116,7 +116,8 @@ impl ResponseBody {
             }
             self.outcome = ending;
 
-            // Check the result again after parking, because a discarded outbox loses its wake-up.
+            // Check the result again after registering the waker, because the wake-up is lost if the outbox
+            // has been discarded.
             if self.outcome.is_none()
                 && !is_enough(self)
                 && self.context.outbox.park(cx.waker(), 0)

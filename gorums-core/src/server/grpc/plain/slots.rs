@@ -11,8 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::peer::access::ConnectionId;
 use crate::util::sync::Mutex;
 
-/// A smaller table grows instead of being pruned, so this many connections can alternate without losing their
-/// entries. At this size, the table uses about 25 KB.
+/// The table is never pruned below this size, so this many connections can take turns making calls without
+/// losing their entries. At this size, the table uses about 25 KB.
 const MIN_LEN_TO_PRUNE: usize = 200;
 
 /// The free handler slots of each connection. Connections that a host server does not identify share one

@@ -21,8 +21,8 @@ use crate::server::handler::{Handler, Start};
 pub(crate) trait AnyInterceptor: Any + Send + Sync {
     fn intercept_boxed(&self, call: ServerCall, next: Next) -> BoxFuture<'_, Result<Reply, Status>>;
 
-    /// Wraps a handler in the `inner` interceptors, and then in this one. The outermost interceptor runs in
-    /// the stream's handler memory, so it needs no box.
+    /// Wraps a handler in the `inner` interceptors, and then in this one. This interceptor's future is stored
+    /// in the stream's reusable handler allocation, so it does not need to be boxed.
     fn wrap(self: Arc<Self>, inner: &[Arc<dyn AnyInterceptor>], handler: Handler) -> Handler;
 }
 
@@ -128,7 +128,8 @@ fn answer(replier: &Replier, result: Result<Reply, Status>) {
         Err(status) => replier.refuse(&status),
     }
 
-    // No guard is needed: panics are caught, and the chain is dropped only if no other request will start.
+    // This needs no drop guard: panics are caught, and the chain's future is only dropped early when no
+    // further request will start.
     request.release();
 }
 

@@ -19,7 +19,8 @@ const RETENTION: Duration = Duration::from_secs(10 * 60);
 /// A client may be forgotten sooner if this many others depart after it. This bounds memory use to about 2
 /// MiB.
 const MAX_CLIENTS: usize = 50_000;
-/// A client's first dial number. No stream can be older, so there is no need to remember it.
+/// The dial number of a client's first stream. No stream can be older, so a client that departs with this
+/// number need not be remembered.
 const FIRST_DIAL: u64 = 1;
 
 /// Two generations of dial numbers, indexed by a keyed hash of the client's name. The older generation is

@@ -30,7 +30,8 @@ impl ExpiredRequests {
     }
 
     /// Whether this request expired on the previous stream. Returns `true` only once, because a retry reuses
-    /// the id. Call this only after all of the previous stream's requests have had their turns.
+    /// the id. Call this only after all of the previous stream's requests have started and released their
+    /// turns.
     pub(crate) fn take_previous(&mut self, id: MessageId) -> bool {
         self.previous.is_some() && self.remove_previous(id)
     }

@@ -12,8 +12,8 @@ use super::image::{Change, Image};
 
 /// The number of bytes that a disk writes atomically.
 const SECTOR: usize = 512;
-/// The probabilities that a realistic disk loses all parts, or keeps all of them. Most bugs only show after a
-/// lost or torn write.
+/// The probabilities that a realistic disk loses all unsynced data, or keeps all of it. Most bugs only show
+/// after a lost or torn write.
 const ALL_LOST_SHARE: f64 = 0.35;
 const ALL_KEPT_SHARE: f64 = 0.05;
 /// The probability that a torn file's new length reaches the disk even though some of its new data does not.
@@ -21,7 +21,7 @@ const NEW_LENGTH_SHARE: f64 = 0.6;
 /// The maximum number of damaged changes listed in one trace line.
 const SHOWN_CHANGES: usize = 4;
 
-/// The strategy for choosing which parts survive.
+/// The strategy for choosing which parts of the unsynced changes survive a power loss.
 pub(super) enum Tearing {
     /// All parts are lost.
     Never,
@@ -105,8 +105,8 @@ impl Part<'_> {
 
 /// Calls `survives` for each part in order, passing the index of its change.
 ///
-/// Two rules take precedence over `survives`. A sector that misses one write also misses all later writes.
-/// And if a replacement of the file is lost, so are all changes to the new file.
+/// Two rules take precedence over `survives`. If one write to a sector is lost, so are all later writes to
+/// that sector. If a replacement of the file is lost, so are all changes to the new file.
 fn select(parts: &Parts<'_>, mut survives: impl FnMut(usize, &Part<'_>) -> bool) -> Survivors {
     let mut stopped = BTreeSet::new();
     let mut is_old_file = false;

@@ -126,8 +126,8 @@ pub(super) fn check<M: Model>(records: &[Record<M>]) -> Result<(), NotLinearizab
                 verdict = Err(NotLinearizable { text, operation: None, is_undecided: true });
             }
             Outcome::Impossible { explained } => {
-                // The search may have failed early because of a later result, so search shorter histories to
-                // find the first wrong one.
+                // The search may have stopped early because of a result later in the history. Search
+                // truncated histories to find the first result that cannot be explained.
                 let is_wrong =
                     |(end, _): &&(i64, usize)| search(&key_records, *end, MAX_STEPS) != Outcome::Found;
                 let (_, wrong) = ends[explained..].iter().find(is_wrong).unwrap_or(&ends[explained]);

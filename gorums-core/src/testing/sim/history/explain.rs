@@ -5,15 +5,16 @@ use std::collections::BTreeSet;
 use super::check::{Access, End, Model, Record};
 use super::search::{Outcome, search};
 
-/// How many operations are listed on each side of the wrong one.
+/// How many operations are listed before and after the operation with the wrong result.
 const NEIGHBOURS: usize = 12;
-/// How many operations are listed for each of the other reasons in [`select`].
+/// How many operations are listed for each category in [`select`], other than the neighbours.
 const PER_REASON: usize = 4;
-/// The step budget for each search for failed writes that took effect. It is small, because every shrinking
-/// attempt runs several searches.
+/// The step budget for one search when checking whether failed writes took effect. It is small, because every
+/// shrinking attempt runs several searches.
 const MAX_STEPS: usize = 20_000;
 
-/// Returns one line for each operation relevant to the wrong one, and one line for each gap between them.
+/// Returns one line for each operation that is relevant to the wrong result, and one line for each run of
+/// omitted operations between them.
 pub(super) fn lines<M: Model>(operations: &[Record<M>], wrong: usize) -> String {
     let culprit = &operations[wrong];
     let is_relevant = |record: &&Record<M>| {
@@ -53,8 +54,8 @@ pub(super) fn lines<M: Model>(operations: &[Record<M>], wrong: usize) -> String 
     lines.concat()
 }
 
-/// Returns the start positions of a few failed writes that would explain all results up to position `until`
-/// if they were ambiguous. The list is empty if none are found.
+/// Returns the start positions of a few writes that were reported as failed, but that would explain all
+/// results up to position `until` had they taken effect. The list is empty if none are found.
 fn failed_writes_that_took_effect<M: Model>(records: &[&Record<M>], until: i64) -> Vec<i64> {
     let is_failed =
         |record: &&Record<M>| matches!(record.end, End::NoEffect) && record.access == Access::Write;

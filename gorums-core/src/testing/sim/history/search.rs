@@ -14,10 +14,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::check::{Access, End, Model, Record};
 
-/// The budget for applying operations to the model, which bounds the time.
+/// The maximum number of operations that a search may apply to the model. This bounds the running time.
 pub(super) const MAX_STEPS: usize = 5_000_000;
-/// The memory budget for prefixes, in bytes. A model's size is estimated by the number of bytes that it
-/// hashes.
+/// The memory budget for prefixes, in bytes. A model's size is estimated as the number of bytes that it feeds
+/// to a hasher.
 const MAX_MEMORY: usize = 128 << 20;
 /// The approximate size of a prefix without its model.
 const PREFIX_SIZE: usize = 300;
@@ -26,8 +26,8 @@ const PREFIX_SIZE: usize = 300;
 const FREE_PER_OPERATION: usize = 8;
 /// The number of upcoming results to check with [`Model::may_return`].
 const LOOKAHEAD: usize = 16;
-/// The minimum cost of assuming that an operation with an unknown outcome takes effect now. For comparison,
-/// explaining a result earns 1.
+/// The minimum cost of assuming that an operation with an unknown outcome takes effect now. For scale, each
+/// result that a prefix explains offsets a cost of 1.
 const UNKNOWN_COST: usize = 2;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -103,9 +103,10 @@ struct Search<'a, M: Model> {
 struct Prefix<M> {
     position: Position,
     model: M,
-    /// The unknown operations that have taken effect, in order.
+    /// The operations with an unknown outcome that this prefix assumes took effect, in order.
     used: Vec<usize>,
-    /// The cost of the choices made since the last prefix that got further than any before it.
+    /// The total cost of the choices made since an ancestor of this prefix last advanced the search's
+    /// `furthest` position.
     cost: usize,
 }
 
@@ -183,9 +184,9 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    /// Returns the unknown operations that may come next, each with its cost. Recent operations are cheap. So
-    /// is the operation that follows the last used one on the same client, because a held link delivers its
-    /// requests together.
+    /// Returns the operations with an unknown outcome that may come next, each with its cost. Recent
+    /// operations cost less. The cheapest is the next operation by the client whose operation was applied
+    /// last, because a held link delivers its requests together.
     fn unknown_candidates(&self, prefix: &Prefix<M>) -> Vec<(usize, usize)> {
         let started =
             self.unknown.partition_point(|record| record.start < self.known[prefix.position.next].end);

@@ -20,10 +20,10 @@ use crate::testing::sim::file::File;
 use crate::testing::sim::host::{Crash, Host};
 use crate::testing::sim::script::Sim;
 
-/// Long enough for a few workload writes and a restart.
+/// The length of a blackout, which allows for a few workload writes and a restart.
 pub(super) const LENGTH: Duration = Duration::from_secs(1);
-/// Weighted choices for the share of a seed's time that has blackouts. Some protocols need longer pauses to
-/// elect a leader.
+/// Weighted choices for the fraction of a run that is filled with blackouts. Some protocols need longer
+/// pauses between blackouts to elect a leader.
 pub(super) const TIME_SHARES: [(u32, f64); 4] = [(1, 0.0), (1, 0.3), (2, 0.6), (2, 1.0)];
 const PATTERNS: [(u32, Pattern); 4] =
     [(3, Pattern::MidWrite), (1, Pattern::MidRecovery), (3, Pattern::AfterSuccess), (2, Pattern::PageCache)];
@@ -69,7 +69,8 @@ struct PowerCut {
     /// Whether blocking jobs that have not run yet count as unsynced data.
     counts_jobs: bool,
     waits_for_write: bool,
-    /// The downtime for the hosts that could repair the loss.
+    /// The downtime for the minority of hosts that stays down, so that their copies cannot repair the data
+    /// loss.
     absence: Duration,
 }
 
@@ -104,7 +105,8 @@ impl Blackout {
             Pattern::PageCache => vec![(crash?, Crash::Process)],
         };
 
-        // After an instant restart, callers resend their requests, which often repairs the damage.
+        // Half of the time, keep the hosts down for a while. After an instant restart, callers resend their
+        // requests, which tends to repair the damage.
         let duration = if rng.bool() { outage(rng).min(longest / 2) } else { Duration::ZERO };
         let seeds = [(); 2].map(|()| (rng.f64() < SAME_DAMAGE_SHARE).then(|| rng.u64(..)));
 
@@ -121,7 +123,8 @@ impl Blackout {
             }
         }
 
-        // Small records rarely cross a sector boundary, so half of the interruptions wait for one that does.
+        // Small records rarely cross a sector boundary, so half of the time, wait for a write that does and
+        // can therefore be torn.
         let has_changes = if pattern != Pattern::PageCache && rng.bool() {
             File::can_tear
         } else {

@@ -8,9 +8,9 @@ use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::HostId;
 
-/// How long a crash waits for room in the budget: enough for a reconnect and a few round trips. A waiting
-/// crash starts the moment another node reports recovery, which tests whether that node reported it too
-/// early.
+/// How long a crash waits until the `max_down` limit allows it: enough for a reconnect and a few round trips.
+/// A waiting crash starts the moment another node reports recovery, which tests whether that node reported it
+/// too early.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Waits at most `limit` for `victim` to be allowed to go down. Returns whether it is allowed now.

@@ -28,7 +28,7 @@ const FASTEST_PACE: Duration = Duration::from_millis(60);
 const SLOWEST_PACE: Duration = Duration::from_secs(1);
 /// The share of bursts that are [absences](draw_absence).
 const ABSENCE_SHARE: f64 = 0.14;
-/// The pace of an absence leaves time for an election and a client retry.
+/// The typical duration of an absence, which leaves time for an election and a client retry.
 const ABSENCE_PACE: Duration = Duration::from_millis(1_500);
 /// With [`Nemesis::mostly_bursts`], the share of bursts that [strand a write](Stranding).
 const STRANDING_SHARE: f64 = 0.16;
@@ -36,11 +36,12 @@ const MAX_STEPS: u32 = 10;
 /// The probability that a step repeats the previous one, which lets a burst hit each new leader in the same
 /// way.
 const REPEAT_SHARE: f64 = 0.4;
-/// The probability that a step ends the earlier faults. Otherwise, it immediately adds to them, often within
-/// the same call. Too many overlapping faults would leave no quorum, and then nothing would happen.
+/// The probability that a step ends the earlier faults. Otherwise, the step's faults start immediately on top
+/// of the earlier ones, often within the same call. Too many overlapping faults would leave no quorum, and
+/// the system would simply stall.
 const TAKEOVER_SHARE: f64 = 0.7;
-/// The probability that crashed hosts restart immediately, while the round that they have forgotten is still
-/// in progress.
+/// The probability that crashed hosts restart immediately, so that they rejoin a protocol round that is still
+/// in progress without remembering it.
 const INSTANT_RESTART_SHARE: f64 = 0.7;
 /// With [`Nemesis::mostly_bursts`], the probability that a crash of several hosts waits for disk activity on
 /// each one.
@@ -76,8 +77,8 @@ struct Step {
     /// The delay after the previous step, before this step starts waiting for its event.
     delay: Duration,
     trigger: Trigger,
-    /// How long to wait for the event before accepting any topic. If the hosts remain silent, the faults
-    /// start anyway.
+    /// How long to wait for the trigger's event before accepting an event on any topic. If no event occurs at
+    /// all, the faults start anyway.
     patience: Duration,
     /// Whether this step ends all earlier faults in the burst.
     takes_over: bool,
@@ -125,7 +126,7 @@ impl Burst {
             };
 
             bursts.push(Self::new(start, length, nemesis, plan));
-            // Leave a quiet moment, so that clients can observe the damage.
+            // Pause between bursts, so that clients can observe the damage.
             start += length + part_of(rng, length / 8);
         }
         bursts
@@ -191,7 +192,7 @@ async fn run_chain(mut steps: Vec<Step>, sim: &Sim, nemesis: &Nemesis, hosts: &[
     let progress: Vec<_> = (0..=steps.len()).map(|_| CancellationToken::new()).collect();
     progress[0].cancel();
 
-    // Each fault ends early when the next step that takes over starts.
+    // Each fault ends early at the start of the next step that has `takes_over` set.
     let mut next_takeover = None;
     for (step, begun) in steps.iter_mut().zip(&progress[1..]).rev() {
         step.faults.iter_mut().for_each(|fault| fault.early_end.clone_from(&next_takeover));
@@ -235,7 +236,7 @@ fn draw_chain(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) -> (
     }
 
     if nemesis.max_down.is_some() {
-        // The budget may only allow the first of several crashes, so randomize their order.
+        // `max_down` may only allow the first of several crashes, so randomize their order.
         for step in &mut steps {
             rng.shuffle(&mut step.faults);
         }
@@ -282,7 +283,8 @@ impl Step {
     fn maybe_wait_for_disks(&mut self, rng: &mut Rng, longest: Duration) {
         if self.faults.len() > 1 && rng.f64() < DISK_CRASH_SHARE {
             let skips = *weighted(rng, &DISK_SKIPS);
-            // After an instant restart, callers resend their requests, which often repairs the damage.
+            // Half of the time, keep the hosts down for a while. After an instant restart, callers resend
+            // their requests, which tends to repair the damage.
             let outage = if rng.bool() { outage(rng).min(longest) } else { Duration::ZERO };
             for fault in &mut self.faults {
                 fault.disk_wait =
@@ -300,7 +302,8 @@ impl Step {
         }
     }
 
-    /// Waits for the step's event until `end` at the latest, and sets it as the cue of each fault.
+    /// Waits for the step's event until `end` at the latest, and records the event as the trigger of each
+    /// fault.
     async fn wait(&mut self, sim: &Sim, hosts: &[Host], end: Duration) {
         let remaining = || end.saturating_sub(sim.world.now());
         sleep(self.delay.min(remaining())).await;

@@ -85,8 +85,8 @@ pub(super) enum Moment {
     UnsyncedSend,
 }
 
-/// The host that a fault hits. If the chosen end of the cue's call is not a candidate, the fault hits the
-/// other end or, failing that, any candidate.
+/// The host that a fault hits. `Caller` and `Server` refer to the call that triggered the fault. If the
+/// chosen one is not a candidate, the fault hits the other or, failing that, any candidate.
 #[derive(Clone)]
 pub(super) enum Victim {
     Any,
@@ -297,8 +297,8 @@ impl Fault {
         self.end(sim);
     }
 
-    /// Adds jitter, usually only to the victim's outgoing traffic. Its requests then reach some nodes long
-    /// before others, while the remaining hosts are fast enough to observe the difference.
+    /// Adds jitter, usually only to the victim's outgoing traffic. The victim's requests then reach some
+    /// nodes long before others, and the other hosts stay fast enough to observe the resulting inconsistency.
     async fn add_jitter(&mut self, sim: &Sim, victim: &Host) {
         let jitter = Duration::from_millis(to_u64(log_uniform(&mut self.rng, JITTER)));
         let senders = if self.rng.f64() < GENERAL_JITTER_SHARE {
@@ -363,8 +363,8 @@ impl Fault {
         twins.retain(|copies| !copies.contains(&peer.id));
         let Some(copies) = self.rng.choice(twins) else { return };
 
-        // The fault ends by switching again, so that overlapping faults still leave the peer with its
-        // original copy.
+        // End the fault by switching copies again instead of restoring a saved one, so that the peer ends up
+        // with its original copy even if faults overlap.
         let other = || {
             let current = sim.world.links.lock().copy_for(peer.id, copies[0]);
             Host::new(&sim.world, copies[usize::from(current == copies[0])])

@@ -24,8 +24,8 @@ use crate::testing::sim::world::{FaultRecord, derive_rng};
 
 /// Fault numbers for gaps are reserved in advance, assuming one call per period of this length.
 const CALL_PERIOD: Duration = Duration::from_millis(5);
-/// A gap ends after this many operations have returned. With two, a held request arrives just after the next
-/// operation.
+/// The range for the number of operations that must return before a gap ends. If the number is two, a held
+/// request arrives just after the next operation.
 const OPERATIONS: RangeInclusive<u32> = 1..=3;
 /// The maximum length of a gap, in case the protocol cannot make progress without the node.
 const LONGEST_GAP: Duration = Duration::from_millis(600);
@@ -33,8 +33,8 @@ const LONGEST_GAP: Duration = Duration::from_millis(600);
 const LASTING_SHARE: f64 = 0.15;
 /// The probability that a gap affects replies instead of requests.
 const REPLY_SHARE: f64 = 0.15;
-/// The share of calls that get a gap when nodes call one another. A higher share would prevent them from ever
-/// electing a leader.
+/// The share of calls that get a gap when nodes call one another. A higher share would prevent the nodes from
+/// ever electing a leader.
 const SHARE_AMONG_NODES: f64 = 0.1;
 
 /// Generates the gaps for one nemesis.
@@ -110,7 +110,8 @@ impl Gaps {
         }
     }
 
-    /// Makes a call that has just started miss one node. Returns `None` if the call is spared.
+    /// Opens a gap, which cuts a newly started call off from one node. Returns `None` if this call gets no
+    /// gap.
     fn open(
         &self,
         sim: &Sim,
@@ -176,8 +177,8 @@ impl Gap {
     }
 }
 
-/// Writes a gap to the trace without waking the clients, as other faults would. Their calls would cause more
-/// gaps, and they would never pause.
+/// Writes a gap to the trace. Unlike other faults, a gap does not wake the clients, because their calls would
+/// open more gaps, and they would never pause.
 fn trace(sim: &Sim, text: String) {
     sim.world.trace.lock().push(EventKind::Fault(text));
 }

@@ -20,15 +20,16 @@ use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::HostId;
 use crate::testing::sim::world::{Status, derive_rng};
 
-/// One outage rotates through the hosts from seed to seed. The other two hit the busiest host, so that a
-/// leader's successor fails too.
+/// The number of outages per run. One of them targets a different host in each seed, in round-robin order.
+/// The other two hit the busiest host, so that a leader's successor fails too.
 const OUTAGES_PER_RUN: usize = 3;
-/// An extended outage costs more than the rest of a run, so only one seed in this many has one.
+/// An extended outage takes longer to simulate than the rest of a run, so only one in this many seeds
+/// includes one.
 const SEEDS_PER_EXTENDED_OUTAGE: u64 = 10;
 /// One fault takes the host out, and another may skew its clock.
 const FAULTS_PER_HOST: usize = 2;
-/// A restart follows a success, which is often the client's own. This delay lets it interrupt a later
-/// operation.
+/// The maximum delay before a client restart. The restart is triggered by a successful operation, often the
+/// client's own, so the delay lets it interrupt a later operation.
 const LONGEST_RESTART_DELAY: Duration = Duration::from_millis(400);
 
 /// A period in which some servers are unavailable, and all other hosts are healthy.
@@ -39,7 +40,8 @@ pub(in crate::testing::sim) struct Outage<'a> {
     is_round_robin: bool,
     /// Whether early progress is ignored, because it may rely on a lease that the service can no longer renew.
     pub(in crate::testing::sim) is_extended: bool,
-    /// Reserved in advance, so that shrinking can drop one outage without renumbering the others.
+    /// This outage's fault numbers. They are reserved in advance, so that shrinking can drop one outage
+    /// without renumbering the others.
     numbers: Range<usize>,
     /// The fault number reserved for the client restart, if the workload has one.
     restart_number: Option<usize>,
@@ -194,8 +196,8 @@ impl<'a> Outage<'a> {
         })
     }
 
-    /// Picks the victims from all tiers. Each is paired with the number of laps that the rotation has made
-    /// through its tier.
+    /// Picks the victims from all tiers. Each victim is paired with the number of complete round-robin passes
+    /// over its tier so far.
     fn choose_victims(&mut self, sent: &BTreeMap<HostId, usize>) -> Vec<(Host, usize)> {
         let tolerance = self.tolerance;
         let turn = self.turn();
@@ -209,9 +211,9 @@ impl<'a> Outage<'a> {
                 continue;
             }
 
-            // Every tier rotates with each seed. This tier also skips a host whenever the earlier tiers have
-            // exhausted their combinations. Otherwise, tiers of equal size would always fail in the same
-            // pairs.
+            // Each tier advances by one host per seed, and by one more whenever the earlier tiers have gone
+            // through all of their combinations. Without the extra step, tiers of equal size would always
+            // lose the same pairs of hosts.
             let first = (turn % combinations + turn / combinations) % hosts.len();
             combinations = combinations.saturating_mul(hosts.len());
 
@@ -222,8 +224,8 @@ impl<'a> Outage<'a> {
         victims
     }
 
-    /// Returns this outage's position in the rotation. Extended outages are counted separately, because their
-    /// seeds share a common factor.
+    /// Returns this outage's position in the round-robin order. Extended outages occur only at a fixed
+    /// interval of seeds, so the seed is divided by that interval to avoid skipping hosts.
     fn turn(&self) -> usize {
         let step = if self.is_extended { SEEDS_PER_EXTENDED_OUTAGE } else { 1 };
         (self.sim.seed() / step) as usize
@@ -326,8 +328,8 @@ impl<'a> Outage<'a> {
         join_all(self.faults.iter().map(|fault| fault.clone().run(self.sim, self.nemesis))).await;
     }
 
-    /// Restarts a client, and returns it before its program runs again. Returns `None` if no restart was
-    /// planned, or if the script's own faults would excuse the client from making progress.
+    /// Restarts a client, and returns that client before its program runs again. Returns `None` if no restart
+    /// was planned, or if the script's own faults mean that the client cannot be expected to make progress.
     pub(in crate::testing::sim) async fn restart_client(&self) -> Option<&Host> {
         let ClientRestart { client, delay, crash } = self.restart.as_ref()?;
         sleep(*delay).await;

@@ -21,9 +21,10 @@ use crate::testing::sim::activity::Action;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 
-/// Long enough for about half a dozen elections.
+/// The length of a rotation, which allows for about six elections.
 pub(super) const LENGTH: Duration = Duration::from_secs(4);
-/// Enough turns to fill [`LENGTH`], even if each turn ends with the next write.
+/// The number of turns in a rotation. It is enough to fill [`LENGTH`], even if each turn lasts for only one
+/// write.
 const TURNS: usize = 32;
 /// The maximum length of a turn, in case the other nodes cannot make progress. It outlasts common election
 /// timeouts and a client retry.

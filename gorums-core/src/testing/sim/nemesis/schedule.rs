@@ -32,8 +32,8 @@ const GAP_SHARE: f64 = 0.3;
 /// Among a workload's seeds with bursts, the share that use [rotations](super::rotation) instead if nodes
 /// call one another.
 const ROTATION_SHARE: f64 = 0.55;
-/// The share of a workload's seeds that have [ambushes](Nemesis::draw_ambushes). The rest have none, for the
-/// benefit of protocols that can safely send while they sync.
+/// The share of a workload's seeds that have [ambushes](Nemesis::draw_ambushes). The rest have none, so that
+/// protocols that can safely send while they sync are also tested without these frequent power losses.
 const AMBUSH_SHARE: f64 = 0.7;
 /// Each node gets one ambush per period. The ambush waits for at most half of the period.
 const AMBUSH_PERIOD: Duration = Duration::from_secs(1);
@@ -158,8 +158,8 @@ impl Nemesis {
             if self.prefers_bursts && rng.f64() < GAP_SHARE {
                 gaps = Gaps::new(targets);
             }
-            // Bursts would undo the effect of gaps, so keep them only if nodes call one another. Those nodes
-            // need long faults to change roles.
+            // Bursts would undo the effect of gaps, so in a run with gaps, keep the bursts only if nodes call
+            // one another. In that case, long faults are needed to make the nodes change roles.
             for burst in &mut bursts {
                 burst.needs_talking_nodes = gaps.is_some().then_some(true);
             }

@@ -20,13 +20,16 @@ use crate::testing::sim::activity::Action;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 
-/// Long enough for a workload's writers to make a few calls.
+/// How long to wait for a write to strand. It lets a workload's writers make a few calls.
 const PATIENCE: Duration = Duration::from_millis(400);
-/// Long enough to reconnect, elect a leader, and write.
+/// The maximum time for which the node with the stranded write is unavailable. It lets the other nodes
+/// reconnect, elect a leader, and write.
 const LONGEST_SEPARATION: Duration = Duration::from_millis(900);
-/// The limit for a held write. It is shorter than [`LONGEST_SEPARATION`], because no host has to reconnect.
+/// The maximum time for which a write is held. It is shorter than [`LONGEST_SEPARATION`], because no host has
+/// to reconnect.
 const LONGEST_HOLD: Duration = Duration::from_millis(600);
-/// The probability that the write is held instead of failing. The held form takes less time.
+/// The probability that the write is held on its links, rather than made to fail by crashes. Holding it takes
+/// less time.
 const HELD_SHARE: f64 = 0.4;
 
 pub(super) struct Stranding {
@@ -40,8 +43,9 @@ pub(super) struct Stranding {
 }
 
 impl Stranding {
-    /// Draws a stranding. `absences` lists the kinds of faults that make a node unavailable without losing
-    /// its memory. Returns `None` if the nemesis may not inject the faults that the drawn form needs.
+    /// Draws a burst that strands a write. `absences` lists the kinds of faults that make a node unavailable
+    /// without losing its memory. Returns `None` if the nemesis may not inject the faults that this burst
+    /// needs.
     pub(super) fn draw(
         rng: &mut Rng,
         targets: &[Target],
@@ -80,7 +84,8 @@ impl Stranding {
         let Self { trigger, outage, mut crashes, mut separation } = self;
         let remaining = || nemesis.end.saturating_sub(sim.world.now());
 
-        // Even after a late start, at least a quarter of the separation's duration falls within this burst.
+        // Limit the wait for a write, so that at least a quarter of the `separation` fault falls within this
+        // burst.
         let patience = remaining().saturating_sub(outage).min(PATIENCE + separation.duration / 4);
         let Some(mut cue) = trigger.wait(sim, hosts, patience).await.filter(|_| remaining() > outage) else {
             return;

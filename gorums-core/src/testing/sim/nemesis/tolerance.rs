@@ -23,7 +23,7 @@ pub(in crate::testing::sim) struct Tolerance {
     pub(in crate::testing::sim) restarts_client: bool,
 }
 
-/// Identifies what counts as one failure. Twins share an id.
+/// Identifies a server for the purpose of counting failures. Twins share an id, so they count as one failure.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::testing::sim) enum ServerId {
     Node(NodeId),
@@ -113,8 +113,8 @@ impl Tolerance {
 
     /// Returns whether `host` has restarted but has not yet called [`Host::recovered`].
     ///
-    /// This is always false in a tier that does not report recoveries, as is usual for a stateless one. A
-    /// report from a host outside all tiers counts for the default tier.
+    /// This is always false in a tier whose hosts never report recovery, which is usual for stateless hosts.
+    /// If a host outside all tiers reports recovery, the default tier is treated as one that reports it.
     pub(super) fn is_recovering(&self, host: &Host, sim: &Sim, nemesis: &Nemesis) -> bool {
         if !host.is_up() || !host.with_state(|host| host.is_recovering) {
             return false;

@@ -17,7 +17,8 @@ use crate::testing::sim::script::Sim;
 
 /// After this many replies, clients have probably found a new leader.
 const SETTLING_REPLIES: usize = 8;
-/// Most writes have two phases, and may repeat one of them.
+/// The number of calls that a write is assumed to make. Most writes have two phases, and may repeat one of
+/// them.
 const CALLS_PER_WRITE: usize = 3;
 
 /// Describes an event in protocol-independent terms.
@@ -70,13 +71,13 @@ impl Trigger {
         Self::draw(rng, &topics)
     }
 
-    /// Returns a trigger that catches the host that drives normal operation, while a reply to it is in
-    /// flight.
+    /// Returns a trigger that fires while a reply to a routine call is in flight. The caller is probably the
+    /// leader, if there is one.
     pub(super) fn routine_reply() -> Self {
         Self { topic: Topic::Routine, stage: Stage::ReplySent, skips: SETTLING_REPLIES }
     }
 
-    /// Draws a trigger that fires when one of a write's next calls reaches its first node.
+    /// Draws a trigger that fires when one of the next few calls made for writes first reaches a node.
     pub(super) fn write_arrives(rng: &mut Rng) -> Self {
         Self { topic: Topic::Write, stage: Stage::RequestReceived, skips: rng.usize(..CALLS_PER_WRITE) }
     }
@@ -88,7 +89,7 @@ impl Trigger {
     }
 
     fn draw(rng: &mut Rng, topics: &[(u32, Topic)]) -> Self {
-        // Callers act on replies, so most decisions are made at the last stage.
+        // Favour the last stage, because callers make most of their decisions when a reply arrives.
         let stages = [
             (2, Stage::RequestSent),
             (1, Stage::RequestReceived),

@@ -29,7 +29,8 @@ pub(super) const HABITS: [Habit; 6] = [
 const HURRY_SHARE: f64 = 0.2;
 /// The upper bound for a pause that was cut short, which is less than a round trip.
 const SHORT_PAUSE_MS: u64 = 5;
-/// The longest pause after a failure in the calm phase. It lets one of several competing clients finish first.
+/// The longest backoff after a failure in the calm phase. Backing off lets one of several competing clients
+/// finish first.
 const LONGEST_BACKOFF_MS: u64 = 1_000;
 /// After this many consecutive failures, a client only reads until the service recovers. Every ambiguous
 /// write makes the history harder to check.
@@ -44,8 +45,8 @@ const LONGEST_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 /// any failure, they read until they have found the new leader.
 const EAGER_WRITE_SHARE: f64 = 0.5;
 const LONGEST_EAGER_PAUSE_MS: u64 = 200;
-/// Allows for several round trips and a reconnect. An operation that takes longer continues concurrently with
-/// the next one.
+/// How long an operation may hold its client's turn, which allows for several round trips and a reconnect. An
+/// operation that takes longer continues concurrently with the next one.
 const LONGEST_TURN: Duration = Duration::from_millis(300);
 /// A client waits at most this long for its turn, because the client before it may be paused.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
@@ -137,13 +138,14 @@ impl<M: Model> Client<M> {
             }
             let access = if wants_write || reads.is_empty() { Access::Write } else { Access::Read };
 
-            // Prefer the kinds that the check is waiting for, but not after a failure: one kind may depend on another.
+            // Prefer the kinds of operation that the progress check is waiting for. After a failure, allow
+            // all kinds, because the failed kind may depend on another one.
             pending.retain(|kind| kind.0 == access && failures == 0);
             let drawn = random(..kinds(access).len() as u64) as usize;
             let kind = if pending.is_empty() { (access, drawn) } else { pending[drawn % pending.len()] };
 
-            // If the check depends on this client alone, run the required kind now. Otherwise, the client's
-            // habit might postpone it until the time is up.
+            // If the progress check depends on this client alone, run the required kind of operation now.
+            // Otherwise, the client's access pattern might postpone it until the check times out.
             let required = self.shared.check.borrow().required_of(&self.host);
             let kind = required.filter(|_| failures == 0).unwrap_or(kind);
 
@@ -173,8 +175,8 @@ impl<M: Model> Client<M> {
         Ok(())
     }
 
-    /// Runs an operation. If the nemesis uses gaps and only clients make calls, the clients take turns.
-    /// Otherwise, one operation would repair the damage done to a concurrent one, and their overlap would
+    /// Runs an operation. If the nemesis uses gaps and only clients make calls, the clients take turns. If
+    /// they ran concurrently, one operation would repair the damage done to another, and the overlap would
     /// make most results linearizable.
     async fn in_turn<T>(&self, operation: impl Future<Output = T>) -> T {
         let world = &self.host.world;
@@ -191,9 +193,9 @@ impl<M: Model> Client<M> {
         operation.await
     }
 
-    /// Pauses between two operations. Operations cost real time, and reveal the most when they follow one
-    /// another closely, or just after a fault starts or ends. Pauses are therefore long, but are often cut
-    /// short at those moments.
+    /// Pauses between two operations. Operations take real time to simulate, and are most likely to expose
+    /// bugs when they follow one another closely, or just after a fault starts or ends. Pauses are therefore
+    /// long, but are often cut short at those moments.
     async fn rest(&self, habit: Habit) {
         let alerted = async {
             while !chance(HURRY_SHARE) && !self.shared.is_calm.get() {

@@ -25,8 +25,8 @@ use crate::testing::sim::world::{Problem, Status};
 
 /// The shortest healthy period before and after an outage. It lets nodes reconnect, and most clients run an operation.
 const SHORTEST_REST: Duration = Duration::from_secs(2);
-/// How long an outage continues after progress. The busiest reader pauses for at most this long, so it gets to read from a
-/// deposed leader that has not yet heard of its successor.
+/// How long an outage continues after the service has made progress. The busiest reader pauses for at most
+/// this long, so it has a chance to read from a deposed leader that does not yet know it has been replaced.
 const LINGER: Duration = Duration::from_millis(200);
 /// Bounds an extended outage if the recovery time is practically unlimited. Leases are rarely longer.
 const LONGEST_EXTENSION: Duration = Duration::from_secs(300);
@@ -71,7 +71,8 @@ impl<M: Model> OutagePhase<'_, M> {
                 try_join(self.require_progress(&outage, extension), outage.run().map(Ok)).await?;
                 let ended = self.sim.world.now();
                 self.restart_time_limit(ended);
-                // A service that is slow to notice a failure may be just as slow to notice that the node is back.
+                // Wait at least as long as the outage took, because a service that is slow to notice a
+                // failure may be just as slow to notice that the node is back.
                 rest = rest.max(ended.saturating_sub(began));
             }
         }
@@ -91,13 +92,13 @@ impl<M: Model> OutagePhase<'_, M> {
         Err(self.shared.workload.no_recovery(&self.describe_stuck(&check)))
     }
 
-    /// Ends the outage once the service has made progress after `extension`. Ends it early if the script causes more failures than
-    /// are tolerated.
+    /// Waits for `extension`, and then ends the outage as soon as the service makes progress. Ends the outage
+    /// early if the script causes more failures than are tolerated.
     async fn require_progress(&self, outage: &Outage<'_>, extension: Duration) -> Result<(), Problem> {
         let world = &self.sim.world;
         let resume_reader = self.idle_one_reader();
         if !extension.is_zero() {
-            // This wait normally ends with the timeout.
+            // Wait for the whole extension, unless too many hosts fail in the meantime.
             let check = self.start_check(None);
             let _ = timeout(extension, self.wait_until(&check, || outage.exceeds_tolerance())).await;
         }
@@ -156,8 +157,9 @@ impl<M: Model> OutagePhase<'_, M> {
         Ok(())
     }
 
-    /// Idles one of several read-only clients until the token is cancelled. Active clients soon give up on a silent leader, so
-    /// none of them would read from it when it returns.
+    /// If there are several read-only clients, pauses one of them until the returned token is cancelled.
+    /// Active clients soon abandon an unresponsive leader, so only a paused one will read from that leader
+    /// when it comes back.
     fn idle_one_reader(&self) -> CancellationToken {
         let only_reads = |index: &usize| self.shared.workload.generators(*index, Access::Write).is_empty();
         let reader = self.clients_with(Access::Read).filter(only_reads).skip(1).last();
@@ -246,7 +248,7 @@ impl<M: Model> OutagePhase<'_, M> {
             }
             None::<()>
         });
-        // Counting only ends with the timeout.
+        // `count` never completes, so the timeout is expected.
         let _ = timeout(time, count).await;
         sent
     }

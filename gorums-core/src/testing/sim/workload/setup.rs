@@ -27,7 +27,8 @@ pub(super) fn describe_setup(client: &Host, since: Duration) -> String {
 fn describe_last_call(trace: &Trace, client: &Host, since: Duration) -> Option<String> {
     let events = || trace.events.iter().rev().take_while(|event| event.at >= since);
     let is_request = |message: &Message| {
-        // The membership service has the same prefix as gorums' signals, such as cancellations.
+        // The prefix alone does not identify control messages such as cancellations, because the membership
+        // service shares it.
         let is_served = trace.printers.by_method.contains_key(&*message.method);
         let is_signal = !is_served && message.method.as_bytes().starts_with(wire::CONTROL);
         message.from == Some(client.id) && !message.is_reply && !is_signal

@@ -147,7 +147,8 @@ impl State {
 
     fn poll_flush_http2(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_lean() {
-            // Lean frames may come into use while this flush is pending.
+            // If the flush is pending, save the waker, because the connection may switch to lean frames
+            // before the flush completes.
             self.http2.writer = None;
             let flushed = self.poll_write(cx);
             return if flushed.is_ready() { flushed } else { park(&mut self.http2.writer, cx) };

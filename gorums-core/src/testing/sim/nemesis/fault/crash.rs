@@ -17,7 +17,7 @@ use crate::testing::sim::script::Sim;
 use crate::testing::sim::world::{Status, derive_rng, derive_seed};
 
 /// With realistic disks, the share of crashes that only kill the process. The rest also lose the page cache,
-/// which most bugs depend on.
+/// which is needed to expose most bugs.
 const PROCESS_CRASH_SHARE: f64 = 0.3;
 
 impl Fault {
@@ -35,13 +35,13 @@ impl Fault {
             return;
         }
 
-        // If the crash had to wait for room, its cue no longer describes when it happened.
+        // If `max_down` delayed the crash, the triggering event no longer describes when the crash happened.
         self.cue.take_if(|_| sim.world.now() > requested_at);
         self.keep_down(sim, nemesis, victim).await;
     }
 
-    /// Crashes the victim when it has data matching `unsynced`, after skipping `skips` such moments. Gives up
-    /// once `patience` runs out.
+    /// Crashes the victim when it has data matching `unsynced`, ignoring the first `skips` opportunities.
+    /// Gives up once `patience` has elapsed.
     pub(in crate::testing::sim::nemesis) async fn run_when_unsynced(
         mut self,
         sim: &Sim,
@@ -92,7 +92,8 @@ impl Fault {
         self.crash.unwrap_or((drawn, seed))
     }
 
-    /// Crashes the victim unless a trap already has, and restarts it when the fault ends.
+    /// Crashes the victim, unless a blocking sync has already triggered the crash, and restarts it when the
+    /// fault ends.
     async fn keep_down(&mut self, sim: &Sim, nemesis: &Nemesis, victim: &Host) {
         let (crash, seed) = self.draw_crash(sim);
         let effect = match crash {
