@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_is_unintended_only_for_ordinary_host_names() {
+    fn flags_only_ordinary_host_names_that_resolve_to_loopback() {
         for (address, bound, expected) in [
             ("node1:80", "127.0.1.1:80", true),
             ("node1.example.org:80", "[::1]:80", true),

@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn holds_and_forwards_in_order() {
+    async fn held_bytes_arrive_in_order_when_forwarding_resumes() {
         let (faults, mut client, mut server, task) = link();
 
         faults.set(Direction::ToServer, Traffic::Hold);
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stop_reading_blocks_sender() {
+    async fn sender_blocks_when_link_stops_reading() {
         let (faults, mut client, _server, _task) = link();
         faults.set_both(Traffic::StopReading);
         tokio::task::yield_now().await;

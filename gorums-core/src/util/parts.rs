@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_after_a_ready_part_stay_due() {
+    fn parts_after_a_ready_part_are_polled_next_time() {
         let task = Task::new();
         let ready = |part, _: &mut Context<'_>| if part == 0 { Part::Ready(()) } else { Part::Waits };
 

@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn rejection_is_repeated_once_and_only_on_a_later_stream() {
+    fn rejection_is_replayed_once_on_a_later_stream() {
         let fences = Arc::new(Fences::default());
         let [lost, retried] = [1, 2].map(crate::MessageId::from_wire);
 

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn resolves_again_after_address_had_a_full_attempt() {
+    async fn lookup_is_repeated_once_its_result_was_tried_for_a_full_timeout() {
         let mut fast = answering_after(10);
         assert_eq!(attempt(&mut fast, 0).await, Ok(1));
         assert_eq!(attempt(&mut fast, 9000).await, Err(None));

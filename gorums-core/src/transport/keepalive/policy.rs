@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn rust_server_is_pinged_freely_unless_it_complains() {
+    fn rust_server_has_no_ping_limit_until_a_too_many_pings_error() {
         let announced = |at| Traffic { announced: at >= 20, ..Traffic::default() };
         let mut policy = PingPolicy::default();
         assert_eq!(pings(&mut policy, 50, announced), [0, 20, 30, 40, 50]);
@@ -126,7 +126,7 @@ mod tests {
     /// G12: Rust servers do not limit pings, so an earlier "too many pings" error must have come from a proxy
     /// or another server.
     #[test]
-    fn past_complaint_does_not_limit_direct_connection_to_rust_server() {
+    fn ping_backoff_does_not_apply_to_direct_connection_to_rust_server() {
         let mut policy = PingPolicy::default();
         policy.back_off();
         let direct = |_| Traffic { announced: true, is_direct: true, ..Traffic::default() };

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_follow_consumption_within_the_budget() {
+    fn window_size_tracks_consumption_up_to_shared_budget() {
         static BUDGET: AtomicUsize = AtomicUsize::new(40 * MIB);
         let [mut first, mut second] =
             [(); 2].map(|()| WindowSize { budget: &BUDGET, extra: 0, granted: None });
