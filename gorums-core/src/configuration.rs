@@ -213,7 +213,8 @@ impl Configuration {
         }
     }
 
-    /// Starts closing the pool and returns it. Returns `None` for a server's peers and clients.
+    /// Starts closing the pool and returns it. Returns `None` if this configuration holds the peers or
+    /// clients that have connected to a server.
     pub(crate) fn begin_close(&self) -> Option<&Arc<Pool>> {
         self.members().directory()?.begin_close();
         Some(self.pool())

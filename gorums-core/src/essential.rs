@@ -29,8 +29,8 @@ impl Drop for Restore {
     }
 }
 
-/// Runs `run`, marking its calls as essential. If one of those calls would otherwise have been rejected,
-/// calls `overruled` with its method name.
+/// Invokes `run`, and marks the calls that it makes as essential. If admission control would otherwise have
+/// rejected one of those calls, invokes `overruled` with that call's method name.
 pub(crate) fn within<T>(overruled: &impl Fn(&'static str), run: impl FnOnce() -> T) -> T {
     let _restore = Restore(SCOPE.replace(Scope::Inside));
     let output = run();

@@ -192,7 +192,7 @@ impl_debug! {
 ///
 /// Generated code defines a constant of this type for each upload method.
 pub struct UploadMethod<Req: 'static, Resp: 'static> {
-    /// The call that starts the handler.
+    /// The method for the initial request, which starts the upload's handler.
     pub(crate) opening: Method<(), Resp>,
     pub(crate) request: Format<Req>,
 }

@@ -286,7 +286,7 @@ fn call_fails_when_node_closes_concurrently() {
     });
 }
 
-/// G6: a call that is blocked from detaching its request by a full queue is woken once there is room.
+/// G6: if a full queue blocks a call from detaching its request, the call is woken once there is room.
 #[test]
 fn blocked_call_is_woken_when_queue_has_room() {
     explore(|| {
@@ -314,7 +314,8 @@ fn blocked_call_is_woken_when_queue_has_room() {
     });
 }
 
-/// Every part of a task that is woken gets polled, regardless of what the other parts do.
+/// When a task consists of several `Parts`, each part that is woken gets polled, even if other parts are
+/// woken concurrently.
 #[test]
 fn every_woken_part_is_polled() {
     explore(|| {

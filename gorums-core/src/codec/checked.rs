@@ -48,8 +48,8 @@ struct Findings {
 }
 
 impl Findings {
-    /// Returns the reason why encoding failed. This is a method because closures in [`encode`] would be
-    /// compiled for every message and writer type.
+    /// Returns the reason why encoding failed. This is a separate method because a closure inside [`encode`]
+    /// would be compiled once for every message and writer type.
     fn reason(&self, error: &impl Display) -> String {
         self.refusal.take().map_or_else(|| error.to_string(), |refusal| refusal.to_string())
     }
@@ -190,8 +190,9 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
         self.inner.collect_str(value)
     }
 
-    /// Inside `flatten`, `tag` and `untagged`, serde always reads the text form of types such as addresses,
-    /// so a codec that supports these attributes must write that form.
+    /// When serde deserializes a type that uses `flatten`, `tag` or `untagged`, it always expects the
+    /// human-readable form of values such as addresses. A codec that supports these attributes must therefore
+    /// write that form.
     fn is_human_readable(&self) -> bool {
         L::SELF_DESCRIBING
     }

@@ -22,7 +22,7 @@ use crate::codec::untyped::Untyped;
 
 /// The maximum nesting depth.
 const DEPTH: u8 = 128;
-/// How many elements a message may have in addition to one per byte. This allows for zero-sized elements.
+/// A message may contain one element per encoded byte, plus this many more to allow for zero-sized elements.
 const EMPTY_ELEMENTS: usize = 1024;
 /// The largest size hint to pass on, which limits how many elements a type preallocates.
 const MOST_EXPECTED: usize = 1024;
@@ -98,7 +98,7 @@ impl Limits<'_> {
         self.put(Reason(format!("it is nested more than {DEPTH} levels deep")))
     }
 
-    /// Charges one element to the budget, if `counts` is set.
+    /// Deducts one element from the remaining element budget, if `counts` is set.
     fn element(&self, counts: bool) -> Result<(), Reason> {
         let left = self.elements.get().checked_sub(usize::from(counts));
         self.elements.set(left.ok_or_else(|| Reason("it has more elements than bytes".to_owned()))?);
@@ -114,7 +114,8 @@ struct Limited<'l, T> {
     depth: u8,
     /// Whether the value's length comes from the message, so that its elements count towards the limit.
     counts: bool,
-    /// Whether this is a visitor for `deserialize_any`, where the type does not say what it expects.
+    /// Whether this visitor was passed to `deserialize_any`, which gives the format no hint about the
+    /// expected type.
     is_untyped: bool,
 }
 
@@ -130,8 +131,9 @@ impl<T> Limited<'_, T> {
     /// Discards a large size hint that comes from the peer, because some types preallocate for the whole
     /// hint.
     ///
-    /// A tuple's length comes from its type, and some types require that hint, so it is kept. In a
-    /// self-describing format, however, every length comes from the peer.
+    /// The hint for a tuple is kept, because its length is fixed by its type, and some types rely on the
+    /// hint. This exception does not apply to self-describing formats, where every length comes from the
+    /// peer.
     fn trusted_size_hint(&self, elements: Option<usize>) -> Option<usize> {
         let is_claimed = self.counts || self.limits.self_describing;
         elements.filter(|&elements| !is_claimed || elements <= MOST_EXPECTED)

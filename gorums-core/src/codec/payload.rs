@@ -68,7 +68,7 @@ impl Payload {
     }
 }
 
-/// A payload in a form that its receiver can extract the message from.
+/// The contents of a payload, ready to be decoded or downcast to the receiver's message type.
 enum Opened {
     Bytes(Bytes),
     /// A value of the type that the receiver expects.

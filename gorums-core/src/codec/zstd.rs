@@ -38,8 +38,8 @@ impl<C, const LIMIT: usize> Zstd<C, LIMIT> {
         let declared = get_frame_content_size(bytes)
             .map_err(|_| "it is not compressed with zstd; use the same codec at both ends")?;
 
-        // Streaming compressors do not declare a size. zstd never writes past the capacity, regardless of the
-        // declared size.
+        // Streaming compressors do not declare a size, so fall back to `LIMIT`. A false size is harmless,
+        // because zstd never writes past the buffer's capacity.
         let capacity = Self::check_len(declared.map_or(LIMIT, |len| len.try_into().unwrap_or(usize::MAX)))?;
         let mut plain = Vec::new();
         plain.try_reserve_exact(capacity)?;

@@ -17,10 +17,11 @@ use crate::util::ordered::OrderedMap;
 pub(crate) struct NodeSpec {
     pub(crate) id: u32,
     pub(crate) address: String,
-    /// Where the id came from. If `None`, the node uses the same source as the pool's initial nodes.
+    /// The origin of the node's id, which determines how the id is checked. `None` means the same origin as
+    /// for the pool's initial nodes.
     pub(crate) naming: Option<IdSource>,
-    /// Whether the address may be malformed or shared with another node. A new node may set this only if its
-    /// key is pinned.
+    /// Whether to accept an address that is malformed or shared with another node. For a new node, set this
+    /// only if the node's public key is pinned.
     pub(crate) is_lenient: bool,
     /// Creates the task that handles requests, if the node runs in this process.
     pub(crate) handles: Option<ChannelTaskFactory>,

@@ -145,13 +145,13 @@ impl Configuration {
         Ok(members)
     }
 
-    /// Creates new nodes at these addresses, which accept a server with any id. Their connections close when
-    /// they are dropped.
+    /// Creates seed nodes for these addresses. A seed node accepts a server with any id, and closes its
+    /// connection when it is dropped.
     pub(crate) fn with_seeds(&self, addresses: &[&str]) -> Self {
         let Some(directory) = self.members().directory() else { return self.with_nodes(Vec::new()) };
 
-        // Count down from the highest id, so that no member shares an id with these nodes and reuses their
-        // connections.
+        // Count down from the highest id to avoid the members' ids. A member with the same id as a seed node
+        // could otherwise reuse that node's connection.
         let ids = (1..=u32::MAX).rev().filter_map(NodeId::new);
         let settings = directory.lock_for_adding().clone();
         let mut nodes = Vec::new();

@@ -42,7 +42,8 @@ impl ConfigurationExt {
         let members = key.map_or_else(|| self.members.clone(), |key| self.members.with_order_key(key));
         let peers = members.nodes().iter().cloned().map(Peer::Node).collect();
 
-        // Pass the metadata on, because it carries the view's epoch, which members need to fence the calls.
+        // Forward the metadata to the function's calls. It carries the view's epoch, which members need in
+        // order to reject calls from an outdated view.
         let with_metadata = options.and_then(|options| options.metadata.clone()).map(|metadata| {
             let defaults = members.pool().options().call_options.as_deref().cloned().unwrap_or_default();
             Arc::new(CallOptions { metadata: Some(metadata), ..defaults })

@@ -19,7 +19,8 @@ use crate::quorum::tally::Quorum;
     label = "for calls on one node, import the service's other client trait, whose name ends in `NodeClient`"
 )]
 pub trait QuorumTarget<Q = Undecided>: sealed::Sealed {
-    /// The same as `Q`, except for the `compat` module's target for older generators.
+    /// The target's quorum type. This equals `Q` for all targets except the one in the `compat` module, which
+    /// supports code from older generators.
     #[doc(hidden)]
     type Quorum: Choice<Q> + Choice<Self::Quorum> + Into<Option<Quorum>>;
 

@@ -56,7 +56,8 @@ impl Configuration {
     {
         let interval = interval.max(Duration::from_millis(1));
 
-        // Identify the last yielded nodes by pool and ordinal, so that their connections are not kept open.
+        // Remember the last yielded nodes by pool and ordinal, because holding their handles would keep their
+        // connections open.
         let state = (this.clone(), derive, None, (Weak::new(), Vec::new()));
         let changes =
             unfold(state, move |(source, mut derive, mut due, (last_pool, last_ordinals))| async move {

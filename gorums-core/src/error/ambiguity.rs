@@ -24,8 +24,8 @@ pub(super) fn may_have_run(status: &Status) -> bool {
     declares_ambiguity(status) || broken_call::may_have_run(status)
 }
 
-/// Prepares a status for a caller in another process. Source errors are not sent, so any ambiguity that they
-/// imply is recorded in the status itself.
+/// Prepares a status for a caller in another process. Source errors are not sent over the wire, so if they
+/// show that the request may have run, the status itself is marked as ambiguous.
 pub(crate) fn for_remote_caller(status: &Status) -> Cow<'_, Status> {
     let needs_marker = broken_call::may_have_run(status) && !declares_ambiguity(status);
     if needs_marker { Cow::Owned(mark_ambiguous(status.clone())) } else { Cow::Borrowed(status) }
@@ -51,7 +51,7 @@ fn declares_ambiguity(status: &Status) -> bool {
     reason(status).map_or_else(|| is_ambiguous_code(status.code()), |reason| reason == MAY_HAVE_RUN)
 }
 
-/// Returns the status for a request that was not handled, because its deadline passed before its turn.
+/// Returns the status for a request whose deadline passed before its handler could start.
 pub(crate) fn never_started(text: String) -> Status {
     with_reason(Code::DeadlineExceeded, text, NEVER_STARTED)
 }
@@ -85,8 +85,8 @@ pub(crate) fn with_detail(code: Code, text: String, type_url: &str, detail: &imp
     with_details(code, text, vec![Any::pack(type_url, detail.encode_to_vec())])
 }
 
-/// Creates a status with the user's encoded detail. If the code implies the opposite of `may_have_run`, adds
-/// a second detail that overrides it.
+/// Creates a status with the user's encoded detail. If the status code alone would contradict `may_have_run`,
+/// adds a second detail that states explicitly whether the request may have run.
 pub(super) fn with_verdict(code: Code, text: String, detail: Bytes, may_have_run: bool) -> Status {
     let mut details = vec![detail];
     if may_have_run != is_ambiguous_code(code) {

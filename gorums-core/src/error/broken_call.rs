@@ -43,8 +43,8 @@ pub(super) fn is_interrupted(status: &Status) -> bool {
         .unwrap_or_else(|| has_transport_cause(status))
 }
 
-/// Returns whether tonic recognizes one of the status's causes. This detects hyper errors, such as a
-/// keepalive timeout, whose types this crate cannot name.
+/// Returns whether tonic can convert one of the status's source errors into a status. This is an indirect way
+/// to detect hyper errors, such as a keepalive timeout, whose types this crate cannot name.
 fn has_transport_cause(status: &Status) -> bool {
     Status::try_from_error(Box::new(Causes(status.clone()))).is_ok()
 }

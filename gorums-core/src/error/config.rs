@@ -34,7 +34,7 @@ pub enum ConfigError {
     /// Two nodes have the same id.
     #[error("node id {id} is given twice, for {first} and {second}: each node needs its own id")]
     DuplicateId {
-        /// The id.
+        /// The duplicate id.
         id: NodeId,
         /// The first node's address.
         first: String,
@@ -44,7 +44,7 @@ pub enum ConfigError {
     /// Two nodes have the same address.
     #[error("nodes {first} and {second} have the same address {address}: one process would vote twice")]
     DuplicateAddress {
-        /// The address.
+        /// The duplicate address.
         address: String,
         /// The first node with this address.
         first: NodeId,
@@ -56,9 +56,9 @@ pub enum ConfigError {
         "bad address {address:?}: {reason}; write it as \"host:port\", such as \"10.0.0.1:8080\" or \"[::1]:80\""
     )]
     BadAddress {
-        /// The address.
+        /// The invalid address.
         address: String,
-        /// What is wrong with it.
+        /// Why the address is invalid.
         reason: &'static str,
     },
     /// The two configurations were built separately and cannot be combined.
@@ -122,14 +122,14 @@ pub enum ServerError {
         "{id} is not a valid member id: ids are from 1 to 1048575, and the server itself is one of the members"
     )]
     BadId {
-        /// The id.
+        /// The invalid id.
         id: u32,
     },
     /// The reflection descriptors are not an encoded `FileDescriptorSet`.
     #[cfg(feature = "reflection")]
     #[error("the file descriptor set for reflection cannot be read: {reason}")]
     BadDescriptors {
-        /// What is wrong with them.
+        /// Why the descriptors could not be decoded.
         reason: String,
     },
     /// The server cannot listen on this address.
@@ -137,7 +137,7 @@ pub enum ServerError {
     Bind {
         /// The requested address.
         address: String,
-        /// The reason.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
     /// The server cannot be [mounted](crate::ServerBuilder::mount).

@@ -19,8 +19,8 @@ pub(crate) struct Fault {
     pub(crate) source: Option<Source>,
     /// The request may have reached the node.
     pub(crate) sent: bool,
-    /// The handler may have done work regardless of `kind`, because the caller rejected its reply or it
-    /// received upload chunks.
+    /// Whether the handler may have done work, regardless of `kind`. This is set if the handler replied but
+    /// the caller rejected the reply, or if the handler received upload chunks.
     pub(crate) handled: bool,
     /// An earlier transmission of the request, or an earlier attempt of the call, may have taken effect on
     /// the node.

@@ -30,7 +30,8 @@ use crate::id::NodeId;
 #[derive(Clone)]
 pub struct NodeError(Box<Details>);
 
-/// Boxed to keep `Result<_, NodeError>` small, because every reply passes through many functions in one.
+/// The contents of a [`NodeError`]. They are boxed to keep `Result<_, NodeError>` small, because every reply
+/// is moved through many functions inside such a `Result`.
 #[derive(Clone)]
 struct Details {
     node: NodeId,
@@ -42,7 +43,7 @@ struct Details {
     earlier_errors: Vec<NodeError>,
     /// A hint about the call's options. Usually empty.
     note: String,
-    /// The requests that this error came from, so that a test cluster can trace it to a panic.
+    /// The requests that produced this error. A test cluster uses them to trace the error to a handler panic.
     #[cfg(feature = "testing")]
     requests: Box<[crate::probe::RequestId]>,
 }
@@ -64,7 +65,8 @@ impl Fault {
 }
 
 impl NodeError {
-    /// Makes this error replace a reply or the `replaced` error, preserving any ambiguity.
+    /// Prepares this error to replace the `replaced` error, or a reply if `replaced` is `None`. If the
+    /// request may have taken effect, this error becomes ambiguous.
     pub(crate) fn in_place_of(mut self, replaced: Option<&Self>) -> Self {
         self.0.fault.earlier |= replaced.is_some_and(|replaced| replaced.0.fault.earlier);
 
@@ -82,7 +84,7 @@ impl NodeError {
             let Fault { kind, sent, .. } = &error.0.fault;
             self.0.fault.earlier |= error.is_ambiguous();
 
-            // Leave out the nodes that the call never asked.
+            // Omit the errors of nodes that the call never contacted.
             *sent
                 || !matches!(
                     kind,

@@ -43,11 +43,12 @@ pub enum QuorumErrorKind {
 }
 
 impl QuorumErrorKind {
-    /// Returns the kind to report for a call with these errors, and the kind for nodes that have not
-    /// answered.
+    /// Returns the error kind to report for a call that failed with `errors`, and the error kind to assign to
+    /// the nodes that have not answered.
     ///
-    /// If any node timed out, the call has missed its deadline, regardless of which end noticed. A node's own
-    /// deadline does not count, because it is reported as an ordinary status.
+    /// If any node timed out, the call has missed its deadline, whether the caller or the node noticed it
+    /// first. A separate deadline that a node sets for itself does not count, because it is reported as an
+    /// ordinary status.
     pub(crate) fn given(self, errors: &[NodeError]) -> (Self, NodeErrorKind) {
         let is_timeout = |error: &NodeError| matches!(error.kind(), NodeErrorKind::DeadlineExceeded);
         if self == Self::DeadlineExceeded || errors.iter().any(is_timeout) {

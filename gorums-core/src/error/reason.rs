@@ -23,7 +23,7 @@ pub enum Reason {
     NoMatch {
         /// How many equal replies were needed.
         needed: usize,
-        /// How many were still possible.
+        /// How many equal replies were still possible.
         possible: usize,
         /// The class of the failures that must be resolved for the call to succeed.
         class: ErrorClass,

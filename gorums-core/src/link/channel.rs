@@ -251,7 +251,7 @@ impl Channel {
 
 #[cfg(feature = "_metrics")]
 impl Drop for Channel {
-    /// Publishes the node's final counters to the metrics, which would otherwise lose them.
+    /// Publishes the node's final counters, so that the counts since the last periodic update are not lost.
     fn drop(&mut self) {
         if let Some(metrics) = self.pool.metrics() {
             metrics.remove_node(self.ordinal);

@@ -182,8 +182,8 @@ impl Dialler {
             stream.connection_state.retire_signal.cancel();
             served = boxed(stream.retire()).await;
             // Keep the error if the main stream was short-lived, so that the back-off still applies to a
-            // server that retires every connection immediately. Other order keys just follow the main
-            // channel.
+            // server that retires every connection immediately. Other order keys need no such check, because
+            // they wait for the main channel's connection.
             if !self.channel.is_main() || self.redial_state.is_stream_stable(Instant::now()) {
                 served = served.map_err(|end| stream.ignore_status_after_close(end));
             }
@@ -240,7 +240,8 @@ impl Dialler {
     /// is requested, rejected metadata is renewed, or the main channel's connection changes.
     async fn wait_before_redial(&mut self, pause: Duration, jitter: f64) {
         let pause_on_demand = PAUSE_ON_DEMAND + JITTER_ON_DEMAND.mul_f64(jitter);
-        // On-demand dials replace the back-off's dials, so that the two rates do not add up.
+        // After an on-demand dial, wait at least as long as the on-demand pause. Otherwise, back-off dials
+        // would be made on top of the on-demand dials.
         let pause =
             if mem::take(&mut self.has_dialled_on_demand) { pause.max(pause_on_demand) } else { pause };
 
@@ -248,8 +249,8 @@ impl Dialler {
         let demanded = async {
             self.channel.demanded().await;
             if pause == NEVER {
-                // This channel is waiting for the main channel's connection, and `demanded` has already
-                // passed the demand on.
+                // This channel cannot dial until the main channel has a connection. `demanded` has already
+                // forwarded the demand to the main channel, so just keep waiting.
                 pending::<()>().await;
             }
             min_pause.await;
@@ -271,7 +272,8 @@ impl Dialler {
         };
 
         if should_reset_backoff {
-            // Reopen the queue first, because callers stop reopening it once the rejection is cleared.
+            // Reopen the queue before clearing the rejected metadata, because callers only reopen the queue
+            // themselves while that metadata is set.
             self.channel.resume_accepting();
             // A renewal and a redial request may both be pending, and one dial satisfies both.
             self.channel.clear_refused_metadata();
@@ -287,8 +289,8 @@ impl Dialler {
         let refused = self.renewal_state.take_renewal()?;
         let source = self.channel.disconnect_cause()?;
 
-        // If requests fail below, they do so despite the latest metadata. Treat that metadata as rejected, so
-        // that only its next change counts as a renewal.
+        // If the decision below fails requests, record the latest metadata as rejected. That way, only a
+        // further change to the metadata counts as a renewal.
         let metadata = &self.channel.pool().options().headers;
         let source = StreamStatus::mark_outdated(source, refused.is_renewed(metadata));
         let latest = MetadataSnapshot::new(&metadata.borrow());
@@ -368,7 +370,7 @@ impl Dialler {
         }
     }
 
-    /// Fails the requests that were already waiting for this channel when it last sent its metadata.
+    /// Fails the requests that were already queued when this channel last sent its metadata to open a stream.
     fn fail_requests_queued_before_opening(&self, source: &Source) {
         for channel in self.opener.waiting_channels() {
             let failed = channel.with_queue(Queue::fail_before_opening);

@@ -159,7 +159,7 @@ impl NestedCallGuard {
         Self(handler)
     }
 
-    /// Returns whether the marked handler is the one running on this thread.
+    /// Returns whether this guard belongs to the handler that is running on this thread.
     pub(crate) fn is_current_handler(&self) -> bool {
         with_current_request(|current| Some(Arc::ptr_eq(current, &self.0))).unwrap_or(false)
     }
@@ -171,8 +171,8 @@ impl Drop for NestedCallGuard {
     }
 }
 
-/// Returns the latest time until which a successful call may wait for nodes that it does not need. This
-/// leaves the current handler half of its remaining time, so that its reply is not late. Returns `None`
+/// Returns the time at which a successful call must stop waiting for nodes that it does not need. The limit
+/// is halfway to the current handler's deadline, so that the handler can still reply in time. Returns `None`
 /// unless the handler's caller is waiting with a deadline.
 pub(crate) fn limit_for_optional_wait() -> Option<Instant> {
     let deadline = with_current_request(|current| current.deadline().filter(|_| !current.is_one_way()))?;

@@ -244,7 +244,8 @@ impl Node {
 }
 
 impl Fault {
-    /// Converts the fault into an error of `node`. A timeout with no other cause reports an unfinished dial.
+    /// Converts the fault into a `NodeError` for `node`. If the fault is a timeout with no known cause and
+    /// the node is still being dialled, the pending dial is reported as the cause.
     pub(crate) fn into_node_error(mut self, node: &Node) -> NodeError {
         if matches!(self.kind, NodeErrorKind::DeadlineExceeded) && self.source.is_none() {
             self.source = node.channel().connecting_cause(self.sent);

@@ -33,8 +33,8 @@ pub(crate) struct Outbox {
     /// The stream's sequence number within its channel.
     epoch: Epoch,
     state: Mutex<OutboxState>,
-    /// The size of the messages in `state`, in bytes. This copy lets it be checked before each request
-    /// without locking.
+    /// The size of the messages in `state`, in bytes. It is mirrored here so that it can be checked before
+    /// each request without locking.
     queued_bytes: AtomicUsize,
     /// Notified when messages are taken, and when the driver starts running while messages are overdue.
     room_freed: Notify,
@@ -45,8 +45,8 @@ pub(crate) struct Outbox {
     has_sendable_upload: AtomicBool,
     /// Whether a streaming handler has added a reply since the messages were last taken.
     has_streamed_reply: AtomicBool,
-    /// Whether the messages are overdue. If so, handlers give way to the driver, which must not delay the
-    /// messages any further.
+    /// Whether the messages have waited too long to be written. If so, handlers let the driver run first, and
+    /// the driver must not delay the messages any further.
     is_overdue: AtomicBool,
     flows: Flows,
 }
@@ -116,8 +116,8 @@ impl Outbox {
         &self.flows
     }
 
-    /// Returns how a handler that is about to run must give way to [overdue] replies, or `None` if it may run
-    /// now.
+    /// If there are [overdue] replies, returns whether a handler that is about to run must yield or sleep so
+    /// that the driver can write them. Returns `None` if the handler may run now.
     #[inline]
     pub(crate) fn must_give_way(&self, given: &mut GivenWay) -> Option<GiveWay> {
         if self.len() == 0 { None } else { self.check_age(given) }

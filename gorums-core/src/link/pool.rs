@@ -151,7 +151,7 @@ impl Pool {
         &self.options
     }
 
-    /// Returns the balancer for this method's balanced stages.
+    /// Returns the load balancer for the balanced stages of calls to `method`.
     pub(crate) fn balancer(&self, method: &'static str) -> SharedBalancer {
         self.balancers.of_method(method, self.options.jitter_seed)
     }

@@ -63,10 +63,11 @@ pub(crate) enum Push {
 #[repr(C)]
 pub(crate) struct Queue {
     driver_waker: Option<Waker>,
-    /// When the queue last became non-empty. `None` after a requeue, because requeued requests are older.
+    /// When the queue last became non-empty. `None` after a requeue, because the requeued requests have been
+    /// waiting since before that time.
     non_empty_since: Option<Instant>,
-    /// Whether the driver is waiting for window or credit from the peer. New requests do not wake it then, because it
-    /// could not send them.
+    /// Whether the driver is waiting for the peer to grant flow-control window or credit. While it waits, new
+    /// requests do not wake it, because it could not send them.
     driver_awaits_window: bool,
     accept_state: AcceptState,
     counts: QueueCounts,
@@ -78,7 +79,7 @@ pub(crate) struct Queue {
     driver_holds_batch: bool,
     /// Requests that were withdrawn while the driver held them in a batch. The driver leaves them out.
     withdrawn_from_batch: Vec<MessageId>,
-    /// The end of the queue at the time of the last attempt to open a stream.
+    /// The place that the next request would have received when the channel last tried to open a stream.
     end_at_opening: Option<Place>,
 }
 
@@ -117,7 +118,7 @@ impl Queue {
     }
 
     /// Returns whether the queue has room for a request. A request with `Overflow::Wait` always fits, because
-    /// its waiting call holds the memory.
+    /// its memory is attributed to the waiting call rather than to the queue.
     #[inline]
     fn fits(&self, request: &Outgoing) -> bool {
         if request.overflow == Overflow::Wait {
@@ -147,7 +148,7 @@ impl Queue {
         request.holder = if is_held { Holder::Call } else { Holder::Queue };
         self.backlog.work.append(request);
 
-        // Skip the budget while the backlog is short, to keep one-way messages cheap.
+        // Skip updating the slow-node budget while the backlog is short, to keep one-way messages cheap.
         if !is_held && self.backlog.load().is_backlog_long() {
             self.backlog.update(Event::Added { work: request.memory_size(), started: now }, now);
         }
@@ -212,7 +213,8 @@ impl Queue {
     fn record_failed(&mut self, requests: &[Outgoing]) {
         self.counts.failed += requests.len() as u64;
 
-        // Some calls have no entry to receive the error. They learn of the failure when they call `detach`.
+        // Some calls cannot receive the error through the call table. Remember their failures, so that
+        // `detach` can report them.
         let needs_report = |request: &&Outgoing| match request.holder {
             Holder::BlockedCall => true,
             Holder::Call => !request.is_awaited(),
@@ -260,8 +262,8 @@ impl Queue {
         self.backlog.work.limit.saturating_sub(self.backlog.work.detached_bytes())
     }
 
-    /// Returns whether any request may have spent more than 1% of its remaining time in the queue. If so, the
-    /// timeout encoded in its message needs updating.
+    /// Returns whether any request's time in the queue may exceed 1% of the time left until its deadline. If
+    /// so, the timeout encoded in its message needs updating.
     pub(crate) fn has_stale_timeouts(&self, now: Instant) -> bool {
         // Fast path: a wait of up to 100 microseconds is far below the timer resolution, so the timeouts are
         // still accurate.
@@ -387,8 +389,8 @@ impl Queue {
         self.fail_matching(&|request| !request.wait_for_ready)
     }
 
-    /// Records the end of the queue when a stream is opened, to identify the requests that predate its
-    /// metadata.
+    /// Records the current end of the queue when a stream is opened, so that the requests queued before the
+    /// stream's metadata was read can be identified later.
     pub(crate) fn mark_opening(&mut self) {
         self.end_at_opening = Some(self.backlog.work.next_place());
     }
@@ -399,8 +401,9 @@ impl Queue {
         self.fail_matching(&|request| !request.wait_for_ready && request.place < end)
     }
 
-    /// Returns whether requests can stay queued for now, which requires the queue to be open and at most half
-    /// full. The other half is reserved for requests that arrive before the driver can drain it.
+    /// Returns whether requests can be held back instead of being sent, which requires the queue to be open
+    /// and at most half full. The other half leaves room for requests that arrive before the driver can drain
+    /// the queue.
     pub(crate) fn can_hold_requests(&self) -> bool {
         let load = self.backlog.load();
         let is_half_full =
@@ -416,7 +419,8 @@ impl Queue {
         if let AcceptState::Closed(cause) = &self.accept_state { cause.clone() } else { None }
     }
 
-    /// Accepts all requests again and resets the budget, because a connection is available or soon will be.
+    /// Accepts all requests again and resets the slow-node budget, because a connection is available or soon
+    /// will be.
     pub(crate) fn resume_accepting(&mut self) {
         self.backlog.budget.reset();
         if self.is_failing_fast() {

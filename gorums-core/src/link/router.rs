@@ -134,8 +134,8 @@ impl MessageRouter {
     /// Routes an error or the end of a reply stream.
     #[inline(never)]
     fn route_status(&self, id: MessageId, code: Code, message: &Message<'_>, now: Instant) {
-        // No call uses sequence number 0, so a status with that number answers the stream probe and can be
-        // ignored.
+        // No call uses sequence number 0. A status with that number is the response to the probe sent when
+        // the stream opened, and can be ignored.
         if id.sequence() != 0 {
             self.channel.deliver_status(id, message.method(), code, || self.status_of(message), now);
         }
@@ -175,8 +175,8 @@ impl MessageRouter {
     pub(crate) fn try_handle_control(&mut self, message: &Message<'_>) -> bool {
         match message.method() {
             wire::CANCEL => self.cancel(MessageId::from_wire(message.id())),
-            // Ignore the peer's retirement while discarding requests, because confirming it would claim that all
-            // requests were accepted.
+            // Ignore the peer's retirement while discarding requests, because a confirmation would wrongly
+            // tell the peer that all of its requests were accepted.
             wire::RETIRE if self.dropped_request_bytes.is_some() => {}
             wire::RETIRE => self.retirement.peer_retired_token.cancel(),
             wire::GO_AWAY => self.retirement.go_away.record_received(),

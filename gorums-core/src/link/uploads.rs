@@ -27,16 +27,19 @@ use crate::link::outbox::Outbox;
 pub(crate) const READ_AHEAD: usize = 512 << 10;
 /// The number of bytes that a running upload buffers for its slowest node, unless the chunks are large.
 const BASE_BACKLOG_LIMIT: usize = 8 << 20;
-/// The minimum number of chunks buffered for the slowest node. A fast node takes two at a time, so a smaller
-/// backlog would fill up immediately.
+/// The minimum number of chunks buffered for the slowest node. A fast node consumes two chunks at a time, so
+/// a smaller backlog would fill up immediately.
 const MIN_BACKLOG_CHUNKS: usize = 5;
-/// For large chunks, the wait budget's backlog limit is this multiple of the bytes last appended to an upload. This
-/// keeps a node from counting as slow merely because it alternates between two uploads.
+/// When chunks are large, the backlog limit used to detect a slow node is this multiple of the size of the
+/// latest push of chunks. This keeps a node from counting as slow merely because it alternates between two
+/// uploads.
 const BACKLOG_LIMIT_IN_CHUNK_BATCHES: usize = 8;
-/// Bytes added to the size of each upload, so that the backlog and the budget also account for the number of small uploads.
+/// A fixed overhead, in bytes, added to the size of each upload, so that many small uploads also count
+/// towards the backlog and the slow-node budget.
 const UPLOAD_OVERHEAD_BYTES: usize = 4 << 10;
-/// A longer gap between two uploads' pushes counts as idle time, because a running upload may be waiting for
-/// its source. This is roughly the time needed to send the largest chunk at 10 MB/s.
+/// If more than this much time passes between the pushes of two uploads, the gap counts as idle time, because
+/// a running upload may be waiting for its source. This is roughly the time needed to send the largest chunk
+/// at 10 MB/s.
 const MAX_BUSY_GAP: Duration = Duration::from_millis(500);
 
 /// One encoded message of an upload. Nodes that get the same chunk share its bytes.
@@ -58,8 +61,8 @@ struct UploadTable {
     lanes: Lanes,
     /// The upload that was served most recently, for round-robin scheduling.
     last_served_upload: Option<MessageId>,
-    /// When a call last pushed chunks or reached its quorum. The budget has measured the offered load up to
-    /// this time.
+    /// When a call last pushed chunks or reached its quorum. The offered load has been measured up to this
+    /// time.
     pace_measured_until: Option<Instant>,
     /// The size, in bytes, of the most recent push of chunks.
     last_push_len: usize,
@@ -173,7 +176,8 @@ impl Uploads {
             started_upload = (sent > 0 && !mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
             lane.unconfirmed_bytes += sent;
 
-            // End the stall here, because the call that would otherwise end it may not be polled.
+            // The node has caught up, so mark the upload as no longer stalled. The call would normally do
+            // this, but its future might not be polled.
             if lane.state == LaneState::BlocksQuorum && lane.chunks.is_empty() {
                 lane.state = LaneState::Running;
             }
@@ -214,8 +218,8 @@ impl Uploads {
         }
     }
 
-    /// Records that a quorum of other nodes is waiting for this upload. Returns whether the node is lagging
-    /// and should be dropped.
+    /// Records that this upload is stalled: a quorum of other nodes has to wait for this node. Returns
+    /// whether this node is lagging and should be dropped from the upload.
     pub(crate) fn record_stall(&self, id: MessageId, round_trip: Duration) -> bool {
         self.0.change(|backlog, now| {
             backlog.budget.set_round_trip(round_trip);
@@ -232,8 +236,8 @@ impl Uploads {
         });
     }
 
-    /// Records that a running upload has continued without the node, so that later uploads do not wait as
-    /// long.
+    /// Records that a running upload has given up waiting for the node, so that later uploads give up on it
+    /// sooner.
     pub(crate) fn forfeit_patience(&self) {
         self.0.change(|backlog, now| {
             backlog.record(Event::Other, now);
@@ -241,8 +245,8 @@ impl Uploads {
         });
     }
 
-    /// Returns how long a healthy node may need to give every upload one turn, which is also how long an
-    /// upload may have to wait for its turn.
+    /// Returns how long a healthy node may need for one round-robin pass over all uploads. This is also how
+    /// long an upload may have to wait for its turn to send.
     pub(crate) fn time_for_one_turn_each(&self) -> Duration {
         let backlog = self.0.lock();
         backlog.budget.time_allowed_for(backlog.work.lanes.summary().next_turn_bytes)
@@ -251,8 +255,8 @@ impl Uploads {
     /// Lets the rest of an upload outlive its successful call. If the call is blocked, `caller` is woken when it should try again.
     pub(crate) fn detach(&self, id: MessageId, caller: &Waker) -> Detach {
         self.0.change(|backlog, now| {
-            // The quorum has now consumed the whole upload. A blocked call already recorded that on its first
-            // attempt.
+            // The quorum has now consumed the whole upload, so count the remaining bytes towards the offered
+            // load. Skip this if a blocked call is retrying, because its first attempt already counted them.
             let table = &mut backlog.work;
             let is_repeat = table
                 .lanes
@@ -345,8 +349,9 @@ impl Backlog<UploadTable> {
 }
 
 impl UploadTable {
-    /// Returns the start of the interval that a push is measured over. If another upload was running, the
-    /// callers were already busy before this upload's previous push.
+    /// Returns the start of the interval over which a push's offered load is measured. If another upload was
+    /// running, the interval may start before this upload's previous push, because the callers were already
+    /// busy.
     fn callers_busy_since(&self, previous_push_at: Instant) -> Instant {
         let is_busy = self.lanes.summary().busy > 0;
         self.pace_measured_until
@@ -364,8 +369,8 @@ impl Work for UploadTable {
         let backlog = self.lanes.summary().backlog_bytes;
         let has_blocked_calls = !self.lanes.summary().stalled.is_empty();
 
-        // Each upload has its own limit, so concurrent uploads can hold more in total, and their progress is
-        // correspondingly less even.
+        // Each upload has its own limit, so concurrent uploads can together buffer more than a single one,
+        // and their backlog fluctuates more. Never report a limit below the current backlog.
         let backlog_limit =
             BASE_BACKLOG_LIMIT.max(BACKLOG_LIMIT_IN_CHUNK_BATCHES * self.last_push_len).max(backlog);
         Load { backlog, backlog_limit, has_blocked_calls, is_paid_by_patience: false }

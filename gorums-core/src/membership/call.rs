@@ -190,8 +190,8 @@ where
                     Some((_, reply)) => {
                         state.record_reply(&reply);
                         if reply.result.is_err() && views.has_changed().unwrap_or(false) {
-                            // The node may have rejected the request because of its epoch, which must not
-                            // count as a failure.
+                            // The view has changed, so the node may have rejected the request only because
+                            // its epoch was outdated. Move to the new view instead of counting a failure.
                             break;
                         }
                         verdict = rule.reply(reply.node, reply.result);
@@ -216,7 +216,7 @@ where
     }
 
     /// Resends the request to a node in the current view, if the node did not handle it and may accept it
-    /// now. Returns false otherwise, in which case the failure counts until a newer view arrives.
+    /// now. Returns false otherwise, in which case the node counts as failed until a newer view is known.
     fn try_resend(
         &mut self,
         state: &mut CallState<Resp, S>,
@@ -280,8 +280,8 @@ impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
         }
     }
 
-    /// Waits for the seeds to reject a first call with their views, and adopts one of those views. Returns
-    /// the seeds' replies.
+    /// Waits for the seeds to reject the initial call, and adopts one of the views attached to their
+    /// rejections. Returns the seeds' replies.
     async fn learn_from_seeds(
         &mut self,
         members: &Members,
@@ -336,8 +336,8 @@ impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
         }
     }
 
-    /// Moves the call into `view`. Returns the replies that still count, and drops the others so that their
-    /// nodes receive the request again.
+    /// Switches the call to `view`. Returns the replies that remain valid in that view, and drops the others
+    /// so that their nodes receive the request again.
     fn enter(&mut self, view: &View) -> Vec<NodeReply<Resp>> {
         // No node handles a request with epoch 0.
         if self.facts.is_repeatable || self.epoch == 0 {
@@ -380,8 +380,8 @@ impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
         self.facts = CallFacts { deadline: deadline.or(facts.deadline), ..facts };
         self.nodes.extend(rest.node_ids());
 
-        // A second entry is rare. The default capacity of four would exceed 1 KiB, a size at which glibc
-        // first consolidates all its free memory.
+        // `sent` rarely needs a second entry. `Vec`'s default capacity of four would take more than 1 KiB,
+        // and glibc consolidates all its free memory before an allocation of that size.
         self.sent.reserve_exact(1);
         self.sent.push((self.epoch, source));
     }
@@ -394,7 +394,8 @@ impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<(u64, NodeReply<Resp>)>> {
         let mut polled = Poll::Ready(None);
-        // Nodes that replied to an earlier part of the call also count towards an upload's quorum.
+        // Nodes that have already replied to an earlier transmission of this request also count towards an
+        // upload's quorum.
         let has_replied = |node| self.successes.iter().any(|reply| reply.node == node);
 
         for (epoch, sent) in &mut self.sent {

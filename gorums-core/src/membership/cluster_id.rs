@@ -20,7 +20,7 @@ use crate::membership::member::{HandlerFuture, Member};
 use crate::membership::messages::{NAME, Name, Named, foreign};
 use crate::membership::view::{Nodes, View, ids};
 
-/// The delay between proposals from consecutive members.
+/// Members stagger their proposals by this delay, in order of their ids, so that they rarely compete.
 const STAGGER: Duration = Duration::from_millis(20);
 const ATTEMPTS: usize = 4;
 
@@ -142,8 +142,8 @@ impl Member {
         })
     }
 
-    /// Ensures that every majority of the `next` members includes a node that stores this node's chosen or
-    /// accepted id.
+    /// Passes the cluster id that this node has chosen or accepted to enough of the `next` members that every
+    /// majority of them includes a node that stores the id.
     pub(super) async fn hand_over_id(&self, own: Acceptor, next: &Nodes) -> Result<(), Status> {
         let knows_nothing = own.view.cluster_id().is_none() && own.id_accepted.is_none();
         if knows_nothing || next.keys().eq(own.view.members.keys()) {

@@ -40,7 +40,7 @@ pub(super) struct Accepted {
     pub(super) view: Option<View>,
 }
 
-/// A vote on the cluster id. A claim with an empty id asks for a promise.
+/// A request to vote on the cluster id. With an empty id, it asks the acceptor for a promise (Paxos phase 1).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(super) struct Claim {
     #[prost(message, required, tag = "1")]
@@ -106,8 +106,8 @@ impl Acceptor {
         Some(self.accepted.clone())
     }
 
-    /// Like [`ballot`](Self::ballot), but for the cluster id. The new ballot is higher than `seen`, and than
-    /// all ballots from earlier epochs, whose members may have left.
+    /// Like [`ballot`](Self::ballot), but for the cluster id. The new ballot is higher than `seen`. It is
+    /// also higher than all ballots from earlier epochs, whose proposers may since have left the cluster.
     pub(super) fn id_ballot(&mut self, epoch: u64, proposer: u32, seen: Ballot) -> Option<Ballot> {
         let round = seen.max(self.id_promised.unwrap_or_default()).round.max(epoch.saturating_mul(1 << 32));
         let ballot = Ballot { round: round.checked_add(1)?, proposer };

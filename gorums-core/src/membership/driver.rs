@@ -24,8 +24,9 @@ use crate::quorum::{Gather, QuorumSystem, disjoint_quorums, gather};
 impl Member {
     /// Carries out a change, after finishing or undoing any change that is already in progress.
     ///
-    /// The change does not start once `caller` is cancelled, because another caller may have undone it in the
-    /// meantime. The caller's `deadline` only limits how long to wait for nodes that are down.
+    /// The change does not start once the `caller` token is cancelled, because starting late could reapply a
+    /// change that another caller has since undone. The `deadline` only limits how long to wait for nodes
+    /// that are down.
     pub(super) async fn change(
         self: Arc<Self>,
         change: Change,
@@ -209,8 +210,8 @@ impl Member {
         let is_new = |node: &&Node| !current.nodes.nodes().contains(node);
         let joining = nodes.only(nodes.iter().filter(is_new).map(Node::id));
 
-        // A responsive joining node makes up for any node that leaves, so a majority is checked only if no
-        // node joins.
+        // Check for a reachable majority only if no node is joining. A joining node must respond below, so it
+        // makes up for any node that leaves.
         if joining.is_empty() {
             reconnect(&nodes, &Quorum::Majority, deadline).await;
             let call = QuorumTarget::quorum_call(&nodes, &LEARN, View::default());
@@ -225,7 +226,8 @@ impl Member {
         }
 
         reconnect(&joining, &Quorum::All, deadline).await;
-        // Send an empty view first, so that a node that turns out to be ineligible is left unchanged.
+        // Check the joining nodes with an empty view before sending the real one, so that a node that turns
+        // out to be ineligible is left unchanged.
         for view in [&View::default(), &current.view] {
             let call = QuorumTarget::quorum_call(&joining, &LEARN, view.clone());
             for (id, known) in call.decide(gather_from(Quorum::All)).await? {
@@ -296,8 +298,8 @@ fn no_majority(view: &View, error: QuorumError) -> Status {
     Status::new(Status::from(error).code(), reason)
 }
 
-/// Describes the nodes that failed. Cancelled nodes and their count are omitted as uninformative, because a
-/// call ends as soon as it cannot succeed.
+/// Describes the nodes that failed. Cancelled requests are neither listed nor counted: a call cancels its
+/// remaining requests as soon as it cannot succeed, so they reveal nothing about their nodes.
 fn failures(error: &QuorumError) -> String {
     let failed = error.nodes().iter().filter(|node| !matches!(node.kind(), NodeErrorKind::Cancelled));
     failed.map(|node| format!("; {node:#}")).collect::<Vec<_>>().concat()

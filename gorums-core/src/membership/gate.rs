@@ -48,8 +48,8 @@ impl Caller {
     }
 }
 
-/// Returns whether the reply to this kind of call acknowledges its work. These calls must be fenced by the
-/// view.
+/// Returns whether a reply to this type of call confirms that the node has done the work. Such calls must be
+/// rejected if they come from a different view.
 fn is_acknowledged(call_type: CallType) -> bool {
     match call_type {
         CallType::Rpc | CallType::QuorumCall | CallType::Upload | CallType::QuorumUpload => true,
@@ -116,7 +116,7 @@ impl Gate {
                 // The rejection below includes this node's view, so the caller can compare the two views
                 // itself.
                 Relation::Unknown if caller.is_fenced && !is_current => {}
-                // The caller's view may predate the cluster id.
+                // The caller's view may be from before the cluster was assigned an id.
                 Relation::Unknown
                     if theirs.is_anonymous()
                         && self.lineage.origin == 0
@@ -158,7 +158,8 @@ impl Gate {
             && caller.lineage.is_some_and(|theirs| [0, self.lineage.origin].contains(&theirs.origin))
     }
 
-    /// Returns whether it is time for another attempt to get a cluster id.
+    /// Returns whether this node should start another attempt to get a cluster id now, and records the
+    /// attempt if so.
     pub(super) fn try_begin_naming(&mut self) -> bool {
         self.lineage.cluster.is_none() && self.view.contains(self.id) && self.naming.try_begin()
     }

@@ -84,8 +84,8 @@ impl View {
         Lineage { fingerprint: hash.max(1), origin: self.origin, cluster: self.cluster_id() }
     }
 
-    /// Like [`strict_relation`](Self::strict_relation), but accepts empty views, and skips the check for
-    /// clusters that have not migrated yet.
+    /// Like [`strict_relation`](Self::strict_relation), but assumes the same cluster if either view is empty,
+    /// or if both views lack a cluster id and an origin, as in release 0.1.1.
     pub(super) fn relation(&self, other: &Self) -> Relation {
         let is_unchecked = self.lineage().is_anonymous() && other.lineage().is_anonymous();
         if self.epoch == 0 || other.epoch == 0 || is_unchecked {

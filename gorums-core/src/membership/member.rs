@@ -233,7 +233,8 @@ impl Member {
         drop(gate);
 
         if is_behind {
-            // Fetch the view from the other members, because the caller may not be allowed to send it.
+            // Fetch the newer view from the other members, because the caller may not be authorized to send a
+            // view to this node.
             drop(call.context().detach::<_, Task>(Duration::MAX, Box::pin(self.clone().catch_up())));
         }
         if needs_id {
@@ -254,8 +255,8 @@ impl Member {
 
         if let (Err(error), _) | (_, Err(error)) = (refreshed.map_err(Status::from), learned) {
             tracing::warn!(%error, "the node is behind the other members, and cannot learn their view");
-            // The node also sent the request to itself. Without a pause, that request would trigger another
-            // attempt, in an endless loop.
+            // `ask_for_view` also calls this node itself. Pause while still holding the permit, or that call
+            // would trigger another catch-up attempt, in an endless loop.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
@@ -314,7 +315,7 @@ impl Member {
         }
 
         if !self.members.adopt(&view).map_err(|error| Status::invalid_argument(error.to_string()))? {
-            // The node is waiting to join a different cluster.
+            // Adoption failed, because this node is waiting to join a different cluster than the view's.
             return Err(foreign(self.id, &self.members.view(), view.lineage()));
         }
 
@@ -324,8 +325,8 @@ impl Member {
         };
         let (Acceptor { view, .. }, _) = self.update(Box::new(learn)).await?;
 
-        // Update the server's peers first, because new members may call this node as soon as the gate enters
-        // the view.
+        // Update the server's peers first, because new members may call this node as soon as it starts
+        // accepting requests in the new view.
         self.follow(&view);
         self.gate.lock().enter(&view);
         Ok(())
@@ -335,8 +336,9 @@ impl Member {
     fn follow(&self, view: &View) {
         if let Some(registry) = self.registry.get() {
             registry.follow(view.epoch, ids(&view.nodes()).into_iter());
-            // A single initial member rejects other clusters per request rather than per stream, so that it
-            // can detect the loss of its storage.
+            // If the cluster started with this node as its only member, accept streams from other clusters
+            // and reject their requests individually. Those requests are how the node detects that it has
+            // lost its storage.
             if let Some(cluster) = view.cluster_id().filter(|_| !view.has_single_initial_member()) {
                 registry.set_cluster_id(cluster);
             }

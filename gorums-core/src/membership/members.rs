@@ -56,8 +56,8 @@ pub struct Members {
 
 #[derive(Default)]
 struct Shared {
-    /// Whether the seeds include every node from their builder. If not, the builder's other nodes may belong
-    /// to other clusters.
+    /// Whether the seeds include every node in their connection pool. If not, the pool's other nodes may
+    /// belong to other clusters.
     owns_pool: bool,
     /// Whether a [`Member`](crate::membership::Member) keeps the view up to date.
     belongs_to_member: AtomicBool,
@@ -180,7 +180,7 @@ impl Members {
         Box::pin(async move {
             let call = self.call(|nodes| QuorumTarget::quorum_call(nodes, &VIEW, ()));
             let view = call.newest(View::cluster_id).await?.value;
-            // The call has already adopted any newer epoch, so only the cluster id can be new.
+            // `call` has already adopted any newer epoch, so this can only add the cluster id.
             let _ = self.adopt(&view);
             Ok(view)
         })
@@ -205,8 +205,8 @@ impl Members {
         }
     }
 
-    /// Asks the seeds for a newer view after a call has reached too few members, as a new handle would.
-    /// Returns whether a newer view is now known.
+    /// Asks the seeds for a newer view, just as a new handle would. This is used after a call has reached too
+    /// few members. Returns whether a newer view is now known.
     ///
     /// Probes are rate-limited, and are only sent to addresses where a non-member may be listening.
     pub(super) fn rediscover<'a>(
@@ -438,7 +438,7 @@ impl Members {
                 if is_adopted {
                     std::mem::swap(current, &mut after);
                 }
-                // Learning only the cluster id does not notify subscribers, so their calls continue
+                // Do not notify subscribers if only the cluster id is new, so that their calls continue
                 // undisturbed.
                 is_adopted && is_newer
             });

@@ -41,7 +41,8 @@ pub(super) struct Name {
     pub(super) view: View,
     #[prost(message, optional, tag = "2")]
     pub(super) vote: Option<Claim>,
-    /// The claim that the caller has accepted, which it hands over to a next member.
+    /// The cluster id proposal that the caller has accepted, and is handing over to a member of the next
+    /// configuration.
     #[prost(message, optional, tag = "3")]
     pub(super) inherited: Option<Claim>,
 }

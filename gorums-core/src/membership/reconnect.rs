@@ -18,11 +18,11 @@ use crate::link::node::directory::Directory;
 use crate::membership::seeds::time_left;
 use crate::quorum::QuorumSystem;
 
-/// How long a change waits for unresponsive nodes that are known to be down. A running node connects within a
-/// few round trips.
+/// How long a membership change waits for disconnected nodes to reconnect. A node that is running connects
+/// within a few round trips.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The wait is also limited to the caller's remaining time divided by this number, which leaves the caller
-/// time to try the other members.
+/// The wait for nodes to reconnect is also limited to the caller's remaining time divided by this number,
+/// which leaves the caller time to try the other members.
 const DEADLINE_DIVISOR: u32 = 4;
 
 /// Redials the nodes that are known to be down, unless the other nodes already form a quorum. A dead node
@@ -54,8 +54,9 @@ async fn redial_if_running(nodes: &Configuration, node: &Node) {
     let Some(directory) = nodes.members().directory() else { return };
     let settings = DialSettings { connector: directory.lock_for_adding().connector.clone(), callbacks: None };
 
-    // A separate directory keeps other configurations from mistaking the probe for the real node. The probe
-    // is a seed, so it accepts any server, and leaves it to the node's own dial to report a wrong one.
+    // Put the probe in a separate directory, so that other configurations cannot mistake it for the real
+    // node. As a seed, the probe accepts any server; if the server is the wrong one, the node's own dial
+    // reports that.
     let probe_directory = Directory::new(nodes.pool().clone(), IdSource::Seed, settings.clone());
     let probe = probe_directory.add_remote(&settings, node.id(), node.address(), IdSource::Seed);
 

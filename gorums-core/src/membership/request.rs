@@ -133,7 +133,8 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> MemberRequ
 
         let deadline = run.deadline();
         let order_key = run.order_key();
-        // A node may reject any step of a function, so the only way to continue is to restart the function.
+        // After a view change, a node may reject any of the calls that an `each` function makes. The only way
+        // to recover is to restart the function, so mark it as repeatable.
         (Functions(run), CallFacts { method: "each", deadline, is_repeatable: true, order_key })
     }
 }

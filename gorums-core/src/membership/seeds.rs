@@ -34,8 +34,8 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    /// Records a view from one seed, out of `seeds` in total. The wait for the other seeds leaves most of the
-    /// time before `deadline` for the call itself.
+    /// Records the view from one seed; `seeds` is the total number of seeds. Also limits the wait for the
+    /// other seeds, so that most of the time until `deadline` is left for the call itself.
     pub(super) fn add(&mut self, node: NodeId, view: View, seeds: usize, deadline: Option<Instant>) {
         self.views.push((node, view));
 
@@ -77,9 +77,9 @@ impl Offers {
         Ok(view.clone())
     }
 
-    /// Fails if at least half of the seeds are unresponsive and appear in `view` at other addresses. In that
-    /// case, the seeds that replied may belong to another cluster. A seed whose id is not in the view is not
-    /// counted, because it may simply have left.
+    /// Fails if at least half of the seeds have not replied and are listed in `view` under different
+    /// addresses. In that case, the seeds that did reply may belong to another cluster. A seed whose id is
+    /// not in the view is not counted, because it may simply have left.
     fn check_silent(&self, view: &View, seeds: &Configuration) -> Result<(), String> {
         let members = view.nodes();
         let is_elsewhere = |seed: &&Node| {

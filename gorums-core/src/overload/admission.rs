@@ -78,7 +78,8 @@ struct AdmissionGateState {
     calls_until_retry_budget_full: u32,
     /// The number of random admission decisions so far. It is part of the seed for the next decision.
     random_draw_count: u64,
-    /// If this gate belongs to an `each` call, a method that the user's function called and found overloaded.
+    /// For the gate of an `each` call, the most recent method that the user's function called and found to be
+    /// overloaded.
     overloaded_nested_method: Option<&'static str>,
 }
 
@@ -136,8 +137,9 @@ impl GateCache {
         Ticket { gate, started: call.now, calls_ahead: ahead }
     }
 
-    /// Returns the overloaded method that the given `each` function called most recently. That method's
-    /// reported queueing delay helps decide whether to admit the next `each` call with the same function.
+    /// Returns the most recent method that the given `each` function called and found to be overloaded. That
+    /// method's reported queueing delay helps decide whether to admit the next `each` call with the same
+    /// function.
     pub(crate) fn overloaded_nested_method(
         &self,
         gates: &Gates,
@@ -159,9 +161,9 @@ impl AdmissionGateState {
     fn decide_admission(&mut self, call: &Candidate) -> bool {
         let Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential } = *call;
 
-        // Use the local estimate only if it exceeds what the nodes report, for example because of a queue on
-        // the link. Each caller applies its own correction factor, so otherwise the caller with the highest
-        // factor would be starved.
+        // Use the local estimate only if it exceeds what the nodes report, for example because requests queue
+        // in the network. If every caller always used its own estimate, each would apply a different
+        // correction factor, and the caller with the highest factor would be starved.
         let estimate = self.meter.estimate(self.calls_in_flight, now);
         let measured =
             estimate.filter(|own| own.queue_delay > reported_wait).map(|own| own.wait_for_admission);

@@ -46,8 +46,8 @@ pub(crate) enum ConnectionId {
     Hosted(SocketAddr),
 }
 
-/// What holds the memory that is charged to a peer. This determines whether disconnecting the peer frees the
-/// memory.
+/// The owner of memory that is charged to a peer. The owner determines whether disconnecting the peer frees
+/// the memory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MemoryHolder {
     /// Buffers and waiting requests, which are dropped if the permit is revoked.
@@ -68,7 +68,7 @@ pub(crate) struct Access {
     /// The server's limits on its peers; `None` for a configuration without a server.
     limits: Option<Limits>,
     accounts: Mutex<Accounts>,
-    /// Notified when an account has no streams, but is kept because of a ban or rate limit.
+    /// Notified when a peer's last stream ends, but its account must be kept because of a ban or rate limit.
     departure: Notify,
 }
 

@@ -117,8 +117,8 @@ pub(crate) struct RequestId {
     message: MessageId,
 }
 
-/// A number shared by both ends of a channel. The channel to the local node has only one end, and keeps its
-/// initial number.
+/// A number that identifies a channel, and is the same at both of its ends. The channel to the local node has
+/// only one end, so it keeps the number that it was created with.
 pub(crate) struct ChannelTag(AtomicU64);
 
 impl ChannelTag {

@@ -130,7 +130,8 @@ fn largest_group(replies: &[Response], key: impl Fn(u8) -> u8) -> usize {
     (0..VALUES).map(count).max().unwrap_or(0)
 }
 
-/// A quorum system defined by a function, which hides whether the system only counts nodes.
+/// A quorum system defined by a function. Code that uses it cannot tell whether it is a simple threshold, and
+/// so must take the general path.
 struct Opaque<'a>(&'a dyn Fn(&[NodeId], Has<'_>) -> bool);
 
 impl QuorumSystem for Opaque<'_> {
@@ -421,7 +422,8 @@ fn error_class_depends_on_which_failures_block_the_quorum() {
     let heavy = Weighted::new([(node(1), 3), (node(2), 1), (node(3), 1)]);
     assert_eq!(class(gather(heavy), 3, &[Err(SteppedDown), Err(Transient)]), Some(SteppedDown));
 
-    // A disagreement among all nodes is permanent, but a failed node might still agree on a retry.
+    // The failure is permanent if all nodes reply with different values. It is transient if one node failed,
+    // because that node might return a matching value on a retry.
     assert_eq!(class(matching(2), 3, &[Ok(1), Ok(2), Err(Transient)]), Some(Transient));
     assert_eq!(class(matching(2), 3, &[Ok(1), Ok(2), Ok(3)]), Some(Permanent));
 

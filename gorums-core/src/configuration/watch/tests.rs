@@ -1,4 +1,4 @@
-//! Based on `TestConfigurationWatch` in Go Gorums.
+//! Tests for `Configuration::watch`, based on `TestConfigurationWatch` in Go Gorums.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

@@ -75,8 +75,8 @@ pub(crate) struct EntryUpdate {
 
 /// The shared state of one in-flight call. A vacant entry keeps its allocations for the next call.
 ///
-/// The most frequently used fields come first, because an entry bounces between threads and each cache line
-/// adds to that cost.
+/// The most frequently used fields come first, to minimize the number of cache lines that move between the
+/// threads that access an entry.
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Entry {
@@ -85,7 +85,8 @@ pub(crate) struct Entry {
     unfinished_requests: u32,
     /// Whether the call has failed because its unread streamed replies exceeded the mailbox limit.
     is_mailbox_overrun: bool,
-    /// Whether the pool's shared clock has already woken the caller to set its own timer for the deadline.
+    /// Whether the pool's shared clock has already woken the caller, so that the caller can set its own
+    /// deadline timer.
     has_deadline_timer: bool,
     /// Whether the call has reached its quorum and the caller is now reading the stragglers.
     has_succeeded: bool,

@@ -42,7 +42,8 @@ const ONE_WAY: u64 = 1 << (u64::BITS - 2 - SLOT_BITS);
 /// The number of slots in a segment. Loom models use a single slot, so that they have fewer states to
 /// explore.
 const SEGMENT_SLOTS: u32 = if cfg!(gorums_model) { 1 } else { 64 };
-/// When more calls than this are in flight, only one in this many is timed, which is enough for an average.
+/// Once more than this many calls are in flight, latency is measured for only one call in this many. That
+/// sample is enough to maintain an average.
 const LATENCY_SAMPLING_INTERVAL: usize = 8;
 /// The number of segments. Together they hold 4,032 slots, which take about 1 MiB.
 const SEGMENT_COUNT: usize = 63;
@@ -387,8 +388,8 @@ impl PendingTable {
 }
 
 impl Slot {
-    /// Creates a vacant slot. Its generations start after `last_generation`, so no id is 0, and a freed
-    /// slot's ids are never reissued.
+    /// Creates a vacant slot whose first generation follows `last_generation`. This ensures that no id is 0,
+    /// and that a slot that is freed and allocated again never reissues an id.
     fn after(last_generation: u64) -> Self {
         Self {
             generation: last_generation + 1,

@@ -33,8 +33,8 @@ impl Channel {
         output
     }
 
-    /// Runs a `change` that can only free up room, and so needs no new timer. Then wakes the calls that it
-    /// unblocked.
+    /// Applies `change` to the queue, and wakes the calls that this unblocks. `change` must only free up
+    /// room, because this method does not start the backlog's timer.
     pub(crate) fn make_room<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let (output, admitted) = self.with_queue(|queue| (change(queue), queue.unblock_calls()));
         wake_all(&admitted);
@@ -54,8 +54,8 @@ impl Owner for Channel {
             self.trim();
         }
 
-        // A reconnect also ends lagging, but in that case the state is already set and the event is logged
-        // elsewhere.
+        // A node also stops lagging when it reconnects. Ignore that case, because the reconnect has already
+        // updated the state and is logged elsewhere.
         check.lag_change = check.lag_change.filter(|is_lagging| *is_lagging || self.is_lagging());
         if let Some(is_lagging) = check.lag_change {
             let state = if is_lagging { Connectivity::Lagging } else { Connectivity::Up };

@@ -79,7 +79,8 @@ impl Channel {
 
     /// Returns whether any call or straggler is waiting for a reply on stream `epoch`.
     pub(crate) fn awaits_replies_on(&self, epoch: Epoch) -> bool {
-        // Check the calls before the ledger, because records move in that direction.
+        // Check the call table first. Requests move from the table to the ledger, so the opposite order could
+        // miss one that moves concurrently.
         self.pool.pending().any_unexpired_call(&|entry| entry.awaits_reply_on_stream(self.ordinal, epoch))
             || self.endpoint.ledger().awaits_reply_on(self.ordinal, epoch, Instant::now())
     }

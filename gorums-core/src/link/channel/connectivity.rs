@@ -18,7 +18,7 @@ const MAX_SILENCE_WHILE_RESPONSIVE: Duration = Duration::from_millis(50);
 /// The resolution of the `last_received_millis` timestamp, in milliseconds.
 const LAST_RECEIVED_RESOLUTION_MILLIS: u64 = 10;
 
-/// The source of a timeout that expired while the node was being dialled.
+/// The error source attached to a timeout that expired while the node was still being dialled.
 #[derive(Debug, thiserror::Error)]
 #[error("the connection was not established yet")]
 struct StillConnecting;
@@ -35,12 +35,13 @@ impl Channel {
         self.resume_accepting();
         self.set_connectivity(Connectivity::Up);
 
-        // Announce the stream only now, so that the queue accepts any messages that the application sends in
-        // response.
+        // Notify watchers of the new stream only after the queue has reopened, because the application may
+        // react by sending messages.
         self.endpoint.record_opened_stream();
         self.take_redial_request();
 
-        // With `short_pauses`, a stalled upload's budget only starts to run once the node is connected.
+        // With `short_pauses`, the time limit for a stalled upload only starts once the node is connected, so
+        // wake the uploads' callers.
         if self.pool().options().short_pauses {
             self.uploads().wake_callers();
         }
@@ -81,7 +82,8 @@ impl Channel {
 
     /// Returns the cause of a request's timeout if the request was waiting for a dial.
     pub(crate) fn connecting_cause(&self, may_have_been_sent: bool) -> Option<Source> {
-        // A channel stays up while it replaces a retired stream, and that stream may be carrying the request.
+        // A channel stays up while it dials a replacement for a retired stream. The request may have been
+        // sent on the retired stream, in which case the dial did not cause the timeout.
         if may_have_been_sent && self.is_up() {
             return None;
         }
@@ -159,9 +161,9 @@ impl Channel {
         }
     }
 
-    /// Makes requests wait instead of failing, because a connection is available or soon will be. Resuming
-    /// the main channel immediately resumes the other order keys too, because a call may arrive before their
-    /// tasks run.
+    /// Makes requests wait instead of failing, because a connection is available or soon will be. On the main
+    /// channel, this also resumes the queues of the other order keys, because a call may reach those queues
+    /// before their own tasks have run.
     pub(crate) fn resume_accepting(&self) {
         self.with_queue(Queue::resume_accepting);
         if self.is_main() {

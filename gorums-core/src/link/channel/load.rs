@@ -66,8 +66,9 @@ impl Channel {
     }
 }
 
-/// Admission control uses the slowest node's wait, capped at this multiple of the quorum's wait. This lets
-/// nodes of similar speed all keep up, but prevents a very slow minority from getting every call rejected.
+/// Admission control uses the slowest node's wait, capped at this multiple of the quorum's wait. Using the
+/// slowest wait lets all nodes keep up if their speeds are similar. The cap prevents a very slow minority
+/// from causing every call to be rejected.
 const MAX_SLOWEST_TO_QUORUM_WAIT_RATIO: u32 = 2;
 
 /// Estimates how long a call that needs `quorum_size` of these channels will wait, based on the nodes' load
@@ -82,7 +83,8 @@ pub(crate) fn quorum_queue_delay<'a>(
         return Duration::ZERO;
     }
 
-    // A slow minority reports a delay all the time, which must not force every call to take the locks below.
+    // Fast path: a quorum of nodes reports no delay. Without this check, a persistently slow minority would
+    // force every call to take the locks below.
     let without_wait =
         channels.clone().filter(|channel| channel.keeps_up() && !channel.reports_queue_delay());
     if without_wait.count() >= quorum_size.max(1) {

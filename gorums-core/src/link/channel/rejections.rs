@@ -15,8 +15,9 @@ use crate::link::calls::pending::PendingTable;
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Channel {
-    /// Handles an error that neither a call nor the ledger was expecting. `method` is empty if the node did
-    /// not read it.
+    /// Handles an error status that matches neither a call nor a straggler. If it rejects a one-way message,
+    /// counts that message as missed and logs a rate-limited warning. `method` is empty if the node did not
+    /// read the method name.
     #[cold]
     pub(super) fn record_if_refused_one_way(
         &self,

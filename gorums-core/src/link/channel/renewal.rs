@@ -11,8 +11,8 @@ impl Channel {
     /// Marks the channel as [disconnected](Self::mark_disconnected) because the node rejected its metadata.
     /// If the metadata has already been renewed, no requests fail.
     pub(crate) fn mark_refused(&self, source: &Source, fail_fast: bool, refused: MetadataSnapshot) {
-        // Once the channel is disconnected, callers take the lock below, so either this method or the next
-        // caller sees a concurrent renewal.
+        // Disconnect first, because callers check `refused_metadata` only on a disconnected channel. This
+        // order ensures that either this method or the next caller notices a concurrent renewal.
         self.mark_disconnected(source.clone(), false);
 
         let mut current = self.liveness.refused_metadata.lock();
@@ -46,14 +46,14 @@ impl Channel {
         pending::<()>().await;
     }
 
-    /// Makes requests wait for a redial if the metadata has been renewed. The dialler also notices the
-    /// renewal, but a call may get there first.
+    /// If the rejected metadata has been renewed, requests a redial and makes requests wait for it. The
+    /// dialler's task also watches for renewals, but a new call may arrive before that task runs.
     #[cold]
     pub(super) fn redial_if_metadata_is_renewed(&self) {
         let latest = &self.pool().options().headers;
 
-        // Hold the lock until the queue accepts requests again. Otherwise, a concurrent caller would find no
-        // rejected metadata, and fail on the queue.
+        // Hold the lock until the queue accepts requests again. Otherwise, a concurrent caller could see that
+        // the rejection is cleared, and then have its request rejected by the queue.
         let mut refused = self.liveness.refused_metadata.lock();
         if refused.take_if(|refused| refused.is_renewed(latest)).is_some() {
             self.resume_accepting();

@@ -36,7 +36,8 @@ impl Channel {
             Push::Queued(waker) => wake(waker),
             Push::Dropped(dropped, waker) => {
                 wake(waker);
-                // The dropped messages may have freed more room than their replacement needs.
+                // Dropping messages may have freed more room than the new request needs, so wake any blocked
+                // calls that now fit.
                 self.make_room(|_| ());
                 self.complete_dropped_one_way(&dropped);
                 drops::on_message_dropped(self);
@@ -97,7 +98,7 @@ impl Channel {
         self.record_straggler_missed(id, &|| &"it was cancelled");
         self.stream_outboxes().for_each(|stream| stream.cancel(id));
         if self.is_closed() {
-            // The stream may have stayed open only for this request.
+            // The channel is closed, and this request may have been the only thing keeping its stream open.
             self.wake_tasks();
         }
     }

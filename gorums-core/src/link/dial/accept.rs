@@ -40,8 +40,8 @@ pub(super) async fn accepted(
         return wait_for_headers(duplex, connection, WaitUntil::Headers).await;
     }
 
-    // A Go server sends its headers only with its first message. Call an unknown method to make it reply with
-    // an error.
+    // A Go server does not send its headers until it sends its first message. Call an unknown method, so that
+    // the server sends an error reply along with the headers.
     let mut probe = BytesMut::new();
     wire::encode(&mut probe, &wire::Outline::reply(0, wire::PROBE), 0, |_| {});
     duplex.negotiated();

@@ -136,9 +136,9 @@ impl Listing {
         self.claims.state.lock().record(&self.main_channel).last_seen_server
     }
 
-    /// Checks the server that accepted a stream, and reserves it for this node. `is_id_certified` means that
-    /// the server's certificate names only this node, so other nodes' claims cannot block it. Returns `None`
-    /// if the server sent no identity.
+    /// Checks the server that accepted a stream, and reserves it for this node. If `is_id_certified` is set,
+    /// the server's certificate names only this node, so other nodes' claims on the server are ignored.
+    /// Returns `None` if the server sent no identity.
     pub(super) fn claim(
         self: &Arc<Self>,
         server: Option<ServerIdentity>,
@@ -228,8 +228,8 @@ impl ClaimTable {
         })
     }
 
-    /// Checks a server's node id and cluster id. If the pool's addresses belong to several clusters, a
-    /// cluster is accepted only if it has a majority of the addresses.
+    /// Checks a server's node id and cluster id. If the pool's addresses lead to several clusters, the server
+    /// is accepted only if a majority of the addresses lead to its cluster.
     fn check_node_and_cluster_id(
         &self,
         channel: &Channel,
@@ -261,14 +261,14 @@ impl ClaimTable {
         Err(conflict_error(server, endpoint, other))
     }
 
-    /// Fails if a call could count this server twice through two nodes, or together with a server from
-    /// another cluster.
+    /// Fails if a call could count this server twice, because two nodes lead to it, or could combine its
+    /// reply with one from a server in another cluster.
     fn check_conflicting_nodes(&self, channel: &Channel, server: ServerIdentity) -> Result<(), WrongServer> {
         if self.is_view_member(channel) {
             return Ok(());
         }
 
-        // View members are checked by their ids instead.
+        // Skip view members, because their servers are verified by node id instead.
         let others = self.possible_rivals(server).filter(|node| node.id_source != IdSource::Member);
         for node in others.filter(|node| node.is_distinct_from(channel)) {
             for used in &node.server_uses {

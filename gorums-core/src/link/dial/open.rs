@@ -44,8 +44,8 @@ pub(super) struct Opener {
     channel_token: Token,
     /// The number of times this channel has tried to open a stream.
     open_attempts: u64,
-    /// The attempt number of a retired stream that is still draining. The next stream sends it, so that the server
-    /// keeps the retired stream open.
+    /// The attempt number of a retired stream that is still draining. This number is sent when the next
+    /// stream opens, so that the server keeps the retired stream open.
     draining_stream_number: Option<u64>,
     /// The metadata that was sent when the last stream was opened.
     pub(super) sent_metadata: Option<Arc<SentMetadata>>,
@@ -215,7 +215,8 @@ impl Opener {
         streams: &mut Streams,
         expected_server: NodeName,
     ) -> Result<Duplex, TransportError> {
-        // Mark the queues before reading the metadata, so that no marked request was made with a newer token.
+        // Record the end of each queue before reading the metadata. This ensures that none of the requests
+        // queued up to that point was made with a newer token than the one sent here.
         for channel in self.waiting_channels() {
             channel.with_queue(Queue::mark_opening);
         }
@@ -264,7 +265,9 @@ impl Opener {
         if let Some(headers) = headers {
             network.apply_peer_headers(&mut router, &headers);
         } else if network.is_next_hop_rust_node() {
-            // A Go server sends no headers until it has a request to answer, so requests to it must not be held.
+            // Requests are held back for an unconfirmed token only if the peer is a Rust node. A Go server
+            // sends no headers until it has a request to answer, so holding its requests would stall the
+            // stream.
             network.set_unconfirmed_metadata(self.sent_metadata.clone());
         }
 

@@ -54,15 +54,15 @@ use tokio::time::Instant;
 use crate::link::dial::redial::Redial;
 use crate::link::pool::MetadataSnapshot;
 
-/// The number of consecutive renewals that trigger an immediate dial. This is enough for a list of
-/// credentials, or for several tasks that log in concurrently.
+/// The number of consecutive renewals that may each trigger an immediate dial. This is enough for an
+/// application that tries a list of credentials, or has several tasks that log in concurrently.
 const RENEWAL_BURST: u32 = 16;
 /// After the burst, renewals trigger at most one dial per interval. On-demand dials to a node that is down
 /// happen at about the same rate.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// After this many consecutive outdated refusals, requests fail no matter how quick the dials were. Each
-/// renewal resets the back-off, so constantly changing metadata would otherwise hide the refusal for a whole
-/// burst.
+/// After this many consecutive refusals of an already replaced token, older requests fail even if the
+/// back-off would let them wait. Each renewal resets the back-off, so without this limit, constantly changing
+/// metadata would hide the refusals from callers for [`RENEWAL_BURST`] dials.
 const MAX_OUTDATED_REFUSALS: u32 = 4;
 
 #[derive(Default)]
@@ -70,7 +70,7 @@ pub(super) struct RenewalState {
     /// The metadata from this channel's last dial, if the node rejected it.
     last_refused: Option<MetadataSnapshot>,
     consecutive_outdated_refusals: u32,
-    /// Whether a renewal has ended the back-off, so that the next dial must be taken from the bucket.
+    /// Whether a renewal has cut the back-off short, in which case the next dial is rate-limited by `bucket`.
     is_renewal_pending: bool,
     bucket: RenewalBucket,
 }
@@ -82,7 +82,7 @@ pub(super) struct Failure {
     /// Whether the rejected metadata has already been renewed. For a channel that failed along with the main
     /// channel, this refers to the main channel's metadata.
     pub(super) is_outdated: bool,
-    /// The back-off's decision, which ignores renewals.
+    /// Whether the back-off alone would make requests fail fast, without taking renewals into account.
     pub(super) would_fail_fast: bool,
 }
 
@@ -121,7 +121,7 @@ impl RenewalState {
         self.last_refused = None;
         self.consecutive_outdated_refusals = 0;
 
-        // Only rejected renewals count towards the limit.
+        // Refund the dial, because only renewals that the node rejects count towards the rate limit.
         self.bucket.refund();
     }
 
@@ -129,7 +129,8 @@ impl RenewalState {
     pub(super) fn record_failure(&mut self, failure: Failure, now: Instant) -> Requests {
         let Failure { refused, is_outdated, would_fail_fast } = failure;
 
-        // After a rejected renewal, give the node a whole interval, however long the dial took.
+        // If the node has rejected the renewed token too, restart the refill interval. The node then gets a
+        // full interval to accept a new token, however long the dial took.
         if let (Some(previous), Some(current)) = (&self.last_refused, &refused)
             && previous != current
         {
@@ -158,8 +159,8 @@ impl RenewalState {
     /// Takes the pending renewal, and returns the rejected metadata that it replaces.
     ///
     /// Call this before each dial. If it returns `Some`, [`decide_dial`](Self::decide_dial) determines
-    /// whether the dial may start. Other dials are not limited, including those of a channel that only failed
-    /// along with the main channel.
+    /// whether the dial may start. Other dials are not rate-limited. That includes the dials of a channel
+    /// that failed only because the main channel did.
     pub(super) fn take_renewal(&mut self) -> Option<MetadataSnapshot> {
         if mem::take(&mut self.is_renewal_pending) { self.last_refused.clone() } else { None }
     }
@@ -183,11 +184,13 @@ impl RenewalState {
 impl Postponement {
     /// Returns how long to pause and whether requests fail meanwhile, given the back-off's own decision.
     ///
-    /// Requests wait through the first back-off, as they do after any renewal. If they failed immediately, an
-    /// application that logs in after each refusal would replace every token before a node could accept it.
-    /// If they waited for the postponed dial, failovers would stall too.
+    /// Requests wait during the first back-off delay, as they do after any renewal. If they failed
+    /// immediately, an application that logs in after each refusal would replace every token before a node
+    /// could accept it. They do not wait all the way until the postponed dial, because that would stall
+    /// failovers too.
     pub(super) fn redial(self, backoff: Redial) -> Redial {
-        // The first pause may outlast the refill. That gives nodes time to learn of a new token.
+        // The first pause may end after the bucket has been refilled. The extra time lets nodes learn about a
+        // new token.
         let delay = if backoff.fail_fast { self.until_refill } else { backoff.delay.min(RENEWAL_INTERVAL) };
         Redial { delay, ..backoff }
     }
@@ -198,7 +201,7 @@ impl Postponement {
 struct RenewalBucket {
     /// The number of dials that have been taken and not yet refilled.
     used: u32,
-    /// When the bucket gains its next dial; `None` until it is first used.
+    /// When the bucket is next refilled by one dial; `None` until the bucket is first used.
     next_refill_at: Option<Instant>,
 }
 
@@ -228,7 +231,7 @@ impl RenewalBucket {
         self.next_refill_at = Some(now + RENEWAL_INTERVAL);
     }
 
-    /// Returns whether a renewal was dialled or rejected within the last interval.
+    /// Returns whether a renewal triggered a dial, or was rejected, within the last [`RENEWAL_INTERVAL`].
     fn is_within_interval(&self, now: Instant) -> bool {
         self.next_refill_at.is_some_and(|refill_at| now < refill_at)
     }

@@ -69,7 +69,7 @@ impl DialledStream {
 
         if self.driver.peer_can_retire() {
             // Wait for the node to confirm the retirement, which can take a long time if there is a backlog.
-            // Time out only if the node is shutting down, because it then sends no confirmation.
+            // Apply a timeout only if the node is shutting down, because such a node sends no confirmation.
             let peer_shutdown = self.driver.peer_shutdown_token();
             self.run_while_alive(confirmed.run_until_cancelled(async {
                 peer_shutdown.cancelled().await;
@@ -77,8 +77,8 @@ impl DialledStream {
             }))
             .await?;
         } else {
-            // This node cannot confirm a retirement. Wait for its replies and for the end of the stream, which show
-            // that it has read all requests.
+            // The remote node does not support confirming a retirement. Instead, wait for its replies and for
+            // the end of the stream, which show that it has read all requests.
             self.run_until_calls_answered(|entry| !entry.is_streaming()).await?;
             if let Ok(end) = timeout(limit, boxed(self.close_when_answered())).await {
                 return Err(end);
@@ -91,8 +91,8 @@ impl DialledStream {
 
     /// Treats a status as a normal close if the node sent it after this side had finished sending.
     ///
-    /// A Go server responds to the end of the requests with `UNKNOWN`. If it has never replied to anything,
-    /// that status arrives instead of the headers, just like a rejection.
+    /// When the client closes its side of the stream, a Go server responds with `UNKNOWN`. If that server has
+    /// not sent any reply yet, the status arrives in place of the headers, so it looks like a rejection.
     pub(super) fn ignore_status_after_close(&mut self, end: End) -> End {
         match end {
             End::Lost(TransportError::Status(ended))

@@ -23,8 +23,8 @@ static UNANSWERED_FAILOVERS: AtomicU64 = AtomicU64::new(0);
 pub(crate) struct LatencyAverage {
     /// The average in nanoseconds, or 0 before the first reply.
     average: AtomicU64,
-    /// Whether a latency probe is in progress, in which case a faster reply replaces the average. With
-    /// smoothing, it would take dozens of probes to forget a past fault.
+    /// Whether a latency probe is in progress. If so, a reply that is faster than the average replaces the
+    /// average outright, because smoothing would take dozens of probes to recover from a past fault.
     is_being_probed: AtomicBool,
     created: Instant,
     /// When the last latency probe started, in milliseconds since `created`.
@@ -33,7 +33,7 @@ pub(crate) struct LatencyAverage {
     times_passed_over: AtomicU8,
     /// The [sequence number](UNANSWERED_FAILOVERS) of the last failover that the node left unanswered, or 0.
     unanswered_failover: AtomicU64,
-    /// The average immediately after the last unanswered failover.
+    /// The average latency immediately after the node last failed to answer a failover request.
     average_after_failover: AtomicU64,
 }
 
@@ -82,8 +82,8 @@ impl LatencyAverage {
         self.average.store(average, Relaxed);
     }
 
-    /// Records that a call preferred other nodes. Returns whether the call should [probe](Self::begin_probe)
-    /// this node instead.
+    /// Records that a call skipped this node in favour of others. Returns whether the call should
+    /// [probe](Self::begin_probe) this node after all.
     pub(crate) fn record_skipped(&self, now: Instant) -> bool {
         let increment = |times| (times < CALLS_BETWEEN_PROBES).then(|| times + 1);
         let last_probe = self.created + Duration::from_millis(self.last_probe_millis.load(Relaxed));
@@ -101,8 +101,8 @@ impl LatencyAverage {
         self.last_probe_millis.load(Relaxed) > 0
     }
 
-    /// Records that the node left a failover unanswered. The average must already include the time spent
-    /// waiting.
+    /// Records that the node did not answer a failover request. The time spent waiting for it must already
+    /// have been added to the average.
     pub(crate) fn record_unanswered_failover(&self) {
         self.average_after_failover.store(self.average.load(Relaxed), Relaxed);
         let sequence = UNANSWERED_FAILOVERS.fetch_add(1, Relaxed) + 1;

@@ -21,8 +21,8 @@ const REPLY_GRACE: Duration = Duration::from_secs(2);
 /// The maximum number of stragglers. Any more count as missed immediately. Only calls without a deadline can
 /// reach this limit.
 const MAX_STRAGGLERS: usize = 1 << 20;
-/// A ledger up to this size is cheap enough that it is never shrunk, or scanned for expired stragglers on
-/// insertion.
+/// A ledger with at most this many entries is cheap to keep, so it is never shrunk, and insertions do not
+/// scan it for expired stragglers.
 const SMALL_LEDGER_LEN: usize = 1 << 10;
 
 #[derive(Debug, Default)]
@@ -175,7 +175,8 @@ mod tests {
             ledger.insert(id, queued(now + SECOND), || now);
             ledger.mark_sent(id, Epoch(1));
 
-            // The straggler is unaffected by other streams, and survives its deadline during the grace period.
+            // The straggler is not counted as missed when other streams end, or while it is within the grace
+            // period after its deadline.
             ledger.end_stream(Ordinal(0), Epoch(2));
             ledger.end_stream(Ordinal(1), Epoch(1));
             ledger.expire(now + SECOND);

@@ -40,7 +40,8 @@ impl Roster {
         self.admission_gates.admit_or_reject(gates, || self.ordinals(), call)
     }
 
-    /// Returns the overloaded method that the given `each` function called most recently, if any.
+    /// Returns the most recent method that the given `each` function called and found to be overloaded, if
+    /// any.
     pub(crate) fn overloaded_nested_method(
         &self,
         gates: &Gates,

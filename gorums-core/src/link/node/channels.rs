@@ -61,8 +61,8 @@ impl NodeChannels {
         let Some((factory, runtime)) = &self.task_factory else { return };
         let guard = CloseChannelOnDrop(channel.clone());
 
-        // Do not upgrade once the pool is closing. That reference could be the last one, and dropping it would
-        // drop the user's connector and services under a lock.
+        // Do not upgrade the weak `factory` reference once the pool is closing. The upgraded reference could
+        // be the last one, and dropping it would drop the user's connector and services under a lock.
         let is_open = !channel.pool().closing().is_cancelled();
         let Some(factory) = is_open.then(|| factory.upgrade()).flatten() else { return };
 

@@ -97,8 +97,9 @@ impl Directory {
         }
     }
 
-    /// Starts closing the pool. From now on, only the pool's tasks keep the user's connector and services
-    /// alive, which matters because those may hold a node handle.
+    /// Starts closing the pool, and releases the directory's references to the user's connector and services,
+    /// so that only the pool's tasks keep them alive. They may hold a node handle, which would otherwise form
+    /// a reference cycle.
     pub(crate) fn begin_close(&self) {
         self.pool.closing().cancel();
         // Dropping the settings runs user code, so keep them until the lock is released.

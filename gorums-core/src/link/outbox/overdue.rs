@@ -13,8 +13,8 @@ use tokio::time::Instant;
 /// yielding to collect more messages, because each yield takes a long time on a busy runtime.
 pub(crate) const MAX_DELAY: Duration = Duration::from_micros(500);
 
-/// The total time that handlers may sleep for one batch. Even on a busy machine, the driver runs sooner than
-/// this, unless its thread is blocked.
+/// The maximum time that handlers sleep while they wait for the driver to write one batch. Even on a busy
+/// machine, the driver runs within this time unless its thread is blocked.
 const MAX_SLEEP: Duration = Duration::from_millis(50);
 
 /// How a handler lets the driver run first.
@@ -35,7 +35,8 @@ pub(super) struct BatchAge {
     number: u64,
     /// When the batch becomes overdue, which is [`MAX_DELAY`] after the first handler ran ahead of it.
     overdue_at: Option<Instant>,
-    /// When handlers stop sleeping for the batch, which is [`MAX_SLEEP`] after the first one started.
+    /// When handlers stop sleeping for this batch, which is [`MAX_SLEEP`] after the first handler began to
+    /// sleep.
     pub(super) sleep_deadline: Option<Instant>,
 }
 
@@ -92,8 +93,8 @@ mod tests {
     fn handlers_share_a_deadline_that_starts_at_first_sleep() {
         let mut age = BatchAge::default();
         let start = Instant::now();
-        // The handler that overtakes the batch may run for longer than `MAX_SLEEP`, so this must not start
-        // the deadline.
+        // Overtaking the batch must not start the sleep deadline, because the overtaking handler may itself
+        // run for longer than `MAX_SLEEP`.
         age.record_overtaking(start);
 
         let mut new_handler_sleeps = |after| {

@@ -34,8 +34,8 @@ pub(crate) struct Metrics {
 struct NodeMetrics {
     endpoint: Arc<Endpoint>,
     gauges: Arc<Gauges>,
-    /// The counter values that were last published. Only increments are published, because the recorder may continue
-    /// the counters of an earlier node with the same labels.
+    /// The counter values that were last published. Only increments are published, because the recorder's
+    /// counters may already include the counts of an earlier node with the same labels.
     published_counts: [u64; NODE_COUNTERS],
 }
 

@@ -99,8 +99,8 @@ mod tests {
 
     #[test]
     fn token_is_superseded_once_it_is_both_rejected_and_replaced() {
-        // Each case lists how another stream with the "old" token was rejected, the latest token, and the
-        // expected result.
+        // Each case lists the status code, if any, with which another stream using the "old" token was
+        // rejected, then the latest token, and then the expected result.
         for (refusal, latest, is_superseded) in [
             (None, "new", false),
             (Some(Code::Unauthenticated), "old", false),

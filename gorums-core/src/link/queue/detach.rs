@@ -57,7 +57,8 @@ impl Queue {
         // waiting.
         if is_uncancellable && outcome != Detach::Accepted && self.backlog.work.try_detach(place) {
             self.backlog.stop_waiting(place);
-            // A blocked call has already recorded its event.
+            // If the call was blocked, `backlog.detach` has already recorded `event`. Otherwise, record it
+            // here.
             if outcome == Detach::Dropped {
                 self.backlog.update(event, now);
             }
@@ -78,8 +79,9 @@ impl Queue {
         self.backlog.settle(Instant::now)
     }
 
-    /// Removes expired requests if that makes room for calls that need the node, or frees an idle queue's
-    /// memory. At any other time, the freed room would hide the fact that the node is too slow.
+    /// Removes expired requests, but only to make room for calls that need the node, or to free an idle
+    /// queue's memory. Removing them at other times would shrink the backlog, and so hide the fact that the
+    /// node is too slow.
     pub(crate) fn expire_if_due(&mut self, now: Instant) {
         if self.backlog.is_at_rest(now) {
             let expired = self.backlog.work.expire_requests(now, self.backlog.budget.is_lagging());

@@ -33,13 +33,13 @@ pub(crate) struct RequestList {
     /// The encoded bytes of short requests, back to back in queue order.
     pub(super) copied_messages: Buffer,
     bytes: usize,
-    /// The total [memory size](Outgoing::memory_size) of the requests that no call holds. They count against the
-    /// queue's limit.
+    /// The total [memory size](Outgoing::memory_size) of the detached requests, which no call is waiting on.
+    /// These requests count against the queue's limit.
     detached_bytes: usize,
     /// The limit on `detached_bytes`.
     pub(super) limit: usize,
-    /// Whether an expired request was kept as a *probe*. A lagging node is sent no new requests, so taking
-    /// the probe is its only way to show that it has recovered. Until then, its backlog counts as full.
+    /// Whether an expired request was kept in the queue as a *probe*. A lagging node is sent no new requests,
+    /// so its recovery shows only when its driver dequeues the probe. Until then, the backlog counts as full.
     has_probe: bool,
     /// The total number of requests accepted so far, which determines the next request's place.
     accepted_count: u64,

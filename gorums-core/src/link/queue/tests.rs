@@ -8,7 +8,7 @@ use crate::backlog::Detach;
 use crate::backlog::budget::MIN_CHECK_DELAY;
 use crate::id::Initiator;
 
-/// Creates a one-way message, which the queue will hold.
+/// Creates a one-way message. No call waits for it, so it counts against the queue's limit.
 fn request(id: u64, len: usize) -> Outgoing {
     let body = Body::encode(len, |buf| buf.resize(len, id as u8));
     Outgoing {
@@ -18,7 +18,7 @@ fn request(id: u64, len: usize) -> Outgoing {
     }
 }
 
-/// Creates a request that its call holds.
+/// Creates a request whose call is waiting for the reply.
 fn call(id: u64) -> Outgoing {
     Outgoing { awaits: Awaits::Reply, overflow: Overflow::Wait, ..request(id, 1) }
 }
@@ -158,7 +158,8 @@ fn detach_blocks_calls_in_order_until_there_is_room() {
     assert_eq!(queue.missed_one_way_count(), 0);
 }
 
-/// A stalled node misses the requests that calls try to detach, but none that a call is still waiting for.
+/// While a node is lagging, requests that calls try to detach are dropped. A request whose call is still
+/// running stays queued.
 #[test]
 fn lagging_node_misses_detached_requests_until_it_catches_up() {
     let now = Instant::now();
@@ -214,8 +215,8 @@ fn recently_lagging_node_lags_again_before_calls_block() {
     let now = since + Duration::from_secs(1);
     assert!(has_caught_up(&mut queue, now));
 
-    // The first request beyond 16,384 starts the last 20 ms of the node's budget, during which 2,000 more
-    // calls are made.
+    // Once the backlog exceeds 16,384 requests, the node has 20 ms left before it counts as lagging. Another
+    // 2,000 calls are made in that time.
     let (accepted, outcome, _) = fill(&mut queue, now);
     assert_eq!(accepted, 16_384 + 1 + 2_000);
     assert_eq!(outcome, Detach::Dropped);

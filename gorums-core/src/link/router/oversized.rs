@@ -65,8 +65,8 @@ impl MessageRouter {
         self.refuse(id, reason, size, now, cx);
     }
 
-    /// Queues a rejection, which is sent when the request gets its turn. Until then, the request counts as
-    /// `size` waiting bytes.
+    /// Queues a rejection in place of the request, so that it is sent in the request's turn. Until then, the
+    /// request adds `size` bytes to the total waiting for a handler.
     #[cold]
     fn refuse(&mut self, id: MessageId, reason: String, size: usize, now: Instant, cx: &mut Context<'_>) {
         if let Some(flow) = self.outbox.flows().get(id.sequence()) {

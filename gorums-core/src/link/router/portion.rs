@@ -9,14 +9,15 @@
 
 use tokio::time::Instant;
 
-/// The weight of one portion, which is half the capacity of a Tokio worker's local run queue.
+/// The total weight of the messages that are routed before routing pauses. This is half the capacity of a
+/// Tokio worker's local run queue.
 const PORTION_WEIGHT: usize = 128;
-/// The weight of a request whose handler suspends. Such a handler touches far more memory than a reply. It
-/// also consumes some of the driver's cooperative budget, and if that runs out, later handlers need a second
-/// poll to start.
+/// The weight of a request whose handler suspends, relative to a reply's weight of 1. Such a handler touches
+/// far more memory than a reply. It also consumes some of the driver's cooperative scheduling budget; once
+/// that budget runs out, later handlers need a second poll to start.
 pub(crate) const WAITING_HANDLER_WEIGHT: usize = 8;
 
-/// Tracks the pause between two portions.
+/// Tracks the pause between two portions of routed messages, during which the woken tasks run.
 #[derive(Default)]
 pub(crate) struct Portions {
     /// When routing was paused, or `None` if it is not paused.
@@ -24,7 +25,8 @@ pub(crate) struct Portions {
 }
 
 impl Portions {
-    /// Returns whether the last portion was full, so that there may be messages left to route.
+    /// Returns whether routing is paused because it reached the weight limit, in which case there may be
+    /// messages left to route.
     pub(crate) fn is_paused(&self) -> bool {
         self.paused_at.is_some()
     }
@@ -33,8 +35,9 @@ impl Portions {
         self.paused_at = Some(now);
     }
 
-    /// Returns the weight that may be routed before the next pause. Pauses are long on a busy runtime, so each
-    /// millisecond of the last pause adds an extra portion, to keep messages from piling up.
+    /// Returns the total weight of the messages that may be routed before the next pause. Pauses are long on
+    /// a busy runtime, so each millisecond of the last pause adds another `PORTION_WEIGHT`, to keep messages
+    /// from piling up.
     pub(crate) fn next(&mut self, now: impl FnOnce() -> Instant) -> usize {
         let pause_millis = self.paused_at.take().map_or(0, |since| (now() - since).as_millis() as usize);
         PORTION_WEIGHT.saturating_mul(pause_millis.saturating_add(1))

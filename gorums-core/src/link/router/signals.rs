@@ -24,7 +24,8 @@ impl MessageRouter {
                 let grant = |entry: &mut Entry| entry.grant_to_blocked_sender(channel.ordinal());
                 match channel.pool().pending().with_entry(id, grant) {
                     Some(Some(credit)) => self.outbox.push_signal(id, &Signal::Credit(credit)),
-                    // The call has already ended here, so its handler would wait for credit forever.
+                    // The call has already ended at this end. Cancel it, or the remote handler would wait for
+                    // credit forever.
                     None if has_room() => self.outbox.push_control(id, wire::CANCEL),
                     Some(None) | None => {}
                 }

@@ -105,8 +105,8 @@ impl Batch {
         let mut taken = mem::take(&mut self.dequeued_requests);
         // The combined length of the requests at the front of `copied` that have not been pushed yet.
         let mut run_len = 0;
-        // Keeping any short request for a resend retains all of `copied`, so charge that memory to the first
-        // one.
+        // Keeping any short request for a resend keeps all of `copied` in memory, so attribute the whole
+        // buffer to the first request that is kept.
         let mut uncharged_bytes = copied.len();
 
         for request in &taken {
@@ -150,8 +150,8 @@ impl Batch {
             };
             let Some(is_awaited) = self.mark_sent(&request, channel) else { continue };
 
-            // The new timeout may have more digits. Keep the old one if the message could otherwise exceed
-            // `max_message_size`.
+            // The new timeout may have more digits than the old one. Keep the old timeout if the extra digits
+            // could push the message over `max_message_size`.
             let has_room = message.len() + MAX_EXTRA_TIMEOUT_DIGITS
                 <= wire::PREFIX.saturating_add(channel.pool().options().transport.max_message_size);
             let head_len = request

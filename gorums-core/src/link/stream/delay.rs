@@ -20,10 +20,11 @@ const FEW_CALLS: usize = 8;
 /// A batch of this many bytes is large enough to write without waiting for more.
 const FULL_BATCH_BYTES: usize = 64 << 10;
 const MAX_ROUNDS: u8 = 5;
-/// Replies are delayed only after this many consecutive reply writes, which a short burst of calls does not
-/// reach.
+/// Replies are delayed only after this many consecutive reply writes. A short burst of calls stays below this
+/// threshold.
 const MIN_STREAK: u8 = 8;
-/// A longer gap between two writes ends the streak, even if the gap is just a slow round on a busy runtime.
+/// A gap of this length or more between two reply writes ends the streak, even if a slow yield on a busy
+/// runtime caused the gap.
 const MAX_PAUSE_IN_STREAK: Duration = Duration::from_millis(10);
 
 /// A summary of the messages waiting to be written.
@@ -36,7 +37,7 @@ pub(super) struct Load {
     pub(super) is_overdue: bool,
 }
 
-/// What a batch waits for in one round.
+/// How the writing task yields while a batch waits for more messages. Each yield is called a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Round {
     /// Lets the runnable tasks run.
@@ -68,7 +69,7 @@ pub(super) struct Delay {
 struct Wait {
     since: Instant,
     rounds: u8,
-    /// The length of the batch before the last round.
+    /// The size of the batch, in bytes, before the writing task last yielded.
     bytes: usize,
 }
 
@@ -98,7 +99,8 @@ impl Delay {
         should_wait.then_some(round)
     }
 
-    /// Decides on the first round for a batch on a busy stream.
+    /// Decides whether a new batch on a busy stream should wait for more messages. Returns the first round to
+    /// wait for, or `None` to write the batch now.
     fn begin(&mut self, load: Load, outlook: Outlook, now: Instant) -> Option<Round> {
         let should_wait = if outlook.replies > 0 {
             let is_quick = self.last_replies_at.replace(now).is_some_and(|at| now < at + MAX_PAUSE_IN_STREAK);

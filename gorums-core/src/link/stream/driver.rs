@@ -28,7 +28,8 @@ use crate::util::parts::{Part, Parts};
 /// The number of receive-and-send passes that the driver makes before it yields to other tasks.
 const MAX_PASSES_BEFORE_YIELD: usize = 16;
 
-/// How long after activity a stream frees its spare memory. A busy stream does so once per this interval.
+/// The delay between activity on a stream and the release of its spare memory. A continuously busy stream
+/// releases its spare memory once per interval of this length.
 const TRIM_DELAY: Duration = Duration::from_secs(10);
 
 /// Carries a channel's messages, either over a [network](super::network) or [within the
@@ -45,7 +46,8 @@ pub(crate) trait Transport {
         Poll::Pending
     }
 
-    /// Sends queued requests and replies, as far as flow control allows. Returns when the driver should run again.
+    /// Sends queued requests and replies, as far as flow control allows. The result indicates when the driver
+    /// should run again.
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError>;
 
     /// Advances the graceful shutdown of the stream, if either end has begun one. Returns true once the stream is

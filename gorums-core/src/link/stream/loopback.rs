@@ -42,8 +42,8 @@ struct Loopback {
 }
 
 impl Loopback {
-    /// Passes the latest metadata to the handlers. Handlers must not read the watch themselves, because one
-    /// that already holds a borrow of it would deadlock with the sender.
+    /// Passes the latest metadata to the handlers. Handlers must not read the watch channel themselves,
+    /// because a handler that is already borrowing its value would deadlock with the channel's sender.
     #[cold]
     fn renew_metadata(&mut self, router: &MessageRouter) {
         let Some(metadata) = &mut self.metadata else { return };
@@ -71,8 +71,8 @@ impl Transport for Loopback {
         });
         wake_all(&admitted);
 
-        // Check the metadata after taking the requests, so that none of them sees older metadata than its
-        // caller set.
+        // Check the metadata after dequeuing the requests, so that no request is handled with metadata older
+        // than what its caller had set.
         if self.metadata.as_ref().is_some_and(|metadata| metadata.has_changed().unwrap_or(true)) {
             self.renew_metadata(router);
         }

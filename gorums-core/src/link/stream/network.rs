@@ -27,9 +27,9 @@ use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::util::outlined::Outlined;
 use crate::wire::{self, Cut, DecodeError, Messages};
 
-/// The bytes of window that are reserved for replies if the peer lacks the `backlog` feature. At such a peer,
-/// requests waiting for their turn use up the window, while the handler that holds the turn may need a reply
-/// from this end.
+/// The part of the flow-control window, in bytes, that is reserved for replies if the peer lacks the
+/// `backlog` feature. Requests waiting at such a peer could otherwise use up the whole window, while the
+/// handler that they are waiting for needs a reply from this end.
 const REPLY_RESERVE: usize = 1 << 20;
 /// The maximum number of frames to read in one pass.
 const MAX_FRAMES_PER_PASS: usize = 32;
@@ -108,8 +108,8 @@ impl Network {
         self.unconfirmed_metadata = None;
         router.apply_peer_headers(headers);
 
-        // Trust the announced window only if the next hop provides it too, because a proxy forwards the
-        // header but has its own window.
+        // Trust the announced window size only if the next hop is known to have a window that large. A proxy
+        // forwards the peer's header, but applies its own window.
         let has_full_window = announces(headers, wire::FEATURE_WINDOW) && self.duplex.hop().has_full_window();
         if announces(headers, wire::FEATURE_BACKLOG) {
             self.backpressure = Backpressure::HoldsCredit;

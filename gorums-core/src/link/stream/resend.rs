@@ -25,8 +25,9 @@ pub(super) fn is_resendable(request: &Outgoing, is_awaited: bool) -> bool {
     request.may_resend && ((is_awaited && request.awaits == Awaits::Reply) || request.is_uncancellable)
 }
 
-/// The part of a queue's limit that remains for copies of uncancellable requests whose calls have ended.
-/// Unsent requests take priority, because a copy is needed only if the stream breaks.
+/// Tracks how much of a queue's limit is left for keeping sent, uncancellable requests for a resend after
+/// their calls have ended. Unsent requests take priority, because these copies are needed only if the stream
+/// breaks.
 #[derive(Default)]
 struct RoomForCopies {
     /// The remaining bytes, or `None` until the first copy needs room.
@@ -59,8 +60,8 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
     let pool = channel.pool();
     let ordinal = channel.ordinal();
     let may_have_run = !error.accepted_no_requests();
-    // The request itself may have caused the node to end the stream. After such an error, resend it only
-    // once, so that it cannot break every new stream.
+    // The request itself may have caused the node to end the stream. If the error is one that may recur,
+    // resend each request at most once, so that a bad request cannot break every new stream.
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
 
     // Check the newest requests first, because a call that has retried this node waits only for its latest request.
@@ -148,9 +149,9 @@ impl ResendBuffer {
         !self.requests.is_empty()
     }
 
-    /// Removes answered requests, as well as any stragglers beyond `queue_limit`, which will then fail if the
-    /// stream breaks. A request that survives two prunings is copied, so that it does not keep its whole
-    /// batch in memory.
+    /// Removes answered requests. Also removes the stragglers that do not fit within `queue_limit`; these
+    /// fail instead of being resent if the stream breaks. A request that survives two prunings is copied, so
+    /// that it does not keep its whole batch in memory.
     #[inline(never)]
     fn remove_answered(&mut self, channel: &Channel, epoch: Epoch) {
         let mut survivors_of_last_prune = std::mem::take(&mut self.survivors_of_last_prune);

@@ -32,8 +32,8 @@ pub(super) struct Lane {
     pub(super) has_sent_chunks: bool,
     /// Sent bytes that do not count as the node's progress yet. See [`take_progress`](Self::take_progress).
     pub(super) unconfirmed_bytes: usize,
-    /// Pushed bytes that do not count towards the offered load yet, because the quorum may only have buffered
-    /// them.
+    /// Pushed bytes that do not count towards the offered load yet, because they may still be in buffers
+    /// rather than consumed by a quorum of nodes.
     pub(super) bytes_ahead_of_quorum: usize,
     pub(super) credit: Credit,
     pub(super) stream: Option<Arc<Outbox>>,
@@ -75,22 +75,23 @@ impl Lane {
         let Some(largest) = costs.clone().max() else { return 0 };
         let ahead = self.bytes_ahead_of_quorum + costs.sum::<usize>();
 
-        // If the node is waiting for chunks, the source is the bottleneck, so no bytes are ahead of the
-        // quorum.
+        // If the node is waiting for chunks, the source is the bottleneck, so count all pushed bytes as
+        // consumed.
         if self.chunks.is_empty() && self.credit.has_remaining() {
             self.bytes_ahead_of_quorum = 0;
             return ahead;
         }
 
-        // The read-ahead and the window each hold at least one chunk, and the handler works on another.
+        // The read-ahead buffer and the flow-control window each hold at least one chunk, while the handler
+        // processes one more.
         let max_buffered = READ_AHEAD.max(largest) + UPLOAD_WINDOW.max(largest) + largest;
         self.bytes_ahead_of_quorum = ahead.min(max_buffered);
         ahead - self.bytes_ahead_of_quorum
     }
 
-    /// Returns the node's progress since the last call, in bytes. Even a hung node accepts the initial
-    /// window, so bytes in that window count only once the node grants them again, or once the whole upload
-    /// has been sent.
+    /// Returns the node's progress, in bytes, since this method was last called. Even a hung node accepts a
+    /// full initial window of data, so those bytes count only once the node returns their credit, or once the
+    /// whole upload has been sent.
     pub(super) fn take_progress(&mut self) -> usize {
         let window_in_use = UPLOAD_WINDOW.saturating_sub(self.credit.remaining_bytes());
         let progress = self.unconfirmed_bytes.saturating_sub(window_in_use);

@@ -121,7 +121,8 @@ impl Summary {
         self.for_each_share(lane, |total, share| *total -= share);
     }
 
-    /// Calls `apply` with each total and the lane's share of it.
+    /// Calls `apply` once for each of the summary's totals, passing the total and `lane`'s contribution to
+    /// it.
     fn for_each_share(&mut self, lane: &Lane, apply: impl Fn(&mut usize, usize)) {
         if lane.has_expired {
             return;

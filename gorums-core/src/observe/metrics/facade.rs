@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A label value that every version accepts without copying.
+/// A label value that every supported version of the `metrics` crate accepts without copying.
 pub(crate) type SharedString = Arc<str>;
 
 /// Runs a block once per enabled version, with `$metrics` bound to that version's crate.

@@ -18,10 +18,10 @@ use crate::util::ordered::sort_by_key;
 
 /// The moving averages span at least this many requests, so that a few unlucky ones do not start an overload.
 const MIN_SAMPLES: f64 = 12.0;
-/// The moving averages span at least this fraction of the latency.
+/// The minimum time span of the moving averages, as a fraction of the request latency.
 const MIN_AVERAGING_SPAN_IN_LATENCIES: f64 = 0.25;
-/// The answer rate is averaged over this many times the span of the other averages, because any noise in the rate
-/// directly distorts the estimated wait.
+/// The answer rate is averaged over a span this many times longer than the other averages, because any noise
+/// in the rate directly distorts the estimated wait.
 const RATE_AVERAGING_FACTOR: f64 = 2.0;
 /// The service time (the latency without queueing) is the median of this many samples. A stall distorts at most two of
 /// them.
@@ -35,8 +35,8 @@ const OVERLOAD_MISS_SHARE: f64 = 0.4;
 /// Answers count as slow above this fraction of the callers' timeout. Long polls use half of their timeout on average,
 /// and must not count as slow.
 pub(crate) const SLOW_ANSWER_SHARE: f64 = 0.7;
-/// With an estimated wait of this many timeouts, requests would miss their deadlines even if the node became twice as
-/// fast.
+/// The estimated wait, as a multiple of the timeout, above which a backlog signals overload. With such a
+/// wait, requests would miss their deadlines even if the node became twice as fast.
 const OVERLOAD_WAIT_IN_TIMEOUTS: f64 = 2.0;
 /// The target latency under overload, as a fraction of the time that callers are willing to wait. It is just
 /// above the fraction at which rejections begin.
@@ -44,8 +44,9 @@ const TARGET_LATENCY_SHARE: f64 = 0.75;
 /// When the wait correction is adjusted, a missed deadline counts as a latency of this many timeouts. This
 /// penalty raises the correction until few requests miss their deadlines.
 const MISS_PENALTY_IN_TIMEOUTS: f64 = 3.0;
-/// How strongly the wait correction is adjusted per full queue of requests. An adjustment takes effect only
-/// after the queue has turned over, so a higher value would cause oscillation.
+/// How strongly the wait correction factor is adjusted each time a whole queue's worth of requests has
+/// finished. An adjustment takes effect only after the queue has turned over, so a higher value would cause
+/// oscillation.
 const WAIT_CORRECTION_RATE: f64 = 0.5;
 /// The wait correction factor at the start of an overload. It is above 1 to err on the side of a short queue.
 const INITIAL_WAIT_CORRECTION: f64 = 1.25;
@@ -58,8 +59,8 @@ const MAX_WAIT_CORRECTION: f64 = 4.0;
 /// An estimated wait below this fraction of the timeout counts as short. A call is never rejected if the wait
 /// for its quorum is this short.
 const NO_REFUSAL_WAIT_SHARE: f64 = 0.35;
-/// An overload ends once the wait has stayed below `NO_REFUSAL_WAIT_SHARE` for this many timeouts. Rejections
-/// alone can keep a queue empty for up to one timeout.
+/// An overload ends once the wait has stayed below `NO_REFUSAL_WAIT_SHARE` for this multiple of the timeout.
+/// A brief lull is not enough, because rejecting calls can itself keep the queue empty for up to one timeout.
 const RECOVERY_TIME_IN_TIMEOUTS: f64 = 3.0;
 /// Caps the recovery time for long timeouts, to meet the bound in G12. Recovery still takes at least one
 /// timeout.
@@ -289,8 +290,8 @@ impl Meter {
     }
 
     /// Returns whether the latency of a request that arrived behind `requests_ahead` others approximates the
-    /// service time. This is assumed for a nearly empty queue, for the first few answers, and for the
-    /// shortest queue that rejections can achieve.
+    /// service time. This is assumed if the queue was nearly empty, if there are too few samples so far, or
+    /// if the queue was as short as admission control can make it.
     fn is_service_time_sample(&self, requests_ahead: usize, arrived: Instant) -> bool {
         let is_throttled = self.overload.as_ref().is_some_and(|overload| arrived >= overload.began);
         requests_ahead <= 1
@@ -357,8 +358,9 @@ impl Meter {
             && self.is_latency_well_above(self.service_time_seconds())
     }
 
-    /// Detects overload early: returns true if the estimated wait far exceeds the timeout and latency is rising. Many
-    /// handlers that merely run concurrently do not raise the latency.
+    /// Detects overload early: returns true if the estimated wait far exceeds the timeout and latency is
+    /// rising. The latency check rules out a node that is merely running many handlers concurrently, which
+    /// does not raise latency.
     fn detect_overload_from_backlog(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
         let wait = self.seconds_to_answer(unanswered);
         if wait < self.timeout || self.has_many_misses() {

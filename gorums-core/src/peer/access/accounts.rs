@@ -20,8 +20,8 @@ use crate::util::ordered::OrderedMap;
 /// memory. Otherwise the request is rejected, which leaves calls in flight unaffected.
 const MIN_MEMORY_RATIO_FOR_EVICTION: usize = 8;
 
-/// The minimum capacity of the accounts table. Each plain gRPC call is a stream, and would otherwise
-/// reallocate the table.
+/// The accounts table never shrinks below this capacity. Each plain gRPC call opens and closes a stream, so
+/// the table could otherwise be reallocated for every call.
 const MIN_CAPACITY: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -271,14 +271,15 @@ impl Accounts {
 
     /// Returns whether a peer may hold `request_bytes` more bytes, evicting the largest holder if necessary.
     ///
-    /// A peer may hold only as much memory as remains free, which leaves a reserve for smaller peers. Replies
-    /// and partial messages cannot be rejected and may use up that reserve, so their holder can be evicted.
+    /// A peer may hold no more memory than remains free afterwards, which leaves a reserve for peers that use
+    /// less. Replies and partial messages cannot be rejected, so they may use up that reserve. The peer that
+    /// holds them can then be evicted.
     fn try_make_memory_room(&mut self, peer: PeerId, request_bytes: usize, max_peer_memory: usize) -> bool {
         let needed = self.peers.get(&peer).map_or(0, |account| account.memory_bytes) + request_bytes;
         while needed > max_peer_memory.saturating_sub(self.memory() + request_bytes) {
             let Some((held, largest)) = self.holders.eviction_candidate() else { return false };
-            // Nodes have priority over clients: even a client with little memory can be evicted for a node that is not
-            // using much.
+            // Nodes have priority over clients. To make room for a node that uses little memory, a client can
+            // be evicted no matter how little it holds.
             let has_priority = matches!((peer, largest), (PeerId::Node(_), PeerId::Client(_)));
             let held = if has_priority { max_peer_memory } else { held };
             if needed >= held / MIN_MEMORY_RATIO_FOR_EVICTION {

@@ -10,7 +10,8 @@ use crate::transport::MAX_FRAME;
 /// How many of a peer's requests may be rejected per second before its streams are throttled. A rejection
 /// costs about as much as a fast handler.
 const REFUSALS_PER_SECOND: u64 = 2_000;
-/// At the byte limit, a stream waits for one slice from each other stream, which is 20 ms per stream.
+/// Each second's byte allowance is divided into this many slices. When a peer is at its byte limit, its
+/// streams take turns reading one slice each, so a stream waits 20 ms for each other stream.
 const SLICES_PER_SECOND: u64 = 50;
 /// A peer counts as steady once it has sent requests for this long without a rejection. A single burst does
 /// not last this long.
@@ -26,17 +27,17 @@ pub(super) struct Rates {
     refusals: Bucket,
     /// The times of the first and last requests since the peer was last idle or over its rate limit.
     streak: Option<(Instant, Instant)>,
-    /// The request allowance that overflowed the bucket during the last stall, and the time at which it
-    /// expires.
+    /// The number of extra requests that the peer may send to make up for its last stall, beyond the bucket's
+    /// capacity, and the time at which this allowance expires.
     saved: Option<(u64, Instant)>,
 }
 
 impl Rates {
     /// Counts a request and returns true, or returns false if it would exceed `per_second`.
     ///
-    /// When the network or this process stalls, the delayed requests arrive in one burst. A steady peer that
-    /// goes silent therefore keeps its full allowance for the silent period, and has the same amount of time
-    /// again to use it.
+    /// When the network or this process stalls, the delayed requests arrive in one burst. If a peer that was
+    /// sending steadily goes silent, it therefore keeps its full allowance for the silent period. The saved
+    /// allowance stays valid for as long as the silence lasted.
     pub(super) fn try_request(&mut self, per_second: u64, now: Instant) -> bool {
         let (mut first, last) = self.streak.unwrap_or((now, now));
         let silence = now - last;
@@ -73,7 +74,8 @@ impl Rates {
         per_second: Option<u64>,
         now: Instant,
     ) -> (usize, Duration) {
-        // Rejections only delay later slices, so limit how many requests one slice can contain.
+        // Throttling for rejected requests only affects later slices, so cap the slice's size to bound how
+        // many requests it can contain.
         let mut len = (bytes as u64).min(MAX_FRAME.into());
         if let Some(per_second) = per_second {
             let slice_limit = per_second.div_ceil(SLICES_PER_SECOND).max(self.bytes.balance(per_second, now));

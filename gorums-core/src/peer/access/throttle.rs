@@ -67,8 +67,8 @@ impl Throttle {
             },
         };
 
-        // Release the buffer charge, because this data may now be charged as requests. The driver measures
-        // the buffers again after it sends.
+        // Stop charging the buffers to the peer, so that this data is not counted twice once it is charged as
+        // requests. The driver measures the buffers again after it sends.
         self.charge_buffer_bytes(|_| 0);
         Poll::Ready(Ok(Some(Received::Data(data))))
     }

@@ -29,7 +29,7 @@ use crate::transport::{AcceptedStream, Duplex, LeanStream, ServerConnection, Tra
 use crate::util::parts::{Part, Parts};
 use crate::wire;
 
-/// The parts of the connection task, in polling order.
+/// Indices for the parts of the connection task, in the order in which the parts are polled.
 const STOPPING: usize = 0;
 const CONNECTION: usize = 1;
 const IDLE: usize = 2;
@@ -37,10 +37,11 @@ const IDLE: usize = 2;
 /// How long an evicted peer has to read the reason before its connection is closed.
 const HANG_UP_DELAY: Duration = Duration::from_millis(500);
 
-/// How often an idle connection checks whether its last replies have arrived.
+/// How often an idle connection checks whether its last replies have reached the client.
 const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Default stream limits per connection: one per order key, or as many as gRPC clients expect.
+/// The default stream limits per connection. A node needs one stream per order key, while plain gRPC clients
+/// expect a much higher limit.
 const NODE_STREAMS: u32 = 16;
 const GRPC_STREAMS: u32 = 1024;
 
@@ -77,10 +78,10 @@ pub(crate) async fn serve(acceptor: &Acceptor, incoming: Incoming, id: Connectio
     let server = &acceptor.server;
     let Incoming { io, address, verified } = incoming;
 
-    // Boxed, so that the future's memory is freed as soon as it completes.
+    // Box the future, so that its memory is freed as soon as it completes.
     let accepting =
         handshake::accept(server, io, acceptor.max_streams(), acceptor.has_grpc_services()).boxed();
-    // A silent client must not delay shutdown.
+    // Abandon the handshake on shutdown, so that a client that sends nothing cannot delay the server.
     let Some(accepted) = server.pool.closing().run_until_cancelled(accepting).await else { return };
 
     let error = match accepted {
@@ -211,12 +212,13 @@ fn accept_stream(
     }
 
     if let Some(response) = opening::misdirected(&head, &origin.hop) {
-        // Fails if the client has reset the stream, which does not affect the connection's other streams.
+        // Ignore the error. Sending fails if the client has reset this stream, which does not affect the
+        // connection's other streams.
         let _ = respond.send_response(response, true);
         return;
     }
 
-    // Boxed, so that the future's memory is freed as soon as it completes.
+    // Box the future, so that its memory is freed as soon as it completes.
     let opening = open(server.clone(), head.headers, (body, respond, lean), origin.clone()).boxed();
     let shared = server.clone();
     let in_use = streams.token();

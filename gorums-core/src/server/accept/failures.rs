@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 use crate::util::log_limit::LogLimit;
 
-/// Long enough to keep a failing listener from spinning, and short enough that waiting clients do not time
-/// out.
+/// The pause after an accept error. It is long enough to keep a failing listener from spinning, and short
+/// enough that waiting clients do not time out.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A broken listener may report connection errors forever, so after a burst of this many, the loop pauses after every error. This
@@ -23,7 +23,7 @@ const LOG_PERIOD: Duration = Duration::from_secs(10);
 pub(super) struct AcceptFailures {
     /// The number of errors skipped in the current burst.
     skipped: u32,
-    /// The burst is over if the listener reports no error until this time.
+    /// When the current burst of errors ends, unless the listener reports another error first.
     burst_end: Option<Instant>,
     log_limit: LogLimit,
 }
@@ -44,7 +44,8 @@ impl AcceptFailures {
         }
 
         tracing::warn!(%error, "could not accept a connection");
-        // The pause itself does not count as a quiet period.
+        // Extend the burst past the end of the pause, so that the pause itself does not count as an
+        // error-free period.
         self.burst_end = Some(now + 2 * PAUSE);
         Some(PAUSE)
     }
@@ -55,7 +56,8 @@ impl AcceptFailures {
     }
 }
 
-/// Whether the error affects a single connection, unlike running out of file descriptors, for example.
+/// Returns whether the error affects only one connection. Other errors, such as running out of file
+/// descriptors, affect the whole listener.
 fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -70,7 +72,7 @@ fn is_connection_error(error: &io::Error) -> bool {
             | ErrorKind::HostUnreachable
             | ErrorKind::NetworkDown
             | ErrorKind::NetworkUnreachable
-            // A custom transport reports a failed handshake with these.
+            // A custom transport uses these error kinds to report a failed handshake.
             | ErrorKind::InvalidData
             | ErrorKind::UnexpectedEof
     )

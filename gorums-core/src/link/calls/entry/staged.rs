@@ -134,9 +134,9 @@ impl Entry {
         self.start_times.staging.is_some()
     }
 
-    /// Updates the latencies of unanswered nodes when a call ends. If a staged call had to contact more
-    /// nodes, the time spent waiting is a lower bound on the latency of each node that has not answered.
-    /// Otherwise, a hung node would keep its old, low latency.
+    /// Updates the latencies of the nodes that have not answered when a call ends. If a staged call had to
+    /// contact additional nodes, the time spent waiting for each unanswered node is recorded as a lower bound
+    /// on its latency. Without this update, a hung node would keep its old, low latency.
     pub(crate) fn record_unanswered_latencies(&self, now: Instant) {
         if self.start_times.later_request_times.is_empty() {
             return;

@@ -50,7 +50,7 @@ impl FreeSlots {
         Some(slot as u32)
     }
 
-    /// Frees a slot. If the table should now shrink, returns how many slots new calls may soon need.
+    /// Frees a slot. If the table should now shrink, returns the number of slots to keep for upcoming calls.
     #[inline]
     pub(super) fn give_back(&mut self, slot: u32) -> Option<u32> {
         self.is_free[slot as usize] = true;

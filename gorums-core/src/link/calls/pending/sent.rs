@@ -6,8 +6,8 @@ use crate::id::MessageId;
 use crate::link::ids::{Epoch, Ordinal};
 use crate::util::ordered::sort_by_key;
 
-/// The number of answered calls that may accumulate before pruning. They take 8 KiB, and amortize the cost of
-/// pruning.
+/// The number of answered calls that may accumulate before the list is pruned. This amortizes the cost of
+/// pruning, and takes 8 KiB of memory.
 const PRUNE_SLACK: usize = 2048;
 
 /// The slots of all calls that await a reply on one stream. It may also include calls that have since been
@@ -31,8 +31,8 @@ impl SentCalls {
     /// Keeps only the calls that still await a reply on the given channel and stream.
     #[cold]
     pub(crate) fn prune(&mut self, table: &PendingTable, ordinal: Ordinal, epoch: Epoch) {
-        // On a busy stream, the table's own list of calls is shorter. It is also sorted and free of
-        // duplicates.
+        // On a busy stream, the table's list of all in-flight calls is shorter than `self.slots`, so start
+        // from that list instead. It is also sorted and free of duplicates.
         let scans_table = table.calls_in_flight() < self.slots.len();
         if scans_table {
             *self = table.all_calls();

@@ -39,7 +39,7 @@ enum Step {
     Accept,
     /// This many milliseconds pass.
     Pass(u32),
-    /// Enough renewals are dialled to empty a full bucket.
+    /// The token is renewed and the node is dialled often enough to empty a full bucket.
     UseUpBurst,
     /// The token is renewed. The value is the expected decision, or `None` if the dial should not be limited.
     Renew(Option<RenewalDial>),

@@ -23,7 +23,8 @@ impl Network {
             .is_some_and(|sent| sent.lock_unless_superseded(&self.channel.pool().options().headers).is_none())
     }
 
-    /// Moves up to `max_bytes` of requests from the queue to the batch, unless they are being held.
+    /// Moves up to `max_bytes` of requests from the queue to the batch, unless they are being held back
+    /// because the stream's token is superseded.
     #[inline]
     pub(super) fn take_requests_unless_held(&mut self, max_bytes: usize) {
         // Block renewals until the requests are taken. Otherwise, another thread could renew the token and

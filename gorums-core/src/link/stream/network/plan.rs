@@ -97,7 +97,8 @@ impl Network {
             let is_token_superseded = self.is_token_superseded();
             self.channel.with_queue(|queue| {
                 if is_token_superseded && queue.can_hold_requests() {
-                    // Each new request wakes this task, because it may be the one that ends the hold.
+                    // Requests are being held back. Wake this task for each new one, because the hold ends
+                    // once the queue is more than half full.
                     return queue.park(cx.waker());
                 }
                 if self.request_credit(router) == 0 {
@@ -117,18 +118,20 @@ impl Network {
         (load.has_replies || load.requests > 0).then_some(load)
     }
 
-    /// Requests window for `load`. Returns the available bytes once at least part of `load` can be written.
+    /// Asks the transport for enough send window to write `load`. Returns the number of available bytes once
+    /// at least part of `load` can be written.
     #[inline]
     fn poll_room_for(&mut self, load: Load, cx: &mut Context<'_>) -> Poll<Result<usize, TransportError>> {
         let has_requests = load.requests > 0;
 
-        // Only replies and the rest of a partly written batch may use the reserve. Replies temporarily lose
-        // access to it if they keep overtaking requests.
+        // Only replies and the rest of a partly written batch may use the reserved part of the window.
+        // Replies temporarily lose access to it if they keep overtaking requests.
         let may_send_replies = load.has_replies && !(has_requests && self.reply_precedence.poll_paused(cx));
         let may_use_reserve = !self.outgoing_batch.is_empty() || may_send_replies;
         let off_limits = if may_use_reserve { 0 } else { self.reply_reserve_bytes };
 
-        // Requests never use the reserve, so they need window in addition to it.
+        // Requests may not use the bytes reserved for replies, so ask for their window on top of that
+        // reserve.
         let batch_bytes = (load.bytes + load.requests * MAX_EXTRA_TIMEOUT_DIGITS).min(MAX_BATCH_BYTES);
         let wanted = batch_bytes + if has_requests { self.reply_reserve_bytes } else { off_limits };
 

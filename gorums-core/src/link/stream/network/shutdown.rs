@@ -54,9 +54,9 @@ impl Network {
         self.has_input_ended || ((is_closed || has_last_request) && !is_kept_open)
     }
 
-    /// Sends `GO_AWAY` if it is due. Returns whether the client should close its side of the stream once it
-    /// is idle. A closed channel keeps its side open while the server may still call back, because it could
-    /// not reply afterwards.
+    /// Sends `GO_AWAY` if it is due. Returns whether the client should close its side of the stream once the
+    /// stream is idle. Even if the channel is closed, the client keeps its side open while the server may
+    /// still call back, so that it can reply to those calls.
     fn advance_client_shutdown(&self, router: &mut MessageRouter) -> bool {
         let is_closed = self.channel.is_closed() && !self.channel.is_kept_open();
         let may_be_called = router.dispatcher.is_some()

@@ -45,8 +45,8 @@ impl Network {
         self.outgoing_batch.push(replies.freeze());
 
         if self.backpressure == Backpressure::GrantQueued {
-            // The previous grant is now being written, so grant the credit that has become free since it was
-            // queued.
+            // The previous credit grant is now being written, so queue another one for any credit freed in
+            // the meantime.
             self.backpressure = Backpressure::HoldsCredit;
             self.return_window_and_credit(router);
         }
@@ -98,8 +98,8 @@ impl Network {
     fn return_window_and_credit(&mut self, router: &mut MessageRouter) {
         let waiting = router.waiting_request_bytes();
 
-        // When credit is in use, withhold window only for bytes beyond the credit. This still stops a peer
-        // that ignores its credit.
+        // If request credit is in use, withhold flow-control window only for the bytes that exceed the
+        // credit. That is enough to apply backpressure to a peer that ignores its credit.
         let withheld = if self.backpressure == Backpressure::HoldsWindow {
             waiting
         } else {
