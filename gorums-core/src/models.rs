@@ -317,7 +317,7 @@ fn blocked_call_is_woken_when_queue_has_room() {
 /// When a task consists of several `Parts`, each part that is woken gets polled, even if other parts are
 /// woken concurrently.
 #[test]
-fn every_woken_part_is_polled() {
+fn task_polls_every_part_that_is_woken_concurrently() {
     explore(|| {
         let parts = Arc::new(Parts::<2>::new());
         let woken = Arc::new([(); 2].map(|()| AtomicUsize::new(0)));

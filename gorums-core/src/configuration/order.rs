@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn sorting_preserves_original_and_accepts_empty_configuration() {
+    fn sorting_leaves_original_unchanged_and_handles_empty_configuration() {
         let nodes = nodes(&[Some(30), Some(10)]);
         assert_eq!(ids(&nodes, latency), [2, 1]);
         assert_eq!(nodes.node_ids().map(u32::from).collect::<Vec<_>>(), [1, 2]);

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejects_malformed_request_even_in_dropped_arguments() {
+    fn rejects_request_whose_dropped_arguments_are_malformed() {
         assert_eq!(resize(&[0x83, 1, 2, 3], 3, 2).unwrap(), [0x82, 1, 2]);
 
         let nested = [vec![0x83, 1, 2], vec![0x81; 100_000]].concat();
@@ -63,7 +63,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn resize_fails_or_yields_wanted_count(bytes: Vec<u8>, sent in 2..6_usize, wanted in 2..=12_usize) {
+        fn successful_resize_yields_requested_argument_count(bytes: Vec<u8>, sent in 2..6_usize, wanted in 2..=12_usize) {
             if let Ok(resized) = resize(&bytes, sent, wanted) {
                 prop_assert_eq!(count(&resized), Some(wanted));
             }

@@ -127,7 +127,7 @@ async fn stream_ends_when_configuration_is_closed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stream_keeps_only_source_nodes_open_until_it_ends() {
+async fn stream_keeps_source_nodes_open_but_not_derived_nodes() {
     let all = nodes(&[10, 20]);
     let pool = all.pool().clone();
     let directory = all.members().directory().unwrap().clone();

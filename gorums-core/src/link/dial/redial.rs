@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn first_failure_fails_fast_only_if_slow() {
+    fn requests_fail_fast_after_one_slow_or_two_quick_dial_failures() {
         let now = Instant::now();
         let mut quick = dialling(now);
         assert!(!quick.record_failure(now + MS, 0.5).fail_fast);

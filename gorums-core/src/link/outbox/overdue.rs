@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn handlers_share_a_deadline_that_starts_at_first_sleep() {
+    fn shared_sleep_deadline_starts_when_first_handler_sleeps() {
         let mut age = BatchAge::default();
         let start = Instant::now();
         // Overtaking the batch must not start the sleep deadline, because the overtaking handler may itself

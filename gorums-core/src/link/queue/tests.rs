@@ -122,7 +122,7 @@ fn drop_oldest_drops_new_message_if_nothing_is_droppable() {
 /// A message that had to wait for room keeps its place in the queue, so it is still dropped before newer
 /// ones.
 #[test]
-fn drop_oldest_finds_previously_blocked_message() {
+fn drop_oldest_drops_unblocked_message_before_newer_ones() {
     let mut queue = room_for(2);
     let blocked = Outgoing { overflow: Overflow::Wait, awaits: Awaits::Handover, ..request(2, 1) };
     assert!(push(&mut queue, request(1, 1)));
@@ -348,7 +348,7 @@ fn tombstones_do_not_accumulate() {
 }
 
 #[test]
-fn full_queue_evicts_expired_requests_behind_live_one() {
+fn full_queue_evicts_expired_requests_even_if_first_is_unexpired() {
     let mut queue = room_for(3);
     let now = Instant::now();
     queue.push(&mut Outgoing { deadline: None, ..request(1, 1) }, now);
@@ -469,7 +469,7 @@ proptest! {
     /// After any sequence of steps, the counts add up, the limits hold, and the queued requests are in order
     /// (G6).
     #[test]
-    fn counts_add_up_and_bounds_hold(steps in prop::collection::vec(step(), 0..200)) {
+    fn counters_and_limits_stay_consistent_under_random_operations(steps in prop::collection::vec(step(), 0..200)) {
         let limit = 8 * request(1, 20).memory_size();
         let mut queue = Queue::new(limit);
         let mut now = Instant::now();

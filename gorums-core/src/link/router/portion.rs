@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn portion_grows_with_length_of_previous_pause() {
+    fn routes_more_messages_after_longer_pause() {
         let mut portions = Portions::default();
         let start = Instant::now();
 

@@ -52,7 +52,7 @@ async fn small_uploads_do_not_extend_later_wait_for_hung_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn budget_fully_recovers_long_after_lagging() {
+async fn wait_for_hung_node_returns_to_full_length_after_a_minute() {
     let uploads = Uploads::new(true, DEFAULT_LIMIT);
     let first = pause_for_hung_node(&uploads).await;
 

@@ -118,7 +118,7 @@ proptest! {
 }
 
 #[test]
-fn accepted_id_survives_epochs_and_only_higher_ballots_replace_it() {
+fn successor_inherits_cluster_id_accepted_with_highest_ballot() {
     let mut acceptor = acceptor();
     let claim = |ballot, id| Claim { ballot, cluster: vec![id; 16] };
     let [first, second] = [(); 2].map(|()| acceptor.id_ballot(7, 1, Ballot::default()).unwrap());

@@ -107,7 +107,7 @@ proptest! {
 }
 
 #[test]
-fn disagreeing_stake_does_not_count_towards_agreement() {
+fn weight_of_disagreeing_node_does_not_count_towards_agreement() {
     for (last, values, class) in [(Some(2), 2, ErrorClass::Permanent), (None, 1, ErrorClass::Transient)] {
         let mut rule = agreement(Weighted::new(nodes(4).into_iter().zip([10, 20, 30, 40])).needing(67));
         rule.begin(&nodes(4));

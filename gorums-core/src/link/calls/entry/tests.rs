@@ -75,7 +75,7 @@ fn replies(entry: &mut Entry) -> Vec<(usize, bool)> {
 }
 
 #[test]
-fn counted_call_wakes_caller_once_at_quorum() {
+fn wakes_caller_only_once_when_quorum_is_reached() {
     let mut entry = entry(5, majority);
     send(&mut entry);
     let caller = Caller::waiting_on(&mut entry);
@@ -134,7 +134,7 @@ fn undecodable_reply_does_not_count_toward_quorum() {
 }
 
 #[test]
-fn one_way_call_completes_on_handover() {
+fn one_way_call_completes_when_all_requests_are_sent() {
     let mut entry = entry(2, |size| Mode::Handover(Tally::new(Quorum::All, size)));
     let caller = Caller::waiting_on(&mut entry);
 

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn all_slots_are_usable_and_low_slots_are_reused_afterwards() {
+    fn allocates_every_slot_and_restarts_from_zero_once_all_are_freed() {
         let mut free = FreeSlots::default();
         assert!((0..MAX_SLOTS).all(|slot| free.take() == Some(slot)));
         assert_eq!(free.take(), None);

@@ -106,7 +106,7 @@ fn bucket_allows_a_burst_and_then_one_dial_per_interval() {
 }
 
 #[test]
-fn only_a_rejected_renewal_delays_the_refill() {
+fn refill_interval_restarts_only_when_renewed_token_is_rejected() {
     let wait = |millis| Renew(Some(postponed(millis)));
 
     check(&[
@@ -117,7 +117,7 @@ fn only_a_rejected_renewal_delays_the_refill() {
 }
 
 #[test]
-fn requests_fail_fast_if_a_recent_renewal_got_unavailable() {
+fn requests_fail_fast_if_node_was_unavailable_after_recent_renewal() {
     let waits = RenewUnavailable(Some(Start));
     let fails = RenewUnavailable(Some(StartAndFailFast));
 
@@ -148,7 +148,7 @@ fn renewal_stays_pending_until_it_is_dialled() {
 }
 
 #[test]
-fn postponed_dial_waits_for_one_backoff_and_then_for_the_refill() {
+fn postponed_dial_uses_backoff_delay_first_and_refill_delay_later() {
     let postponement = Postponement { until_refill: 300 * MS };
 
     // Each case lists the back-off's delay, whether it fails fast, and the expected pause.
@@ -165,7 +165,7 @@ fn postponed_dial_waits_for_one_backoff_and_then_for_the_refill() {
 }
 
 #[test]
-fn requests_follow_the_backoff_unless_the_refusal_is_outdated() {
+fn backoff_decides_whether_requests_fail_unless_rejected_token_was_replaced() {
     let now = Instant::now();
 
     // Each case lists whether the refusals are outdated, whether the back-off would fail fast, and the
@@ -186,7 +186,7 @@ fn requests_follow_the_backoff_unless_the_refusal_is_outdated() {
 }
 
 #[test]
-fn any_other_result_resets_the_count_of_outdated_refusals() {
+fn outdated_refusal_count_resets_after_success_or_different_failure() {
     let now = Instant::now();
 
     for other_failure in [None, Some(refusal("new")), Some(lost_connection())] {

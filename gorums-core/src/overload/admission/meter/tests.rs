@@ -83,7 +83,7 @@ fn cancellations_after_another_node_answers_are_not_overload() {
 }
 
 #[test]
-fn early_cancellations_increase_corrected_wait() {
+fn admission_wait_is_scaled_up_when_callers_cancel_early() {
     let mut feed = Feed::new();
     feed.run(100, 50, |number| (20 + 2 * number, Outcome::InTime));
     feed.run(60, 50, |_| (250, Outcome::Missed));
