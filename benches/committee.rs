@@ -106,7 +106,7 @@ async fn measure(fourth: Fourth, limits: Option<PeerLimits>) -> Result<(u64, usi
     let calls = Arc::new(AtomicU64::new(0));
     let mut callers = JoinSet::new();
     for system in &systems {
-        // No call needs the fourth member, which might not answer.
+        // Leave member 4 out of every call, because it might not answer.
         let nodes = system.configuration().without([4]);
         let (behaviour, calls) =
             if system.id() == 4 { (fourth, Arc::default()) } else { (Fourth::Honest, calls.clone()) };
@@ -146,7 +146,7 @@ async fn call(nodes: Configuration, behaviour: Fourth, calls: Arc<AtomicU64>) {
 }
 
 async fn floods() -> Result<()> {
-    // Allow 50% more requests than an honest member needs.
+    // Set the request limit 50% above the rate of an honest member.
     let (honest_rate, _) = measure(Fourth::Honest, None).await?;
     let limits = PeerLimits::new().requests_per_second(honest_rate * 3 / 2).bytes_per_second(8 * MIB as u64);
     println!("{limits:?}, {} MiB of memory", MEMORY_LIMIT / MIB);
@@ -182,8 +182,8 @@ async fn floods() -> Result<()> {
     Ok(())
 }
 
-/// Returns the median time that `set_committee` takes on one member when it replaces `replaced` of the other
-/// members, none of which are running.
+/// Returns the median time that one member spends in `set_committee` when the new committee replaces
+/// `replaced` of the other members. None of the other members are running.
 async fn change(size: u32, replaced: u32) -> Result<Duration> {
     let public = |id| if id == 1 { key(id).public_key() } else { PublicKey::ed25519(key_bytes(id)) };
     let committee = |shift| {
@@ -221,7 +221,7 @@ async fn changes() -> Result<()> {
 }
 
 fn main() -> Result<()> {
-    // `cargo test --benches` does not pass this flag, so it skips the minute-long run.
+    // Only `cargo bench` passes `--bench`, so `cargo test --benches` skips this minute-long run.
     if std::env::args().any(|argument| argument == "--bench") {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(changes())?;
         tokio::runtime::Runtime::new()?.block_on(floods())?;

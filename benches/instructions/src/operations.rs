@@ -13,7 +13,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::common::{EchoClient, EchoNodeClient, Payload, in_memory, local};
 
-/// One hot path.
+/// An operation on a hot path, whose instructions are counted.
 pub(crate) struct Operation {
     pub(crate) name: &'static str,
     /// The minimum number of iterations, chosen so that infrequent work is included in the count.

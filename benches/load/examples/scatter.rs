@@ -17,7 +17,8 @@ use gorums::{Configuration, Requests, Server, Status};
 const NODES: u8 = 6;
 /// Each of the four data shards is a quarter of the object.
 const BYTES_PER_NODE: usize = 64 << 20;
-/// The two kinds of upload alternate in each round, because a machine's speed drifts.
+/// The number of rounds. Each round runs both kinds of upload, so that changes in the machine's speed affect
+/// them equally.
 const ROUNDS: usize = 21;
 
 #[gorums::service]

@@ -54,7 +54,8 @@ async fn connect(address: &str) -> Result<SendRequest<Bytes>> {
     Ok(requests)
 }
 
-/// etcd's `PutRequest`. Without a value, it is also the `RangeRequest` for a linearizable read of one key.
+/// etcd's `PutRequest`. With an empty value, the same message also encodes a `RangeRequest` for a
+/// linearizable read of one key.
 #[derive(Message)]
 struct KeyValue {
     #[prost(string, tag = "1")]

@@ -13,7 +13,8 @@ use crate::setup::{Environment, Kind, Setup, Timing};
 /// A set of cells to measure. Each round measures every cell once with every contender.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// The setups to measure. Their `contender` field is a placeholder for each of `contenders`.
+    /// The setups to measure. Each is run once per entry in `contenders`, which overrides its `contender`
+    /// field.
     pub(crate) cells: Vec<Setup>,
     pub(crate) contenders: Vec<Kind>,
     pub(crate) baseline: Kind,

@@ -39,8 +39,8 @@ pub(crate) fn save(directory: &Path, name: &str, svg: &str) -> Result<()> {
     std::fs::write(&file, svg).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// Returns a label for `row` made of the properties that distinguish it from the other rows, except for the
-/// axis.
+/// Returns a label that lists the properties in which `row` differs from the other rows. The property plotted
+/// on `axis` is left out.
 fn label(row: &Row, rows: &[Row], axis: Option<Axis>) -> String {
     let setup = &row.setup;
     let mut parts = Vec::new();
@@ -52,7 +52,8 @@ fn label(row: &Row, rows: &[Row], axis: Option<Axis>) -> String {
         parts.push(setup.call.to_string());
     }
 
-    // A rate that changes only along the axis does not start a new line.
+    // Include the rate only if it differs between rows at the same point on the axis. Otherwise, each rate
+    // would get a separate line in the plot.
     let is_at_same_point = |other: &Row| axis.is_none_or(|axis| axis.of(&other.setup) == axis.of(setup));
     if varies(&|other| is_at_same_point(other) && other.setup.rate != setup.rate) {
         parts.push(setup.rate.map_or_else(|| "closed loop".to_owned(), |rate| format!("{rate}/s")));

@@ -48,7 +48,8 @@ pub(crate) struct Latency {
     pub(crate) p99: f64,
     pub(crate) p999: f64,
     pub(crate) max: f64,
-    /// The distribution, up to the highest quantile that the number of calls supports.
+    /// The latency distribution. Quantiles that are too high to estimate from the number of calls are left
+    /// out.
     pub(crate) quantiles: Vec<Quantile>,
 }
 
@@ -97,7 +98,7 @@ impl Sample {
     }
 }
 
-/// The plotted quantiles approach 1 geometrically, halving their distance from 1 in this many steps.
+/// The number of plotted quantiles each time the distance to 1 is halved, such as from 50% to 75%.
 const STEPS_PER_HALVING: u32 = 4;
 const HALVINGS: u32 = 20;
 

@@ -11,8 +11,8 @@ const EXPECT_THE_BUG: [(&str, &str); 2] = [
     ("Simulation::new()", "Simulation::new().fixed_seeds(1..21).shrink(false)"),
 ];
 
-/// The fixed code needs only a few seeds, because `examples/protocols` sweeps the same protocol. Set
-/// `GORUMS_SEEDS` to run more.
+/// The corrected code runs with only a few seeds, because `examples/protocols` already tests the same
+/// protocol with many. Set `GORUMS_SEEDS` to run more.
 const FEW_SEEDS: &str = "Simulation::new().seeds(5)";
 
 /// Writes the tutorial's files to `directory`.

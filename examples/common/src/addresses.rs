@@ -59,7 +59,8 @@ pub fn warn_of_hidden_loopback(address: &str, bound: SocketAddr) {
     }
 }
 
-/// Applies the same rule as `SystemBuilder::bind`, which these programs do not call.
+/// Returns whether `address` is a host name other than `localhost` that resolved to a loopback address. This
+/// repeats the check in `SystemBuilder::bind`, which these programs do not call.
 fn hides_loopback(address: &str, bound: SocketAddr) -> bool {
     let is_ip_literal = address.parse::<SocketAddr>().is_ok();
     let names_localhost = address.split(['.', '-', ':']).any(|word| word.eq_ignore_ascii_case("localhost"));

@@ -3,8 +3,8 @@
 
 use std::io::{self, Write};
 
-/// Library phrases and their replacements, applied in order. An empty replacement removes advice that has no
-/// matching flag.
+/// Phrases from the library's error messages, and the text that replaces each one for operators. They are
+/// applied in order. An empty replacement removes advice for which there is no command-line flag.
 const REWORDINGS: &[(&str, &str)] = &[
     ("set `.tls(..)`", "give --tls-ca, --tls-cert and --tls-key"),
     ("call `.tls(..)`", "give --tls-ca, --tls-cert and --tls-key"),

@@ -126,8 +126,9 @@ async fn query_node(node: &Node) -> Option<(u32, Vec<String>)> {
     Some((node.id().get(), problems))
 }
 
-/// Checks a remote clock that was read during `call`. Only the offset outside that interval counts, so a slow
-/// call never makes the clock look wrong.
+/// Describes the offset of a remote clock, if it is too large. The clock was read at some point during
+/// `call`, so the offset is measured from the nearer end of that interval. A slow call therefore never makes
+/// the clock look wrong.
 fn clock_problem(reading: Duration, call: RangeInclusive<Duration>) -> Option<String> {
     let ahead = reading.saturating_sub(*call.end());
     let behind = call.start().saturating_sub(reading);

@@ -18,7 +18,8 @@ impl Directory {
         let is_temporary = kept.is_none();
         let temporary = || match tempfile::TempDir::with_prefix(format!("{program}-")) {
             Ok(directory) => directory.keep(),
-            // The first node will create this path and its parents, or report why it cannot.
+            // Fall back to a path that does not exist yet. The first node to start either creates it,
+            // including its parents, or reports the error.
             Err(_) => {
                 std::env::temp_dir().join(format!("{program}-{:x}", RandomState::new().hash_one(program)))
             }

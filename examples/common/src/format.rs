@@ -107,7 +107,8 @@ fn prepare(
     let directory = std::path::absolute(Path::new(".").join(directory))?;
     let has = |file: &str| directory.join(file).exists();
 
-    // Earlier releases let two programs share a directory.
+    // Accept a directory that has this program's files even if it also has another program's, because earlier
+    // releases let two programs share a directory.
     if files.iter().any(|file| has(file)) {
         return Ok(());
     }

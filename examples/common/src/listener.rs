@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
 
-/// Requests the operating system's largest listen backlog. On Windows, gorums cannot raise it afterwards.
+/// The listen backlog, which the operating system caps at its own maximum. It is set here because gorums
+/// cannot raise it on Windows once the socket is listening.
 const BACKLOG: u32 = i32::MAX.unsigned_abs();
 
 /// Listens on `host:port`.
@@ -40,7 +41,8 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // Lets a restarted node bind its port immediately. On Windows, it would allow binding a port in use.
+    // Let a restarted node bind its port immediately. Skip this on Windows, where `SO_REUSEADDR` allows
+    // binding a port that is in use.
     #[cfg(not(windows))]
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;

@@ -109,7 +109,8 @@ impl Load {
             }
         };
 
-        // Returns how long after the start a caller is due, or `None` if there is no such caller.
+        // Returns the delay from the start of the benchmark until this caller should start, or `None` if no
+        // more callers are needed.
         let due = |caller: u64| match rate {
             Some(rate) => Some(Duration::from_secs(caller) / rate).filter(|after| *after < duration),
             None => (caller < clients.into()).then_some(Duration::ZERO),

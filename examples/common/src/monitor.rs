@@ -24,7 +24,7 @@ pub(crate) const CACHE_BYTES: usize = 64 << 20;
 pub const RESERVE: u64 = 16 << 20;
 /// A value can take up to twice its length on disk, because page sizes are powers of two.
 const OVERHEAD: u64 = 2;
-/// How many times the files are checked within the time limit for a write.
+/// How many times the monitor checks the files during the time that one write is allowed to take.
 const CHECKS: u32 = 10;
 
 /// The state of a node's disk. Clones share it.
@@ -37,9 +37,9 @@ struct Shared {
     /// Overrides the directory's real usage in tests.
     pretended: Mutex<Option<Usage>>,
     files: Mutex<Vec<Arc<Activity>>>,
-    /// The time limit that a write has exceeded, while the disk is hung.
+    /// While the disk is hung, holds the time limit that a write has exceeded.
     hung: watch::Sender<Option<Duration>>,
-    /// A file that is no longer at its path.
+    /// The path of an open file that has been moved, deleted or replaced, if there is one.
     missing: watch::Sender<Option<PathBuf>>,
     syncs: Arc<Syncs>,
     /// The space reserved for values that have been admitted but not yet written.

@@ -18,7 +18,7 @@ pub fn result(line: &str) -> bool {
 
 /// Writes a line to stderr, after rewording its advice [for operators](for_operators).
 pub fn notice(line: &str) {
-    // There is nowhere else to report that this failed.
+    // If writing to stderr fails, there is nowhere left to report the error.
     let _ = writeln!(io::stderr(), "{}", for_operators(line));
 }
 
@@ -54,7 +54,7 @@ fn table_within<R: AsRef<[String]>>(rows: &[R], width: Option<u16>) -> String {
     let mut gap = 2;
     if let Some(width) = width.filter(|width| needed > usize::from(*width) + 2) {
         gap = 1;
-        // The gap after the last column is trimmed.
+        // Allow one extra gap in the width, because the padding after the last column is trimmed.
         table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width.saturating_add(gap));
     }
 

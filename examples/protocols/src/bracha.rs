@@ -71,11 +71,12 @@ struct Instance {
     has_echoed: bool,
     is_ready: bool,
     has_delivered: bool,
-    /// Needs more than (n + f) / 2 echoes, which only one value can get.
+    /// Decides after more than (n + f) / 2 matching echoes. At most one value can get that many.
     echoes: Tally,
-    /// Needs f + 1 ready messages, at least one of which is from a correct node.
+    /// Decides after f + 1 matching ready messages, at least one of which must be from a correct node.
     some_ready: Tally,
-    /// Needs 2f + 1 ready messages. Then f + 1 correct nodes are ready, and all others will follow.
+    /// Decides after 2f + 1 matching ready messages. At least f + 1 of them are from correct nodes, so every
+    /// other correct node will become ready too.
     enough_ready: Tally,
 }
 
@@ -163,8 +164,8 @@ impl Node {
                         Step::Ready(message) => node.ready(message.clone()),
                     };
 
-                    // Wait for a node that is down. Otherwise, every message that the node has missed would
-                    // be resent after each pause.
+                    // If the node is down, wait for it to reconnect instead of failing fast. Otherwise, every
+                    // message that the node has missed would be resent after each pause.
                     match call.wait_for_ready(true).await {
                         Ok(()) => return,
                         Err(error) if matches!(error.kind(), NodeErrorKind::Closed) => return,

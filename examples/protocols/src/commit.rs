@@ -217,7 +217,8 @@ impl<L: Log> Shared<L> {
         id
     }
 
-    /// Lets recovery take over a commit, unless it has finished.
+    /// Marks a transaction as committing, so that recovery retries its commit. Does nothing if the
+    /// transaction has finished.
     fn leave_to_recovery(&self, id: TransactionId) {
         if let Some(phase) = self.state().unfinished.get_mut(&id) {
             *phase = Phase::Committing;
@@ -239,8 +240,9 @@ impl<L: Log> Shared<L> {
     async fn abort_orphans(&self) {
         let mut replies = self.participants.in_doubt().send();
         while let Some(reply) = replies.next().await {
-            // An unreachable participant is asked again in the next round. A reply may list a transaction
-            // that has committed everywhere since then, but every participant ignores that abort.
+            // Ignore errors, because an unreachable participant is asked again in the next round. A
+            // transaction may have committed everywhere since the reply was sent. Aborting it is harmless,
+            // because no participant still has it prepared.
             for id in reply.result.unwrap_or_default() {
                 if id.coordinator == self.id && !self.state().unfinished.contains_key(&id) {
                     self.abort(id);

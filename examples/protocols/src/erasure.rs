@@ -216,8 +216,8 @@ impl Client {
         Ok(version.map(|version| self.stripes(name, version)))
     }
 
-    /// Returns a version above all that a quorum has stored, including abandoned writes, so that the next
-    /// commit deletes their shards.
+    /// Returns a version higher than any that a quorum of nodes reports. This includes the versions of
+    /// abandoned writes, so that the next commit deletes their shards.
     async fn next_version(&self, name: &str) -> Result<Version, QuorumError> {
         let replies = self.versions(name).await?;
         let seen = replies.iter().flat_map(|(_, versions)| versions.stored.iter().chain(&versions.committed));

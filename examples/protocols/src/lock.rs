@@ -27,7 +27,8 @@ const LOCKS: u8 = 1;
 /// its lease late, so it needs the unlock after the holder's own lease has expired.
 const MIN_UNLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A holder stops trusting its lease this fraction (a tenth) early, in case the nodes' clocks run faster.
+/// A holder treats its lease as expiring early, by `1 / DRIFT_DIVISOR` of its length, in case the nodes'
+/// clocks run faster than its own.
 const DRIFT_DIVISOR: u32 = 10;
 
 /// One attempt to acquire the lock. Competing attempts may have the same token, but at most one of them wins.
@@ -127,7 +128,8 @@ impl Client {
 pub struct Guard<'a> {
     nodes: &'a Configuration,
     grant: Grant,
-    /// When the last successful `lock` call began. The nodes' leases began later.
+    /// When the last successful `lock` call began. Each node started its lease after this time, so it is safe
+    /// to measure the lease from here.
     renewed: Instant,
     is_released: bool,
 }

@@ -21,7 +21,7 @@ async fn cluster(nodes: u32) -> Cluster {
 }
 
 fn data(len: usize) -> Bytes {
-    // The period is prime, so that no two shards are equal.
+    // The byte pattern repeats with a prime period, so that no two shards are equal.
     (0..len).map(|index| (index % 251) as u8).collect()
 }
 

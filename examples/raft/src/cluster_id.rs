@@ -23,7 +23,7 @@ pub(crate) fn decode(value: &[u8]) -> Option<ClusterId> {
 pub(crate) struct Assignment {
     pub(crate) id: ClusterId,
     /// Whether the assignment increments the revision, like any other write. Older releases always increment
-    /// it, so if this is false they must be sent a snapshot instead of the entry.
+    /// the revision, so if this is false, nodes that run them must receive a snapshot instead of the entry.
     pub(crate) takes_revision: bool,
 }
 

@@ -20,8 +20,8 @@ pub(crate) fn ids_conflict(one: LogId, other: LogId) -> bool {
 
 /// Finds an entry in `own` that should be identical in both logs, but is not.
 ///
-/// Raft guarantees that two logs match up to any entry with the same id, and up to the index that both have
-/// `committed`. Each sample consists of consecutive entries, newest first.
+/// Raft guarantees that two logs match up to any entry with the same id, and up to `committed`, an index that
+/// both nodes have committed. `own` and `theirs` each consist of consecutive entries, newest first.
 pub(crate) fn find_mismatch(own: &[Fingerprint], theirs: &[Fingerprint], committed: u64) -> Option<LogId> {
     let index = |entry: &Fingerprint| entry.id.map(|id| id.index);
     let pairs = own.iter().filter_map(|own| Some((own, theirs.iter().find(|it| index(it) == index(own))?)));

@@ -17,5 +17,5 @@ pub(crate) use self::peers::{Connect, Peers, Release};
 pub(crate) use self::promises::Promises;
 pub(crate) use self::standing::{FIRST_START, Standing};
 
-/// The order key for calls forwarded to the leader. No lane uses this key.
+/// The order key for calls forwarded to the leader. Raft's own messages use other keys.
 pub(crate) const FORWARDED: u8 = 3;

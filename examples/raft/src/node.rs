@@ -96,11 +96,11 @@ struct Inner {
     /// The earliest time at which this node may vote. Until then, a leader may rely on an acknowledgement
     /// from before the restart.
     votes_from: Instant,
-    /// Cancelled when the first audit of the log has ended.
+    /// Cancelled when the first comparison of the local log with the leader's has ended.
     first_audit: CancellationToken,
     /// The members with which the node was initialized.
     listed: OnceLock<BTreeMap<Id, Member>>,
-    /// The time until which the latest leadership transfer may take effect.
+    /// The time after which the latest leadership transfer can no longer take effect.
     handing_over: Mutex<Option<Instant>>,
     peers: Arc<Peers>,
     admission: Admission,
@@ -438,14 +438,14 @@ fn config(options: &Options) -> Config {
         // Letting a restarted leader resume without an election would lose writes. Its followers may have
         // stored enough copies to commit an entry before the leader had synced its own.
         enable_leader_restore: Some(false),
-        // A leader without a quorum alternates between staying silent and retrying, each for this long. The
-        // silence is needed because a follower that hears from a leader votes for no other node, and a
-        // majority may need its vote. It takes four election timeouts for a follower to forget the leader and
-        // campaign, which it must do if it alone has the newest log. The other two timeouts allow for a
-        // second attempt.
+        // A leader without a quorum alternately stops sending and retries, each for six election timeouts. It
+        // has to stop because a follower that receives its heartbeats votes for no other node, and a majority
+        // may need that vote. A follower takes four election timeouts to give up on the leader and campaign,
+        // which is necessary if only that follower has the newest log. The other two timeouts allow for a
+        // second campaign.
         quorum_loss_probe_interval: Some(6 * ms(options.election_timeout)),
-        // A follower may restart without some acknowledged entries, as long as they are not writes. Without
-        // this option, the engine would panic.
+        // Allow a follower to restart without some entries that it has acknowledged. This is safe as long as
+        // they are not writes, but by default the engine would panic.
         allow_log_reversion: Some(true),
         backoff: "50ms 100ms 200ms ..1s".to_owned(),
         ..Config::default()

@@ -73,7 +73,8 @@ impl Load for Peer {
             ctx.release();
         }
         if let Some(members) = &self.members {
-            // Box the call so that it does not enlarge the future for the other handlers.
+            // Box the call. Otherwise, it would enlarge this method's future even for handlers that do not
+            // forward.
             return Ok(Box::pin(members.store(request).majority()).await?);
         }
 
@@ -225,7 +226,7 @@ impl Gorums {
                 CallStyle::Plain => self.ask(request).majority().await?,
                 CallStyle::Each => {
                     let each = all.each(move |node| node.echo(request.clone()).into_future());
-                    // Box the call so that it does not enlarge the future for the other call types.
+                    // Box the call. Otherwise, it would enlarge the enclosing future for every call type.
                     Box::pin(each.majority()).await?
                 }
                 CallStyle::Middleware => {
@@ -244,7 +245,7 @@ impl Gorums {
         check(&reply.payload, job)
     }
 
-    /// Builds a quorum call to the method that a user would declare for the chosen handler.
+    /// Builds a quorum call, using the method whose declaration suits the selected handler.
     fn ask(&self, request: Request) -> QuorumCall<Request, Reply> {
         match self.handler {
             _ if self.parallel => self.nodes.verify(request),

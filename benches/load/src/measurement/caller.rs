@@ -8,8 +8,8 @@ use crate::contender::{Contender, Job};
 use crate::pace::Pace;
 use crate::recorder::{Phase, Recorder};
 
-/// A call that takes longer than this shows that the nodes have not recovered from a spike. This is roughly
-/// the delay at which people start to notice.
+/// The latency above which a call counts as slow, meaning that the nodes have not yet recovered from a spike.
+/// This is roughly the shortest delay that users notice.
 const SLOW_CALL: Duration = Duration::from_millis(100);
 
 /// The state of one calling task.
@@ -62,8 +62,8 @@ impl<C: Contender> Caller<C> {
             let is_measured = window.contains(intended);
             let _timed = PacedCall { recorder: &self.recorder, index: self.index, intended, is_measured };
             match self.client.call(&self.job).await {
-                // Throughput counts the calls that finish during the window. Under overload, they were
-                // scheduled long before it.
+                // Count a call towards throughput based on when it finishes. Under overload, the calls that
+                // finish during the window were scheduled long before it began.
                 Ok(()) if intended < window.until && Instant::now() >= window.from => self.recorder.count(),
                 Ok(()) => {}
                 Err(error) => {

@@ -91,8 +91,8 @@ impl Measurement {
         recorder.enter(Phase::Measure);
         let seconds = self.watch(recorder).await;
 
-        // On a busy machine, a short measurement may end before any call does. Wait for one, so that there
-        // are results.
+        // On a busy machine, a short measurement may end before any call has finished. Wait for at least one
+        // call, so that there are results to report.
         let deadline = Instant::now() + PATIENCE;
         while recorder.done() + recorder.errors() == 0 && Instant::now() < deadline {
             sleep(Duration::from_millis(10)).await;

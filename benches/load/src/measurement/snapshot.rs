@@ -59,8 +59,8 @@ impl Snapshot {
 
         let mut now: Vec<u64> = self.servers.iter().map(|server| server.requests).collect();
         let mut then: Vec<u64> = earlier.servers.iter().map(|server| server.requests).collect();
-        // The servers reply in any order, so pair their counts by rank. The differences are only approximate
-        // if the ranks changed between the two snapshots.
+        // The servers reply in any order, so sort both lists of counts and pair them by position. If one
+        // server overtook another between the two snapshots, the differences are only approximate.
         now.sort_unstable();
         then.sort_unstable();
         now.iter().zip(then).map(|(now, then)| now.saturating_sub(then)).collect()

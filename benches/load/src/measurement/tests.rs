@@ -115,7 +115,8 @@ fn open_loop_latencies_reflect_a_stall() {
 /// In a closed loop, a stall delays only one call per caller, so the percentiles hide it.
 #[tokio::test]
 async fn closed_loop_percentiles_hide_a_stall() {
-    // To delay a tenth of this many calls by 100 ms, a busy machine would have to freeze for 10 s.
+    // Make enough calls that noise cannot fail the test: a busy machine would have to freeze for 10 s to
+    // delay a tenth of them by 100 ms.
     const CALLS: u64 = 4_000;
 
     let client = Arc::new(StallingByCount { calls: AtomicUsize::new(0), stall: STALL });
@@ -163,7 +164,8 @@ fn recovery_from_a_spike_lasts_until_the_last_slow_call() {
     measurement.setup.conditions.spike = Some(10_000);
     let sample = measurement.run_as::<StallingAfterSetup>().unwrap();
 
-    // The stall ends 300 ms after the spike, so the calls of the first 200 ms are slow.
+    // The stall ends 300 ms after the spike does, so calls that start within 200 ms of the spike's end are
+    // slow.
     assert!(sample.recovery_s >= 0.1, "{}", sample.recovery_s);
     assert!(sample.calls <= 60, "the extra calls were counted: {}", sample.calls);
 }
@@ -175,7 +177,8 @@ async fn requests_per_node<C: Contender>(contender: Kind, batches: &[usize]) -> 
     measurement.setup.contender = contender;
     measurement.setup.call = CallType::QuorumFirst;
     measurement.setup.nodes = 3;
-    // Long enough that a busy machine rarely triples a latency, which would cause a hedge.
+    // A call is hedged if it takes three times the usual latency. Make the work long enough that a busy
+    // machine rarely causes such a delay.
     measurement.setup.conditions.work = Some(Duration::from_millis(50));
 
     let servers = Servers::start::<C>(&measurement.setup, &measurement.environment).await.unwrap();
@@ -192,7 +195,8 @@ async fn staged_contenders_do_not_call_every_node() {
     for contender in [Kind::GorumsBalanced, Kind::GorumsAdaptive] {
         let requests = requests_per_node::<Gorums>(contender, &[1; 10]).await;
 
-        // Without staging, there would be 30 requests. The slack above 10 allows for hedged requests.
+        // The 10 calls would send 30 requests without staging. Allow up to 20, because some calls may be
+        // hedged.
         assert!(requests.iter().sum::<u64>() <= 20, "{contender}: {requests:?}");
     }
 }

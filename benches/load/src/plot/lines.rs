@@ -8,7 +8,7 @@ use crate::plan::Row;
 use crate::sample::Sample;
 use anyhow::Result;
 
-/// A figure that can be plotted against an axis.
+/// A measured quantity that can be plotted against a sweep's axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Figure {
     Rate,

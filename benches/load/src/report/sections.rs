@@ -185,8 +185,9 @@ pub(super) const PAGE: &[Section] = &[
     },
     Section {
         name: "read-scaling",
-        // The rates are just above the nodes' capacity, and low enough for all cells to run concurrently on two
-        // cores. With 2,500 callers, one is free even if all calls time out.
+        // The rates are just above the nodes' capacity, and low enough for all cells to run concurrently on
+        // two cores. With 2,500 callers, there is always one available to start the next call, even if every
+        // call times out.
         commands: &[
             "run --nodes 1 --rate 50 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,gorums-adaptive,tonic-p2c",
             "run --nodes 3 --rate 150 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,gorums-adaptive,tonic-p2c",
@@ -314,9 +315,10 @@ impl Section {
             "overload" => "--warm-up 30s --duration 5s --rounds 1",
             "read-scaling" => "--warm-up 10s --duration 20s --rounds 3",
             "regions" => "--warm-up 5s --duration 10s --rounds 1",
-            // Memory does not depend on the speed of the machine.
+            // One round is enough, because memory usage does not depend on the machine's speed.
             "idle" => "--rounds 1",
-            // Each round has to include one scrape, and the difference is small.
+            // Each round must be long enough to include a scrape. The overhead of metrics is small, so
+            // measuring it takes many rounds.
             "metrics" => "--warm-up 300ms --duration 1s --rounds 7",
             "clients" => SLOW_CALLS,
             // Connecting takes a long time, and each of the 10,000 clients must make one call before

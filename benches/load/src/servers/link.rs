@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// 1 Gbit/s, in each direction.
+/// The time to transmit one byte at 1 Gbit/s. Each direction has this bandwidth.
 const TIME_PER_BYTE: Duration = Duration::from_nanos(8);
-/// How far ahead of its rate the link accepts bytes. Timers have millisecond resolution, so a smaller value
-/// would leave the link idle.
+/// How much data the link accepts before it can transmit it, measured in transmission time. Timers have
+/// millisecond resolution, so a smaller buffer would sometimes leave the link idle.
 const BUFFERED: Duration = Duration::from_millis(2);
 const READ_SIZE: usize = 16 << 10;
 
@@ -64,8 +64,8 @@ struct Direction {
 
 impl Direction {
     async fn carry(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
-        // With full-size reads, the channel holds half a second of data at the full rate. It bounds memory
-        // usage if the receiver hangs.
+        // Bound the channel to limit memory usage if the receiver hangs. With full-size reads, its capacity
+        // is half a second of data at the link's full rate.
         let (sender, mut in_transit) = mpsc::channel::<(Instant, Bytes)>(4 << 10);
 
         let read = async move {

@@ -1,4 +1,4 @@
-//! The rows of the table, and the call that each row represents.
+//! The rows of the table in `call-options.md`, and the call that each row represents.
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, stream};
@@ -32,7 +32,7 @@ pub enum Row {
 }
 
 impl Row {
-    /// The rows for calls over connections that the other end opened.
+    /// The table rows for callbacks, which are calls over a connection that the callee opened.
     pub const CALLBACKS: &[Self] = &[Self::Peers, Self::Clients, Self::Caller];
 
     /// Returns the rows for a kind of call. The match is exhaustive, so a new kind does not compile until it
@@ -141,7 +141,7 @@ impl World {
             Probe::Timeout => each.timeout(30 * SECOND),
             Probe::NoTimeout => each.no_timeout(),
             Probe::Essential => each.essential(true),
-            // `Each` has no other options.
+            // The only other option that `Each` supports is `retry`.
             probe => probe.retry().into_iter().fold(each, Each::retry),
         }
     }

@@ -14,7 +14,7 @@ use self::probes::Probe;
 
 const PAGE: &str = include_str!("../../src/call-options.md");
 
-/// Returns the table columns for an option, each with the probes that must agree with it. The match is
+/// Returns the table columns for an option, each paired with the probes that verify that column. The match is
 /// exhaustive, so a new option does not compile until it has a column.
 fn columns_of(option: CallOption) -> &'static [(&'static str, &'static [Probe])] {
     match option {

@@ -38,7 +38,7 @@ pub trait Work {
     async fn watch(&self, ctx: &ServerContext, updates: Updates<u32>) -> Result<(), Status>;
     #[quorumcall(upload)]
     async fn put(&self, ctx: &ServerContext, chunks: Requests<u32>) -> Result<(), Status>;
-    /// Holds its turn for two seconds.
+    /// Keeps its turn for two seconds, which blocks later requests with the same order key.
     #[multicast]
     async fn block(&self, filler: Bytes);
     /// Saves a handle to the caller.
@@ -128,7 +128,8 @@ pub struct World {
     pub probe: Probe,
     pub cluster: Cluster,
     pub script: Arc<Mutex<Script>>,
-    /// The nodes to call. They carry the option if it is set on the builder or the configuration.
+    /// The nodes to call. If the option under test is set on the builder or the configuration, this
+    /// configuration includes it.
     pub nodes: Configuration,
     /// The target of single-node calls.
     pub node: Node,
@@ -189,8 +190,8 @@ impl World {
         let members = has_members.then(|| Members::new(nodes.clone()));
         if let Some(members) = &members {
             if probe == Probe::CheckedView {
-                // This handle has not learned the view yet, so the nodes reject any request whose view they
-                // check.
+                // This configuration has not learned the current view yet, so a request is rejected if and
+                // only if the node checks its view.
                 nodes = members.configuration();
             } else {
                 members.refresh().await.unwrap();

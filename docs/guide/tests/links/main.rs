@@ -109,8 +109,8 @@ fn summary_lists_every_page_exactly_once() {
     assert_eq!(listed, names(&pages()));
 }
 
-/// `lib.rs` lists the pages individually, so that each is named in the test output. `build/first_day.rs`
-/// covers the tutorial pages.
+/// Every page must be listed in `lib.rs`, except for the tutorial pages, which `build/first_day.rs` compiles.
+/// The pages are listed individually so that the test output names each one.
 #[test]
 fn code_on_every_page_is_compiled() {
     let library = fs::read_to_string(guide().join("lib.rs")).unwrap();
@@ -223,7 +223,8 @@ fn proto_page_matches_compiled_proto_file() {
     assert!(page.code.iter().any(|(language, text)| language == "proto" && *text == file));
 }
 
-/// The `rs` blocks are not compiled, so each must be an excerpt of a protocol that is.
+/// Code blocks tagged `rs` are not compiled, so each must be an excerpt from a compiled protocol in
+/// `examples/protocols`.
 #[test]
 fn recipe_excerpts_match_protocol_sources() {
     let unindent = |code: &str| code.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");

@@ -14,13 +14,13 @@ macro_rules! tutorial_file {
     };
 }
 
-/// The reader's crate at the end of the tutorial.
+/// The crate that a reader has built by the end of the tutorial.
 pub mod register {
     tutorial_file!("service.rs");
     tutorial_file!("fixed_client.rs");
 }
 
-/// The reader's crate before the bug is fixed.
+/// The tutorial's crate as it is before the reader fixes the bug.
 pub mod register_with_the_bug {
     pub use super::register::{RegisterClient, RegisterServer, Replica, Value};
     tutorial_file!("client.rs");

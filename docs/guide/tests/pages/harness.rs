@@ -30,8 +30,8 @@ const FAULT_DELAY: Duration = Duration::from_millis(3);
 /// The pause before each of a steady caller's operations. The last operation starts after pings have detected
 /// a hung node.
 const STEADY_PAUSES_MS: [u64; 6] = [0, 0, 100, 1_000, 5_000, 8_000];
-/// The times at which an impatient caller drops its operations: immediately, and during each half of the
-/// first two round trips.
+/// The delays after which an impatient caller drops an operation: immediately, or at one of the four message
+/// hops of the first two round trips.
 const PATIENCE_MS: [u64; 5] = [0, 3, 8, 13, 18];
 
 pub(crate) type Outcome = Result<(), Box<dyn Error>>;

@@ -121,8 +121,8 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         Ok(())
     });
 
-    // On these paths, an outsider has neither a certificate nor an address, just like a member that calls
-    // itself.
+    // On the following request paths, an outsider has neither a certificate nor an address, so it could be
+    // mistaken for a member that is calling itself.
     guide::trial::run(async {
         let network = Network::new();
         let lone = || System::builder().own(1).node(1, "lone:1").server(server().plain_grpc(true));

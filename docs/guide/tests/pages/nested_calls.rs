@@ -82,7 +82,7 @@ impl Fixture {
         sleep(SECOND).await;
     }
 
-    /// Stops member 1, and returns whether its guard's call has reached the other members.
+    /// Stops member 1, and returns whether the write from its drop guard reached the other members.
     async fn stop_unlocks(mut self) -> bool {
         self.cluster.stop(1).await;
         let others = self.cluster.configuration().without([1]);

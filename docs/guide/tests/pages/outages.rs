@@ -18,7 +18,7 @@ recipe_test_modules!(batches calls leader log protocols quorums recipes replicat
 
 /// Pages and blocks that contain async code, but no protocol that users would copy.
 const NOT_RECIPES: &[&str] = &[
-    // These set up servers, clients or tests.
+    // Code that only sets up servers, clients or tests.
     "committees.md#pinned-keys-in-a-tonic-server",
     "first-cluster.md",
     "first-simulation.md",
@@ -36,7 +36,7 @@ const NOT_RECIPES: &[&str] = &[
     "symmetric.md#creating-a-system",
     "testing-upgrades.md",
     "testing.md",
-    // These demonstrate individual calls.
+    // Code that only demonstrates individual calls.
     "call-options.md",
     "calls.md#correctable-calls",
     "calls.md#multicast",
@@ -60,7 +60,7 @@ const NOT_RECIPES: &[&str] = &[
 const TESTED_OTHERWISE: &[&str] = &[
     // This block has a deliberate bug. `outages/protocols.rs` runs it with the fix from the next page.
     "first-protocol.md#writing-the-protocol",
-    // These need certificates, tokens or membership changes.
+    // These recipes need certificates, tokens or membership changes, so they have their own tests.
     "membership.md#setting-up-nodes",
     "membership.md#authorizing-changes",
     "security.md",

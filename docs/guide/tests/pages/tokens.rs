@@ -20,7 +20,7 @@ thread_local! {
     static VALID_TOKEN: Cell<&'static str> = const { Cell::new("") };
 }
 
-/// The state of the third member.
+/// Whether member 3 is healthy, dead or hung during a test.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Third {
     Healthy,
@@ -28,7 +28,8 @@ enum Third {
     Hung,
 }
 
-/// Rotates the token that three members and a client use, once for each state of the third member.
+/// Rotates the token that three members and a client use. Runs three times: with member 3 healthy, dead and
+/// hung.
 pub fn renew(recipe: fn(fn(&[u8]) -> bool, Arc<OnceLock<ServerHandle>>) -> ServerBuilder) {
     for third in [Third::Healthy, Third::Dead, Third::Hung] {
         guide::trial::run(async {
@@ -71,8 +72,8 @@ pub fn renew(recipe: fn(fn(&[u8]) -> bool, Arc<OnceLock<ServerHandle>>) -> Serve
     }
 }
 
-/// Tests an interceptor that requires the `valid` token in every request, once for each state of the third
-/// member.
+/// Tests an interceptor that requires the `valid` token in every request. Runs three times: with member 3
+/// healthy, dead and hung.
 pub fn in_requests(server: fn() -> ServerBuilder, valid: &str) {
     for third in [Third::Healthy, Third::Dead, Third::Hung] {
         guide::trial::run(async {

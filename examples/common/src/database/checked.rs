@@ -146,7 +146,7 @@ mod tests {
         let read = |from: usize, len: usize| checked.read(from as u64, &mut vec![0; len]);
         read(0, 4 * BLOCK).unwrap();
 
-        // A change that bypasses the wrapper fails only the reads that include the block.
+        // Corrupt one block by writing directly to the disk. Only reads that include this block should fail.
         other.write(2 * BLOCK as u64 + 7, &[2]).unwrap();
         read(BLOCK, BLOCK).unwrap();
         let error = read(BLOCK, 2 * BLOCK).unwrap_err();

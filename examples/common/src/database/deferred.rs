@@ -15,7 +15,7 @@ use crate::monitor::Activity;
 #[derive(Clone, Debug)]
 pub(crate) struct Deferred {
     disk: Arc<dyn StorageBackend>,
-    /// The buffered changes, oldest first, or `None` once they have been released.
+    /// The buffered changes, oldest first, or `None` once `release` has written them to the disk.
     changes: Arc<Mutex<Option<Vec<Change>>>>,
     pub(crate) activity: Arc<Activity>,
 }
@@ -75,7 +75,7 @@ impl Deferred {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Buffers a change, or returns false if the changes have already been released.
+    /// Buffers a change. Returns false instead if `release` has already ended the buffering.
     fn defer(&self, change: impl FnOnce() -> Change) -> bool {
         let mut changes = self.changes();
         let Some(changes) = changes.as_mut() else { return false };

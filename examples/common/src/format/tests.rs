@@ -17,7 +17,8 @@ fn open(disk: &Disk, format: &Format<'_>) -> Result<Database, Error> {
     Unchecked::on(disk.backend()).map_err(redb::Error::from)?.accept(format, migrate)
 }
 
-/// Returns the disk of a killed process that wrote no mark. redb has to repair it on opening.
+/// Returns a disk whose database has no format mark and was not closed cleanly, so redb has to repair it when
+/// it is opened.
 fn unmarked() -> Disk {
     let disk = Disk::new();
     let database = database::on(disk.backend()).unwrap();

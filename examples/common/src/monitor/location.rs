@@ -10,10 +10,10 @@ use crate::directory::resolve;
 /// A file's path, and the inode that it had when it was opened.
 #[derive(Debug)]
 pub(super) struct Location {
-    /// The path as it was given, which a restart would use.
+    /// The path as the user gave it. A restarted node would open this path.
     path: PathBuf,
-    /// The path with symlinks and `..` resolved. The original path may pass through a directory that is
-    /// removed later, such as an old release's.
+    /// The path with symlinks and `..` resolved. It stays valid even if the original path passes through a
+    /// directory that is later removed, such as that of an old release.
     resolved: PathBuf,
     inode: Option<u64>,
 }

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-/// The threshold for a slow sync. A write may wait for several syncs, so at this speed it can exceed a
-/// default timeout.
+/// The duration at which a sync counts as slow. A write may wait for several syncs, so syncs this slow can
+/// make it exceed a default timeout.
 const SLOW: Duration = Duration::from_millis(500);
-/// How long a slow sync is reported for, which gives an operator time to run `status` after a failed write.
+/// How long a slow sync remains in the node's status. This gives an operator time to run `status` after a
+/// failed write.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
 /// Sync statistics for all of a node's files.

@@ -21,7 +21,7 @@ const SECOND_CLUSTER: &str = "could found a second cluster";
 pub trait Subject {
     /// The name of the program.
     const NAME: &str;
-    /// The text of its README.
+    /// The text of the program's README.
     const README: &str;
 
     /// Returns a command that runs the program, without arguments.
@@ -58,7 +58,7 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     let last_entries = [1, 2, 3].map(|id| site.last_entry::<S>(id, &compare));
     assert!(last_entries[2] < last_entries[0].min(last_entries[1]), "{last_entries:?}");
 
-    // The README recovers node 1, which has every write because it was needed for a majority.
+    // The README's commands recover from node 1. It has every write, because each majority included it.
     for line in &recover {
         site.run::<S>(1, line);
     }

@@ -32,7 +32,7 @@ impl MachineFaults {
         Self(Vec::new())
             .with("a hung disk", async move |host, duration| {
                 let Some(files) = hang_monitor(&host).map(|monitor| monitor.files()) else { return };
-                // Pick twice, so that either one or both of the two files hang.
+                // Pick a random file twice. The picks may coincide, so either one file hangs or both do.
                 let [one, other] = [(); 2].map(|()| &files[random(0..files.len() as u64) as usize]);
                 tokio::join!(one.hang(duration), other.hang(duration));
             })

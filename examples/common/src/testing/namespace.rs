@@ -15,7 +15,8 @@ use std::process::{Command, Stdio};
 use super::{Process, alone_blocking};
 use crate::options::node_list;
 
-/// Set in the process that runs in the namespace with the bridge.
+/// The environment variable that marks the child process that runs inside the network namespace containing
+/// the bridge.
 const INSIDE: &str = "GORUMS_NAMESPACE";
 /// The command prefix that runs a program in new namespaces.
 const UNSHARE: &str = "unshare --net --pid --fork --kill-child --mount-proc";

@@ -24,7 +24,8 @@ pub struct Figures {
     kills: u32,
     pauses: u32,
     replaced: u32,
-    /// The longest outage after each change, while a majority was connected.
+    /// For each fault that was injected or ended while a majority was connected, the longest outage that
+    /// followed.
     gaps: Vec<Duration>,
 }
 
@@ -95,7 +96,8 @@ impl<'a> Storm<'a> {
             let majority = self.majority(&mut rng, None);
             self.spare(&majority);
             if rng.random_bool(0.5) {
-                // The other nodes, which may include the leader, can reach only one member of the majority.
+                // Partition the network so that the nodes outside the majority, which may include the leader,
+                // can reach only one node inside it.
                 let reachable = *majority.iter().collect::<Vec<_>>().choose(&mut rng).unwrap();
                 let cuts = self.pairs().filter(|(from, to)| from != reachable && to != reachable).collect();
                 self.cut(cuts, &majority);
@@ -154,8 +156,8 @@ impl<'a> Storm<'a> {
         nodes.into_iter().collect()
     }
 
-    /// Injects a few faults outside the majority, and checks that service resumes soon after each. The next
-    /// fault waits until then, because each one may force an election.
+    /// Injects a few faults outside the majority, and checks that service resumes soon after each. Each fault
+    /// may force an election, so the next one is injected only after service has resumed.
     fn watch(&mut self, rng: &mut SmallRng, majority: &BTreeSet<u32>) {
         for _ in 0..rng.random_range(1..=4) {
             let since = Instant::now();

@@ -103,7 +103,8 @@ impl Terminal {
     ///
     /// The values contain quotes, so that an echoed command differs from the output of `get`.
     pub fn check_pastes(&mut self) {
-        // The terminal edits and echoes these lines itself, as it does while a command runs.
+        // No prompt is active yet, so the terminal buffers and echoes these lines itself, just as it does
+        // while a command is running.
         self.press("put a 'typed '\"ahead\"\nget a\n");
         self.wait_for("typed ahead");
 
@@ -131,8 +132,8 @@ impl Terminal {
     /// Checks that Ctrl-C between two pasted commands discards the rest of the paste. `endless` contains
     /// commands that run until they are interrupted.
     pub fn check_ctrl_c_between_commands(&mut self, endless: &str) {
-        // No command is running while the prompt rejects these lines. If the signal arrives later, it
-        // interrupts the endless commands instead, with the same result.
+        // Paste many invalid lines, so that Ctrl-C is likely to arrive while no command is running. If it
+        // arrives later, it interrupts the `endless` commands instead, with the same result.
         let mistakes = "no-such-command\n".repeat(1000);
         self.paste(&format!("put a 'before '\"mistakes\"\nget a\n{mistakes}{endless}\nexit\n"));
         self.wait_for("before mistakes");

@@ -69,7 +69,8 @@ async fn adopts_value_of_highest_ballot_in_majority() {
     }
 }
 
-/// The attempt survives one acceptor's rejection. After two, it fails without reaching the accept phase.
+/// An attempt succeeds if one acceptor rejects its ballot. If two do, it fails without reaching the accept
+/// phase.
 #[tokio::test(start_paused = true)]
 async fn attempt_fails_if_majority_promised_higher_ballot() {
     let (nodes, mut proposer) = acceptors();

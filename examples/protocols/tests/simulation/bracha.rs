@@ -1,5 +1,5 @@
 //! Checks that all correct nodes deliver the same values, although one of the four nodes is Byzantine. That
-//! node either runs as twins or forges messages.
+//! node either forges messages or runs as *twins*: two copies with the same id.
 
 mod workload;
 
@@ -30,7 +30,8 @@ struct Disk {
     delivered: RefCell<BTreeMap<(u32, u64), u64>>,
 }
 
-/// Both copies of the liar follow the protocol, but broadcast different values, each to the nodes that it reaches.
+/// The Byzantine node runs as two copies. Both follow the protocol, but each broadcasts different values to
+/// the nodes that it can reach.
 #[test]
 fn correct_nodes_agree_despite_twins() {
     Simulation::new().seeds(7).must_reach([LIE_DELIVERED]).run(async |sim| {
@@ -117,7 +118,8 @@ async fn run_node(host: &Host, disk: &Disk) -> Result {
 async fn forge(host: &Host) -> Result {
     let system = member(host)?.serve();
 
-    // With an extreme bias, most nodes receive the same value, so the liar's broadcast can be delivered.
+    // `bias` is the percentage of messages with the value 7. When it is near 0 or 100, most nodes receive the
+    // same value, so the Byzantine node's broadcast can be delivered.
     let bias = random(0..100);
     loop {
         for member in &system.configuration().without([LIAR]) {
@@ -157,7 +159,7 @@ async fn rejected_message_is_retried_slowly_until_close() {
     assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
 }
 
-/// A node that is down may miss any number of messages, so each pending message must be cheap.
+/// A node that is down may miss any number of messages, so each one must be attempted only once per timeout.
 #[tokio::test(start_paused = true)]
 async fn message_waits_for_node_to_restart() {
     let mut cluster = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;

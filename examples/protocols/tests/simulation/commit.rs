@@ -29,7 +29,8 @@ const RECOVERED: &str = "a coordinator found a commit in its log";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bug {
-    /// An abort is sent if the caller gives up during the log write, as a drop guard in its future would do.
+    /// The transaction is aborted if the caller gives up during the log write. This would happen if the
+    /// caller's future had a drop guard that sends an abort.
     AbortWhenCallerGivesUp,
     AbortAfterFailedWrite,
 }

@@ -29,7 +29,7 @@ const RESTARTED: &str = "a node restarted after a grant";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bug {
-    /// The program relies on the guard's drop, and exits without closing its client.
+    /// The program drops the guard to unlock, but then exits without closing its client.
     ExitWithoutClose,
     /// A node forgets its grant and its token when it restarts.
     GrantNotSaved,
@@ -129,7 +129,8 @@ pub async fn exit_script(sim: Sim, bug: Option<Bug>) {
 struct World {
     holders: u64,
     latest_token: u64,
-    /// The true time until which the latest holder trusts its lease, or `None` if it has released the lock.
+    /// When the latest holder will consider its lease expired, by the simulation's clock rather than the
+    /// holder's. `None` if the holder has released the lock.
     held_until: Option<Duration>,
     /// The protected resource.
     fence: Fence,

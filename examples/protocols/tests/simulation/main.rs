@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 const HEALED: Duration = Duration::from_secs(4);
 /// How long a protocol may take to make progress after the faults.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
-/// Waits for that progress.
+/// The settings for polling until a protocol makes progress after the faults.
 const RECOVERY: Polling = Polling { interval: Duration::from_millis(50), limit: RECOVERY_TIME };
 
 /// Sets short timeouts, which detect a dead peer within half a second.

@@ -83,8 +83,8 @@ fn registers_pass_without_planted_bugs() {
 fn default_run_finds_failover_bugs() {
     assert_eq!(missed(DEFAULT_SEEDS, failover::LEASE_BUGS, failover::script), []);
 
-    // `SequentialReplication` is missed: its starvation ends once keepalive detects the silent node, which is
-    // well within the default recovery time.
+    // `SequentialReplication` is not found. It starves the healthy followers only until keepalive detects the
+    // silent node, which happens well within the default recovery time.
     assert_eq!(
         missed_with("no progress", DEFAULT_SEEDS, failover::LIVENESS_BUGS, failover::script),
         [failover::Bug::SequentialReplication]
@@ -105,7 +105,7 @@ fn all_but_the_hard_bugs_are_found() {
     assert_eq!(missed(SEEDS, commit::BUGS, commit::script), []);
     assert_eq!(missed(SEEDS, primary_backup::BUGS, primary_backup::script), []);
 
-    // The hard bugs may be missed, so they are only reported.
+    // These seeds may not find the bugs in `HARD_BUGS`, so print the missed ones instead of failing the test.
     let missed_hard_bugs = (
         missed(SEEDS, abd::HARD_BUGS, abd::script),
         missed(SEEDS, caspaxos::HARD_BUGS, caspaxos::script),

@@ -68,7 +68,8 @@ pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Res
     Ok(code)
 }
 
-/// Waits until every node takes part in elections. Before that, killing one node could keep another from ever joining.
+/// Waits until every node takes part in elections. If a node were killed any earlier, another node might
+/// never be able to join.
 async fn wait_until_founded(client: &raft::Client, size: u32) {
     let founded = async {
         for id in 1..=size {

@@ -62,13 +62,13 @@ pub(crate) fn run(runtime: &Runtime, client: &Client, local: &mut Local) -> Resu
 
         let mut interrupted = pin!(terminate::interrupted());
         for text in pasted_lines(&text, words::is_complete) {
-            // This can fail only if the history is stored in a database.
+            // Ignore the result, because only a database-backed history can fail here.
             let _ = editor.add_history_entry(text);
             match line(runtime, client, local, text, interrupted.as_mut()) {
                 Next::Done | Next::Failed => {}
                 Next::Interrupted => {
-                    // Like a shell, discard the lines that were pasted or typed ahead. The editor has
-                    // buffered some of them, so replace it.
+                    // Discard the lines that were pasted or typed ahead, as a shell does. The editor has
+                    // already buffered some of them, so create a new editor with the same history.
                     let history = std::mem::take(editor.history_mut());
                     editor = DefaultEditor::with_history(Config::default(), history)?;
                     break;
@@ -119,7 +119,8 @@ pub(crate) fn line(
 
     let outcome = runtime.block_on(async {
         tokio::select! {
-            // Listen for Ctrl-C before the command starts, because an earlier signal is lost.
+            // Poll `interrupted` first, so that it is listening for Ctrl-C before the command starts. A
+            // signal that arrives before the first poll is lost.
             biased;
             () = interrupted => Ok(Next::Interrupted),
             outcome = run => outcome,

@@ -109,7 +109,8 @@ async fn query_cluster(client: &Client, connection: &Connection) -> Result<Vec<A
 
     if !nodes.is_empty() {
         let cluster_id = client.cluster_id().await.ok().flatten();
-        // This fails if a learner was added with an invalid address. The leader's table still shows the learner.
+        // Creating the client fails if a learner was added with an invalid address. Ignore the error, because
+        // the table of the leader's peers still shows that learner.
         if let Ok(others) = new_client(&Connection { nodes, cluster_id, ..connection.clone() }) {
             answers.extend(query_nodes(&others).await);
         }

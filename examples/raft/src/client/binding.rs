@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::client::survey::{Finding, survey};
 use crate::error::Error;
 
-/// How long the first survey waits for the remaining nodes once a majority has answered.
+/// How long the first cluster id query waits for the remaining nodes once a majority has answered.
 const GRACE: Duration = Duration::from_millis(250);
-/// The delay before repeating an inconclusive survey.
+/// The delay before asking the nodes for their cluster id again, if their answers were inconclusive.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How often to check whether a cluster running an older release has been assigned an id.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ pub struct ClusterBinding {
 
 #[derive(Debug, Default)]
 struct Unbound {
-    /// The latest survey, which concurrent calls share.
+    /// The latest survey of the nodes' cluster ids, which concurrent calls share.
     survey: Option<Shared<BoxFuture<'static, Finding>>>,
     /// Set if the last survey found no id. That result is cached until this time.
     no_id_until: Option<Instant>,

@@ -154,8 +154,9 @@ struct KnownMembers {
 
 /// Decides from the nodes' answers whether a change is unfinished.
 ///
-/// This trusts the most up-to-date node, because a removed node may never learn of the second step. If that
-/// node runs an older release, it trusts the most up-to-date newer node that has the same voters.
+/// This uses the answer of the most up-to-date node, because a removed node may never learn of the change's
+/// second step. If that node runs an older release, which does not report its voter sets, this uses the most
+/// up-to-date node that does report them and has the same voters.
 fn judge(answers: &[KnownMembers]) -> Option<UnfinishedChange> {
     let newest = answers.iter().max_by_key(|known| known.progress)?;
     let agreeing = answers.iter().filter(|known| known.sets.is_some() && known.voters == newest.voters);

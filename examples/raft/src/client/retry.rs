@@ -38,7 +38,8 @@ pub(crate) struct Attempts<'d> {
     ambiguous: bool,
     /// Whether the next attempt asks its node to forward the call to the leader.
     forward: bool,
-    /// The node that named the leader. It may be able to reach that leader even if this client cannot.
+    /// The node that redirected this client to the leader. It may be able to reach the leader even if this
+    /// client cannot.
     informant: Option<Node>,
     /// The node that forwarded an earlier call. It is tried once, before the others.
     relay: Option<Node>,
@@ -72,7 +73,8 @@ impl<'d> Attempts<'d> {
     ) -> Result<(Node, T), Error> {
         loop {
             if let Err(error) = self.directory.binding.bind(self.deadline).await {
-                // Binding has no side effects, so its failure must not make a write look ambiguous.
+                // Determining the cluster id has no side effects, so a failure here must not make a write
+                // look ambiguous.
                 let is_misleading = self.kind != Kind::Read && error.is_ambiguous();
                 return Err(self.final_error(if is_misleading { Error::Unconfirmed } else { error }));
             }
@@ -98,7 +100,8 @@ impl<'d> Attempts<'d> {
             let mut followed = false;
             if let Error::NotLeader { leader: Some(hint) } = &error {
                 followed = !self.forward && self.directory.learn(hint);
-                // If the node was asked to forward the call, it has already failed to reach the leader.
+                // Remember this node as a possible route to the leader, unless it was just asked to forward
+                // the call and failed to do so.
                 self.informant = (routing == Routing::Redirect).then_some(node);
             }
             if !followed && !self.back_off().await {

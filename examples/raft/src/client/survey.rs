@@ -15,7 +15,7 @@ use crate::proto::{Consistency, GetRequest, IdentifyRequest, IdentityNodeClient,
 
 const ADVICE: &str = "Correct the list, or name the cluster (--cluster-id)";
 
-/// The result of a survey.
+/// The result of asking the nodes for their cluster id.
 #[derive(Clone, Debug)]
 pub(super) enum Finding {
     Cluster(ClusterId),
@@ -36,9 +36,9 @@ struct Answer {
     members: Option<HashMap<u32, Member>>,
 }
 
-/// Asks all nodes for their cluster id, on behalf of a call that may take up to `timeout`. Once any node has
-/// answered, the survey lasts at most half of that time. Once a majority has answered, it waits only for
-/// `grace`.
+/// Asks all nodes for their cluster id, on behalf of a call that may take up to `timeout`. If any node has
+/// answered, this stops waiting after half of `timeout`. Once a majority has answered, it waits at most
+/// `grace` for the rest.
 pub(super) async fn survey(nodes: Configuration, timeout: Duration, grace: Duration) -> Finding {
     let deadline = Instant::now() + timeout;
     let mut end = Instant::now() + timeout / 2;
@@ -106,8 +106,8 @@ fn name(node: &Node) -> String {
 fn mixed(nodes: &Configuration, answers: &[Answer]) -> Option<Error> {
     let mut clusters = nodes.iter().filter_map(|node| {
         let answered = answers.iter().find(|answer| answer.node == *node).and_then(|answer| answer.cluster);
-        // Fall back to the handshake, because gorums sends nothing to a node whose handshake reveals a second
-        // cluster.
+        // If the node did not answer, use the cluster id from its handshake. gorums sends no requests to a
+        // node whose handshake names a different cluster than the other nodes' handshakes.
         Some((name(node), answered.or_else(|| node.identity()?.cluster_id())?))
     });
 
@@ -118,15 +118,15 @@ fn mixed(nodes: &Configuration, answers: &[Answer]) -> Option<Error> {
     )))
 }
 
-/// Draws a conclusion from answers that name at most one cluster.
+/// Decides which cluster the nodes belong to. The answers must not contain more than one cluster id.
 fn judge(nodes: &Configuration, answers: &[Answer]) -> Finding {
     let identified = || answers.iter().filter_map(|answer| Some((answer, answer.cluster?)));
     let Some((first, id)) = identified().next() else {
         return Finding::NoId { may_last: answers.iter().any(|answer| answer.members.is_none()) };
     };
 
-    // The nodes that answered may be the ones from the wrong cluster, so check that their cluster knows the
-    // rest of the list.
+    // The list may mix two clusters even though only one of them answered, so check that the other listed
+    // nodes are members of the cluster that did.
     let Some(members) = identified().find_map(|(answer, _)| answer.members.as_ref()) else {
         return Finding::Cluster(id);
     };
@@ -136,8 +136,8 @@ fn judge(nodes: &Configuration, answers: &[Answer]) -> Finding {
         match members.get(&node.id().get()) {
             _ if answer.is_some_and(|answer| answer.cluster.is_some()) => false,
             Some(member) => member.address != node.address(),
-            // A node that did not answer may have left the cluster, and a node with no members may be about
-            // to join it.
+            // A non-member does not count as foreign if it did not answer, because it may have left the
+            // cluster, or if it reports no members, because it may be about to join.
             None => answer.is_some_and(|answer| !answer.members.as_ref().is_some_and(HashMap::is_empty)),
         }
     };

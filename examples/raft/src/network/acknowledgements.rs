@@ -20,10 +20,11 @@ use crate::proto::{Acknowledged, Acknowledgement, Progress, VoterProgress};
 use crate::storage::Flaw;
 use crate::types::{Id, LogId, log_id};
 
-/// The metadata key that carries the caller's table.
+/// The metadata key that carries the caller's table of acknowledgements.
 const ACKNOWLEDGED: &str = "raft-acknowledged-bin";
 
-/// This node's table of acknowledgements. The channel notifies its receivers only once a flaw is detected.
+/// This node's table of acknowledgements. Its watch channel notifies receivers only once the node's directory
+/// is found to have a [`Flaw`].
 #[derive(Debug)]
 pub(crate) struct Acknowledgements {
     id: Id,
@@ -33,10 +34,11 @@ pub(crate) struct Acknowledgements {
 #[derive(Debug, Default)]
 struct Table {
     voters: BTreeMap<Id, Voter>,
-    /// The last entry that this process has found on disk or acknowledged. `None` if it started with an empty
-    /// log, in which case [`Standing`](super::Standing) decides whether the node may participate.
+    /// The last entry that was in the log at startup, or that this node has acknowledged since. `None` if the
+    /// node started with an empty log, in which case [`Standing`](super::Standing) decides whether it may
+    /// participate.
     reached: Option<LogId>,
-    /// The last entry that the application has counted as a write after it was committed.
+    /// The last committed entry that the application has retroactively marked as a write.
     counted: Option<LogId>,
     /// The reason that this node's directory is unusable, if one is known.
     flaw: Option<Flaw>,
@@ -46,7 +48,7 @@ struct Table {
 #[derive(Clone, Copy, Debug)]
 struct Voter {
     last: LogId,
-    /// The last write. None of the later entries up to `last` is a write.
+    /// The last acknowledged entry that is a write. There are no writes between this entry and `last`.
     last_write: LogId,
 }
 
@@ -69,8 +71,8 @@ impl Acknowledgements {
     /// leader's log.
     pub(crate) fn record(&self, node: Id, last: LogId, last_write: Option<LogId>) {
         self.update(|table| {
-            // Skip a node that has made no progress, so that it is not held responsible for writes made after
-            // it stopped answering.
+            // Skip a node that has made no progress. Otherwise, the table could show it as having
+            // acknowledged writes that were made after it stopped answering.
             if table.voters.get(&node).is_none_or(|known| known.last < last) {
                 let last_write = last_write.max(table.counted).unwrap_or(log_id(0, 0)).min(last);
                 self.add(table, node, Voter { last, last_write });
@@ -78,7 +80,7 @@ impl Acknowledgements {
         });
     }
 
-    /// Counts a committed entry as a write, including for voters that have already acknowledged it.
+    /// Marks a committed entry as a write, and updates the voters that have already acknowledged it.
     pub(crate) fn count_as_write(&self, entry: LogId) {
         if self.table.borrow().counted >= Some(entry) {
             return;
@@ -155,7 +157,7 @@ impl Acknowledgements {
         self.table.borrow().flaw
     }
 
-    /// Waits until there is a [flaw](Self::flaw).
+    /// Waits until this node's directory is found to be [unusable](Self::flaw), and returns the reason.
     pub(crate) async fn wait_for_flaw(&self) -> Flaw {
         let mut changes = self.table.subscribe();
         loop {

@@ -74,8 +74,8 @@ impl Admission {
         )))
     }
 
-    /// Returns whether there may be no member to ask, because this node is joining or has missed membership
-    /// changes.
+    /// Returns whether this node must accept the sender's cluster id without confirmation. A node that is
+    /// joining, or has missed membership changes, may know no member that could confirm the id.
     fn must_trust(&self, sender: Id) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

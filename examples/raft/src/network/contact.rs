@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use crate::proto::Ballot;
 use crate::types::{Types, term_of};
 
-/// The metadata key that marks a call from a leader that has lost its quorum. That leader's followers count
-/// as cut off too.
+/// The metadata key that marks a call from a leader that has lost its quorum. A follower that receives only
+/// such calls is considered cut off from the cluster, like its leader.
 const UNCONFIRMED: &str = "raft-unconfirmed";
-/// The metadata key that marks an append on the log lane. Unlike a heartbeat, such an append may have been
-/// queued while its receiver restarted. Releases up to 0.1.6 do not set this key.
+/// The metadata key that marks an append as part of log replication, rather than a heartbeat. Such an append
+/// may have been queued while its receiver restarted. Releases up to 0.1.6 do not set this key.
 const PIPELINED: &str = "raft-pipelined";
 
 pub(super) fn mark_unconfirmed(metadata: &mut MetadataMap) {

@@ -26,8 +26,8 @@ use crate::proto::{
 use crate::storage::{Flaw, Raft, Snapshot, SnapshotData, Stage};
 use crate::types::{LogId, SnapshotMeta, Types, Vote, term_of};
 
-/// The free space that a follower reports when its files are missing, so that leaders of every release reject
-/// new values.
+/// The free space that a follower reports when its files are missing. Reporting a full disk makes the leader
+/// reject new values, whichever release it runs.
 pub(crate) const FILES_ARE_GONE: u64 = 0;
 
 /// The error message for a node that is staying out of elections after a restart.
@@ -97,8 +97,8 @@ impl PeerService {
         self.check_directory()
     }
 
-    /// Rejects a candidate that lacks a committed entry, in the cases where the engine would consider its log
-    /// up to date.
+    /// Rejects a candidate that lacks a committed entry. This covers the cases that the engine misses because
+    /// the candidate's log looks up to date.
     fn check_candidate(&self, last: Option<LogId>) -> Result<(), Status> {
         let both = last.zip(self.term_and_committed().1);
         let has_diverged = both.is_some_and(|(last, own)| last > own && ids_conflict(last, own));
@@ -176,8 +176,8 @@ impl Peer for PeerService {
         ctx.release();
 
         if !request.transfer {
-            // Fail immediately if the call would expire first. Handlers outlive their calls, so they would
-            // pile up during a long wait.
+            // Fail immediately if the call would expire before this node may vote. Handlers keep running
+            // after their calls expire, so they would otherwise pile up during a long wait.
             if ctx.deadline().is_some_and(|deadline| deadline < self.votes_from) {
                 return Err(Status::unavailable(RESTARTED));
             }

@@ -107,8 +107,8 @@ impl PeerTransport {
     }
 
     /// Prevents this node from campaigning while it lacks an entry that it has acknowledged, or while a
-    /// promise from before its restart may still be in force. A sole voter sends no vote requests, so this
-    /// never delays it.
+    /// leader's lease may still rely on an acknowledgement from before this node's restart. A sole voter
+    /// sends no vote requests, so this check never delays its election.
     fn check_candidacy(&self, request: &VoteRequest<Types>) -> Result<(), RpcError> {
         if !request.leadership_transfer && Instant::now() < self.votes_from {
             return Err(Unreachable::from_string(RESTARTED).into());
@@ -120,8 +120,8 @@ impl PeerTransport {
         }
     }
 
-    /// Withholds an [`Assignment`] that takes no revision from older peers, which would increment the
-    /// revision anyway.
+    /// Fails if the peer may run an older release and `entries` contains an [`Assignment`] that must not
+    /// increment the revision. An older release would increment the revision anyway.
     fn check_release(&self, entries: &[Entry]) -> Result<(), RpcError> {
         let uncounted = entries.iter().find(|entry| {
             let Payload::Normal(command) = &entry.payload else { return false };

@@ -37,7 +37,7 @@ pub(crate) struct Peers {
     pub(crate) knowledge: SharedKnowledge,
     /// The index of the last entry that was withheld from a peer running an old release.
     pub(crate) withheld: watch::Sender<u64>,
-    /// The voters that are known to have participated, and must therefore have a log.
+    /// The voters that are known to have participated in the cluster, and must therefore have a log.
     pub(crate) veterans: watch::Sender<BTreeSet<Id>>,
     pub(crate) acknowledgements: Acknowledgements,
     pub(crate) promises: Promises,
@@ -114,7 +114,8 @@ impl Peers {
         // Reconnect quickly, so that a restarted peer hears from the leader before it campaigns.
         let backoff = Backoff { initial: self.heartbeat_interval, max: self.heartbeat_interval * 10 };
         Configuration::builder()
-            // Admission control could reject heartbeats. Appends and forwarded calls have their own limits.
+            // Disable admission control, because it could reject heartbeats. Appends and forwarded calls have
+            // their own limits.
             .admission_control(false)
             .backoff(backoff)
             .connect_timeout(self.heartbeat_interval * 10)

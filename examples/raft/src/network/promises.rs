@@ -13,17 +13,19 @@ use tokio::time::{Instant, sleep_until};
 use crate::options::Options;
 use crate::types::Id;
 
-/// A short promise is renewed halfway through, which leaves the other half for the round trip.
+/// A follower's promise that is too short for regular heartbeats is renewed after half of its duration, which
+/// leaves the other half for the round trip.
 const RENEWALS_PER_PROMISE: u32 = 2;
 
-/// The promises that followers have made to this node.
+/// The followers' promises not to vote or campaign, on which this node's lease depends.
 #[derive(Debug)]
 pub(crate) struct Promises {
     leader: Id,
     election_timeout: Duration,
     heartbeat_interval: Duration,
     table: Mutex<Table>,
-    /// When an extra heartbeat is due, because the regular one would come too late for a promise.
+    /// When to send an extra heartbeat, if the next regular one would be too late to renew a follower's
+    /// promise.
     renewal: watch::Sender<Option<Instant>>,
 }
 
@@ -72,7 +74,7 @@ impl Promises {
     /// majority has made a promise or there is only one voter. `configs` holds one set of voters, or two
     /// during a membership change.
     pub(crate) fn expiry(&self, term: u64, configs: &[BTreeSet<Id>]) -> Option<Instant> {
-        // A sole voter promises nothing: it elects itself without waiting for a timeout.
+        // A sole voter cannot back a lease, because it elects itself without waiting for an election timeout.
         if matches!(configs, [voters] if voters.len() == 1) {
             return None;
         }
@@ -91,7 +93,7 @@ impl Promises {
         with_followers.map(majority_expiry).min().flatten()
     }
 
-    /// Waits until a promise needs a heartbeat ahead of the regular one.
+    /// Waits until an extra heartbeat is needed to renew a follower's promise in time.
     ///
     /// # Cancel safety
     ///

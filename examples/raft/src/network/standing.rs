@@ -11,10 +11,11 @@ use tokio::sync::watch;
 use crate::storage::REPLACE;
 use crate::types::Id;
 
-/// The metadata key that marks a call to a voter that has participated before.
+/// The metadata key by which a caller indicates that the receiver has participated as a voter before, and
+/// should therefore have a log.
 const VETERAN: &str = "raft-veteran";
 
-/// The advice for an initial member whose peers cannot confirm that it is new.
+/// The advice shown to the operator if an initial member's peers cannot confirm that it has never run before.
 pub(crate) const FIRST_START: &str = "If this node has never run with another directory, start it once with `--first-start`, \
      with the current members in `--nodes`, and without `--join`";
 
@@ -64,13 +65,14 @@ impl Standing {
         }
     }
 
-    /// Records that a waiting node has accepted a call from a peer.
+    /// Records that this node has accepted a call from a peer. If it was waiting to join a cluster, it now
+    /// participates.
     pub(crate) fn join(&self) {
         self.change(State::Waiting, State::TakesPart);
     }
 
-    /// Makes a waiting node reject calls from its peers until it has enrolled. Returns whether the node was
-    /// waiting.
+    /// If this node is waiting to join a cluster, makes it reject calls from its peers until it has enrolled
+    /// with the other initial members. Returns whether the node was waiting.
     pub(crate) fn begin_enrolling(&self) -> bool {
         self.change(State::Waiting, State::Enrolling)
     }

@@ -72,8 +72,8 @@ impl Node {
         }
     }
 
-    /// Warns once if the cluster has other members but `listed` includes none of them. If this node then lost
-    /// its directory, it would not ask any node that could recognize it.
+    /// Warns once if the cluster has other members but `listed` includes none of them. If this node lost its
+    /// directory, it would then contact no node that remembers it, and could start a second cluster.
     pub(super) async fn warn_about_second_cluster(self, listed: BTreeMap<Id, Member>) {
         let mut changes = self.inner.raft.server_metrics();
         loop {

@@ -60,8 +60,8 @@ impl Node {
             return false;
         };
 
-        // Read these before the call, so that any leader in this term or a later one must have the committed
-        // entry when it answers.
+        // Read the term and the committed entry before making the call. Any leader that answers in this term
+        // or a later one must then have that entry.
         let (term, committed) = {
             let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();

@@ -35,7 +35,8 @@ pub struct Leader {
 pub struct CircuitBreaker {
     leader: Option<Leader>,
     state: State,
-    /// How many times the closed circuit has opened. Used to recognize stale probes from an earlier opening.
+    /// How many times the circuit has gone from closed to open. This identifies stale probes that were
+    /// admitted during an earlier open period.
     openings: u64,
 }
 

@@ -91,7 +91,8 @@ impl Node {
 
             let index = match consistency {
                 _ if self.inner.options.has(Defect::ReadsWithoutReadIndex) => return self.leads(),
-                // The engine's own lease is twice as long, and ignores both restarts and the followers' timeouts.
+                // Check this node's own lease too. The engine's lease is twice as long, and accounts for
+                // neither restarts nor the followers' election timeouts.
                 Consistency::Lease if self.is_confirmed() => {
                     reads::lease_index(&self.inner.raft, self.inner.options.election_timeout).await?
                 }
@@ -118,8 +119,8 @@ impl Node {
     pub(crate) fn leads(&self) -> Result<(), Error> {
         match &*self.inner.leadership.borrow() {
             Leadership::Following { .. } => Err(Error::NotLeader { leader: None }),
-            // With a bad disk, this node cannot save a vote for its successor, so it would stay unconfirmed
-            // indefinitely.
+            // A node with a faulty disk cannot save its vote for a successor, so it would remain an
+            // unconfirmed leader indefinitely. Report it as not being the leader.
             Leadership::Unconfirmed { .. } if self.disk().check().is_err() => {
                 Err(Error::NotLeader { leader: None })
             }
@@ -205,8 +206,8 @@ impl Node {
             self.linearize(consistency, Some(deadline)).await?;
             let found = self.inner.reader.get(&request.key);
             if found.is_err() {
-                // A node that cannot read its state must stop. Trigger a sync, which also fails, so that the
-                // engine notices.
+                // A node that cannot read its state must stop. Trigger a sync, which fails too and thereby
+                // stops the engine.
                 self.compact().await?;
             }
 

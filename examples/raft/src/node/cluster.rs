@@ -33,7 +33,8 @@ impl Node {
         let deadline = Instant::now() + options.election_timeout;
 
         while knowledge.borrow().applied.is_none() {
-            // If it is still unclear at the deadline, assume that some member runs an old release.
+            // If the members' releases are still unknown at the deadline, assume that some member runs an old
+            // one.
             let has_old = self.has_old_members(is_new).or((Instant::now() >= deadline).then_some(true));
             if let Some(takes_revision) = has_old {
                 let assignment = Assignment { id: knowledge.borrow().expected(), takes_revision };
@@ -83,9 +84,9 @@ impl Node {
         }
     }
 
-    /// Purges the log through an entry that was withheld from a peer, so that the engine sends a snapshot
-    /// instead. Each time the entry is withheld, this takes one step: first it builds a snapshot, and then it
-    /// purges the log.
+    /// Purges the log up to and including an entry that was withheld from a peer, so that the engine sends
+    /// that peer a snapshot instead. This takes two steps, each triggered by the entry being withheld:
+    /// building a snapshot that includes the entry, and then purging the log.
     pub(super) async fn purge_withheld(self) {
         let raft = &self.inner.raft;
         let mut withheld = self.inner.peers.withheld.subscribe();

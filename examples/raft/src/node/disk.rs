@@ -64,7 +64,8 @@ impl Node {
             .map_err(|full| Error::Invalid(format!("{full}. `status` names the node and its problem")))
     }
 
-    /// Returns the most bytes that would fit on enough followers to form a majority with this node.
+    /// Returns the largest amount of free space, in bytes, that enough followers have to form a majority with
+    /// this node.
     fn free_at_followers(&self) -> Option<u64> {
         let voters: Vec<_> = self.inner.raft.voter_ids().collect();
         let mut free: Vec<_> = voters.iter().filter_map(|id| self.inner.peers.free_bytes(*id)).collect();

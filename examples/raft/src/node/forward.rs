@@ -16,7 +16,7 @@ use crate::proto::{LeaderHint, Member};
 
 /// The part of the caller's timeout that this node reserves for relaying the leader's reply.
 pub(crate) const MARGIN: Duration = Duration::from_millis(20);
-/// A timeout counts against the leader only if the call allowed at least this much time.
+/// The circuit breaker counts a timeout as a failure only if the call's timeout was at least this long.
 const PATIENCE: Duration = Duration::from_millis(200);
 /// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -23,8 +23,9 @@ impl Node {
     /// Returns [`Error::NotLeader`] on a follower. Returns [`Error::Invalid`] if the target is not a voter,
     /// does not answer, or has not caught up, because the leader would then pause writes for nothing.
     pub async fn transfer(&self, to: Id) -> Result<(), Error> {
-        // A learner hands over automatically, and two transfers in one term would compete. If that handover
-        // has started, wait for it, so that the new leader handles this request.
+        // A leader that has become a learner hands over leadership automatically, and two transfers in one
+        // term would compete. If that handover has started, wait for it, so that the new leader handles this
+        // request.
         let is_voter = self.inner.raft.voter_ids().any(|voter| voter == self.id());
         let _permit = if is_voter { None } else { self.inner.change_permits.for_request().await };
         self.start_transfer(to).await
@@ -70,7 +71,7 @@ impl Node {
         }
     }
 
-    /// Hands leadership over whenever this node is a learner. Runs while this node is the leader.
+    /// Transfers leadership if this node has been demoted to a learner. Runs while this node is the leader.
     ///
     /// The engine would let a learner keep leading, and an operator could mistake it for a voter. If the node
     /// is removed entirely, the engine hands over by itself.

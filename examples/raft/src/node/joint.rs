@@ -31,8 +31,8 @@ impl ChangePermits {
         Self(Semaphore::new(PERMITS as usize))
     }
 
-    /// Waits until the leader has finished any step of its own. Requests can run concurrently with each
-    /// other.
+    /// Waits until the leader is neither finishing a change nor handing over on its own initiative, and
+    /// returns a permit for a membership request. Several requests can hold permits at the same time.
     pub(super) async fn for_request(&self) -> Option<SemaphorePermit<'_>> {
         // The semaphore is never closed.
         self.0.acquire().await.ok()

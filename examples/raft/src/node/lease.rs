@@ -9,8 +9,8 @@ use tokio::time::sleep_until;
 use crate::node::Node;
 use crate::storage::LogStore;
 
-/// Returns the longest election timeout on which a leader may rely: the current one, or the one from before the restart.
-/// That value is on disk when this returns, so call it before the node answers any append.
+/// Returns the longest election timeout on which a leader may rely: the current one, or the one from before
+/// the restart. This function also saves that timeout to disk, so call it before the node answers any append.
 pub(super) async fn longest_promise(log: &LogStore, timeout: Duration, is_new: bool) -> io::Result<Duration> {
     let saved = log.election_timeout()?;
     let longest = saved.filter(|_| !is_new).map_or(timeout, |saved| saved.max(timeout));
@@ -21,8 +21,8 @@ pub(super) async fn longest_promise(log: &LogStore, timeout: Duration, is_new: b
 }
 
 impl Node {
-    /// Saves a lowered election timeout once the promises made with the `old` one have expired. If the node
-    /// restarts again before then, it must still find the old timeout on disk.
+    /// Saves a lowered election timeout, but only once no leader's lease can still rely on the `old` one. If
+    /// the node restarts again before then, it must still find the old timeout on disk.
     pub(super) async fn retire_old_timeout(self, log: LogStore, old: Duration) {
         let new = self.inner.options.election_timeout;
         tracing::info!(

@@ -108,7 +108,8 @@ impl Node {
     /// another one is in progress.
     pub async fn add_learner(&self, id: Id, address: String) -> Result<LogId, Error> {
         if let Some(known) = self.member(id).filter(|known| known.address != address) {
-            // Only the leader can be sure, because a follower may have missed the node's removal.
+            // Only the leader may report that the node is already a member, because a follower may have
+            // missed its removal.
             self.leads().map_err(|error| self.hinted(error))?;
             let error = format!("node {id} is a member already, at {}: remove it first", known.address);
             return Err(Error::Invalid(error));
@@ -230,7 +231,8 @@ impl Node {
         let before = self.membership_id();
         let changed = self.unless_hung(Box::pin(self.inner.raft.change_membership(change, retain))).await?;
         let changed = changed.map_err(|error| {
-            // The engine takes two steps, and the first one may have taken effect.
+            // The engine changes the voters in two steps. If the membership has changed, the first step may
+            // have taken effect, so the outcome is unknown.
             if self.membership_id() == before { self.refused(error) } else { Error::OutcomeUnknown }
         })?;
 

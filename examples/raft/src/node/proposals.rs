@@ -16,8 +16,8 @@ use crate::types::{Applied, Types};
 const BATCH: usize = 256;
 /// The maximum size of a batch in bytes. A single larger operation gets an entry to itself.
 const BATCH_BYTES: usize = 512 << 10;
-/// The maximum number of entries that are proposed but not yet applied. This many keep the leader busy, so
-/// beyond that it is better to grow the batches.
+/// The maximum number of entries that are proposed but not yet applied. This is enough to keep the leader
+/// busy, so further writes wait and form larger batches.
 const IN_FLIGHT: usize = 8;
 
 /// The queue of writes that are waiting to be proposed.
@@ -34,8 +34,8 @@ pub(crate) struct Proposals {
 #[derive(Debug, Default)]
 struct Queue {
     waiting: VecDeque<Queued>,
-    /// The queue's length after the last cleanup, or less if it has since been drained. The next cleanup runs
-    /// when the queue is more than twice this long.
+    /// The queue's length after abandoned writes were last removed, or less if the queue has shrunk since.
+    /// They are removed again when the queue grows to more than twice this length.
     cleaned: usize,
 }
 

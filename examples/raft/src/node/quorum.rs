@@ -88,8 +88,8 @@ impl Node {
         timeout(2 * patience, ready).await.unwrap_or_else(refusal)
     }
 
-    /// Returns the error to report when peers do not answer, which may be because this node is the one that
-    /// is cut off.
+    /// Returns the error to report when peers do not answer. If this node has lost its quorum, the error says
+    /// that instead of `reason`, because the peers may not be at fault.
     fn refusal(&self, reason: String) -> Error {
         match *self.inner.leadership.borrow() {
             Leadership::Unconfirmed { .. } => Error::Unconfirmed,

@@ -8,8 +8,8 @@ use tokio::time::{sleep, timeout};
 use crate::node::{Leadership, Node};
 use crate::storage::recovery_advice;
 
-/// A follower stays ready for this many election timeouts after an append, which is the longest that it waits
-/// for a leader.
+/// A follower stays ready for this many election timeouts after an append. This is the longest that a
+/// follower waits for its leader before it campaigns.
 const TIMEOUTS_UNTIL_UNREADY: u32 = 2;
 /// A node counts as cut off once it has been unready for this many election timeouts, which is longer than an
 /// election takes.
@@ -59,7 +59,8 @@ impl Node {
         self.inner.has_caught_up.store(true, Ordering::Relaxed);
     }
 
-    /// Waits until the node applies, within an election timeout, everything that a heartbeat has reported as committed.
+    /// Waits until the node has caught up, meaning that it reaches the commit index from a heartbeat within
+    /// one election timeout of receiving it.
     ///
     /// A fixed target would not work under load: a follower may never reach the latest commit index, and the
     /// first index that it learns may be far out of date by the time it is applied.
@@ -75,7 +76,8 @@ impl Node {
     /// Waits until the node has been unready for so long that its state may be far behind.
     pub(super) async fn cut_off(&self) {
         let mut changes = self.inner.is_cut_off.subscribe();
-        // The flag stays set for up to an election timeout after the node is ready again.
+        // Check `is_ready` too, because `is_cut_off` stays set for up to an election timeout after the node
+        // is ready again.
         while !*changes.borrow_and_update() || self.is_ready() {
             // This cannot fail, because the node owns the sender.
             let _ = changes.changed().await;

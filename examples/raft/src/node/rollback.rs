@@ -54,8 +54,9 @@ impl Node {
         }
     }
 
-    /// Asks the other members for their tables during the election timeout in which a restarted node does not
-    /// vote. If there is no leader, this node could otherwise win an election before any peer has called it.
+    /// Fetches the other members' acknowledgement tables after a restart, during the election timeout in
+    /// which this node does not vote. Otherwise, if there is no leader, a node running on an old copy of its
+    /// directory could win an election before any peer has called it.
     pub(super) async fn ask_witnesses(self) {
         let peers = &self.inner.peers;
         let timeout = self.inner.options.election_timeout;
@@ -107,7 +108,7 @@ impl Node {
     }
 }
 
-/// Serves restarted nodes that run release 0.1.4.
+/// Serves the acknowledgement table to restarted nodes that run release 0.1.4.
 #[derive(Debug)]
 pub(super) struct WitnessService(pub(super) Node);
 

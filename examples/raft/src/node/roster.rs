@@ -32,10 +32,10 @@ use crate::types::{Id, Types};
 /// How often a waiting initial member logs which peers it is waiting for.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// The metadata key that marks an enrolment that the operator has vouched for.
+/// The metadata key that marks an enrolment from a node that the operator started with `--first-start`.
 const VOUCHED: &str = "raft-first-start";
 
-/// A request to the task that owns the roster.
+/// A request to the task that owns the roster of the other nodes' directories.
 pub(super) enum RosterJob {
     /// Handles another initial member's enrolment.
     Enrol { request: EnrolRequest, is_vouched: bool, reply: oneshot::Sender<Result<EnrolReply, Status>> },
@@ -144,15 +144,16 @@ impl Node {
         answer.await.unwrap_or(true)
     }
 
-    /// Rejects an initial member of another cluster, which must neither enter the roster nor count as lost.
+    /// Rejects an enrolment from an initial member of another cluster. Such a node must be neither added to
+    /// the roster nor treated as having lost its data.
     async fn check_initial_member(&self, request: &EnrolRequest) -> Result<(), Status> {
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
         if !has_had_leader(&metrics) || shares_a_member(&metrics, request) {
             return Ok(());
         }
 
-        // The caller may just spell every address differently. Accept it if its directory is at the address
-        // that this node has for it.
+        // The caller may belong to this cluster but spell every address differently. Call the address that
+        // this node has on record for it, and accept the caller if the node there has the same directory.
         if let Some(member) = metrics.membership_config.get_node(&request.node)
             && let Ok(peer) = self.inner.peers.of_any_cluster([(&request.node, member)].into_iter())
         {
@@ -184,7 +185,7 @@ impl Node {
             tokio::select! {
                 biased;
                 running = changes.changed() => if running.is_err() { return },
-                // Replies can fail, because the job's sender may have stopped waiting.
+                // Ignore errors when replying, because the job's sender may have stopped waiting.
                 Some(job) = requests.recv() => match job {
                     RosterJob::Enrol { request, is_vouched, reply } => {
                         let _ = reply.send(self.record(&log, &mut disks, &request, is_vouched).await);

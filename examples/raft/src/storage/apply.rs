@@ -19,7 +19,7 @@ const MAX_SESSIONS: u64 = 10_000;
 
 const REVISION: &[u8] = b"revision";
 const SESSION_COUNT: &[u8] = b"sessions";
-/// The counter that holds a log index before which all expired sessions were opened.
+/// The key of a counter that holds a log index. Every session that has expired was opened before that index.
 const FORGOTTEN: &[u8] = b"forgotten";
 
 /// A change to the store, as reported to watchers.
@@ -390,8 +390,8 @@ mod tests {
         }
     }
 
-    /// A session's first write is resent after the session has expired. For a program that writes only once,
-    /// this is its only write.
+    /// A session's first write is resent after the session has expired. This is the usual case for a program
+    /// that makes only one write.
     #[test]
     fn rejects_first_write_of_expired_session() {
         let mut machine = Machine::new();

@@ -123,7 +123,7 @@ fn program(log: &Database, state: &Database) -> io::Result<Option<&'static str>>
     }
     let mut has_writes = state_tables::row(state, COUNTERS, b"revision")?.is_some();
 
-    // If the node was killed, the evidence may be only in its log.
+    // Search the log too, because a node that was killed may not have saved these entries to its state.
     let mark = log_tables::find(log, |entry| {
         let Payload::Normal(command) = &entry.payload else { return None };
         has_writes |= matches!(command.kind, Some(command::Kind::Batch(_)));

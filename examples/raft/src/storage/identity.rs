@@ -29,7 +29,8 @@ pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) 
         return if state.is_some() { no_log() } else { Ok(common::unique_number()) };
     };
 
-    // An unused log has made no promises, and may be left over from a start with the wrong id.
+    // Accept another node's log if it has no votes or entries, because it may be left over from a start with
+    // the wrong id.
     if let Some(other) = log.node.filter(|other| *other != node && log.is_used) {
         return Err(io::Error::other(format!("this is the data of node {other}, not of node {node}")));
     }

@@ -27,8 +27,8 @@ const SYNCED_AT_ONCE: usize = 4 << 20;
 /// The maximum number of bytes read at a time for replicating or applying entries. A single larger entry is
 /// still read whole.
 const READ_AT_ONCE: usize = 1 << 20;
-/// The maximum number of entries in a sample. One write is enough to tell two logs apart, and long runs of
-/// entries without a write are rare.
+/// The maximum number of entries that are sampled to compare two logs. The sample needs only one write to
+/// tell the logs apart, and long runs of entries without a write are rare.
 const SAMPLED: usize = 64;
 
 /// A node's log, stored on disk with its tail cached in memory. A background thread does the writing, and

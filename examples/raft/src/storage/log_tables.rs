@@ -22,10 +22,10 @@ const NODE: &str = "node";
 const IDENTITY: &str = "identity";
 /// The key for the roster of the other nodes' directories. Release 0.1.2 ignores it.
 const DISKS: &str = "disks";
-/// The key for the entry that a [`Flaw`] refers to. Release 0.1.4 treats every flaw as an old copy, and
+/// The key for the entry that a [`Flaw`] refers to. Release 0.1.4 reads every flaw as [`Flaw::OldCopy`], and
 /// earlier releases ignore this key.
 const LOST: &str = "lost";
-/// The key for the kind of flaw. If it is absent, the flaw is an old copy.
+/// The key for the kind of [`Flaw`]. If it is absent, the kind is [`Flaw::OldCopy`].
 const FLAW: &str = "flaw";
 const DIVERGED: &[u8] = b"diverged";
 const HALF_RECOVERED: &[u8] = b"half recovered";

@@ -91,8 +91,8 @@ impl StateReader {
 
     /// Subscribes to future changes, and returns the revision after which they begin.
     pub(crate) fn watch(&self) -> io::Result<(u64, broadcast::Receiver<Updated>)> {
-        // Subscribe before reading the revision, so that no change is missed. A change may then appear in
-        // both.
+        // Subscribe before reading the revision, so that no change is missed. The receiver may then get a
+        // change that the revision already includes.
         let updates = self.feed.updates.subscribe();
         Ok((self.revision()?, updates))
     }

@@ -127,8 +127,8 @@ impl Storage {
     }
 }
 
-/// Describes the first steps of a recovery, worded to complete a sentence. Every message that recommends a
-/// recovery uses this text.
+/// Returns instructions for the first steps of a recovery. The text starts in lowercase, so that it can
+/// continue the caller's sentence. Every message that recommends a recovery uses it.
 pub(crate) fn recovery_advice(program: &str) -> String {
     format!(
         "stop all nodes, and run `{program} recover --dry-run --data <directory>` on each to find the newest directory. Run \

@@ -22,7 +22,8 @@ const ASIDE: &str = "aside_";
 const DELETED_AT_ONCE: usize = 1 << 20;
 /// The extra bytes charged for each deleted row, because even small rows take time to delete.
 const ROW_OVERHEAD: usize = 256;
-/// Every 64th chunk is synced, so that little remains to be synced before replying to the last one.
+/// The number of chunks between syncs. Syncing regularly leaves little to sync before the reply to the last
+/// chunk.
 const SYNCED_EVERY: u64 = 64;
 
 /// The data of an outgoing or incoming snapshot.
@@ -108,9 +109,9 @@ impl fmt::Debug for View {
 
 /// Holds the chunks of an incoming snapshot until all of them have arrived.
 ///
-/// A transfer's chunks arrive in order. The first chunk of a new transfer replaces them, unless they are
-/// complete and waiting to be installed. The worker processes chunks one at a time, so two transfers never
-/// mix.
+/// A transfer's chunks arrive in order. The first chunk of a new transfer replaces the staged chunks, unless
+/// they form a complete snapshot that is waiting to be installed. The worker processes chunks one at a time,
+/// so two transfers never mix.
 #[derive(Clone, Debug)]
 pub(crate) struct Stage {
     database: Arc<Database>,

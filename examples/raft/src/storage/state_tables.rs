@@ -46,8 +46,9 @@ const ORIGIN: &str = "origin";
 
 /// The format in which a node's data was first created.
 ///
-/// This identifies the release that accepted entries from sessions that were never opened (`opened` is 0),
-/// and therefore the rule for replaying them. Later releases do not propose such entries.
+/// Older releases accepted entries from sessions that were never opened (`opened` is 0), under different
+/// rules. The original format identifies the release, and therefore the rule for replaying those entries.
+/// Later releases do not propose such entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// The first write of an unopened session is always executed.

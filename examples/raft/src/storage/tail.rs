@@ -18,9 +18,9 @@ const KEPT_BYTES: usize = 8 << 20;
 pub(crate) struct Tail {
     entries: VecDeque<Kept>,
     bytes: usize,
-    /// The number of the last append that is fully on disk.
+    /// The sequence number of the last append that is fully on disk.
     synced: u64,
-    /// The number of the last append.
+    /// The number of appends so far, which is also the sequence number of the last one.
     appends: u64,
     pub(crate) last: Option<LogId>,
     pub(crate) purged: Option<LogId>,

@@ -14,8 +14,8 @@ use crate::node::Node;
 use crate::options::Options;
 use crate::storage::Storage;
 
-/// Two election timeouts that differ enough to matter: followers with the short one elect a leader well
-/// within the long one.
+/// The shorter of two election timeouts. Followers that use it can elect a new leader well before
+/// `LONG_TIMEOUT` has passed.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(150);
 const LONG_TIMEOUT: Duration = Duration::from_millis(1_200);
 

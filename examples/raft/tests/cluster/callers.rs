@@ -108,8 +108,8 @@ async fn duplicate_write_from_expired_session_is_rejected() {
     let request = GetRequest { key: "k".into(), ..GetRequest::default() };
     assert_eq!(node.get(request, None).await.unwrap().value.as_deref(), Some(&b"new"[..]));
 
-    // A write that leaves the session to the node still succeeds, because the node transparently opens a new
-    // one.
+    // A write without a session of its own still succeeds, because the node transparently opens a new session
+    // for it.
     node.write(put("unnoticed".into()), None).await.unwrap();
     cluster.finish().await;
 }

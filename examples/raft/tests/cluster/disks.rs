@@ -9,8 +9,8 @@ use crate::common::{MS, SECOND, spawn};
 
 const FULL: Usage = Usage { size: 1 << 30, free: RESERVE - 1 };
 
-/// Waits until every node has applied the first entry. An initial member that has not joined yet needs
-/// working disks on both of its peers to do so.
+/// Waits until every node has applied the first entry. Call this before injecting disk faults, because an
+/// initial member can join only while both of its peers have working disks.
 pub(crate) async fn wait_for_all_initial_members(cluster: &Cluster) {
     for node in cluster.nodes() {
         assert!(timeout(60 * SECOND, node.wait_applied(1)).await.unwrap());
@@ -180,8 +180,8 @@ async fn replayed_entries_are_synced_before_log_is_purged() {
     cluster.kill(id).await;
     let disk = cluster.start(id).await.disk().clone();
 
-    // A full disk makes the node purge its log, while a hung state file keeps it from syncing its state
-    // again.
+    // Simulate a full disk so that the node purges its log, and hang the state file so that the node cannot
+    // sync its state again.
     disk.pretend(FULL);
     let state_file = disk.files().remove(1);
     spawn(async move { state_file.hang(10 * SECOND).await });
@@ -193,7 +193,8 @@ async fn replayed_entries_are_synced_before_log_is_purged() {
     cluster.caught_up(id).await;
 }
 
-/// The followers commit each entry while the leader's disk is busy.
+/// The followers commit each entry while the leader's disk is hung, so commit index updates arrive between
+/// the leader's queued appends.
 #[tokio::test(start_paused = true)]
 async fn queued_appends_share_one_sync_despite_commits_between_them() {
     let mut cluster = Cluster::builder(3).start().await;

@@ -1,5 +1,5 @@
-//! Restores all nodes from copies of different ages. Only a node with entries that its leader never had must
-//! stop.
+//! Tests restoring all nodes from copies of different ages. A node must stop if, and only if, it has entries
+//! that its leader never had.
 
 use gorums::{Next, ServerCall, Status};
 use raft::testing::{Cluster, Links};

@@ -105,7 +105,8 @@ async fn learner_hands_over_even_if_change_request_is_dropped() {
 /// out.
 #[tokio::test(start_paused = true)]
 async fn learner_retries_handover_if_no_voter_is_caught_up() {
-    // The value must be larger than the entry that holds the cluster id.
+    // This threshold must exceed the size of the entry that holds the cluster id, so that only the large
+    // write is delayed.
     const LARGE: usize = 10_000;
     let delay = |call: ServerCall, next: Next| async move {
         if call.payload().len() > LARGE {
@@ -120,7 +121,8 @@ async fn learner_retries_handover_if_no_voter_is_caught_up() {
 
     let leader = cluster.node(1);
     let write = async {
-        // Wait until the second step has reached the followers, but the leader has not seen their replies.
+        // Wait until the second step of the voter change has reached the followers. The leader has not
+        // received their replies yet.
         while cluster.node(2).status().peers[0].voter {
             sleep(MS).await;
         }

@@ -94,7 +94,7 @@ impl World {
     }
 }
 
-/// Checks the value of `k` on every node that the client uses, as stale reads rotate through them.
+/// Checks the value of `k` on every node that the client uses. Stale reads go to each node in turn.
 async fn assert_reads(client: &Client, value: &str) {
     for _ in 0..6 {
         assert_eq!(client.get("k", Consistency::Stale).await.unwrap().value.unwrap(), value);
@@ -165,7 +165,7 @@ async fn new_cluster_does_not_disturb_node_of_another_cluster() {
     let mut world = World::with(&[A]).await;
     let wrong = [4, 5, 3];
 
-    // Without its leader, node 3 is free to vote.
+    // Kill the other nodes of cluster A, so that node 3 has no leader and is free to vote.
     world.kill(A, 1).await;
     world.kill(A, 2).await;
     sleep(10 * SECOND).await;

@@ -1,5 +1,5 @@
-//! Tests voter changes that are abandoned between their two steps, and replacements that would only remove a
-//! node.
+//! Tests voter changes that are abandoned between their two steps, and attempts to replace a node with
+//! itself.
 
 use gorums::testing::Traffic;
 use raft::Error;

@@ -59,8 +59,8 @@ async fn isolated_leader_reports_loss_and_cancels_routines_in_time() {
     let state = lost.await.expect("the loss of leadership was not noticed").unwrap().clone();
     let noticed = cut.elapsed();
     assert!(matches!(state, Leadership::Unconfirmed { .. }), "{state:?}");
-    // At the time of the cut, the last acknowledgement may already be one heartbeat interval plus the reply's
-    // latency old.
+    // The leader may notice early, because its last acknowledgement may predate the cut by one heartbeat
+    // interval plus the reply's latency.
     assert!((800 * MS..=2 * SECOND).contains(&noticed), "{noticed:?}");
 
     let (at, event) = timeout(10 * SECOND, events.recv()).await.expect("the routine did not end").unwrap();

@@ -88,7 +88,8 @@ async fn minority_with_shorter_timeout_does_not_shorten_lease() {
     mixed.assert_lease_ends_first().await;
 }
 
-/// The lease depends on node 2 alone. Node 3 is ready to vote for node 2, and also campaigns for its vote.
+/// The leader's lease depends on node 2 alone. Node 3 would both vote for node 2 and ask for node 2's vote,
+/// so node 2 must neither campaign nor vote.
 #[tokio::test(start_paused = true)]
 async fn follower_restarted_with_shorter_timeout_neither_votes_nor_campaigns() {
     for (first_timeout, restarts) in [(LONG, 1), (SHORT, 1), (LONG, 2)] {

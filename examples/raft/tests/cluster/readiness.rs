@@ -115,7 +115,8 @@ async fn write_backlog(client: &Client) {
 
 #[tokio::test(start_paused = true)]
 async fn ready_page_waits_until_restarted_node_has_caught_up() {
-    // A new leader that needs node 3 for its majority does not initially know what is committed.
+    // In the last case, a new leader needs node 3 for its majority, and so does not know at first which
+    // entries are committed.
     for (needs_snapshot, has_new_leader) in [(false, false), (true, false), (false, true)] {
         let builder = Cluster::builder(3).options(|mut options| {
             options.keep_entries = 0;

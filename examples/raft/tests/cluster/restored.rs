@@ -87,8 +87,8 @@ async fn later_leader_reveals_rollback_to_node_that_started_isolated() {
     assert_detects_rollback(&restored, 10).await;
 }
 
-/// The followers can commit an entry on their own. If the leader then loses that entry, it has lost nothing
-/// that it acknowledged.
+/// The followers can commit an entry before the leader has synced it. The leader has not acknowledged that
+/// entry, so losing it is not a rollback.
 #[tokio::test(start_paused = true)]
 async fn leader_may_lose_committed_entry_it_has_not_synced() {
     let mut cluster = Cluster::builder(3).start().await;
@@ -128,8 +128,8 @@ async fn crash_during_snapshot_install_is_not_treated_as_rollback() {
     let mut cluster = builder.server(move |_, server| server.interceptor(hold.clone())).start().await;
     put(&cluster, "old").await;
 
-    // The leader appends entries that no other node receives. Only the first is replicated, and it is
-    // committed after the leader's last sync.
+    // Make the leader append many entries, of which only the first reaches the followers. Their disks hang
+    // briefly, so that entry is committed only after the leader's last sync.
     for id in [2, 3] {
         let log = cluster.node(id).disk().files().remove(0);
         spawn(async move { log.hang(SECOND / 2).await });
@@ -188,8 +188,8 @@ async fn removed_node_id_can_rejoin_with_new_directory() {
     assert!(cluster.nodes().all(Node::is_ready));
 }
 
-/// Returns a cluster in which node `id` ran on a copy of its directory through an election, with no writes.
-/// The node is now stopped, and has its original directory back.
+/// Returns a cluster in which node `id` was restored from a copy that misses an election but no writes. The
+/// node is stopped.
 async fn after_idle_trial(id: u32) -> Cluster {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
@@ -203,7 +203,7 @@ async fn after_idle_trial(id: u32) -> Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn restored_node_missing_no_writes_catches_up() {
-    // While the copy runs, node 1 is a follower and node 2 is the leader.
+    // In the term that the restored copy misses, node 1 is a follower and node 2 is the leader.
     for id in [1, 2] {
         let mut cluster = after_idle_trial(id).await;
 
@@ -240,7 +240,7 @@ async fn restored_node_does_not_elect_leader_missing_its_acknowledged_entries() 
     sleep(SECOND).await;
     cluster.restore(1, original).await;
 
-    // Let node 1 learn from node 2 what it has acknowledged, but keep it from catching up.
+    // Let node 1 learn from node 2 which entries node 1 had acknowledged, but keep node 1 from catching up.
     is_cut_off.store(true, Relaxed);
     let original = cluster.start(1).await;
     sleep(SECOND / 2).await;

@@ -34,8 +34,8 @@ async fn assert_lost(node: &Node) {
     assert_eq!(node.status().last_index, 0);
 }
 
-/// Bootstraps a cluster with the initial members `initial_members`, of which only `started` run. Each node enrolls
-/// with its peers, as it does under `raft serve`.
+/// Bootstraps a cluster of `initial_members`, but starts only the nodes in `started`. Each node enrols with
+/// its peers, as it does under `raft serve`.
 async fn founded(initial_members: &[u32], started: &[u32]) -> Cluster {
     let mut cluster = Cluster::builder(0).spare(6).start().await;
     for id in started {

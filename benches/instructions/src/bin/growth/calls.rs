@@ -49,7 +49,7 @@ async fn waiting_senders(senders: u32) {
     let (_, nodes) = cluster(1).await;
     let message = || nodes.hang(Bytes::from_static(&[7; 1_000]));
 
-    // Fill the server's window, and then the queue.
+    // Fill the server's flow-control window, and then the client's send queue.
     for _ in 0..3 {
         while nodes.hang(Bytes::from_static(&LONG)).send().is_ok() {}
         while message().send().is_ok() {}
@@ -80,7 +80,7 @@ async fn streaming(calls: u32) {
 
 async fn order_keys(keys: u32) {
     let network = Network::new();
-    // The default stream limit is only enough for the small run.
+    // Raise the stream limit, because the large run needs more streams than the default allows.
     serve(&network, 1, server().max_streams(256));
     let nodes = client(&network, 1).connect().await.expect("a live server");
     let with_key = |key| nodes.with_options(CallOptions::new().order_key(key));

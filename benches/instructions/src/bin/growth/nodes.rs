@@ -40,8 +40,8 @@ async fn set_operations(number: u32) {
     nodes.close().await;
 }
 
-/// Connects the first member to all the others. The others know only the first, because the bound applies to
-/// the cost at a single node.
+/// Connects the first member to all the others. The others do not connect to each other, because this
+/// workload measures how the cost grows at a single node.
 async fn members(number: u32) {
     let network = Network::new();
     let mut first = member(&network, 1, 1..=number);

@@ -39,7 +39,7 @@ fn limited() -> ServerBuilder {
     server().peer_limits(limits).max_peer_memory(1 << 30)
 }
 
-/// Connects Rust clients, which name their streams.
+/// Connects Rust clients, which identify themselves to the server by name.
 async fn named(number: u32, server: ServerBuilder) {
     let network = Network::new();
     let server = serve(&network, 1, server);
@@ -124,7 +124,8 @@ async fn refused_requests(calls: u32) {
     nodes.echo(7).all().await.expect("a request within the limit");
 
     let calls: JoinSet<_> = (0..calls).map(|_| nodes.echo(7).all()).collect();
-    // The server reads more slowly after many rejections, so a few requests fall within the limit again.
+    // After many rejections, the server reads more slowly. A few requests are therefore read late enough for
+    // the rate limit to admit them.
     assert!(calls.join_all().await.iter().filter(|reply| reply.is_ok()).count() <= 2);
 }
 
@@ -137,8 +138,8 @@ fn grpc_request(path: &str) -> http::request::Builder {
     http::Request::post(format!("http://{}{path}", address(1))).header("content-type", "application/grpc")
 }
 
-/// Sends a request over a new HTTP/2 connection, and waits for the response. If a `body` is given, it ends
-/// the request.
+/// Sends a request over a new HTTP/2 connection, and waits for the response. If `body` is given, sends it and
+/// ends the request stream. Otherwise, the stream stays open.
 async fn open(
     network: &Network,
     request: http::request::Builder,

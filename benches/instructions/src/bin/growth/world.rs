@@ -31,7 +31,7 @@ pub(crate) trait Work {
     #[quorumcall(concurrent)]
     async fn pause(&self, ctx: &ServerContext, value: u64) -> Result<u64, Status>;
 
-    /// Holds its turn until the call is cancelled.
+    /// Keeps its turn until the call is cancelled, which blocks the caller's later requests.
     #[quorumcall]
     async fn hold(&self, ctx: &ServerContext, value: u64) -> Result<u64, Status>;
 

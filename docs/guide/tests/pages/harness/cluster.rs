@@ -52,8 +52,8 @@ pub(crate) struct Cluster {
     pub(crate) network: Network,
     /// The number of callers in a crowd.
     pub(crate) crowd_size: usize,
-    /// How far the task count may rise above its value after the first outage. The default allows one handler
-    /// per node.
+    /// How many more tasks may be alive after a later outage than after the first one, before they count as
+    /// leaked. The default allows one handler per node.
     pub(crate) spare_tasks: usize,
     pub(super) place: Place,
     pub(super) operation_count: Cell<u64>,

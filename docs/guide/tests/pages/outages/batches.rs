@@ -44,7 +44,8 @@ fn replicas(key: u64) -> Vec<NodeId> {
     (first..first + 3).map(|index| NodeId::new(index % NODES + 1).unwrap()).collect()
 }
 
-/// A shard that has version 2 of each key, or version 1 if it is the key's first replica.
+/// A shard server. It returns version 1 of the keys for which it is the first replica, and version 2 of its
+/// other keys.
 struct Shard(NodeId);
 
 impl Table for Shard {

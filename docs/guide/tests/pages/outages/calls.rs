@@ -27,7 +27,8 @@ fn pipelined_writes_and_staged_reads_succeed() {
 
 #[test]
 fn balanced_reads_succeed() {
-    /// Half the default timeout, plus a few round trips.
+    /// The latency of a read that needs its last hedged request: half the default timeout, plus a few round
+    /// trips.
     const LAST_HEDGE: Duration = Duration::from_millis(2_600);
 
     harness::run(async |place| {

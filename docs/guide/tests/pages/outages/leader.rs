@@ -33,9 +33,9 @@ fn ballot(disks: &Disks) -> Ballot {
 fn operations_fail_only_when_leader_is_lost() {
     harness::run(async |place| {
         let (mut cluster, disks) = start(place).await;
-        // This is too many callers to serve sequentially within their timeout.
+        // Use so many callers that some would time out if the leader served them one at a time.
         cluster.crowd_size = 200;
-        // Each member opens the streams for its order key when it first campaigns.
+        // Allow for extra tasks, because each member opens streams for its order key when it first campaigns.
         cluster.spare_tasks = 40;
 
         let nodes = &cluster.nodes;

@@ -357,7 +357,7 @@ mod snapshot {
             let source = tempfile::NamedTempFile::new().unwrap();
             let target = tempfile::tempdir().unwrap();
 
-            // This is more than a node accepts in one round trip.
+            // Use more data than a node accepts in one round trip.
             let data = vec![7; 2 << 20];
             std::fs::write(&source, &data).unwrap();
 

@@ -1,4 +1,4 @@
-//! The ABD register on simulated disks, with one bug at a time.
+//! The ABD register on simulated disks. Each run can enable one planted bug.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! A register that runs one round of Paxos per operation, with one bug at a time.
+//! A register that runs one round of Paxos per operation. Each simulation can enable one planted bug.
 
 use gorums::quorum::{QuorumRule, Successes, majority};
 use gorums::testing::sim::{File, Sim};
@@ -22,7 +22,8 @@ pub enum Bug {
     ReadSkipsAccept,
     /// A write is retried even though it may have taken effect.
     AmbiguousWriteRetried,
-    /// A node keeps one ballot for both phases, so a promise makes its accepted value look newer.
+    /// A node stores a single ballot for both phases, so promising a higher ballot makes its accepted value
+    /// look newer than it is.
     PromiseRenewsAccepted,
 }
 

@@ -1,5 +1,5 @@
-//! A register that is written with two-phase commit and read from any single participant, with one bug at a
-//! time.
+//! A register that is written with two-phase commit and read from any single participant. Each run can enable
+//! one planted bug.
 //!
 //! The coordinator runs one transaction at a time. It logs only its latest commit, and all later transactions
 //! count as aborted.
@@ -65,8 +65,8 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
 struct Transaction {
     id: u64,
     value: u64,
-    /// The id of the preceding commit. This settles any earlier transaction that a participant still has
-    /// prepared.
+    /// The id of the previous committed transaction. A participant that still has an earlier transaction
+    /// prepared uses this to determine its outcome.
     after: u64,
 }
 

@@ -1,4 +1,5 @@
-//! A register with a leader that serves reads under a lease, with one liveness or failover bug at a time.
+//! A register with a leader that serves reads under a lease. Each run can enable one planted liveness or
+//! failover bug.
 //!
 //! Its timeouts are longer than any random fault, so only an outage causes a failover.
 

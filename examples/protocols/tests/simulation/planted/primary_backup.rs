@@ -1,4 +1,4 @@
-//! A register with one primary per view, as in Viewstamped Replication, with one bug at a time.
+//! A register with one primary per view, as in Viewstamped Replication. Each run can enable one planted bug.
 //!
 //! The primary replicates its whole state instead of a log. It stays primary until it restarts or learns of a
 //! later view.
@@ -21,7 +21,7 @@ const OTHERS_NEEDED: usize = NODES as usize / 2;
 /// The heartbeat interval. Several heartbeats fit into `TIMEOUT`, so that one late heartbeat does not start a
 /// view change.
 const HEARTBEAT: Duration = Duration::from_millis(100);
-/// How long a node waits for replies. A backup waits for its primary up to twice as long.
+/// How long a node waits for replies. A backup waits up to twice this long for a message from its primary.
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// Longer than `TIMEOUT`, so that a client receives the primary's error instead of timing out.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -77,7 +77,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
 
 struct Client {
     nodes: Configuration,
-    /// The node that replied last, or the next one to try.
+    /// The node to call first: the last one that replied, or after a failure, the next candidate.
     primary: u32,
 }
 

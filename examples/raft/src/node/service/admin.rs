@@ -37,8 +37,8 @@ impl AdminService {
     }
 }
 
-/// Chooses the quorum check for a request. Earlier answers do not count, because the operator may have
-/// stopped a node just before the call.
+/// Chooses the quorum check for a request. Unless the change is forced, voters must answer a new heartbeat,
+/// because the operator may have stopped a node just before the call.
 fn quorum_check(ctx: &ServerContext) -> QuorumCheck {
     if ctx.metadata().contains_key(FORCE) { QuorumCheck::Forced } else { QuorumCheck::NewAnswers }
 }

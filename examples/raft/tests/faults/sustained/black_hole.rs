@@ -168,7 +168,7 @@ async fn black_holed_follower_does_not_affect_leader_or_callers() {
         added = Box::pin(timeout(60 * SECOND, learner.add_learner(4, Links::address(4))));
     };
 
-    // The learner's own status reflects the snapshot shortly after the leader's does.
+    // Poll the learner's status, because it shows the snapshot slightly later than the leader's status does.
     let by_snapshot = async {
         while cluster.node(4).status().purged <= 1024 {
             sleep(MS).await;

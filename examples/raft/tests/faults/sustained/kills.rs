@@ -89,8 +89,8 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
 /// Returns the CPU time that a process has used, in seconds.
 fn processor_time(process: &Process) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.child.id())).unwrap();
-    // The name may contain spaces, so count fields from its end. The 12th and 13th are the user and system
-    // times, in hundredths of a second.
+    // The process name may contain spaces, so count the fields that follow it. The 12th and 13th are the user
+    // and system times, in hundredths of a second.
     let fields: Vec<_> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
     [fields[11], fields[12]].iter().map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
 }
@@ -128,7 +128,7 @@ async fn unconfirmed_gets_use_little_cpu() {
     let noticed = stopped.elapsed();
     assert!((700 * MS..2 * SECOND).contains(&noticed), "{noticed:?}");
 
-    // The node itself fails these gets after 5 s.
+    // Use a long client timeout, so that the node's own 5 s limit is what ends these gets.
     let connections = gorums::Configuration::builder().timeout(20 * SECOND);
     let to_leader =
         connections.node(leader as u32, cluster.addresses[leader - 1].clone()).connect().await.unwrap();
