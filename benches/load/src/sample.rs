@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn median_is_per_figure_and_sums_errors() {
+    fn combining_samples_takes_median_of_each_field_and_sums_errors() {
         let sample = |rate, p50, errors| Sample {
             calls_per_s: rate,
             errors,

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcard_or_loopback_among_remote_members_is_undialable() {
+    fn detects_wildcard_addresses_and_loopback_mixed_with_remote_addresses() {
         for (addresses, expected) in [
             (&["127.0.0.1:1", "localhost:2", "[::1]:3", "name:4"][..], &[][..]),
             (&["0.0.0.0:1", "[::]:2", "127.0.0.1:3"], &[1, 2]),

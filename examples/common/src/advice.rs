@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn library_still_uses_each_phrase() {
+    fn every_reworded_phrase_occurs_in_library_source() {
         let library = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../gorums-core/src"));
         for (phrase, _) in REWORDINGS {
             assert!(library.contains(phrase), "the library has reworded {phrase:?}: update the table");

@@ -74,7 +74,7 @@ mod tests {
     use crate::types::log_id;
 
     #[test]
-    fn entries_conflict_unless_terms_follow_index_order() {
+    fn ids_conflict_if_term_decreases_or_differs_at_same_index() {
         for (term, index, expected) in [
             (1, 4, false),
             (2, 4, false),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn mismatch_counts_only_up_to_last_common_id_or_commit_index() {
+    fn differences_after_last_common_id_and_commit_index_are_ignored() {
         // Builds a sample from `(term, hash)` pairs, starting at index 1.
         let sample = |entries: &[(u64, u64)]| -> Vec<_> {
             let id = |term, at: usize| Some(proto::LogId { term, index: at as u64 + 1 });

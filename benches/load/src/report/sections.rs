@@ -338,7 +338,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn page_has_markers_for_each_section_and_repeats_no_load() {
+    fn page_has_markers_for_all_sections_and_no_load_is_measured_twice() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/performance.md");
         let page = std::fs::read_to_string(path).unwrap();
 

@@ -224,7 +224,7 @@ fn load_balancing_contenders_support_only_quorum_first() {
 }
 
 #[test]
-fn handlers_that_never_await_run_with_and_without_parallel() {
+fn synchronous_handlers_are_measured_with_and_without_parallel_flag() {
     for (handler, micros) in [("compute-at-once", 200.0), ("block", 1_000.0)] {
         for more in [&["--contenders", "all"][..], &["--parallel"], &["--parallel", "--workers", "0"]] {
             let command = ["run", "--nodes", "1", "--in-flight", "2", "--handler", handler];

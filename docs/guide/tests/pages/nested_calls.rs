@@ -100,7 +100,7 @@ impl Fixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handler_that_outlasts_drain_does_not_unlock() {
+async fn lock_is_not_released_if_handler_outlasts_drain_timeout() {
     let fixture = Fixture::start(DEFAULT_DRAIN).await;
     fixture.start_work(8).await;
 
@@ -108,7 +108,7 @@ async fn handler_that_outlasts_drain_does_not_unlock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_signal_lets_handler_unlock() {
+async fn lock_is_released_if_handler_stops_on_shutdown_signal() {
     let fixture = Fixture::start(DEFAULT_DRAIN).await;
     fixture.start_work(8).await;
 
@@ -118,7 +118,7 @@ async fn shutdown_signal_lets_handler_unlock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn longer_drain_lets_handler_unlock() {
+async fn lock_is_released_if_handler_ends_within_drain_timeout() {
     let fixture = Fixture::start(LONG_DRAIN).await;
     fixture.start_work(8).await;
 
@@ -126,7 +126,7 @@ async fn longer_drain_lets_handler_unlock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn longer_drain_does_not_help_handler_that_runs_over_ten_seconds() {
+async fn lock_is_not_released_after_ten_seconds_despite_longer_drain_timeout() {
     let fixture = Fixture::start(LONG_DRAIN).await;
     fixture.start_work(15).await;
 

@@ -137,7 +137,7 @@ mod tests {
     use crate::testing::Disk;
 
     #[test]
-    fn detects_corruption_but_accepts_own_writes() {
+    fn reads_fail_only_for_blocks_modified_outside_the_wrapper() {
         let disk = Disk::new();
         let checked = Checked::new(disk.backend());
         let other = disk.backend();

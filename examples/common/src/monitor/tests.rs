@@ -25,7 +25,7 @@ async fn detects_hung_file_while_another_is_busy() {
 }
 
 #[test]
-fn admission_counts_pending_values_and_keeps_reserve() {
+fn rejects_value_if_pending_writes_leave_too_little_free_space() {
     let monitor = Monitor::default();
     *monitor.0.pretended.lock().unwrap() = Some(Usage { size: 0, free: RESERVE + 300 });
 
@@ -56,7 +56,7 @@ fn reports_directory_size_and_free_space() {
 
 #[tokio::test(start_paused = true)]
 #[cfg(unix)]
-async fn moved_file_is_missing_until_original_is_restored() {
+async fn moved_file_is_reported_missing_until_moved_back() {
     let directory = tempfile::tempdir().unwrap();
     let [path, aside] = ["data", "aside"].map(|name| directory.path().join(name));
     let monitor = Monitor::of(directory.path());
@@ -106,7 +106,7 @@ async fn removing_intermediate_directory_does_not_make_file_missing() {
 
 #[tokio::test(start_paused = true)]
 #[cfg(unix)]
-async fn symlink_may_follow_moved_file_but_not_point_to_copy() {
+async fn retargeted_symlink_is_accepted_only_if_it_points_to_same_file() {
     let root = tempfile::tempdir().unwrap();
     let [link, first, moved, copy] = ["link", "first", "moved", "copy"].map(|name| root.path().join(name));
     let point_at = |target| {

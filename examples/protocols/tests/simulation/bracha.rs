@@ -143,7 +143,7 @@ async fn forge(host: &Host) -> Result {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejected_message_is_retried_slowly_until_close() {
+async fn rejected_message_is_resent_after_long_pauses_until_configuration_closes() {
     let mut without_service = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
     let nodes = without_service.configuration();
     let node = Node::start(nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
@@ -161,7 +161,7 @@ async fn rejected_message_is_retried_slowly_until_close() {
 
 /// A node that is down may miss any number of messages, so each one must be attempted only once per timeout.
 #[tokio::test(start_paused = true)]
-async fn message_waits_for_node_to_restart() {
+async fn message_to_dead_node_is_sent_after_it_restarts() {
     let mut cluster = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
     cluster.kill(1).await;
     let nodes = cluster.configuration();

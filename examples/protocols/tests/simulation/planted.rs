@@ -99,7 +99,7 @@ fn default_run_finds_missing_sync() {
 
 #[test]
 #[ignore = "slow: takes minutes"]
-fn all_but_the_hard_bugs_are_found() {
+fn simulation_finds_all_planted_bugs_not_marked_hard() {
     assert_eq!(missed(SEEDS, abd::BUGS, abd::script), []);
     assert_eq!(missed(SEEDS, caspaxos::BUGS, caspaxos::script), []);
     assert_eq!(missed(SEEDS, commit::BUGS, commit::script), []);

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn promise_defaults_to_and_is_capped_at_leader_timeout() {
+    fn follower_timeout_defaults_to_leader_timeout_and_cannot_exceed_it() {
         for reported in [None, Some(Duration::MAX)] {
             let promises = promises();
             let sent = Instant::now();

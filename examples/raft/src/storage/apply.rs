@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn unopened_sessions_replay_by_rules_of_original_format() {
+    fn replay_of_unopened_sessions_depends_on_original_data_format() {
         for (origin, forgotten, executed) in [
             (Origin::Format1, 0, true),
             (Origin::Format1, 1, true),

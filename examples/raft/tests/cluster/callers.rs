@@ -168,7 +168,7 @@ async fn outcome_stays_unknown_after_ambiguous_attempt() {
 
 /// Ten reads share a round trip to the quorum, and one of them is cancelled.
 #[tokio::test(start_paused = true)]
-async fn cancelling_one_read_does_not_affect_its_round() {
+async fn cancelling_one_read_does_not_affect_concurrent_reads() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader).clone();

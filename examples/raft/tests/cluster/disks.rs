@@ -38,7 +38,7 @@ async fn leader_with_full_disk_hands_over_to_node_with_free_space() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_disks_retain_entries_that_absent_member_needs() {
+async fn nodes_with_full_disks_keep_entries_that_stopped_member_needs() {
     let mut cluster = Cluster::builder(3).start().await;
     let absent = cluster.follower().await;
     cluster.nodes().for_each(|node| node.disk().pretend(FULL));

@@ -122,7 +122,7 @@ async fn diverged_node_is_not_elected_while_others_have_no_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restored_nodes_started_together_agree_or_stop() {
+async fn restored_nodes_started_together_have_same_data_unless_one_stops_as_diverged() {
     for seed in 1..=2 {
         let mut cluster = Cluster::builder(3).seed(seed).start().await;
         restore_all(&mut cluster, seed as u32 % 2, 3).await;

@@ -186,7 +186,7 @@ async fn new_cluster_does_not_disturb_node_of_another_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn initial_member_at_another_clusters_address_is_not_taken_over() {
+async fn cluster_does_not_take_over_new_node_of_another_cluster() {
     let mut world = World::with(&[]).await;
     let other = [4, 5, 3];
     world.start(A, 1, 1).await;
@@ -233,7 +233,7 @@ async fn client_rejects_node_list_that_mixes_clusters() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_trusts_sole_responder_only_if_its_members_match_node_list() {
+async fn client_accepts_cluster_id_of_only_reachable_node_if_members_match_list() {
     let mut world = World::with(&[A, B]).await;
     world.kill(A, 1).await;
     world.links.link(0, 2).unwrap().set_both(Traffic::Hold);

@@ -27,7 +27,7 @@ impl Drop for EndGuard {
 }
 
 #[tokio::test(start_paused = true)]
-async fn isolated_leader_reports_loss_and_cancels_routines_in_time() {
+async fn isolated_leader_becomes_unconfirmed_and_cancels_routines_within_two_seconds() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
 
@@ -150,7 +150,7 @@ async fn panicking_routine_restarts_with_backoff() {
 
 /// Sends 200 gets per second, without deadlines, to a leader that cannot reach a quorum.
 #[tokio::test(start_paused = true)]
-async fn unconfirmed_gets_fail_after_five_seconds_without_leaking() {
+async fn gets_on_leader_without_quorum_fail_after_five_seconds_and_do_not_leak() {
     const RATE: u32 = 200;
     const LIMIT: Duration = Duration::from_secs(5);
 

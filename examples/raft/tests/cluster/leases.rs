@@ -109,7 +109,7 @@ async fn follower_restarted_with_shorter_timeout_neither_votes_nor_campaigns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_timeout_delays_elections_only_once() {
+async fn lowering_timeout_delays_election_only_after_first_restart() {
     let mut mixed = Mixed::start(&[LONG; 3]).await;
     for expected in [LONG..LONG + 2 * SECOND, SHORT..2 * SECOND] {
         let started = Instant::now();
@@ -124,7 +124,7 @@ async fn old_timeout_delays_elections_only_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_timeout_does_not_delay_transfer_or_sole_voter() {
+async fn lowering_timeout_does_not_delay_transfer_or_election_of_sole_voter() {
     let mut mixed = Mixed::start(&[LONG; 3]).await;
     for id in [2, 3] {
         mixed.restart(id, SHORT).await;

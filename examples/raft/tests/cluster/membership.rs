@@ -148,7 +148,7 @@ async fn promotion_and_transfer_require_responsive_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_unaware_of_its_removal_does_not_validate_membership_changes() {
+async fn add_learner_on_removed_node_fails_with_not_leader() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
     let removed = cluster.follower().await;

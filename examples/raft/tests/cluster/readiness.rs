@@ -195,7 +195,7 @@ async fn follower_trailing_busy_leader_becomes_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn caught_up_node_stays_ready_while_lagging() {
+async fn node_that_has_caught_up_stays_ready_if_it_falls_behind_again() {
     let cluster = settled(3).await;
     cluster.links().link(1, 3).unwrap().set_both(SLOW);
     write_backlog(&cluster.client()).await;

@@ -71,7 +71,7 @@ async fn rolled_back_follower_or_leader_never_votes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn later_leader_reveals_rollback_to_node_that_started_isolated() {
+async fn node_started_in_isolation_detects_rollback_after_leader_change() {
     let mut cluster = rolled_back(2).await;
     for id in [3, 1] {
         cluster.stop(id).await;
@@ -90,7 +90,7 @@ async fn later_leader_reveals_rollback_to_node_that_started_isolated() {
 /// The followers can commit an entry before the leader has synced it. The leader has not acknowledged that
 /// entry, so losing it is not a rollback.
 #[tokio::test(start_paused = true)]
-async fn leader_may_lose_committed_entry_it_has_not_synced() {
+async fn leader_recovers_after_losing_committed_entry_it_had_not_synced() {
     let mut cluster = Cluster::builder(3).start().await;
     put(&cluster, "old").await;
 
@@ -202,7 +202,7 @@ async fn after_idle_trial(id: u32) -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restored_node_missing_no_writes_catches_up() {
+async fn restored_node_catches_up_if_its_copy_has_all_writes() {
     // In the term that the restored copy misses, node 1 is a follower and node 2 is the leader.
     for id in [1, 2] {
         let mut cluster = after_idle_trial(id).await;
@@ -257,7 +257,7 @@ async fn restored_node_does_not_elect_leader_missing_its_acknowledged_entries() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn directory_is_bound_to_node_id_only_after_participating() {
+async fn directory_accepts_another_node_id_only_while_unused() {
     let log = Disk::new();
     let state = Disk::new();
     let start = async |id| {

@@ -46,7 +46,7 @@ async fn founded(initial_members: &[u32], started: &[u32]) -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wiped_node_cannot_form_quorum_missing_acknowledged_write() {
+async fn wiped_node_cannot_elect_leader_that_lacks_acknowledged_write() {
     for initial_members in [&[1, 2, 3][..], &[]] {
         let mut cluster = founded(&[1, 2, 3], &[1, 2, 3]).await;
         let client = cluster.client_of([1, 2, 3]);
@@ -70,7 +70,7 @@ async fn wiped_node_cannot_form_quorum_missing_acknowledged_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn peer_that_never_met_wiped_node_does_not_vouch_for_it() {
+async fn wiped_node_cannot_rejoin_through_peer_it_never_enrolled_with() {
     let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
 
     // Node 3 starts late and is admitted. Node 2 has enrolled only with node 1.
@@ -148,7 +148,7 @@ async fn waiting_initial_member_remembers_that_cluster_has_started() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn peer_from_old_release_does_not_vouch_for_wiped_node() {
+async fn wiped_node_cannot_rejoin_through_peer_from_old_release() {
     let builder = Cluster::builder(0).spare(3).server(|id, server| {
         server.interceptor(move |call: ServerCall, next: Next| async move {
             if id == 3 && call.method().starts_with("raft.Roster.") {
@@ -191,7 +191,7 @@ async fn founded_without_node_3() -> (Cluster, Arc<AtomicBool>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejected_initial_member_restores_quorum_with_first_start() {
+async fn first_start_flag_lets_rejected_initial_member_join_and_restore_quorum() {
     let (mut cluster, first_start) = founded_without_node_3().await;
     for (old, new) in [(1, 4), (2, 5)] {
         cluster.start(new).await;
@@ -216,7 +216,7 @@ async fn rejected_initial_member_restores_quorum_with_first_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_start_does_not_override_peer_that_knows_earlier_directory() {
+async fn wiped_node_is_rejected_despite_first_start_flag() {
     let (mut cluster, first_start) = founded_without_node_3().await;
     first_start.store(true, SeqCst);
     assert_lost(&restart_empty(&mut cluster, 2, &[1, 2, 3]).await).await;

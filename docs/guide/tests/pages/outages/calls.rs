@@ -70,7 +70,7 @@ fn each_call_updates_a_majority() {
 }
 
 #[test]
-fn restarted_node_receives_lost_message_again() {
+fn lost_message_is_resent_to_restarted_node() {
     harness::run(async |place| {
         // These nodes lose their values when they are killed.
         let cluster =

@@ -8,7 +8,7 @@ use guide::{RegisterClient, RegisterNodeClient, Value, eprintln, value};
 use crate::harness::{self, Cluster, ONE_TIMEOUT};
 
 #[test]
-fn certificate_tolerates_any_fault_except_on_largest_stakeholder() {
+fn certificate_is_collected_unless_node_with_most_stake_is_faulty() {
     async fn verify(_: NodeId, _: &Value) -> Result<(), Status> {
         Ok(())
     }
