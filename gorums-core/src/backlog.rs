@@ -48,8 +48,8 @@ pub(crate) trait Work {
     /// The name of this kind of work in log messages.
     const NAME: &'static str;
 
-    /// Returns the size of the backlog. `has_blocked_calls` is set only if *running* calls are stalled, which
-    /// can happen to uploads.
+    /// Returns the size of the backlog. In the result, `has_blocked_calls` is set only if calls that are
+    /// still *running* are stalled, which can happen to uploads.
     fn load(&self) -> Load;
 
     /// Detaches the work from its call. Returns `false` if there is no room, and `true` if the work was
@@ -104,7 +104,8 @@ pub(crate) struct Backlog<W: Work> {
     /// Whether `settle` may have anything to do. This flag keeps `settle` cheap for a healthy node.
     needs_settling: bool,
     pub(crate) budget: WaitBudget,
-    /// Set only for uploads, and only if the `short_pauses` setting is off.
+    /// The extra time that running uploads may wait for the node. Set only for upload backlogs, and only if
+    /// the `short_pauses` setting is off.
     pub(crate) patience: Option<Patience>,
     blocked_calls: OrderedMap<W::Key, (Waits, Waker)>,
     /// How many of the blocked calls do not need the node.
@@ -142,8 +143,8 @@ impl<W: Work> Backlog<W> {
             && self.work.try_detach(key)
         {
             let load = self.load();
-            // Exceeding the request limit is charged to the node's budget like a blocked call, but this call
-            // does not wait.
+            // If the queue exceeds `max_requests`, charge the node's budget as if this call were blocked,
+            // even though the call does not wait.
             if self.work.request_count() > self.budget.max_requests()
                 && waits == Waits::UnlessLagging
                 && load.is_backlog_long()

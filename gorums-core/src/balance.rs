@@ -39,7 +39,8 @@ const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(10);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum weight of one reply in a moving average, as in TCP's smoothed round-trip time (RFC 6298).
 const SMOOTHING: f64 = 1.0 / 8.0;
-/// The handling time that is assumed before the first reply. It hides the noise in local round-trip times.
+/// The handling time that is assumed before the first reply. It keeps small, noisy differences between local
+/// round-trip times from affecting the choice of node.
 const INITIAL_HANDLING_TIME: Duration = Duration::from_millis(1);
 /// The share of calls sent to nodes that seem far worse than the others, in case they have recovered.
 const EXPLORATION_SHARE: f64 = 0.02;
@@ -113,7 +114,7 @@ impl Balancer {
         }
     }
 
-    /// Returns each candidate's turn, for a call that asks `width` of them first.
+    /// Returns each candidate's position in the round robin, for a call whose first stage has `width` nodes.
     pub(crate) fn turns(&mut self, candidates: &[Candidate], width: usize, now: Instant) -> Turns {
         self.sweep_if_due(now);
 
@@ -126,14 +127,16 @@ impl Balancer {
             let latency = node.expected_latency(candidate.round_trip.saturating_add(handling_time), now);
 
             turns.push(Turn { id: candidate.id, weight: node.weight(latency), due_in: 0.0 });
-            // A reply that was faster than the last ping shows that the ping is outdated.
+            // Cap the round-trip time at the latency. If replies are faster than the last ping, that ping is
+            // outdated.
             round_trips.push(candidate.round_trip.min(latency));
             if !node.is_failing() {
                 healthy_latencies.push(latency);
             }
         }
 
-        // Leave out the nodes whose round trip alone takes longer than a call to the fastest nodes.
+        // Exclude the nodes whose round-trip time alone exceeds the latency of a call to the `width` fastest
+        // healthy nodes.
         sort_by_key(&mut healthy_latencies, |latency| *latency);
         if let Some(best_latency) = healthy_latencies.get(width.saturating_sub(1)) {
             for (turn, round_trip) in turns.iter_mut().zip(&round_trips) {
@@ -162,8 +165,8 @@ impl Balancer {
             let Some(node) = self.nodes.get_mut(&turn.id) else { continue };
             node.progress += turn.weight * step;
             if is_chosen(index) {
-                // A node saves at most one spare turn, no matter how far the round robin advanced for another
-                // node.
+                // Cap the progress that a node carries over at one turn, however far the round robin had to
+                // advance for another chosen node.
                 node.progress = (node.progress - 1.0).clamp(0.0, 1.0);
             }
         }
@@ -254,8 +257,8 @@ impl Balancer {
     }
 }
 
-/// Returns the weight of a new reply in an average of this `age`. An older average counts for less, so that
-/// it can track changes even when replies are rare.
+/// Returns the weight of a new reply in a moving average that was last updated `age` ago. The weight grows
+/// with `age`, so that the average tracks changes even when replies are rare.
 fn smoothing_after(age: Duration) -> f64 {
     age.div_duration_f64(MEASUREMENT_LIFETIME).clamp(SMOOTHING, 1.0)
 }

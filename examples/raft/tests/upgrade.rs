@@ -74,7 +74,8 @@ fn cluster_id_is_stable_while_nodes_are_old_or_down() {
     make_leader(&cluster, 1);
     assert_eq!(cluster_id(&cluster, 1), id);
 
-    // With the only new node down, an old node has to pass the id on.
+    // Node 1 is the only upgraded node. While it is down, node 3 has to get the cluster id from a node that
+    // runs the old release.
     cluster.kill(1);
     cluster.start(3, New);
     make_leader(&cluster, 3);

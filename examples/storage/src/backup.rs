@@ -262,8 +262,8 @@ async fn check_store(
         report(Progress::Checked(file.size));
     }
 
-    // The generation increases before tombstones are removed, so it reveals deletions that the scan above
-    // missed.
+    // The scan above cannot see deleted keys whose tombstones have been removed. However, removing tombstones
+    // raises the generation, so a nonzero generation shows that keys were deleted.
     if with_retries(report, || store.generation()).await? > 0 {
         return Err(BackupError::NotNew);
     }

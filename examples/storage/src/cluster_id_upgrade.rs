@@ -33,7 +33,7 @@ pub(crate) fn is_anonymous(view: &View) -> bool {
     view.encode_to_vec() == View::first(view.members()).encode_to_vec()
 }
 
-/// How another initial member affects the choice of cluster id.
+/// A peer's state, if it affects this node's choice of cluster id. The peer is another initial member.
 #[derive(PartialEq)]
 enum Founder {
     /// The peer already has a cluster id.

@@ -37,8 +37,9 @@ use crate::tables::{self, DELETED};
 /// round.
 const ROOM: usize = 32 << 20;
 
-/// Periodically removes tombstones. `pause` is the time allowed for writes to finish in step 2. Only the
-/// first member collects. If two members do so concurrently, they waste time but lose no data.
+/// Periodically removes tombstones. `pause` is the time that in-flight writes get to finish (step 2 in the
+/// module docs). Only the first member in the view does this work. If two members do it concurrently, they
+/// waste time but lose no data.
 pub(crate) async fn collect(replica: Replica, pause: Duration) -> Result<(), Status> {
     let mut start = Bytes::new();
     loop {
@@ -90,8 +91,9 @@ async fn forget(replica: &Replica, start: &mut Bytes, pause: Duration) -> Result
 
     let highest = generations.last().copied().unwrap_or_default();
     if generations.len() > 1 {
-        // An earlier attempt failed. First bring all nodes to the same generation, because raising it by two
-        // in a single step would leave writes no time to finish.
+        // The generations differ, so an earlier attempt must have failed. First bring all nodes to the same
+        // generation, because raising a node's generation by two in one step would leave in-flight writes no
+        // time to finish.
         return ask_all(highest, Vec::new(), false).await.map(drop);
     }
     if deleted.is_empty() {

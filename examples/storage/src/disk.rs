@@ -265,8 +265,8 @@ fn read<T>(
     work(&database.begin_read()?)
 }
 
-/// Reads a stopped node's data, without needing write access. `work` also receives whether the node was a
-/// member.
+/// Reads a stopped node's data, without needing write access. The second argument to `work` is whether the
+/// node was a member.
 pub(crate) fn read_stopped<T>(
     directory: &Path,
     work: impl FnOnce(&ReadTransaction, bool) -> Result<T, redb::Error>,

@@ -32,7 +32,8 @@ use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, NODE, READY};
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Founders {
-    /// Lists the members of `first` as founders, and assigns a random number to the new disk of node `own`.
+    /// Creates the list of initial members from the view `first`, and generates a random number that
+    /// identifies the new disk of node `own`.
     pub(crate) fn of(first: &View, own: u32) -> Self {
         let disk = common::unique_number();
         let founder = |(id, address): (gorums::NodeId, &str)| Founder {
@@ -80,10 +81,11 @@ impl Founders {
         })
     }
 
-    /// Merges in the disk numbers known to peers that have the same list. Fails with a reason if this node
-    /// must not take part in the store.
+    /// Adds the disk numbers known to those peers that have the same initial members. Returns an error
+    /// message if this node must not take part in the store.
     fn learn(&mut self, own: u32, others: &[Self]) -> Result<(), String> {
-        // If a running store includes most of the nodes in our list, it is the store that the operator intended.
+        // Treat a running store as the one that the operator intended if its initial members mostly match
+        // this node's list.
         let is_intended = |other: &&Self| {
             let shared = self.ids().into_iter().filter(|id| self.agrees_on(other, *id)).count();
             other.missing().is_empty() && 2 * shared > self.nodes.len().min(other.nodes.len())
@@ -117,8 +119,8 @@ impl Founders {
     }
 }
 
-/// Returns the initial members saved on disk. Until the store has started, the members of `first` replace
-/// them, so that a wrong list or id can be corrected.
+/// Returns the initial members, normally as saved on disk. If the store has not started yet, the members of
+/// `first` replace the saved list, so that the operator can correct a wrong list or id.
 pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Founders, Status> {
     let mut founders = Founders::of(first, own);
     if let Some(known) = disk.read(|disk| tables::message::<Founders>(disk, FOUNDERS))? {
@@ -167,7 +169,8 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
         let answers = join_all(peers.iter().map(async |node| node.founding(()).await)).await;
         let asked = answers.len();
 
-        // Find the peers whose store is already running, and was not started with this disk.
+        // Find the peers whose store is already running, but does not have this node's current disk number on
+        // record.
         let started = peers.iter().zip(&answers).filter_map(|(peer, answer)| {
             let other = answer.as_ref().ok()?;
             (other.missing().is_empty() && other.disk(own) != saved.disk(own)).then(|| peer.clone())
@@ -180,14 +183,16 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
             answers.into_iter().flatten().partition(|other| other.nodes.is_empty());
         let mut learned = founders.learn(own, &others);
 
-        // A single witness may belong to an unrelated store, whose address is in the list by mistake.
+        // One peer that lists this node as a member is not enough evidence. That peer may belong to an
+        // unrelated store, and be in `--nodes` by mistake.
         let is_our_store = learned.is_err() || joined.len() == asked || 2 * witnesses > saved.nodes.len();
         if witnesses > 0 && is_our_store {
             learned = Err(lost_disk(own));
         }
 
         if let Err(reason) = learned {
-            // The node has saved nothing else, so clearing these lets it restart as a joining node.
+            // The node has saved nothing else, so removing these two records lets it restart as a joining
+            // node.
             let forget = |disk: &redb::WriteTransaction| {
                 tables::remove_message(disk, FOUNDERS)?;
                 tables::remove_message(disk, MEMBERSHIP)
@@ -237,8 +242,8 @@ fn warn_about_other_list(own: u32, founders: &Founders, other: &Founders) {
     let theirs = node_list(other.view().members());
     let ours = node_list(founders.view().members());
 
-    // If every list had the same wrong address for one node, that node alone could reach all its peers, and
-    // has started a store.
+    // Suppose that every node was given the same wrong address for one node. Only that node can reach all of
+    // its peers, so it has started a store with the wrong list.
     let advice = if other.missing().is_empty() {
         ". The other node has started a store, and keeps its list: if that list is wrong and the store has no data, stop that \
          node, and start it on an empty directory"

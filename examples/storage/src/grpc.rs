@@ -34,8 +34,8 @@ impl KeyValue for Store {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        // If one node rejects the request as invalid, they all do. Pass that code on, because clients usually
-        // retry calls that fail with `Unavailable`.
+        // A request that one node rejects as invalid is invalid on every node. Return that node's status code
+        // instead of `Unavailable`, which clients usually retry.
         let mut codes = error.cause().nodes().iter().filter_map(|error| match error.kind() {
             NodeErrorKind::Status(status) => Some(status.code()),
             _ => None,

@@ -119,7 +119,7 @@ impl Node {
 
         let disk = replica.disk();
         if replica.members().view().epoch() > 1 {
-            // An older release may have changed the members without clearing this flag.
+            // An older release may have changed the members without clearing the `ALONE` flag.
             disk.write_now(|disk| tables::set(disk, ALONE, 0))?;
         } else if disk.read(|disk| Ok(tables::number(disk, ALONE)? > tables::number(disk, READY)?))? {
             // An earlier run detected that the disk was lost. See `Replica::fail_as_lost`.
@@ -145,7 +145,8 @@ impl Node {
                 let _ = reports(checked.members(), Quorum::All).await;
                 check_disk(&mut checked);
 
-                // The same calls make the members agree on a cluster id, so poll faster until there is one.
+                // These status calls also drive the agreement on a cluster id, so poll faster until the store
+                // has an id.
                 let view = checked.members().view();
                 let awaits_cluster_id = view.epoch() > 0 && view.cluster_id().is_none();
                 sleep(if awaits_cluster_id { REFRESH / 20 } else { REFRESH }).await;
@@ -226,8 +227,9 @@ impl Service for Services {
 
             async move {
                 if let Some(voter) = voter {
-                    // An old copy may have forgotten its promises, so wait for that check. Releasing the turn
-                    // is safe, because ballots order the votes.
+                    // A node that runs on an old copy of its directory may have forgotten its earlier votes,
+                    // so wait for the rollback check before voting. Later requests may overtake this one,
+                    // which is safe because votes are ordered by ballot.
                     call.context().release();
                     voter.check_current().await?;
                 }
@@ -251,8 +253,9 @@ impl Service for Services {
     }
 }
 
-/// Starts copying to this node if the change that adds it was interrupted before the copy began. Until then
-/// the node is not ready, even though calls may already need it for a majority of the next members.
+/// Starts copying the keys to this node if the membership change that adds it was interrupted before the copy
+/// began. The node is not ready until the copy begins, but calls may already need it to form a majority of
+/// the next members.
 async fn resume_joining(replica: Replica) -> Result<(), Status> {
     let awaits_copy = || {
         let joins = replica.members().view().next_members().any(|(id, _)| id == replica.id());

@@ -54,7 +54,7 @@ impl Disk {
         }
 
         if !saved.is_member() {
-            // A node that has left has no saved address to compare.
+            // A node that is no longer a member has no saved address to compare with `listen`.
             let is_unknown = nodes.members().count() == 0 && saved.addresses().all(|(id, _)| id != own);
             return if is_unknown { Ok(()) } else { reject(saved.not_a_member_message()) };
         }

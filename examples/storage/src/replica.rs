@@ -31,8 +31,8 @@ use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, MEMBERSHIP, READ
 pub(crate) const MAX_KEY: usize = 1 << 10;
 pub(crate) const MAX_VALUE: usize = 2 << 20;
 
-/// The metadata key that marks a write that a read or deletion depends on. Such a write may use part of the
-/// disk's reserved space.
+/// The metadata key that marks a write-back, which is a write that a read or deletion needs in order to
+/// complete. Such a write may use part of the disk's reserved space.
 pub(crate) const WRITE_BACK: &str = "storage-write-back";
 
 /// How long requests without a deadline wait for the node to be ready.
@@ -52,7 +52,8 @@ struct Inner {
     /// Whether the node serves clients. A joining node becomes ready as soon as it starts copying.
     ready: watch::Sender<bool>,
     checkpoints: Checkpoints,
-    /// Whether `Member::open` has returned. State saved before that point is not a vote.
+    /// Whether `Member::open` has returned. Until then, saving the membership state does not mean that the
+    /// node has voted.
     is_open: AtomicBool,
     /// Signals that new hints have been stored.
     hints: watch::Sender<()>,
@@ -113,8 +114,8 @@ impl Replica {
         self.inner.is_open.store(true, Relaxed);
     }
 
-    /// Stops the only initial member of a store after it has lost its disk. Clears `READY` on disk, so that
-    /// the node does not serve its empty copy after a restart either.
+    /// Stops this node because it started the store alone and has since lost its disk. Also clears `READY` on
+    /// disk, so that the node does not serve its empty data after a restart.
     pub(crate) fn fail_as_lost(&self) -> String {
         // An error here means that the disk has already failed.
         let _ = self.disk().write_now(|disk| tables::set(disk, READY, 0));
@@ -186,7 +187,8 @@ impl Replica {
     }
 
     /// Reserves disk space for `entries`, or rejects them if there is not enough. Deletions need no space. If
-    /// the database file is missing, only urgent writes are accepted, because a backup may depend on them.
+    /// the database file is missing, only urgent writes are accepted, because taking a backup may require
+    /// those writes.
     fn reserve_room(&self, entries: &[Entry], is_urgent: bool) -> Result<Reservation, Status> {
         if !is_urgent {
             self.disk().monitor().check_present().map_err(Status::unavailable)?;
@@ -275,8 +277,8 @@ impl Storage for Replica {
         let is_out = !self.is_in(&self.members().view());
         let began_alone = self.disk().read(|disk| tables::number(disk, ALONE)).map_err(io_error)? > 0;
         if began_alone && self.is_listed(2) {
-            // This node started the store alone and has no record of voting. If there are other members, it
-            // has lost its disk.
+            // According to its disk, this node started the store alone and has never voted on a membership
+            // change. The members have changed nonetheless, so the node must have lost its original disk.
             return Err(io::Error::other(self.fail_as_lost()));
         }
 
@@ -364,7 +366,7 @@ impl Registers for Replica {
                 Ok(room.take(key, value.map(Value::length)))
             })?;
 
-            // Invert the hash if the range exceeds one page, so that it never matches the caller's.
+            // If the range exceeds one page, invert the hash so that it never matches the caller's hash.
             let hash = if has_more { !hash } else { hash };
             let (keys, _) = tables::count(disk, DELETED)?;
             Ok(DigestReply { hash, keys, generation: tables::number(disk, GENERATION)? })
@@ -377,13 +379,15 @@ impl Registers for Replica {
     }
 
     async fn catch_up(&self, ctx: &ServerContext, request: CatchUpRequest) -> Result<(), Status> {
-        // The copy relies on this node still having every write that it acknowledged.
+        // Check for a rollback first, because the copy assumes that this node still has every write that it
+        // acknowledged.
         self.check_current().await?;
 
         let generation = request.generation;
         let begin = move |disk: &redb::WriteTransaction| {
             if tables::raise(disk, READY, 0)? == 0 {
-                // Entries from an earlier membership may belong to deleted keys that the members have already forgotten.
+                // Discard any entries from when this node was last a member. Their keys may since have been
+                // deleted, and the tombstones removed.
                 tables::clear(disk)?;
                 tables::raise(disk, GENERATION, generation)?;
                 tables::set(disk, READY, 1)?;

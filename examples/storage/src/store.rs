@@ -191,7 +191,8 @@ impl Store {
         let (newest, stragglers) =
             self.newest(key.clone(), version_only, Quorum::Majority, Quorum::Majority).await?;
 
-        // If the key is already deleted, completing the read is enough, but that only guarantees a majority.
+        // If the key is already deleted, completing the read is enough. However, that only ensures that a
+        // majority has the tombstone, so this shortcut requires a majority write quorum.
         if newest.value.value.is_none() && self.write_quorum == Quorum::Majority {
             return self.complete_read(key, newest, stragglers, Quorum::Majority).await.map(drop);
         }
@@ -231,7 +232,8 @@ impl Store {
         };
         let (parts, quorums) = call.decide(rule).await.map_err(Error::Read)?;
 
-        // A truncated reply says nothing about that node's later keys, so the page ends where the shortest one does.
+        // A truncated reply does not cover that node's later keys, so end the page at the smallest key at
+        // which any reply was cut off.
         let last = |entries: &[Entry]| entries.last().map(|entry| entry.key.clone());
         let cutoff =
             parts.iter().filter(|(_, part)| part.more).filter_map(|(_, part)| last(&part.entries)).min();
@@ -282,7 +284,7 @@ impl Store {
         Ok(held.value.generation)
     }
 
-    /// Writes a page of keys. None of them may already have a version above `newest`.
+    /// Writes a page of keys. `newest` must be at least as high as every existing version of these keys.
     pub(crate) async fn put_page(&self, page: &[(Bytes, Bytes)], newest: Version) -> Result<(), Error> {
         let generation = self.generation().await?;
         let version = Some(self.version_after(newest, generation));
@@ -301,7 +303,7 @@ impl Store {
     pub async fn close(&self) {
         self.closing.cancel();
         self.repairs.close();
-        // The nodes find and repair anything that is left unfinished.
+        // The timeout can be ignored, because the nodes eventually make any unfinished repairs themselves.
         let _ = timeout(Duration::from_secs(1), self.repairs.wait()).await;
         self.members.configuration().close().await;
     }
@@ -415,8 +417,8 @@ impl Store {
         let missed = entries.iter().map(|entry| Entry { value: None, ..entry.clone() }).collect();
         let request = WriteRequest { entries, generation };
 
-        // A write-back is essential, because it completes a read that was already admitted. Other writes can
-        // still be shed, as they are the only calls that wait for the disks.
+        // A write-back is never shed, because it completes a read that was already admitted. Other writes
+        // must stay subject to shedding, because they are the only calls that wait for the disks.
         let options = CallOptions::new().essential(metadata.contains_key(WRITE_BACK)).metadata(metadata);
         let call =
             self.members.call(|nodes| self.time(nodes.write(request.clone())).options(options.clone()));
@@ -433,7 +435,7 @@ impl Store {
             let nodes = all.node_ids().filter(|node| !holders.contains(node)).map(NodeId::get).collect();
             let hint = HintRequest { nodes, entries: missed };
 
-            // Leave the hint with the first holder that accepts it.
+            // Store the hint on one of the nodes that acknowledged the write, trying each in turn.
             for holder in holders.iter().filter_map(|node| all.node(*node)) {
                 if hint.nodes.is_empty()
                     || holder.hint(hint.clone()).options(members.cluster_options()).await.is_ok()

@@ -38,17 +38,18 @@ pub(crate) const NODE: &str = "node";
 pub(crate) const READY: &str = "ready";
 /// Set to 1 on a node that started a store alone, until the first membership change.
 pub(crate) const ALONE: &str = "alone";
-/// The message that lists the store's initial members.
+/// The name of the record that lists the store's initial members.
 pub(crate) const FOUNDERS: &str = "founders";
-/// The message that holds the membership state.
+/// The name of the record that holds the membership state.
 pub(crate) const MEMBERSHIP: &str = "membership";
-/// See [`collect`](crate::collect).
+/// The node's generation, which is used to remove tombstones safely. See [`collect`](crate::collect).
 pub(crate) const GENERATION: &str = "generation";
-/// See [`checkpoints`](crate::replica::checkpoints). Releases up to 0.1.3 ignore this number and the next two.
+/// The counter that detects rollbacks. See [`checkpoints`](crate::replica::checkpoints). Releases up to 0.1.3
+/// ignore it, as well as `DIRECTORY` and `OLD_COPY`.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
-/// The directory's random number, assigned when its node first becomes ready.
+/// A random number that identifies the data directory. It is assigned when the node first becomes ready.
 pub(crate) const DIRECTORY: &str = "directory";
-/// Set to 1 once a peer has proved that the directory is missing a checkpoint.
+/// Set to 1 once a peer has reported a checkpoint that proves that the directory was rolled back.
 pub(crate) const OLD_COPY: &str = "old copy";
 
 /// Returns the name of the list of keys for which `node` has missed writes.
@@ -270,7 +271,8 @@ pub(crate) fn add(transaction: &WriteTransaction, list: &str, entries: &[Entry])
     entries.iter().try_for_each(|entry| keys.insert(&*entry.key, ()).map(drop)).map_err(Into::into)
 }
 
-/// Removes keys from a list, unless their entries have changed.
+/// Removes the keys of `entries` from `list`, except for keys whose stored version has changed in the
+/// meantime.
 pub(crate) fn remove(transaction: &WriteTransaction, list: &str, entries: &[Entry]) -> Result<()> {
     let table = transaction.open_table(ENTRIES)?;
     let mut keys = transaction.open_table(List::new(list))?;

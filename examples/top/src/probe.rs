@@ -9,8 +9,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 /// Starts calling `method` on each node `rate` times per second, until the configuration is closed.
 pub(crate) fn start(runtime: &Runtime, configuration: &Configuration, method: &str, rate: u32) {
-    // Methods are normally statics, but this one is known only at run time. It is leaked only once per
-    // process.
+    // A `Method` is normally a static, but this one is known only at run time, so leak it. This happens only
+    // once per process.
     let name: &'static str = Box::leak(method.to_owned().into_boxed_str());
     let method: &'static Method<(), ()> = Box::leak(Box::new(Method::prost(name, CallType::Rpc)));
 

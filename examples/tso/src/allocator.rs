@@ -116,8 +116,8 @@ impl Allocator {
         self.begin(epoch, floor, mark, true);
     }
 
-    /// Starts serving with an injected defect: it rounds `floor` down to a quarter of an hour, so it grants
-    /// the same timestamps as earlier leaders.
+    /// Starts serving with an injected defect: `floor` is rounded down to a multiple of 15 minutes, so this
+    /// node grants timestamps that earlier leaders have already granted.
     pub(crate) fn serve_below(&self, epoch: u64, floor: u64, mark: u64) {
         const QUARTER_HOUR_MS: u64 = 900_000;
         self.begin(epoch, floor - floor % QUARTER_HOUR_MS, mark, false);

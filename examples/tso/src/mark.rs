@@ -9,8 +9,8 @@ use raft::{Application, ApplicationState};
 /// The mark's key in the application state.
 pub(crate) const KEY: &[u8] = b"tso/mark";
 
-/// The epoch of a mark recovered from another cluster, which may have granted timestamps beyond that mark. No
-/// leader ever has this term.
+/// The special epoch for a mark that was recovered from another cluster. That cluster may have granted
+/// timestamps beyond the mark. No leader ever has this term.
 pub(crate) const RECOVERED: u64 = 0;
 
 /// The limit up to which a leader may grant timestamps.
@@ -99,8 +99,8 @@ impl Application for MarkMachine {
         Some("tso")
     }
 
-    /// Returns false, because the mark also rises when there are no clients. A mark counts as a write only
-    /// once timestamps are granted under it.
+    /// Returns false, because the leader raises the mark even when there are no clients. A mark counts as a
+    /// write only once timestamps have been granted from the window that it reserves.
     fn is_write(&self, _: &[u8]) -> bool {
         false
     }

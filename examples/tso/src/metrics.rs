@@ -23,7 +23,7 @@ pub(crate) struct Meters {
 impl Default for Meters {
     fn default() -> Self {
         let [granted, calls, refused, fences, extensions, transient] = Default::default();
-        // The buckets range from 1 µs to 0.26 s, because a grant waits only for a lock.
+        // Granting timestamps only waits for a lock, so the buckets are small: 1 µs to 0.26 s.
         let latency = Histogram::new(exponential_buckets(1e-6, 4.0, 10));
         Self { granted, calls, refused, fences, extensions, transient, latency }
     }

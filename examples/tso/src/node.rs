@@ -174,7 +174,7 @@ impl TsoNode {
         matches!(*self.allocator.phase().borrow(), Phase::Serving { .. })
     }
 
-    /// Returns the error, if any, that calls get even though the fence is complete.
+    /// Returns the error, if any, with which this node rejects calls even though it has completed its fence.
     pub(crate) fn refusal(&self) -> Option<Error> {
         if !self.is_fence_up() {
             return None;
@@ -182,13 +182,15 @@ impl TsoNode {
         self.check_files().err().or_else(|| self.clock_error())
     }
 
-    /// Fails while a restart would lose the mark, because the same timestamps could then be granted twice.
-    /// The oracle keeps raising the mark, since the files may be restored or a new member may copy the mark.
+    /// Fails if the files that store the mark are missing. A restart would then lose the mark, and the same
+    /// timestamps could be granted twice. The oracle still keeps raising the mark, since the files may be
+    /// restored or a new member may copy the mark.
     fn check_files(&self) -> Result<(), Error> {
         self.raft.check_files().map_err(Error::Poisoned)
     }
 
-    /// Returns an error if timestamps are too far ahead of a clock that no other node confirms.
+    /// Returns an error if timestamps are too far ahead of the local clock, and that clock has not been
+    /// compared with any other node's.
     fn clock_error(&self) -> Option<Error> {
         let ahead = self.ahead();
         (ahead > self.max_ahead && !self.clock.is_compared()).then_some(Error::ClockBehind { ahead })

@@ -67,7 +67,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Returns the remaining window length at which the window is extended.
+    /// Returns how little of the window may remain before the oracle extends it.
     fn extension_threshold(&self) -> Duration {
         self.window_ahead.min(self.failover_advance) / 2
     }
@@ -153,7 +153,8 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
                 Trouble::Fenced(_) | Trouble::Transient(_) => self.allocator.idle(None),
             }
 
-            // The store noticed the lost leadership first, so the channel should report a change soon.
+            // The store detected the loss of leadership before `leadership` did, so expect a change on that
+            // channel soon.
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return Ok(()) },
@@ -264,7 +265,8 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         raised.unwrap_or_else(|panic| Err(Trouble::Permanent(format!("raising the mark panicked: {panic}"))))
     }
 
-    /// Waits for any abandoned write to the mark, which must not take effect after the mark is read.
+    /// Waits for any abandoned write of the mark to finish, so that the write cannot take effect after the
+    /// mark has been read.
     async fn drain(&mut self) {
         if let Some(raising) = &mut self.raising {
             // The result can be ignored, because the mark is read next.
@@ -274,7 +276,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
     }
 }
 
-/// Returns the mark that lies `ahead` after the millisecond `from`.
+/// Returns a mark for `epoch` at the time `from + ahead`, where `from` is in milliseconds.
 fn mark_ahead(epoch: u64, from: u64, ahead: Duration) -> Result<Mark, Trouble> {
     let physical = from.checked_add(ahead.as_millis() as u64).filter(|physical| *physical < MAX_PHYSICAL);
     let physical = physical.ok_or_else(|| Trouble::Permanent(format!("{from} ms is no time of a clock")))?;

@@ -8,8 +8,8 @@ use raft::{Application, ApplicationState, Inspection};
 use crate::mark::{KEY, Mark, MarkMachine, decode_saved, recover_with_floor};
 use crate::timestamp::MAX_PHYSICAL;
 
-/// The highest allowed floor, in milliseconds. This leaves a century of timestamps, because an oracle stops
-/// permanently when it runs out.
+/// The highest allowed floor, in milliseconds. It leaves a century's worth of timestamps, because an oracle
+/// that runs out of them stops permanently.
 const MAX_FLOOR: u64 = MAX_PHYSICAL - 100 * 365 * 24 * 60 * 60 * 1000;
 
 /// A millisecond that a recovered cluster must start above, because the old cluster may have granted

@@ -73,7 +73,8 @@ impl SharedClock {
                         );
                     }
 
-                    // A successor with a bad disk hands leadership back, so a fixed choice might never reach a healthy node.
+                    // Try the nodes in random order. A successor with a bad disk hands leadership back, so a
+                    // fixed order might never reach a healthy node.
                     nodes.sort_by_cached_key(|_| common::unique_number());
                     for node in nodes {
                         if self.raft.transfer(node).await.is_ok() {
@@ -132,7 +133,8 @@ impl SharedClock {
         state.origin = match verdict {
             Verdict::Own => Some(readings.own()),
             Verdict::Others { origin, .. } => Some(origin),
-            // Prefer the earliest clock: lagging timestamps can catch up, but timestamps can never go back.
+            // Without an earlier estimate, use the clock that is furthest behind. Timestamps that are too low
+            // can catch up later, but timestamps that are too high can never be lowered.
             Verdict::Split { earliest } => state.origin.or(Some(earliest)),
         };
         state.is_compared = readings.has_others();
@@ -200,8 +202,8 @@ impl<S: MarkStore> MarkStore for ComparingStore<S> {
         self.clock.compare().await?;
         let mut mark = self.store.load().await?;
 
-        // The old cluster may have raised the mark after this copy was made, but at most to its clock plus
-        // the reserve.
+        // The old cluster may have raised the mark after the recovered directory was copied, but never beyond
+        // the current time plus `reserve`.
         if let Some(mark) = mark.as_mut().filter(|mark| mark.epoch == RECOVERED) {
             let highest_possible = self.clock.now_ms().saturating_add(self.reserve.as_millis() as u64);
             mark.physical = mark.physical.max(highest_possible);

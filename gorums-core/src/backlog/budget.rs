@@ -30,8 +30,8 @@ use self::offered_load::OfferedLoad;
 pub(crate) use self::patience::{Patience, UPLOAD_PATIENCE};
 pub(crate) use self::tolerance::Tolerance;
 
-/// How long calls may wait for a slow node, before allowances for distance and load. It covers bursts, and pauses of a
-/// scheduler or garbage collector.
+/// The base time that calls may wait for a slow node, to which allowances for round-trip time and load are
+/// added. It is long enough to absorb bursts, and scheduler or garbage collector pauses.
 const BASE_BUDGET: Duration = Duration::from_millis(150);
 /// The number of round trips to add to the budget. A distant node's flow-control windows need that long to
 /// grow.
@@ -39,34 +39,36 @@ const BUDGET_ROUND_TRIPS: u32 = 6;
 /// Nodes consume their backlog in batches. The budget tolerates the pause between two batches of size `limit /
 /// BATCHES_PER_LIMIT`.
 const BATCHES_PER_LIMIT: usize = 4;
-/// A node is assumed to buffer up to `limit / NODE_BUFFER_DIVISOR` of work. Its savings are capped at the
-/// time that callers need to produce that much.
+/// A node is assumed to buffer up to `limit / NODE_BUFFER_DIVISOR` of work. `WaitBudget::savings` is capped
+/// at the time that callers need to produce that much work.
 const NODE_BUFFER_DIVISOR: usize = 2;
-/// A backlog counts as long above `limit / LONG_BACKLOG_DIVISOR`. Healthy nodes often have a shorter one.
+/// A backlog counts as long if it exceeds `limit / LONG_BACKLOG_DIVISOR`. Smaller backlogs are common even on
+/// healthy nodes.
 const LONG_BACKLOG_DIVISOR: usize = 8;
 /// While the backlog is short, the budget refills by `elapsed / REFILL_DIVISOR`. Refilling slowly limits how long
 /// callers wait for a node that repeatedly lags and recovers.
 const REFILL_DIVISOR: u32 = 8;
 /// The shortest time for which a node stays marked as lagging, so that its state does not flap.
 const MIN_LAG_DURATION: Duration = Duration::from_millis(500);
-/// The minimum length of a probation, which equals the time an empty budget takes to refill. A node cannot
-/// shorten its probation by consuming work, because a slow node that discards expired requests consumes many
-/// new ones in a burst.
+/// The minimum time that a node stays on probation after a lag, which equals the time an empty budget takes
+/// to refill. Consuming work does not shorten this time, because even a slow node accepts a burst of new
+/// requests when it discards expired ones.
 const MIN_PROBATION: Duration = BASE_BUDGET.saturating_mul(REFILL_DIVISOR);
 /// The budget is checked at multiples of this interval, and when it runs out. This is also the minimum time
-/// that calls wait before a node lags.
+/// that calls wait before a node is marked as lagging.
 pub(crate) const MIN_CHECK_DELAY: Duration = Duration::from_millis(20);
 
-/// The current state of a backlog. Sizes are in any one unit, such as bytes.
+/// The current state of a backlog. Both sizes use the same unit, such as bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Load {
     pub(crate) backlog: usize,
     pub(crate) backlog_limit: usize,
-    /// Whether a call that does not need this node is waiting for room in this backlog. A call that has just exceeded
-    /// [`max_requests`](WaitBudget::max_requests) counts as such a call.
+    /// Whether a call that does not need this node is waiting for room in this backlog. Also set for a call
+    /// that pushes the queue beyond [`max_requests`](WaitBudget::max_requests), although that call does not
+    /// wait.
     pub(crate) has_blocked_calls: bool,
-    /// Whether time beyond the budget is charged to the node's [`Patience`], in which case the node does not
-    /// lag.
+    /// Whether waiting beyond the budget is charged to the node's [`Patience`] instead of marking the node as
+    /// lagging.
     pub(crate) is_paid_by_patience: bool,
 }
 
@@ -93,9 +95,9 @@ pub(crate) enum Event {
 pub(crate) struct WaitBudget {
     tolerance: Tolerance,
     spent: Duration,
-    /// Time that the node earned while its budget was full, capped at one extra budget. Savings smooth out
-    /// the progress of a node that fills its buffers quickly and then slows down. They are applied only when
-    /// the node consumes work.
+    /// Surplus time that was credited to the node while its budget was already full, capped at the size of
+    /// the budget. The surplus offsets the slowdown of a node that fills its buffers quickly and then
+    /// consumes work more slowly. It is added back to the budget only when the node consumes work.
     savings: Duration,
     load: Load,
     updated_at: Option<Instant>,
@@ -144,7 +146,7 @@ impl WaitBudget {
         if self.probation_until.is_some() { self.tolerance.on_probation() } else { self.tolerance }
     }
 
-    /// Returns the number of requests above which a long queue is charged to the budget as if it were full.
+    /// Returns the request count above which a long queue is treated as full when charging the budget.
     pub(crate) fn max_requests(&self) -> usize {
         self.tolerance().max_requests
     }
@@ -206,7 +208,7 @@ impl WaitBudget {
         by_pace.max(self.tolerance.sufficient_drain_time.mul_f64(share_of_backlog))
     }
 
-    /// Credits the node with the time allowed for `work`, plus its savings.
+    /// Refills the budget by the time allowed for `work`, plus any `savings`.
     fn earn(&mut self, work: usize) {
         let earned = self.time_allowed_for(work) + self.savings;
         let buffered = self.caller_pace.time_to_produce(self.load.backlog_limit / NODE_BUFFER_DIVISOR);
@@ -248,7 +250,7 @@ impl WaitBudget {
         };
     }
 
-    /// Returns the part of the budget that is held in reserve until calls are blocked.
+    /// Returns the part of the budget that can be spent only once calls are blocked.
     fn min_wait(&self) -> Duration {
         self.tolerance().min_wait + self.tolerance().min_wait_round_trips * self.round_trip
     }
@@ -298,7 +300,8 @@ impl WaitBudget {
             self.lag.take_if(|lag| now >= lag.since + MIN_LAG_DURATION && lag.is_caught_up(self.load));
 
         if let Some(lag) = &ended_lag {
-            // If the backlog has been short since the last update, that time refills the budget.
+            // If the backlog is short, treat the lag as having ended as early as possible, so that the time
+            // since then refills the budget.
             let ended = if is_short { lag.since + MIN_LAG_DURATION } else { now };
             self.updated_at = self.updated_at.max(Some(ended));
             self.throttled_since = None;
@@ -483,7 +486,7 @@ mod tests {
         }
     }
 
-    /// Upload patience is checked with the same delays as the budget.
+    /// The timer for an upload's patience also uses `check_delay`, so this test covers it too.
     #[test]
     fn check_delays_add_up_to_exactly_the_time_left() {
         for total in [1, 19, 21, 150, 1_999] {

@@ -55,9 +55,9 @@ pub(crate) trait Owner: Send + Sync + 'static {
 }
 
 impl<W: Work> Backlog<W> {
-    /// Starts a timer on the current runtime and another on the owner's `home` runtime, if needed. Blocked
-    /// calls need the first timer, because the home runtime may not be running. A lag needs the second,
-    /// because it may outlast the caller's runtime.
+    /// Starts a timer on the current runtime and another on the owner's `home` runtime, if needed. The first
+    /// timer serves blocked calls, because the home runtime may not be running. The second tracks a lagging
+    /// node, because the lag may outlast the caller's runtime.
     pub(crate) fn start_timer(&mut self, owner: &Arc<impl Owner>, home: Option<&Handle>, now: Instant) {
         if self.needs_settling || self.work.load().is_backlog_long() {
             for runtime in Handle::try_current().iter().chain(home) {
@@ -122,7 +122,8 @@ impl<W: Work> Backlog<W> {
         self.needs_settling = is_eventful || due.is_some();
     }
 
-    /// Returns whether progress by the node could give the timer something to do.
+    /// Returns whether the node is lagging or calls are blocked. In those states, the timer may have to act
+    /// when the node makes progress.
     fn is_eventful(&self) -> bool {
         self.budget.is_lagging() || !self.blocked_calls.is_empty()
     }
@@ -191,8 +192,8 @@ async fn run(owner: Weak<dyn Owner>, work: &'static str) {
                     "node does not keep up: calls that do not need it no longer wait for it"
                 );
             } else if lag_change == Some(false) && missed.is_none() {
-                // A backlog without a miss count also empties when its work is dropped, so the node may still
-                // be hung.
+                // Do not claim that the node has recovered. Backlogs that do not count missed requests also
+                // become empty when their work is dropped, so the node may still be hung.
                 tracing::info!(node, work, "calls wait for the node again");
             } else if lag_change == Some(false) {
                 let missed = missed.zip(missed_before.take()).map(|(now, before)| now - before);

@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Hedges add at most 5% to the load, the share that "The Tail at Scale" suggests.
+/// The number of replies needed per hedge. This limits the extra load from hedges to 5%, as the paper "The
+/// Tail at Scale" suggests.
 const REPLIES_PER_HEDGE: u32 = 20;
-/// The maximum number of hedges that can be saved up. This covers the calls that reach a node just after it
-/// hangs.
+/// The maximum number of unused hedges that the budget can hold. This is enough for the calls that reach a
+/// node just after it hangs.
 const MAX_SAVED_HEDGES: u32 = 10;
-/// A caller that makes too few calls to earn hedges may still send one hedge per interval.
+/// One hedge is allowed per interval regardless of the budget, for callers that make too few calls to refill
+/// it.
 const FREE_HEDGE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct HedgeBudget {
-    /// The replies that have not been spent on hedges yet.
+    /// The number of replies that count towards future hedges.
     saved_replies: u32,
     next_free_hedge_at: Instant,
 }

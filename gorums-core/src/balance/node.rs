@@ -9,14 +9,16 @@ use super::{LATE_MULTIPLE, MEASUREMENT_LIFETIME, smoothing_after};
 /// A node that is twice as slow gets an eighth of the calls. With a higher exponent, callers overreact to the
 /// noise in their averages.
 const LATENCY_EXPONENT: i32 = 3;
-/// Pending requests are the only signal that does not lag. Without them, the load oscillates between nodes.
+/// How strongly pending requests reduce a node's weight. Unlike latency, their count reflects the node's load
+/// without delay. If it were ignored, the load would oscillate between nodes.
 const PENDING_EXPONENT: i32 = 2;
 /// Each consecutive failure divides a node's weight by this factor, so that a node that fails instantly does
 /// not appear fast.
 const FAILURE_PENALTY: f64 = 8.0;
 /// Failures beyond this number are not counted, because the weight has already reached its minimum.
 const MAX_FAILURES: i32 = 4;
-/// On a paused clock, a reply can take no time, which would make its node's weight infinite.
+/// A lower bound on latencies. On a paused clock, a reply can take no time, which would make its node's
+/// weight infinite.
 const MIN_LATENCY: Duration = Duration::from_micros(1);
 
 #[derive(Clone, Copy)]
@@ -26,9 +28,10 @@ pub(super) struct Reply {
 }
 
 pub(super) struct NodeLoad {
-    /// How much of its next turn the node has earned. At 1, the turn is due.
+    /// The node's progress towards its next turn in the round robin. The turn is due when this reaches 1.
     pub(super) progress: f64,
-    /// A geometric moving average, because an arithmetic one would need dozens of replies to forget an outlier.
+    /// A geometric moving average of the latency. An arithmetic average would need dozens of replies to
+    /// recover from an outlier.
     average_latency: Option<Duration>,
     pub(super) last_reply: Option<Reply>,
     failures_in_a_row: i32,
@@ -62,8 +65,9 @@ impl NodeLoad {
         self.pending_requests > 0
     }
 
-    /// Returns the average latency, or `default` if the node has not been measured. Pending requests raise
-    /// the result once they are late on average, because a stalled node sends no replies to measure.
+    /// Returns the average latency, or `default` if the node has not been measured. A stalled node sends no
+    /// replies to measure, so the result also rises once the mean age of the pending requests exceeds
+    /// `LATE_MULTIPLE` times that latency.
     pub(super) fn expected_latency(&self, default: Duration, now: Instant) -> Duration {
         let mean_start = self.pending_start_sum.checked_div(self.pending_requests);
         let mean_age = mean_start.map(|start| (now - self.created_at).saturating_sub(start));

@@ -52,19 +52,20 @@ fn report(errors: &[NodeError], spare_nodes: usize) {
         let is_panic = |error: &NodeError| is_answer(error) && log.affects_any(error.requests());
         let panics = errors.iter().filter(|error| is_panic(error)).count();
         let others = errors.iter().filter(|error| !is_abandoned(error)).count() - panics;
-        // The panics are the cause if they alone would have failed the call, or if the other errors alone
-        // would not have.
+        // Blame the panics if they were enough to fail the call, or if the call would have survived the other
+        // errors.
         let is_cause = panics > spare_nodes || panics > 0 && others <= spare_nodes;
 
-        // A call ends as soon as it cannot succeed, so the nodes that it abandoned may still panic on the
-        // same request.
+        // A call ends as soon as it cannot succeed. Include the nodes that it stopped waiting for, because
+        // they may still panic on the same request.
         let blamed = errors.iter().filter(|error| is_cause && is_panic(error) || is_abandoned(error));
         let requests: Vec<_> = blamed.flat_map(|error| error.requests().iter().copied()).collect();
 
         match FUNCTION.try_with(Clone::clone) {
             Ok(function) if is_cause => function.0.lock().failed.extend(requests),
             Err(_) if is_cause => log.record_failed_call(&requests, caller),
-            // The handler's own request may be one that a failed call abandoned.
+            // Even if no panic is to blame yet, record that a handler received the errors. The handler may be
+            // serving a request that another failed call has abandoned.
             Err(_) if caller != Caller::Test => log.record_caller(&requests, caller),
             _ => {}
         }
@@ -76,8 +77,8 @@ fn is_abandoned(error: &NodeError) -> bool {
     matches!(error.kind(), NodeErrorKind::Cancelled)
 }
 
-/// The requests behind an `each` function's error. A quorum may mask that error, so the errors that the
-/// function receives do not yet count as seen by the test.
+/// The requests that may have caused an `each` function's error. The `each` call may reach its quorum despite
+/// that error, so errors returned inside the function do not yet count as seen by the test.
 #[derive(Clone, Default)]
 pub(super) struct FunctionRequests(Arc<Mutex<CollectedRequests>>);
 

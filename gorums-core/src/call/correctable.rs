@@ -204,8 +204,8 @@ impl Levels {
             }
         }
 
-        // Count the successes that were read before the `Correctable` existed. The error includes them, but the level
-        // does not.
+        // The caller may have read some successes before creating the `Correctable`. The error counts those
+        // successes but the level does not, so add them to the number needed.
         let (successes, _) = reader.flight.success_and_failure_counts();
         let read_earlier = successes.saturating_sub(self.reached);
         self.error = Some(reader.fail(decoder, read_earlier + needed_level, mem::take(&mut self.failures)));

@@ -33,7 +33,8 @@ pub(super) trait Results<T> {
     fn may_get_more_results_in_grace(&mut self) -> bool;
 }
 
-/// The state of the loop that feeds a rule. The future keeps the rule itself, because `write_back` changes the rule's type.
+/// The state of the loop that passes results to a quorum rule. The rule is stored in the future instead of
+/// here, because `write_back` changes the rule's type.
 #[derive(Default)]
 pub(super) struct Decision {
     /// The rule's latest verdict on the results so far, or `None` before the rule has started.

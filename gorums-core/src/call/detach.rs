@@ -18,8 +18,8 @@ use crate::link::node::Node;
 use crate::link::queue::UnsentRequest;
 use crate::util::alarm::{Alarm, earlier};
 
-/// A call's wait for room in its nodes' backlogs. The backlogs wake the call when they have room, so this
-/// type only tracks the time limit.
+/// The state of a call that is waiting for room in its nodes' backlogs. Each backlog wakes the call when it
+/// has room, so this type only tracks the time limit.
 pub(super) struct RoomWait {
     since: Instant,
     gives_up_at: Option<Instant>,
@@ -78,7 +78,8 @@ impl UnsentWork {
         }
     }
 
-    /// Reports dropped work to a caller that reads its stragglers, or counts it as missed.
+    /// Fails work that was dropped. If the caller still reads late replies, it receives the error. Otherwise,
+    /// the node counts as having missed the call.
     fn fail(self, node: &Node, waited: Duration) {
         match self {
             Self::Request(unsent) | Self::Uncancellable(unsent) => {

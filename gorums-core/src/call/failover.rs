@@ -38,7 +38,8 @@ pub(super) fn set_up_failover(setup: &mut Setup, nodes: &Members) {
 /// down for longer than the call's timeout. During a shorter outage, such as a restart, the request keeps its
 /// place in that node's queue, which preserves its order.
 ///
-/// An idempotent call does not need this, because it moves on to the next node after its share of the time.
+/// An idempotent call does not need this, because it gives each node only part of the timeout before it moves
+/// on to the next node.
 ///
 /// Returns whether another node now comes first. This is `false` if no other node is up, or if the first node
 /// was skipped.
@@ -83,8 +84,8 @@ impl Reader {
             self.flight.retract_failure();
         }
 
-        // An error caused by the call ending is less informative than the node's error from the previous
-        // round, so keep both.
+        // A new error normally replaces the node's error from the previous round. If the new error may only
+        // be due to the call ending, it is less informative, so keep both.
         if self.has_call_ended || self.flight.is_near_or_past_deadline() {
             self.failures.push(error);
         } else {
@@ -103,7 +104,8 @@ impl Reader {
         let last = others.iter().rposition(has_failed).or(others.len().checked_sub(1))?;
         let mut error = others.remove(last);
 
-        // A node that the call moved past may still be unresponsive, or may have just answered.
+        // Collect the results from nodes that the failover stopped waiting for. Each may have just answered,
+        // or may still be unresponsive.
         for reply in self.flight.close_and_take_unread().replies {
             match reply.result {
                 Ok(_) => error = error.after_earlier(),

@@ -42,8 +42,8 @@ pub(super) struct Feed {
     slack: Slack,
     /// When the quorum started waiting for slower nodes, if it is waiting now.
     stalled_since: Option<Instant>,
-    /// Ends a stall when it reaches this upload's limits. If a node starts lagging before then, its backlog
-    /// wakes the call.
+    /// Wakes the call when a stall reaches this upload's time limit. If a node starts lagging before then,
+    /// that node's backlog wakes the call instead.
     alarm: Alarm,
 }
 
@@ -104,8 +104,8 @@ impl Feed {
         let now = Instant::now();
         let waited = now - *self.stalled_since.get_or_insert(now);
 
-        // An explicit `patience` is cut short only by a real forecast, which requires the upload's length to
-        // be known.
+        // If the user has set `patience`, stop waiting earlier only when the upload's length is known.
+        // Without the length, there is no way to forecast whether the upload will miss its deadline.
         let deadline = flight.deadline().filter(|_| self.patience.is_none() || self.slack.knows_length());
         let time_left = deadline.map_or(Duration::MAX, |deadline| {
             self.slack.time_left(now - flight.started, waited, deadline - flight.started)
@@ -120,13 +120,15 @@ impl Feed {
                 continue;
             }
 
-            // A short budget depends on the round trip, which is unknown until the node is connected.
+            // With `short_pauses`, do not charge a node that is still connecting. Its budget depends on the
+            // round-trip time, which is not known yet.
             let is_connecting = !channel.is_up() && channel.pool().options().short_pauses;
             let is_lagging = self.patience.is_none()
                 && !is_connecting
                 && uploads.record_stall(id, node.counters().round_trip());
 
-            // The budget alone would not drop a node that keeps accepting chunks from other uploads.
+            // Also limit this upload's own wait. A node that keeps accepting chunks from other uploads might
+            // never exhaust its budget.
             let patience =
                 self.patience.unwrap_or_else(|| UPLOAD_PATIENCE + uploads.time_for_one_turn_each());
 

@@ -34,8 +34,8 @@ use crate::overload::admission::Ticket;
 use crate::util::alarm::poll_timer;
 use crate::util::outlined::Outlined;
 
-/// How much earlier than the caller a node may report that the deadline has passed. The node measures the
-/// timeout in whole milliseconds from when the request arrives.
+/// A node may report that the deadline has passed up to this long before the caller's own timer fires. The
+/// node measures the timeout in whole milliseconds from when the request arrives.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
 
 /// For each target, the position of its request in the node's queue; `None` if it was not queued.
@@ -304,8 +304,9 @@ impl Flight {
         self.expiry.poll(Some(pool), cx)
     }
 
-    /// Breaks a deadlock in which the call is waiting only for the local node, which cannot start the request
-    /// until the calling handler returns or releases its turn. Returns whether the request was failed.
+    /// Fails the request to the local node if the call would otherwise deadlock. This happens when the call
+    /// is waiting only for the local node, which cannot start the request until the calling handler returns
+    /// or calls `release`. Returns whether the request was failed.
     #[cold]
     fn fail_if_self_deadlocked(&self) -> bool {
         // A one-way call cannot deadlock, because it does not wait for the node's handler to start.
@@ -328,7 +329,8 @@ impl Flight {
             _ => local.withdraw_or_cancel(id, None),
         }
 
-        // The request cannot have started if this handler has held the turn from before the call until after the cancellation.
+        // The request cannot have started if this handler has been blocking in-order dispatch the whole time,
+        // from before it made the call until after the cancellation above.
         let may_have_run = self.is_uncancellable
             || !self.expiry.is_call_of_current_handler()
             || handling::possible_self_deadlock().is_none();

@@ -49,8 +49,8 @@ pub(super) fn warn_about_staged_call(
     }
 }
 
-/// Returns the `retry` option if it was set on the call itself. An inherited default causes no warning,
-/// because it is meant for the calls that can use it.
+/// Returns the `retry` option if it was set on the call itself. An inherited default is not worth a warning,
+/// because it is only meant for the calls that support retries.
 fn own_retry<'a>(targets: &Targets, options: &'a CallOptions) -> Option<&'a Retry> {
     let retry = options.retry.as_ref()?;
     let is_inherited_from = |defaults: Option<&CallOptions>| {
@@ -103,8 +103,8 @@ fn warn_once(warned: &Once, method: &str, text: std::fmt::Arguments<'_>) {
     warned.call_once(|| tracing::warn!(method, "{text}"));
 }
 
-/// Finds a user metadata key whose values the configuration sets but the call does not send. Ignores keys
-/// that the call overrides.
+/// Returns a user metadata key that is set on the configuration, but whose values the call does not send.
+/// Ignores keys that the call overrides.
 fn dropped_key<'a>(
     call_options: &CallOptions,
     configuration_options: Option<&'a CallOptions>,

@@ -74,7 +74,8 @@ impl CallTelemetry {
             failures = field::Empty,
             outcome = field::Empty,
             otel.status_code = field::Empty,
-            // Recorded at the end, so that each event's log line does not name the system twice.
+            // This field is recorded when the call ends. Otherwise, the log line for each event would contain
+            // "gorums" twice.
             rpc.system.name = field::Empty,
             "error.type" = field::Empty,
         )
@@ -106,8 +107,9 @@ impl CallTelemetry {
         tracing::debug!(target: TRACING_TARGET, parent: &self.span, node, after = ?retry_delay, %error, "failed, asked again");
     }
 
-    /// Records the outcome of a one-way call that does not wait for the handover. `errors` are from the nodes
-    /// that did not queue the message, and `has_quorum` is set if enough other nodes did.
+    /// Records the outcome of a one-way call that does not wait for its message to reach the transport.
+    /// `errors` are from the nodes that did not queue the message, and `has_quorum` is set if enough other
+    /// nodes did.
     pub(crate) fn record_one_way_outcome(&mut self, errors: &[NodeError], has_quorum: bool) {
         for error in errors {
             tracing::debug!(target: TRACING_TARGET, parent: &self.span, node = error.node().get(), %error, "not queued");

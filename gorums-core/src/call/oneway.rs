@@ -174,7 +174,7 @@ impl_debug! { Unicast<Req: Debug>, |call| description = call.description }
 #[doc(alias("broadcast", "fire-and-forget", "one-way"))]
 pub struct Multicast<Req: 'static> {
     description: Description<Req, ()>,
-    /// The quorum that applies if the user chooses no terminal, such as `majority()`.
+    /// The quorum to use if the user does not choose one with a method such as `majority()`.
     default_quorum: Quorum,
 }
 

@@ -20,7 +20,7 @@ pub(super) struct PreparedRequests {
     overrides: Vec<Option<Result<Prepared, Fault>>>,
 }
 
-/// What a request does if its node is down.
+/// What happens to a request if its node is down.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum IfDown {
     /// Follows the call's `wait_for_ready` option.

@@ -70,8 +70,9 @@ pub(super) struct Reader {
     /// Set if the call has more to send after it starts: later stages, retries, or upload chunks.
     pub(super) schedule: Outlined<Box<Schedule>>,
     pub(super) is_intercepted: bool,
-    /// Results to yield first: those that were unread when the call ended, or failures that a terminal such
-    /// as `majority()` has put back. A success holds the number that `set_aside` returned for its reply.
+    /// Results to yield before any others. These were unread when the call ended, or are failures that a
+    /// method such as `majority()` consumed and then put back. For a success, the value is the number that
+    /// `set_aside` returned for the reply.
     buffered_results: VecDeque<NodeResult<usize>>,
     /// The nodes whose first result was a success that the caller has already read. They count towards the quorum if
     /// the caller later uses a terminal, such as `majority()`.
@@ -149,7 +150,7 @@ impl Reader {
         let next = ready!(self.poll_next_without_outcome(decoder, rule, cx));
         if self.has_call_ended {
             // Record the outcome now rather than on drop, because the caller may keep its `Replies` for a
-            // long time. Terminals record their own outcome.
+            // long time. Methods such as `majority()` record the outcome themselves.
             self.flight.record_outcome(CallOutcome::Ended);
         }
         Poll::Ready(next)
@@ -193,7 +194,8 @@ impl Reader {
             return Poll::Pending;
         };
 
-        // If the results are unbounded, this one was charged to the task's budget before it was taken.
+        // Charge the task's cooperative budget, unless `has_unbounded_results` applies. In that case, it was
+        // already charged before this result was taken.
         if !self.has_unbounded_results() && self.cooperation.poll_spend(cx).is_pending() {
             if let Some((node, result)) = next {
                 self.buffered_results.push_front((node, result.map(|()| decoder.set_aside())));
@@ -254,8 +256,8 @@ impl Reader {
                     self.buffer_errors(decoder, omitted);
                     self.has_call_ended = true;
 
-                    // A call can fail while some requests are unfinished. Keep its entry in that case, so that its
-                    // error can list those nodes.
+                    // A call can fail while some requests are unfinished. In that case, keep the call's
+                    // entry, so that its error can list the nodes that have not answered.
                     if !self.flight.has_unfinished_requests() {
                         self.flight.end();
                     }
@@ -268,9 +270,9 @@ impl Reader {
         }
     }
 
-    /// Returns whether each result costs a unit of the task's budget. This applies when the caller can take
-    /// any number of results: during a streaming call, or after any call has ended. Otherwise, the whole call
-    /// costs one unit.
+    /// Returns whether the caller can take any number of results without waiting, which is possible during a
+    /// streaming call or after any call has ended. If so, each result costs one unit of the task's
+    /// cooperative budget. Otherwise, the whole call costs one unit.
     fn has_unbounded_results(&self) -> bool {
         self.has_call_ended || self.flight.is_streaming()
     }

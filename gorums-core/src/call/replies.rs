@@ -94,8 +94,8 @@ impl<Resp> Replies<Resp> {
     /// Dropping the future may cancel the call on nodes that have not answered.
     pub async fn detach(mut self) {
         poll_fn(|cx| self.reader.flight.poll_succeed(cx)).await;
-        // A call that reaches no node never waits for a queue. Yield here, so that a caller that repeats such
-        // a call does not starve other tasks.
+        // If no request was queued, the call has not had to wait. Yield here, so that a caller that repeats
+        // such a call in a loop does not starve other tasks.
         poll_fn(|cx| self.reader.cooperation.poll_spend(cx)).await;
     }
 
@@ -113,8 +113,8 @@ impl<Resp> Replies<Resp> {
         replies.map(|reply| reply.result)
     }
 
-    /// Returns the replies as a stream for adapters that discard errors. A test cluster does not count those
-    /// errors as seen by the test.
+    /// Returns the replies as a stream that does not report errors to a test cluster's panic log. This is for
+    /// adapters that discard errors, because the test never sees those errors.
     fn unreported(mut self) -> impl Stream<Item = NodeReply<Resp>> + Unpin {
         futures_util::stream::poll_fn(move |cx| self.poll_next_with_rule(NO_RULE, cx))
     }

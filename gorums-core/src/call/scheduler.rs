@@ -89,7 +89,8 @@ impl Scheduler {
             }
 
             if let Some(stages) = &mut self.stages {
-                // Move nodes that timed out to the end, because they would probably delay the others again.
+                // Move the nodes that timed out to the end of the next round, because they would probably
+                // time out again and delay the other nodes.
                 let has_timed_out = |node: &usize| {
                     let failure = self.nodes.get(node).and_then(|node| node.last_failure.as_ref());
                     failure.is_some_and(|(fault, _)| matches!(fault.kind, NodeErrorKind::DeadlineExceeded))
@@ -197,8 +198,8 @@ impl Scheduler {
         }
 
         if !take_token() {
-            // The overloaded node may be the only one that can answer, so more rounds among the others would
-            // only waste time.
+            // Stop retrying altogether. The overloaded node may be the only one that can answer, so further
+            // rounds that ask only the other nodes would waste time.
             if self.is_failover() {
                 self.policy = self.policy.without_retries();
             }

@@ -229,7 +229,7 @@ impl Stage {
         Stages::new(selection, hedge, now, deadline)
     }
 
-    /// Chooses the first stage from the nodes in `order`, according to whose turn it is.
+    /// Chooses the first stage from the nodes in `order`, using the balancer's weighted round robin.
     fn select_balanced_stage(
         self,
         call: &StageContext<'_>,
@@ -296,8 +296,8 @@ fn begin_probe_if_due(selection: &Selection, ranks: &[Rank<'_>], now: Instant) -
     }
 
     if is_due {
-        // Probe the first stage too. Otherwise, outdated averages could make its nodes lose their place to
-        // slower ones.
+        // Probe the first-stage nodes too. Otherwise, their outdated averages could rank them below nodes
+        // that are actually slower.
         first.iter().chain(later).for_each(|target| ranks[*target].begin_probe(now));
     }
     is_due

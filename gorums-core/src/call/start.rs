@@ -303,8 +303,8 @@ impl Setup {
         PreparedRequests::new(self.request_template(), requests, self.options.metadata.take(), has_local)
     }
 
-    /// Collects the settings that all requests of the call share. A call that is sent eagerly might never be awaited, so
-    /// a full queue fails it instead of making it wait.
+    /// Collects the settings that all of the call's requests share. A call that is sent eagerly might never
+    /// be awaited, so its requests fail instead of waiting if a queue is full.
     fn request_template(&self) -> Template {
         let Self { method, options, .. } = self;
         let overflow = match options.overflow.filter(|_| method.call_type.is_one_way()) {

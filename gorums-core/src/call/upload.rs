@@ -48,7 +48,8 @@ pub trait UploadItem<Req> {
     /// Returns the request, or the error that aborts the upload.
     fn into_request(item: Self) -> Result<Req, Box<dyn Error + Send + Sync>>;
 
-    // Every type implements this trait, so an ordinary name could clash with one of the user's methods.
+    // This trait has a blanket implementation, so an ordinary method name could clash with one of the user's
+    // methods.
     #[doc(hidden)]
     fn __into_step(item: Self) -> Result<Step<Req>, Box<dyn Error + Send + Sync>>
     where
@@ -216,7 +217,8 @@ impl<Resp> IntoFuture for QuorumUpload<Resp, Decided> {
     }
 }
 
-/// Opens a lane to each node, and sends the request that starts its handler.
+/// Opens an upload lane (a queue for the chunks) to each node, and sends the request that starts the node's
+/// handler.
 fn start_upload(
     setup: &mut Setup,
     opening: &CallRequests<'_>,

@@ -42,8 +42,8 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Cbor {
             message => message?,
         };
 
-        // An untagged enum may have matched bytes to its string variant. Retry with the bytes as a list,
-        // which matches the intended variant.
+        // An untagged enum may have decoded a byte string as its string variant. Retry with the bytes
+        // presented as a list, so that the intended variant matches.
         if untyped.has_bytes.get()
             && let Some(kept) = count_byte_strings(&message).filter(|kept| *kept < untyped.byte_strings.get())
             && let Ok(other) = read::<T, false, true>(bytes)?.0

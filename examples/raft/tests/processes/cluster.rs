@@ -84,8 +84,8 @@ impl Processes {
             this.spawn(id);
         }
 
-        // An initial member that has not joined yet may need all of its peers, so wait for every node before
-        // a test can stop one.
+        // An initial member that has not joined yet may need all of its peers to be up. Wait until every node
+        // is ready, so that a test can safely stop any of them.
         for address in &this.http_addresses[..size] {
             eventually("a ready node", || http(address, "/ready").filter(|(code, _)| *code == 200));
         }

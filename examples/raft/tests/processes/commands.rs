@@ -97,8 +97,8 @@ fn every_command_handles_valid_and_invalid_arguments() {
     assert_eq!(compacted.out, "asked\n", "{compacted:?}");
     assert!(compacted.err.contains("may free no space"), "{compacted:?}");
 
-    // These commands are tested elsewhere: `serve` starts the cluster, `recover` would end it, and `member replace`
-    // would remove a node.
+    // These commands are tested elsewhere, so count them as covered. Here, `serve` has already started the
+    // cluster, `recover` would disband it, and `member replace` would remove a node.
     called.extend(
         ["serve", "recover", "member replace", "help", "member help"]
             .map(|command| (command.to_owned(), true)),

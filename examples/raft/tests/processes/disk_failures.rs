@@ -21,8 +21,8 @@ fn failed_start(cluster: &Processes, id: usize) -> Run {
     run
 }
 
-/// Only nodes 1 and 2 store the write. If node 2 could start without its data, it would form a quorum with
-/// node 3 that had never seen the write.
+/// Only nodes 1 and 2 store the write. If node 2 could start without its data, nodes 2 and 3 would form a
+/// quorum in which neither node has the write.
 #[test]
 fn node_refuses_to_start_without_log_or_state() {
     let mut cluster = Processes::start("lost", 3, 0, |_| Vec::new());
@@ -100,7 +100,7 @@ fn node_refuses_to_start_on_full_disk() {
     cluster.spawn(1);
 }
 
-/// More clients try to stay connected than the process has file descriptors.
+/// The clients try to hold more connections open than the process has file descriptors.
 #[test]
 fn health_endpoint_responds_when_clients_exceed_file_limit() {
     let mut cluster = Processes::start("files", 1, 0, |_| Vec::new());
@@ -214,7 +214,8 @@ mod sustained {
             let committed = client.status(leader as u32).await.unwrap().committed;
             cluster.spawn(away);
             let restarted = Instant::now();
-            // The first call may fail, because it can use the connection to the old process.
+            // The first call may fail, because it may still use the connection to the node's previous
+            // process.
             while client.status(away as u32).await.map_or(true, |status| status.applied < committed) {
                 tokio::time::sleep(20 * MS).await;
             }

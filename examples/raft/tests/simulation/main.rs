@@ -23,11 +23,13 @@ use crate::operation::{execute, record};
 
 /// The simulated time at which fault injection stops.
 const FAULTS_END: Duration = Duration::from_secs(6);
-/// How long one bad machine may delay a call: five election timeouts to notice a hung disk, and then an election.
+/// The longest time that one faulty machine may delay a call: five election timeouts to detect a hung disk,
+/// plus one election.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(4);
 /// The duration of a sustained fault, which must exceed `LONGEST_OUTAGE`.
 const LASTING_FAULT: Duration = Duration::from_millis(4_500);
-/// The duration of the mixed faults, which is long enough for some of them to outlast an election.
+/// How long a random mix of faults is injected. This is long enough for some of the faults to outlast an
+/// election.
 const MIXED_FAULTS: Duration = Duration::from_secs(4);
 /// How long a cluster may take to recover from the faults, with the default election timeout.
 const RECOVERY: Duration = Duration::from_secs(6);
@@ -81,7 +83,8 @@ fn store_tolerates_one_failed_node() {
     });
 }
 
-/// The followers replace a leader that is cut off, and commit a write. Then a client asks the old leader for a lease read.
+/// The leader is partitioned from its followers, which elect a new leader and commit a write. A client then
+/// sends a lease read to the old leader.
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn lease_reads_are_fresh_while_restarts_change_the_election_timeouts() {
@@ -92,8 +95,8 @@ fn lease_reads_are_fresh_while_restarts_change_the_election_timeouts() {
             let old = cluster.isolate_leader_amid_restarts(&sim, restarts_first).await.id().get();
 
             sim.client("client", async move |host| {
-                // A client that knew several nodes would follow their hints to the old leader, and miss the
-                // window for a stale read.
+                // Give each client only one node. Otherwise, it would follow leader hints to the old leader,
+                // and miss the short period in which a stale read is possible.
                 let mut others = (1..=3).filter(|id| *id != old).cycle();
                 let new = loop {
                     let id = others.next().unwrap();
@@ -233,10 +236,10 @@ fn client_of(host: &Host, is_listed: impl Fn(u32) -> bool, timeout: Duration) ->
 struct Load {
     keys: u64,
     operations: u32,
-    /// Whether the client only reads, in which case it stays with the leader it knows for as long as that
-    /// node answers.
+    /// Whether the client only reads. A read-only client keeps using its current leader for as long as that
+    /// node responds.
     only_reads: bool,
-    /// How long after the faults every key has to be readable.
+    /// The time allowed for every key to become readable again after the faults end.
     recovery: Duration,
 }
 

@@ -28,7 +28,8 @@ pub(super) struct Writer<'a> {
     sink: Sink<'a>,
     hash: Context,
     pub(super) size: Size,
-    /// Whether finishing would replace an existing, non-empty backup without being forced to.
+    /// Whether this backup would overwrite an existing, non-empty backup, and the caller has not forced the
+    /// overwrite.
     pub(super) endangers_earlier: bool,
 }
 

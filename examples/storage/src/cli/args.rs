@@ -275,16 +275,16 @@ impl Connection {
         }
 
         let builder = Configuration::builder().timeout(self.timeout);
-        // If no ids were given, the numbers are just list positions, so do not require a node to have that
-        // id.
+        // If the user gave no ids, the numbers in `members` are only list positions, so do not check them
+        // against the nodes' actual ids.
         let builder = if self.nodes.iter().all(|(id, _)| id.is_none()) && members == self.members() {
             builder.nodes(members.into_iter().map(|(_, address)| address))
         } else {
             builder.node_map(members)
         };
 
-        // Keep the drain short. When a command ends, only calls to hung nodes are still pending, and other
-        // nodes hold hints for those.
+        // Use a short drain timeout. When a command ends, only calls to hung nodes are still pending, and
+        // other nodes have stored hints for the writes that the hung nodes missed.
         let builder = builder.drain_timeout(Duration::from_millis(100));
         Ok(match self.tls.tls().map_err(Failure::usage)? {
             Some(tls) => tls.connect(builder)?,

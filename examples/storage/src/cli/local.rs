@@ -96,8 +96,8 @@ impl LocalCluster {
             this.serve(id, listener, this.open(id)?)?;
         }
 
-        // Wait only for a new store. In an existing one, members are ready immediately, and nodes that have
-        // left never will be.
+        // Wait for readiness only if the store is new. In an existing store, the members are ready
+        // immediately, and nodes that have left never become ready.
         for Running { member, .. } in this.running.values().filter(|_| is_new) {
             member.node.ready().await;
         }
@@ -233,8 +233,8 @@ impl LocalCluster {
     }
 
     fn compare(&self, disk: &Disk) -> Result<usize, Failure> {
-        // Compare only with current members. A former member may still have deleted keys whose tombstones are
-        // gone.
+        // Compare only with current members. A former member may still hold keys that the store has since
+        // deleted, and whose tombstones have been removed.
         let is_member = |other: &&Running| other.member.node.reporter()().is_ok_and(|status| status.ready);
         let members = self.running.values().filter(is_member).map(|other| &other.disk);
         disk.keys_behind(members).map_err(|status| Failure::Stopped(status.message().to_owned()))

@@ -51,7 +51,7 @@ pub(crate) async fn run(
         warn_of_hidden_loopback(listen_on, address);
     }
 
-    // Bind the HTTP port early, so that a failure happens before the node can create a store in its
+    // Bind the HTTP port early, so that if binding fails, the node has not yet created a store in its
     // directory.
     let http_endpoint = match &options.http {
         Some(address) => {
@@ -63,7 +63,8 @@ pub(crate) async fn run(
 
     let known_as = own.clone().filter(|own| !own.ends_with(":0")).unwrap_or_else(|| address.to_string());
     if own.is_none() {
-        // A new node may have the address of the dead member that it replaces.
+        // A new node may reuse the address of the dead member that it replaces, so remove that member from
+        // the list.
         members.retain(|(_, other)| *other != known_as && other != listen_on);
     }
     members.push((options.id, known_as));
@@ -127,8 +128,8 @@ pub(crate) async fn run(
     failure.map_or(Ok(ExitCode::SUCCESS), Err)
 }
 
-/// Keeps the gateway's view in sync with this node's, so that it uses this node's store no matter who answers
-/// at the addresses in `--nodes`.
+/// Keeps the gateway's membership view in sync with this node's. The gateway then always uses the store that
+/// this node belongs to, even if other nodes answer at the addresses in `--nodes`.
 async fn follow(store: &Store, member: &Member) {
     let mut views = member.node.members().changes();
     while let Some(view) = views.next().await {
@@ -198,8 +199,8 @@ pub(crate) async fn report_peers(system: &System, mut sizes: impl Stream<Item = 
 
         let ids: Vec<_> = system.peers().node_ids().map(|id| id.to_string()).collect();
         let line = format!("{} of {size} nodes are connected: {}", ids.len(), ids.join(", "));
-        // The server learns of a membership change slightly later, so it may still count a node that has
-        // left.
+        // The server learns of a membership change slightly after `size` is updated, so `ids` may still
+        // include a node that has left.
         if size > 1 && ids.len() <= size && line != logged {
             tracing::info!("node {}: {line}", system.id());
             logged = line;

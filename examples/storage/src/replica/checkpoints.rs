@@ -27,13 +27,14 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a node waits for a peer to answer. A hung peer delays startup by this long.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Tracks each member's highest known checkpoint, and whether this node is running on an old copy.
+/// Tracks each member's highest known checkpoint, and whether this node is running on an old copy of its
+/// directory.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
-    /// The checkpoint that was on disk at startup, with the current `run`.
+    /// The checkpoint that was on disk at startup. Its `run` field identifies the current run.
     start: Checkpoint,
-    /// Keyed by node and directory, because a node that has left may rejoin with the same id and a new
-    /// directory. Receivers are notified only of the local node's new checkpoints.
+    /// The highest known checkpoints, keyed by node and directory, because a node that has left may rejoin
+    /// with the same id and a new directory. Receivers are notified only of the local node's new checkpoints.
     highest: watch::Sender<BTreeMap<(u32, u64), Checkpoint>>,
     verdict: watch::Sender<Verdict>,
 }
@@ -65,11 +66,11 @@ struct Table {
 struct Checkpoint {
     #[prost(uint32, tag = "1")]
     node: u32,
-    /// A random number that a directory shares with its copies.
+    /// A random number that identifies the data directory. Copies of the directory have the same number.
     #[prost(fixed64, tag = "2")]
     directory: u64,
-    /// A random number chosen at each startup. A copy that starts while partitioned may reuse checkpoint
-    /// numbers.
+    /// A random number chosen at each startup. It distinguishes runs, because a node that starts on an old
+    /// copy while it is partitioned may reuse checkpoint numbers.
     #[prost(fixed64, tag = "3")]
     run: u64,
     #[prost(uint64, tag = "4")]
@@ -108,8 +109,8 @@ impl Checkpoints {
         Table { checkpoints: self.highest.borrow().values().copied().collect() }
     }
 
-    /// Returns whether `other` is a checkpoint from an earlier run of this node that is missing from its
-    /// disk.
+    /// Returns whether `other` proves a rollback: it comes from another run of this node, and is higher than
+    /// the checkpoint that was on disk at startup.
     fn has_lost(&self, other: &Checkpoint) -> bool {
         let Checkpoint { node, directory, run, number } = self.start;
         (other.node, other.directory) == (node, directory) && other.run != run && other.number > number
@@ -198,7 +199,8 @@ pub(crate) async fn make_checkpoints(replica: Replica) -> Result<(), Status> {
     let directory = start.directory;
     let save_directory = move |disk: &redb::WriteTransaction| {
         tables::set(disk, DIRECTORY, directory)?;
-        // Release 0.1.4 assumes that a directory with checkpoint 0 has no random number yet.
+        // Raise the checkpoint to at least 1, because release 0.1.4 takes 0 to mean that the directory has no
+        // random number yet.
         tables::raise(disk, CHECKPOINT, 1)
     };
     disk.write(save_directory).await?;

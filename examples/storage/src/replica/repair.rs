@@ -29,8 +29,8 @@ const LONG: Duration = Duration::from_secs(60);
 const COMPARE_EVERY: Duration = Duration::from_secs(60 * 60);
 /// The minimum number of bytes charged for a run of adjacent entries: one disk page on each node.
 const RUN_BYTES: usize = 2 * 4096;
-/// Each batch of hints holds as much data as the repair rate allows in this time. Clients have to wait while
-/// a batch is read and written.
+/// Sets the size of a batch of hints, which holds as much data as the repair rate allows in this duration.
+/// Clients have to wait while a batch is read and written.
 const PORTION: Duration = Duration::from_millis(32);
 /// A membership change fails after this many consecutive failed attempts to copy.
 const ATTEMPTS: u32 = 20;
@@ -69,7 +69,7 @@ pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Statu
         }
 
         let sent = missed.entries.clone();
-        // Skip keys whose tombstones have been removed, which have no version.
+        // Skip entries without a version. These belong to deleted keys whose tombstones have been removed.
         let entries = missed.entries.into_iter().filter(|entry| entry.version.is_some()).collect();
         let request = WriteRequest { entries, generation: missed.generation };
 
@@ -119,7 +119,7 @@ pub(crate) async fn transfer(members: Members) -> Result<(), Error> {
         let started = Instant::now();
         let Err(error) = copy_to_next(&members).await else { return Ok(()) };
 
-        // A long attempt must have made progress, so reset the count.
+        // Assume that an attempt that ran for a long time has made progress, and reset the retry count.
         attempts = if started.elapsed() > LONG { ATTEMPTS } else { attempts - 1 };
         if attempts == 0 {
             return Err(error.into());
@@ -133,10 +133,10 @@ pub(crate) async fn transfer(members: Members) -> Result<(), Error> {
 /// Ensures that every write stored on a majority of the current members is also on a majority of the next
 /// members.
 ///
-/// If a node joins, it is enough for that node to copy all keys, because it makes up for the one holder that
-/// may leave. If a node only leaves, a write may end up on too few nodes, such as one of two. In that case, a
-/// majority of the next members copy what they missed, including writes for which only the leaving node has
-/// hints.
+/// If a node joins, it is enough for that node to copy all keys. At most one node that holds a given write
+/// leaves, and the new node takes its place. If a node leaves and none joins, a write may end up on too few
+/// nodes, such as one of two. In that case, a majority of the next members copy the writes that they missed,
+/// including those for which only the leaving node has hints.
 async fn copy_to_next(members: &Members) -> Result<(), QuorumError> {
     let joining = |view: &View| -> Vec<_> {
         let is_new = |id: &NodeId| !view.members().any(|(member, _)| member == *id);
@@ -151,7 +151,8 @@ async fn copy_to_next(members: &Members) -> Result<(), QuorumError> {
     // A write that a member is still handling may yet count towards a quorum in an older view. The members
     // that answer this call have finished all such writes, and reject new ones.
     let finished = reports(members, Quorum::Majority).await?;
-    // Use the members' generation. This node's own is stale if it has left since the change began.
+    // Use the highest generation that the members report. This node's generation may be stale, because the
+    // node may have left since the change began.
     let generation = finished.iter().map(|(_, status)| status.generation).max().unwrap_or_default();
     let sources: Vec<_> = finished.into_iter().map(|(id, _)| id.get()).collect();
 
@@ -176,8 +177,8 @@ pub(crate) async fn reports(members: &Members, quorum: Quorum) -> Result<Success
     members.call(|nodes| nodes.report(())).decide(|view| gather(view.quorums(quorum))).await
 }
 
-/// Copies all entries from enough of the `sources` that every majority includes one of them or this node.
-/// This node keeps receiving new writes during the copy.
+/// Copies all entries from enough of the `sources` to cover a majority of the members, counting this node if
+/// it is a member. This node keeps receiving new writes during the copy.
 pub(crate) async fn copy_from_members(replica: &Replica, sources: &[u32]) -> Result<(), Status> {
     let view = replica.members().view();
     let nodes = replica.members().configuration();
@@ -252,8 +253,9 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
         let mut compared = known.len();
 
         let options = || replica.members().cluster_options();
-        // If there is nothing to compare, request an empty range. The peer then reports its key count and generation
-        // without reading the values twice.
+        // If this node has no entries in the range, ask for the digest of an empty range instead. The peer
+        // still reports its key count and generation, but does not read values that `newer` is about to read
+        // again.
         let empty_range = Range { start: Bytes::from_static(&[0]), end: Bytes::from_static(&[0]) };
         let digest_range = if known.is_empty() { empty_range } else { range.clone() };
         let digest = peer.digest(digest_range).options(options()).await?;
@@ -331,8 +333,8 @@ async fn long_absence(replica: &Replica, peer: &Node) {
         let disconnected_at = Instant::now();
         wait_until(peer, true).await;
 
-        // If the peer has lost its disk, this call makes it notice and stop serving an empty copy. See
-        // `founding`.
+        // If the peer has lost its disk, this call lets it detect the loss, so that it stops serving empty
+        // data. See `founding`.
         let _ = reports(replica.members(), Quorum::All).await;
         if disconnected_at.elapsed() > LONG {
             return;

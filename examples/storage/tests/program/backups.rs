@@ -123,7 +123,8 @@ async fn format_1_round_trips_and_damaged_files_are_rejected_before_any_write() 
     let file = directory.path().join("backup");
     let store = world.client(1);
 
-    // At each offset, flip a bit, truncate the file, or repeat the rest of it.
+    // At each offset, damage the file in three ways: flip a bit, truncate the file, or append a second copy
+    // of the remaining bytes.
     for offset in 0..FORMAT_1.len() {
         let mut altered = FORMAT_1.to_vec();
         altered[offset] ^= 2;

@@ -155,7 +155,7 @@ fn copy_at_former_addresses_of_its_store_requires_relocate() {
     drop(moved);
     let copy = Cluster { addresses: old_addresses, ..copy(&original, 3) };
 
-    // The initial members may keep their original node list.
+    // After moving, the initial members can still be started with their original `--nodes` list.
     let _servers = [1, 2, 3]
         .map(|id| serve(&original, id, &["--nodes", &stale, "--listen", &new_addresses[id - 1]]).unwrap());
 

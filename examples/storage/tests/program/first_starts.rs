@@ -21,7 +21,7 @@ fn wrong_id_does_not_claim_unused_directory() {
         (&["--nodes", &nodes, "--listen", &taken][..], "cannot listen"),
         (&["--nodes", &nodes, "--relocate"], "check --data"),
         (&["--nodes", &nodes, "--tls-ca=missing", "--tls-cert=missing", "--tls-key=missing"], "missing"),
-        // Without this error, a single node would start its store immediately.
+        // A single-node store starts immediately, so the HTTP error must be detected before that happens.
         (&["--nodes", "127.0.0.1:0", "--http", &taken], "cannot listen"),
     ] {
         assert_failed(&run(&[&serve, mistake].concat()), reason);

@@ -1,4 +1,5 @@
-//! The code generated from the proto files is checked in, which shortens the first build by a fifth.
+//! Checks that the code generated from the proto files is up to date. The code is checked in, because that
+//! makes the first build about 20% shorter.
 //!
 //! Run `BLESS=1 cargo test -p storage generated` to regenerate it. The same `gorums_gen` call works in a
 //! `build.rs`.

@@ -10,7 +10,7 @@ use crate::world::{SECOND, World};
 #[tokio::test(start_paused = true)]
 async fn scan_writes_back_more_data_than_fits_in_one_message() {
     scan_one_value_on_each(2, 2 << 20).await;
-    // These values are small enough that none fills its node's page.
+    // These values are small enough that a single one does not fill a page.
     scan_one_value_on_each(5, 1_000_000).await;
 }
 

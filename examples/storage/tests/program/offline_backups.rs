@@ -84,7 +84,8 @@ fn removed_node_cannot_overwrite_backup() {
     assert!(saved.err.contains("any number of keys"), "{saved:?}");
 }
 
-/// Root can write to any file, so this test checks the mode in which the file is opened.
+/// File permissions do not restrict root, so this test inspects the access mode with which the file is
+/// opened.
 #[cfg(target_os = "linux")]
 #[test]
 fn backup_opens_directory_read_only() {

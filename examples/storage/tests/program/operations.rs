@@ -100,8 +100,8 @@ async fn piped_output_preserves_raw_bytes() {
     }
 }
 
-/// An ambiguous write takes precedence, because the exit codes of the later failures would claim that no data
-/// has changed.
+/// The exit code for an ambiguous write takes precedence. The codes for the later failures would wrongly
+/// imply that no data has changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ambiguous_write_determines_exit_code() {
     let lose_writes = async |call: ServerCall, next: Next| match call.method() {

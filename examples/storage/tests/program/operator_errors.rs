@@ -105,8 +105,8 @@ async fn old_directory_copy_does_not_resurrect_deleted_key() {
     store.delete("gone").await.unwrap();
     sleep(100 * SECOND).await;
 
-    // Restarting all nodes makes the others forget node 3's checkpoints, so only its generation reveals that
-    // the copy is old.
+    // Restart all nodes, so that nodes 1 and 2 forget node 3's checkpoints. Only node 3's outdated generation
+    // can then reveal that it runs on an old copy.
     world.kill_all().await;
     world.set_disk(3, old);
     (1..=3).for_each(|node| world.start_node(node));

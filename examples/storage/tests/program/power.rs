@@ -39,8 +39,8 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_lose_power() {
         }
 
         sleep(MS * (100 + 13 * (round % 10))).await;
-        // Disk operations take no virtual time, so also vary the point within the millisecond at which the
-        // power fails.
+        // Disk operations take no virtual time, so yield a varying number of times to cut the power at
+        // different points within the same millisecond.
         for _ in 0..7 * round {
             yield_now().await;
         }

@@ -82,8 +82,8 @@ fn client_keeps_working_when_servers_die() {
     servers[0].process.kill();
     assert_eq!(ask("rpc 2 read k\n"), "k = w");
 
-    // A new server completes the majority even though it is empty. It needs a new id, because node 3 has lost
-    // its data and would not start.
+    // A new server counts towards the majority even though it has no data. It needs a new id, because a
+    // server with id 3 would detect its lost data and refuse to start.
     let others = addresses[..2].join(",");
     let new = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &others, "--quiet"]);
     let fresh = run_on(&[&addresses[1], &new.address], "qc read k");

@@ -23,7 +23,7 @@ fn all_pasted_lines_run() {
 fn ctrl_c_cancels_command_and_rest_of_paste_but_keeps_nodes_running() {
     let (mut terminal, _data) = prompt();
 
-    // The read prints its first level, and then waits for the paused nodes.
+    // The correctable read prints its first result, and then blocks on the paused nodes.
     let lines = "pause 1; pause 2; qc cread a\nexit\n";
     for is_bracketed in [true, false] {
         if is_bracketed {

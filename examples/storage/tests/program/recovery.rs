@@ -48,7 +48,8 @@ fn store_restored_from_copies_of_one_shutdown_survives_disk_loss() {
     for has_moved in [false, true] {
         let (old, [first, second, third]) = start_cluster(&format!("recovery-stop-{has_moved}"));
 
-        // Each of these writes is in only two of the copies.
+        // Make each of these writes while one node is down, so that it ends up in only two of the three
+        // copies.
         drop(first);
         old.ok(&["put", "changed", "copied"]);
         let first = old.start(1);
@@ -121,7 +122,8 @@ fn lose_one_more_disk(cluster: &Cluster, [first, second, third]: [Server; 3]) {
     let _fourth = Server::start(&["--id", "4", "--listen", address, "--nodes", &nodes, "--data", &new, "-q"]);
     cluster.ok(&["replace", "1", &format!("4={address}")]);
 
-    // Stop the last node that acknowledged the writes, before any read has had a chance to repair them.
+    // Stop the last node that acknowledged the writes, before any read has had a chance to copy them to other
+    // nodes.
     drop(second);
     assert_eq!(cluster.ok(&["scan"]), FINAL);
 }

@@ -51,7 +51,7 @@ async fn write_without_hints(store: &Store, keys: u32) {
     store.members().configuration().only([1, 2]).write(request).all().await.unwrap();
 }
 
-/// The program closes its client like this after every command.
+/// The CLI closes its client right after every command, as this test does.
 #[tokio::test(start_paused = true)]
 async fn client_closed_right_after_write_leaves_hint_for_hung_node() {
     let world = World::start(3, Options::default()).await;
@@ -114,8 +114,8 @@ async fn anti_entropy_respects_repair_rate_and_reports_progress() {
     sleep(90 * SECOND).await;
 
     world.isolate(3, Traffic::Forward);
-    // The 10,000 adjacent entries count as about 100 bytes each, so the comparison is still running after 6
-    // s.
+    // Each of the 10,000 adjacent entries counts as about 100 bytes against the repair rate, so the
+    // comparison is still running after six seconds.
     sleep(6 * SECOND).await;
     let comparison = world.status(3).comparison.unwrap();
     assert!((1..10_000).contains(&comparison.done), "{comparison:?}");
@@ -161,8 +161,8 @@ async fn reads_repair_stale_nodes() {
     assert_eq!(world.status(3).keys, 1);
 }
 
-/// If node 1 could rejoin with an empty disk, it would form a majority with node 3 that lacks the writes
-/// acknowledged by nodes 1 and 2.
+/// If node 1 could rejoin with an empty disk, nodes 1 and 3 would form a majority in which neither has the
+/// writes that nodes 1 and 2 acknowledged.
 #[tokio::test(start_paused = true)]
 async fn node_with_lost_disk_must_be_replaced() {
     let mut world = World::start(3, Options::default()).await;
@@ -195,8 +195,9 @@ async fn node_with_lost_disk_must_be_replaced() {
     assert_eq!(store.get("k0000").await.unwrap().as_deref(), Some(&b"value"[..]));
 }
 
-/// The write reaches a quorum of the old view once nodes 1 and 3 have it. Node 1 receives it late, without
-/// knowing about the change, so copying from nodes 1 and 2 would miss it.
+/// The write reaches a quorum of the old view once nodes 1 and 3 have it. Node 1 receives it late, and does
+/// not know about the membership change. If the new member copied only from nodes 1 and 2, it would miss the
+/// write.
 #[tokio::test(start_paused = true)]
 async fn new_member_receives_write_that_reaches_quorum_in_previous_view() {
     let mut world = World::start(3, Options::default()).await;
@@ -243,7 +244,8 @@ async fn node_that_joined_later_detects_lost_disk() {
     assert!(reason.contains("storage replace"), "{reason}");
 }
 
-/// The other nodes have no record of this node's original disk, and after the loss it has no record of them.
+/// The other nodes joined later, so they have no record of node 1's original disk. After losing its disk,
+/// node 1 has no record of the other nodes either.
 #[tokio::test(start_paused = true)]
 async fn sole_initial_member_detects_lost_disk() {
     let mut world = World::start(1, Options::default()).await;
@@ -271,8 +273,8 @@ async fn sole_initial_member_detects_lost_disk() {
     }
 
     world.kill(1).await;
-    // The failure must survive a restart, or the node could start a membership change before the others reach
-    // it, and forget about the loss.
+    // The node must still refuse to start after a restart. Otherwise, it could begin a membership change
+    // before the other nodes contact it, and the lost disk would go undetected.
     let reason = world.start_error(1);
     assert!(reason.contains("node 1 has lost its disk"), "{reason}");
 }

@@ -40,7 +40,8 @@ async fn assert_rollback_detected(world: &World) {
 async fn old_copy_does_not_form_majority_with_node_that_missed_the_write() {
     let mut world = rolled_back().await;
 
-    // The client cannot reach node 1, and its read arrives at node 2 before node 2 has heard from node 1.
+    // The client cannot reach node 1, and its read arrives at node 2 before node 2 has received node 1's
+    // checkpoints.
     world.link(1, 1).set_both(Traffic::Hold);
     world.between(1, 2, Traffic::Hold);
     world.start_node(2);
@@ -75,7 +76,8 @@ async fn old_copy_started_while_partitioned_is_detected_after_rolling_restart() 
     set_links(&world, Traffic::Hold);
     world.start_node(2);
 
-    // While it is partitioned from its peers, node 2 advances past its previous checkpoint.
+    // While node 2 is partitioned from its peers, these writes raise its checkpoint above the value that it
+    // had before the rollback.
     for _ in 0..10 {
         put(&world, "later").await;
     }

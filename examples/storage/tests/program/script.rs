@@ -169,7 +169,8 @@ fn no_command_panics_on_bad_arguments() {
     assert!(names.contains(&"rpc"), "{help}");
     assert!(names.contains(&"exit"), "{help}");
 
-    // Run these commands last, so that the others see an empty store without a node 9.
+    // Run `put`, `join` and `exit` last, so that the other commands run against an empty store that has no
+    // node 9.
     names.sort_by_key(|name| ["put", "join", "exit"].iter().position(|last| last == name));
 
     let arguments = ["", "9", "1 read", "1:9 write k", "x y z w v", "'' '' ''"];

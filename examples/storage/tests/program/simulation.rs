@@ -238,7 +238,8 @@ fn founders_with_timeout(host: &Host, timeout: Duration) -> Result<Configuration
 }
 
 /// Runs random operations until all faults are healed. A scan detects a lost write on any key, but it also
-/// repairs every key. Without scans, the client uses only two keys, so that it still detects lost writes.
+/// repairs every key. If `has_scans` is false, the client uses only two keys, so that ordinary reads are
+/// likely to detect a lost write.
 async fn client(host: &Host, number: u64, has_scans: bool, history: &History) -> Result {
     let mut store = Store::numbered(Members::new(founders(host)?), number << 32);
     for step in (1..).take_while(|_| elapsed() < HEALED) {
@@ -247,7 +248,7 @@ async fn client(host: &Host, number: u64, has_scans: bool, history: &History) ->
             store = Store::numbered(Members::new(store.members().configuration()), number << 32 | step << 16);
         }
 
-        // A write quorum that is too small must be harmless.
+        // Half of the clients request a write quorum below a majority, which must not break linearizability.
         store = store.write_quorum(if number.is_multiple_of(2) { Quorum::First } else { Quorum::Majority });
 
         let key = random(0..if has_scans { KEYS } else { 2 });

@@ -28,8 +28,8 @@ fn nodes(network: &Network) -> Configuration {
     Configuration::builder().node_map(list("host")).connector(connector).connect_lazy().unwrap()
 }
 
-/// Starts an initial member from a saved view. The view is as release 0.1.1 saved it or, if `cluster` is set,
-/// has the cluster id that 0.1.2 added.
+/// Starts an initial member from a saved view. The view is in the format of release 0.1.1 or, if `cluster` is
+/// set, also contains the cluster id that 0.1.2 introduced.
 fn start(network: &Network, id: u32, host: &str, cluster: Option<ClusterId>, first_disk: u64) -> Node {
     let test_disk = TestDisk::new();
     let own = NodeId::new(id).unwrap();

@@ -93,8 +93,8 @@ impl World {
         self.node(node).reporter()().unwrap()
     }
 
-    /// Delays requests at random until it is called again with `None`. As a result, many writes overtake each
-    /// other, and reach some nodes long before others.
+    /// Turns random request delays on, or turns them off if `seed` is `None`. With delays, many writes
+    /// overtake each other, and reach some nodes long before others.
     pub fn delay_requests(&self, seed: Option<u64>) {
         *self.delays.lock().unwrap() = seed.map(SmallRng::seed_from_u64);
     }

@@ -29,7 +29,8 @@ pub(super) fn table(mut rows: Vec<Row>, width: usize) -> (Vec<Line<'static>>, Ve
     let mut by_rank: Vec<_> = (0..COLUMNS.len()).collect();
     by_rank.sort_by_key(|column| COLUMNS[*column].1);
 
-    // Each width includes a gap, which the last column does not need.
+    // Each column's width includes one space after it. The last column needs no space, so allow one extra
+    // character.
     let mut widths = [None; COLUMNS.len()];
     let mut remaining = width + 1;
     for column in by_rank {

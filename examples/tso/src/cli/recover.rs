@@ -36,8 +36,9 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Parses either a timestamp or its milliseconds, both of which `get` prints. The two cannot be confused:
-/// read as a timestamp, even the largest number of milliseconds falls in the first days of 1970.
+/// Parses either a full timestamp or its physical part in milliseconds, both of which `get` prints. The two
+/// cannot be confused, because any valid number of milliseconds would, as a full timestamp, denote one of the
+/// first days of 1970.
 pub(crate) fn floor(text: &str) -> Result<Floor, String> {
     let number: u64 =
         text.parse().map_err(|_| "write a timestamp or its milliseconds, as `tso get` prints them")?;
@@ -56,8 +57,8 @@ fn describe_mark(saved: u64, floor: Option<Floor>) -> String {
     format!("the saved mark is {saved} ms{effect}")
 }
 
-/// Returns a warning if the mark is ahead of the clock, because the clock then gives no upper bound for any
-/// marks that this directory missed.
+/// Returns a warning if the mark is ahead of the clock. In that case, the current time is not an upper bound
+/// for any later marks that this directory may have missed.
 fn warning(saved: u64, floor: Option<Floor>, now_ms: u64) -> Option<String> {
     let mark = saved.max(floor.unwrap_or_default().physical());
     let ahead = Duration::from_millis(mark.checked_sub(now_ms).filter(|ahead| *ahead > 0)?);

@@ -97,7 +97,7 @@ impl Batches {
                     return Share::Of { batch, offset };
                 }
 
-                // The new batch only needs to know when this one finishes.
+                // The new batch only needs to know when the previous batch finishes, so discard the result.
                 batch.map(drop).boxed()
             }
         };

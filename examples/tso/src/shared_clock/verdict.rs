@@ -64,7 +64,8 @@ impl Readings {
         }
 
         let earliest = self.others.values().copied().fold(self.own, i64::min);
-        // Old nodes count here, so that any quorum that can elect a leader also lets it serve.
+        // Include the nodes that run an old release, so that any quorum that can elect a leader is also
+        // enough for that leader to serve.
         let answered = 1 + self.others.len() + self.old_voters;
         (2 * answered > self.voters).then_some(Verdict::Split { earliest })
     }

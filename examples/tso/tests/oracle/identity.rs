@@ -1,4 +1,4 @@
-//! A client gets all its timestamps from a single oracle.
+//! Tests that a client never mixes timestamps from different oracles.
 
 use common::testing::SECOND;
 use gorums::{Configuration, Server, ServerHandle};

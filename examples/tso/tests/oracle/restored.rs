@@ -8,7 +8,8 @@ use tso::{Clock, MarkMachine, MarkStore, RaftStore};
 
 use crate::embedded::Cluster;
 
-/// The leader raises the mark periodically, even when idle, so every copy lacks some entries.
+/// The leader raises the mark periodically, even when idle, so every copy of a directory lacks some log
+/// entries.
 #[tokio::test(start_paused = true)]
 async fn old_copy_is_rejected_only_if_timestamps_were_granted_under_missing_mark() {
     for is_idle in [true, false] {

@@ -17,11 +17,13 @@ use tso::{Client, Clock, Error, Options, Phase, TsoNode};
 use crate::clocks::YEAR_MS;
 
 const FAULTS_END: Duration = Duration::from_secs(6);
-/// How long one bad machine may delay a call: five election timeouts to notice a hung disk, and then an election.
+/// The longest time that one faulty machine may delay a call: five election timeouts to detect a hung disk,
+/// plus one election.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(4);
 /// The duration of a sustained fault, which must exceed `LONGEST_OUTAGE`.
 const LASTING_FAULT: Duration = Duration::from_millis(4_500);
-/// The duration of the mixed faults, which is long enough for some of them to outlast an election.
+/// How long a random mix of faults is injected. This is long enough for some of the faults to outlast an
+/// election.
 const MIXED_FAULTS: Duration = Duration::from_secs(4);
 
 /// Forces one failover with a crash, and another with a partition.
@@ -139,7 +141,7 @@ fn oracle_tolerates_one_failed_node() {
     });
 }
 
-/// No model can predict a timestamp, so [`Oracle::get`] checks their order instead.
+/// An empty model. Timestamps cannot be predicted, so [`Oracle::get`] checks their order instead.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Stateless;
 
@@ -238,7 +240,7 @@ impl Oracle {
             assert!(Some(stamp.raw()) > before, "{stamp} after {before:?}");
             assert!(self.granted.borrow_mut().insert(stamp.raw()), "{stamp} was granted twice");
 
-            // Each failover may skip a window.
+            // Allow a generous upper bound, because each failover may skip the rest of the reserved window.
             assert!(
                 (asked_ms - 2_000..self.true_ms() + 30_000).contains(&stamp.physical()),
                 "{stamp} at {asked_ms} ms"

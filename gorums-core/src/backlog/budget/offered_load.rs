@@ -6,23 +6,24 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Old measurements lose weight once the measured work exceeds this many full backlogs. Concurrent uploads
-/// can finish together and add half a backlog in one burst, which must stay a small fraction of the measured
-/// work.
+/// Old measurements do not decay until the measured work exceeds this many full backlogs. Concurrent uploads
+/// can finish together and add half a backlog in one burst, and such a burst must remain a small fraction of
+/// the measured work.
 const MIN_MEASURED_BACKLOGS: f64 = 4.0;
-/// Old measurements keep their weight for at least this many call latencies, because calls may complete in waves.
+/// Old measurements do not decay until they span this multiple of the call latency, because calls may
+/// complete in waves.
 const MIN_MEASURED_LATENCIES: f64 = 4.0;
 
-/// Old measurements keep their weight for at least this many calls, so that a few large calls do not dominate
-/// the estimate.
+/// Old measurements do not decay until they include this many calls, so that a few large calls do not
+/// dominate the estimate.
 const MIN_MEASURED_CALLS: f64 = 32.0;
 /// While the backlog is short, each call scales the earlier samples by this factor, so the estimate covers
 /// about eight calls.
 const SHORT_BACKLOG_DECAY: f64 = 7.0 / 8.0;
 
-/// Throttled calls replace the estimate only if they are faster by this factor. Otherwise, the estimate would
-/// stick at the highest of many noisy measurements. The estimate can therefore be as low as 3/4 of the true
-/// rate, which G2 allows for.
+/// The rate measured from throttled calls replaces the estimate only if it is higher by this factor.
+/// Otherwise, the estimate would stick at the highest of many noisy measurements. As a result, the estimate
+/// can be as low as 3/4 of the true rate, which guarantee G2 allows for.
 const MIN_SPEEDUP: f64 = 4.0 / 3.0;
 /// The upper bound on time estimates. It is longer than any caller waits, and small enough that sums cannot
 /// overflow.
@@ -33,8 +34,8 @@ const MAX_TIME_TO_PRODUCE: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Default)]
 pub(super) struct OfferedLoad {
     current_estimate: WorkOverTime,
-    /// The rate of the calls that started after the backlog began to block calls. Only their time to reach a
-    /// quorum counts.
+    /// The rate of the calls that started after the backlog began to block calls. It includes only the time
+    /// that each call took to reach its quorum.
     throttled_estimate: WorkOverTime,
     last_call_end: Option<Instant>,
     /// When the first call of the current [round](Self::begins_round) ended.
@@ -57,7 +58,8 @@ impl OfferedLoad {
     /// that follows it.
     pub(super) fn record_call_without_idle_time(&mut self, work: usize, call: Range<Instant>) {
         let since = self.replace_last_call_end(&call).max(call.start);
-        // An upload's first chunks contribute only time. Their work is recorded later.
+        // An upload's first chunks are recorded with their time but zero work, because their work is recorded
+        // later. Do not decay the estimate for them.
         if work > 0 {
             self.current_estimate.scale(SHORT_BACKLOG_DECAY);
         }
@@ -65,7 +67,8 @@ impl OfferedLoad {
         self.throttled_estimate = WorkOverTime::default();
     }
 
-    /// Records a call while the backlog is long. The time between calls counts too, because callers may have other work.
+    /// Records a call while the backlog is long. The time between calls is included, because callers may be
+    /// busy with other tasks between calls.
     pub(super) fn record_call_with_idle_time(
         &mut self,
         work: usize,
@@ -98,8 +101,9 @@ impl OfferedLoad {
     /// Begins a new round if this is the first call that started after the current round began. Returns
     /// whether a new round began.
     ///
-    /// Measurements decay only between rounds. When calls complete in waves, the first call accounts for the
-    /// whole wave's time, so decaying in the middle of a wave would retain more of its work than of its time.
+    /// Measurements decay only between rounds. When calls complete in waves, all of a wave's time is
+    /// attributed to its first call. Decaying in the middle of a wave would therefore scale down all of the
+    /// wave's time but only part of its work, and overestimate the rate.
     fn begins_round(&mut self, call: &Range<Instant>) -> bool {
         let begins = self.round_began.is_none_or(|began| call.start >= began);
         if begins {

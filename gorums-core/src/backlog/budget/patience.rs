@@ -15,16 +15,18 @@ use super::{Load, WaitBudget, without_own_pause};
 
 /// How long running uploads wait for a node that has kept up.
 pub(crate) const UPLOAD_PATIENCE: Duration = Duration::from_secs(2);
-/// A node passes a trial by consuming `limit / TRIAL_DIVISOR` bytes, but at least [`MIN_TRIAL_BYTES`], fast
-/// enough to keep up.
+/// A *trial* tests whether a node keeps up with the offered load. To pass, the node must consume
+/// `limit / TRIAL_DIVISOR` bytes (but at least [`MIN_TRIAL_BYTES`]) within the time allowed for that much
+/// work.
 const TRIAL_DIVISOR: usize = 4;
-/// The minimum size of a trial. This is more than a node buffers for one upload, but less than the backlog it
-/// must drain after blocking an upload.
+/// The minimum number of bytes that a node must consume to pass a trial. This is more than a node buffers for
+/// one upload, but less than the backlog it must drain after blocking an upload.
 const MIN_TRIAL_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Patience {
-    /// How long the node has blocked calls that already had their quorum, since it last passed a trial.
+    /// The total time for which the node has blocked calls that already had their quorum. It is reset when
+    /// the node passes a trial.
     used: Duration,
     /// Set when the node is dropped from an upload, and cleared once it keeps up with an upload to the end.
     is_forfeited: bool,

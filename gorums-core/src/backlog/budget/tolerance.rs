@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::MIN_CHECK_DELAY;
 
-/// How slow a node may be before calls leave it behind.
+/// The thresholds that determine how slow a node may be before calls stop waiting for it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tolerance {
     /// The lowest speed that counts as keeping up, as a fraction of the offered load. This is below the speed
@@ -22,10 +22,11 @@ pub(crate) struct Tolerance {
     pub(super) min_wait_round_trips: u32,
     /// An upper bound on the node's remaining budget when it starts to block calls.
     pub(super) max_wait: Duration,
-    /// A long queue with more requests than this is charged to the node's budget as if it were full.
+    /// A long queue that holds more than this many requests is treated as full when charging the node's
+    /// budget.
     pub(super) max_requests: usize,
-    /// Whether a short backlog counts as evidence that the node is fast. If so, the node earns time for the
-    /// work it consumes while the backlog is short, and the load-dependent part of its budget is restored
+    /// Whether a short backlog counts as evidence that the node is fast. If so, work that the node consumes
+    /// while the backlog is short refills its budget, and the load-dependent part of the budget is restored
     /// immediately.
     pub(super) trusts_short_backlog: bool,
 }
@@ -57,15 +58,15 @@ impl Tolerance {
         trusts_short_backlog: true,
     };
 
-    /// Returns the stricter tolerance for a node that lagged recently, which makes it cheap to retry a node
-    /// that is always slow.
+    /// Returns the stricter tolerance for a node that lagged recently. With it, callers lose little time when
+    /// they try a permanently slow node again.
     pub(super) fn on_probation(self) -> Self {
         Self {
             min_wait: MIN_CHECK_DELAY,
             min_wait_round_trips: 0,
             max_wait: MIN_CHECK_DELAY,
-            // Keeping and expiring a full queue of small requests would cost callers about 5% of their
-            // throughput.
+            // Limit the queue length, because storing and then expiring a full queue of small requests would
+            // cost callers about 5% of their throughput.
             max_requests: 16_384,
             // Even a slow node accepts work immediately until its buffers are full.
             trusts_short_backlog: false,

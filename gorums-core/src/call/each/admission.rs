@@ -11,7 +11,7 @@ use crate::link::node::members::Members;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
 use crate::quorum::tally::Quorum;
 
-/// Reports to admission control which overloaded method the user's function calls.
+/// A callback that records, for admission control, which method called by the user's function is overloaded.
 pub(super) type NestedMethodRecorder = Arc<dyn Fn(&'static str) + Send + Sync>;
 
 /// The admission control state of one `each` call on a configuration.

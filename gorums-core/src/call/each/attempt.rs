@@ -23,7 +23,8 @@ use crate::util::alarm::Alarm;
 pub(super) struct Attempt<T> {
     pub(super) node_index: usize,
     future: BoxFuture<'static, Result<T, Fault>>,
-    /// Set if the call was admitted as a whole, which makes the calls inside its function essential.
+    /// Set if admission control admitted the `each` call as a whole. The calls inside its function are then
+    /// essential, so they are never shed.
     recorder: Option<NestedMethodRecorder>,
     contains_panics: bool,
 }
@@ -54,7 +55,8 @@ impl<T: 'static> Attempt<T> {
         self.contains_panics = true;
     }
 
-    /// Lets calls inside the function mention the longer `each` timeout in their errors when they time out.
+    /// Makes the `each` call's longer `timeout` available to the calls inside the function, so that their
+    /// timeout errors can mention it.
     #[cold]
     pub(super) fn naming_timeout(self, timeout: Option<Duration>) -> Self {
         Self {

@@ -140,8 +140,8 @@ impl<'a, T> Run<'a, T> {
         Poll::Ready(())
     }
 
-    /// Polls the functions that have already been woken. Replies arrive in batches, so many functions finish
-    /// here and never need a task.
+    /// Polls the unfinished functions that have already been woken. Replies arrive in batches, so many
+    /// functions complete here, which avoids spawning a background task for them.
     fn finish_woken_stragglers(&mut self, cx: &mut Context<'_>) {
         self.running_attempts.iter_mut().for_each(Attempt::contain_panics);
         while let Poll::Ready(Some((target, result))) = self.running_attempts.poll_next_unpin(cx) {

@@ -34,7 +34,7 @@ pub(super) struct Options {
     pub(super) stage: Option<Stage>,
     pub(super) max_stragglers: usize,
     pub(super) short_pauses: bool,
-    /// Identifies the user's function, as a method's name identifies other calls.
+    /// The type name of the user's function, which is used in place of a method name.
     pub(super) function_type_name: &'static str,
 }
 
@@ -200,8 +200,8 @@ impl RunState {
         &self.nodes[target].requests
     }
 
-    /// Takes the retries and stages that are due, along with the current time. Timeout steps never occur
-    /// here, because attempts enforce their own timeouts.
+    /// Takes the retries and stages that are due, and returns them with the current time. The result never
+    /// includes an attempt timeout, because each attempt enforces its own.
     #[inline]
     pub(super) fn take_due_steps(&mut self, cx: &mut Context<'_>) -> Option<(Steps, Instant)> {
         let scheduler = self.scheduler.as_mut()?;
@@ -247,7 +247,8 @@ impl RunState {
         let has_token =
             || self.admission.as_ref().is_none_or(|admission| admission.try_take_retry_token(target));
         if let (Some(error), Some(scheduler)) = (&error, &mut *self.scheduler) {
-            // Only an attempt timeout has this kind. The function's own errors have the `Function` kind.
+            // `DeadlineExceeded` always means that the attempt timed out, because errors returned by the
+            // function have the `Function` kind.
             if matches!(error.kind(), NodeErrorKind::DeadlineExceeded) {
                 scheduler.record_timed_out_attempt(node.peer.counters());
             }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use crate::link::flow::handlers::UPLOAD_WINDOW;
 
-/// The fraction of its timeout that an upload of unknown length may lose to waiting. If the timeout is twice
-/// the time that the quorum needs, this is enough for a node that runs at 60% of the quorum's speed.
+/// The fraction of its timeout that an upload of unknown length may spend waiting for slow nodes. If the
+/// timeout is twice the time that the quorum needs, this is enough for a node that runs at 60% of the
+/// quorum's speed.
 const SHARE_FOR_UNKNOWN_LENGTH: f64 = 1.0 / 3.0;
 /// The fraction of its timeout that an upload of known length reserves for replies and forecast errors.
 const SHARE_IN_RESERVE: f64 = 0.2;
@@ -54,8 +55,8 @@ impl Slack {
             [elapsed, self.stalled + stall, timeout].map(|time| time.as_secs_f64());
 
         let chunk_size = self.read_bytes as f64 / self.read_chunks.max(1) as f64;
-        // Everything read so far has been sent to the quorum, but up to one window may be buffered, and one
-        // more chunk may be in progress.
+        // Estimate how many bytes the quorum has consumed. Everything read from the source has been sent, but
+        // up to one flow-control window may still be buffered, and one more chunk may be in progress.
         let consumed = (self.read_bytes as f64 - chunk_size.max(UPLOAD_WINDOW as f64) - chunk_size).max(1.0);
 
         let fastest = self.quorum_seconds_per_byte.unwrap_or(f64::MAX).min(elapsed / consumed);

@@ -57,7 +57,8 @@ impl Ending {
 pub(super) struct EndedCall {
     pub(super) ending: Ending,
     pub(super) is_upload: bool,
-    /// Whether the call withdrew its queued requests just before it ended, to report them as unsent.
+    /// Whether the call withdrew its queued requests just before it ended, so that it could report them as
+    /// unsent.
     pub(super) has_withdrawn: bool,
     pub(super) is_mailbox_overrun: bool,
 }
@@ -66,8 +67,8 @@ pub(super) struct EndedCall {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Disposition {
     pub(super) action: Action,
-    /// Whether the node counts as having missed the call. For a request that moves to the ledger, the ledger
-    /// decides that later.
+    /// Whether the node counts as having missed the call. If the request is still awaiting its reply and
+    /// moves to the node's ledger, the ledger decides this later.
     pub(super) is_missed: bool,
 }
 
@@ -89,11 +90,13 @@ pub(super) enum Action {
 }
 
 impl EndedCall {
-    /// Looks up a request in the table at the top of this file.
+    /// Returns the disposition of a request with this `progress`, according to the table at the top of this
+    /// file.
     #[inline]
     pub(super) fn disposition(self, progress: Progress) -> Disposition {
         let action = match (progress, self.ending) {
-            // A broken stream may have requeued the request since it was withdrawn.
+            // Withdraw the request again, because a stream failure may have requeued it since the first
+            // withdrawal.
             (Progress::Queued, _) if self.has_withdrawn => Action::Withdraw,
             (Progress::Queued, Ending::Success) => Action::Detach,
             (Progress::Queued, _) => Action::WithdrawOrCancel,
@@ -102,8 +105,8 @@ impl EndedCall {
             (Progress::Sent(_), Ending::StagedSuccess) => Action::LeaveRunning,
             (Progress::Sent(_), _) => Action::Cancel,
 
-            // An overrun marks the records as finished, but the requests may still be queued, or their nodes
-            // may still be replying.
+            // A mailbox overrun marks the records as finished, but the requests may still be queued, or their
+            // nodes may still be replying.
             _ if self.is_mailbox_overrun => Action::WithdrawOrCancel,
             _ if self.is_upload => Action::RemoveUploadLane,
             (

@@ -35,7 +35,8 @@ enum Removal {
     Close,
 }
 
-/// The requests of a removed entry, whose dispositions have yet to be carried out.
+/// The requests of a call whose entry has been removed. Each still has to be detached, cancelled or otherwise
+/// handled according to its disposition.
 struct UnsettledRequests {
     call: EndedCall,
     records: Records,
@@ -204,8 +205,8 @@ impl Flight {
         matches!(self.phase, Phase::Succeeded(_)) || self.is_uncancellable
     }
 
-    /// Returns whether the fast path applies: every node that was asked has replied, and any others have
-    /// missed a successful call. On the fast path, the call does not have to copy its records.
+    /// Returns whether the call can end on the fast path, without copying its records. This requires that
+    /// every node that was asked has replied, and that the call either succeeded or asked all of its nodes.
     #[inline]
     fn has_all_replies(&self, entry: &Entry) -> bool {
         self.kind == Kind::Unary
@@ -236,7 +237,8 @@ impl Flight {
         if entry.is_staged() {
             entry.record_unanswered_latencies(Instant::now());
         } else if ending == Ending::Success {
-            // The lock ensures that an arriving reply finds its record either in the entry or in the ledger.
+            // Move the records while holding the entry's lock, so that a concurrent reply always finds its
+            // record in either the entry or the node's ledger.
             self.move_stragglers_to_ledgers(id, call, entry.records());
         }
 
@@ -353,7 +355,7 @@ impl Flight {
         let mut errors = self.take_errors_of_unasked_nodes();
         let Phase::Closed(summary) = &mut self.phase else { return errors };
 
-        // Finish the stored records, so that each node's error is taken only once.
+        // Mark the unfinished records as failed, so that each node's error is taken only once.
         let records = Records::from_slice(&summary.records);
         for record in summary.records.iter_mut().filter(|record| record.progress.is_unfinished()) {
             record.progress = Progress::Failed;

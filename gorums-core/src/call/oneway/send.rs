@@ -111,8 +111,8 @@ impl Setup {
         Ok(())
     }
 
-    /// Starts a call that waits for the handover, and returns it with the number of nodes it needs. Returns
-    /// `None` if the call skips all nodes and has therefore already succeeded.
+    /// Starts a call that waits for its message to reach the transport, and returns the call with the number
+    /// of nodes it needs. Returns `None` if the call skips all nodes and has therefore already succeeded.
     fn start_handover(&mut self, quorum: Quorum, requests: &CallRequests<'_>) -> Option<(Reader, usize)> {
         let skipped = requests.overrides.iter().filter(|node_override| node_override.skipped).count();
         let needed = self.needed_nodes(quorum, skipped);

@@ -39,8 +39,8 @@ impl Reader {
         }
 
         let flight = &self.flight;
-        // A slow node that an upload has dropped reports `DeadlineExceeded`. Before the real deadline, that error must
-        // not turn the call's error into a timeout.
+        // When an upload drops a slow node, that node's error is `DeadlineExceeded`. Unless the call's
+        // deadline has actually been reached, this must not make the whole call's error a timeout.
         let evidence =
             if flight.kind == Kind::Upload && !flight.is_near_or_past_deadline() { &[] } else { &errors[..] };
         let (kind, unanswered_kind) =

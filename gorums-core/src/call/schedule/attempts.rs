@@ -18,7 +18,8 @@ use crate::link::ids::Target;
 pub(in crate::call) struct Attempts {
     pub(in crate::call) scheduler: Scheduler,
     requests: PreparedRequests,
-    /// For each target, whether it may have executed the last attempt: it has replied, or its error was ambiguous.
+    /// For each target, whether the node may have executed the last attempt. This is the case if the node has
+    /// replied, or if its error was ambiguous.
     may_have_run: SmallVec<[bool; 8]>,
     /// Set while a failover with `wait_for_ready` asks other nodes before its first one, which is down.
     is_first_node_postponed: bool,
@@ -100,8 +101,8 @@ impl Attempts {
         error: &NodeError,
         hinted: Option<NodeId>,
     ) -> FailoverStep {
-        // Other nodes would return the same permanent error, unless this node lacks the method, as during a
-        // rolling upgrade.
+        // Treat a permanent error as final, because the other nodes would return it too. The exception is a
+        // node that lacks the method, as can happen during a rolling upgrade.
         let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
             && !error.fault().is_unhandled();
         if is_answer && hinted.is_none() || error.is_ambiguous() && !self.requests.template().idempotent {
@@ -211,8 +212,8 @@ impl Attempts {
     }
 }
 
-/// Returns what a request does if its node is down. A failover does not wait for such a node if a later round
-/// will return to it, or while its first node is postponed.
+/// Returns what happens to a request if its node is down. A failover fails the request instead of waiting if
+/// a later round will retry that node, or if the failover's first node is currently postponed.
 fn if_down(scheduler: &Scheduler, is_first_node_postponed: bool) -> IfDown {
     if is_first_node_postponed || scheduler.is_failover() && scheduler.has_rounds() {
         IfDown::Fail

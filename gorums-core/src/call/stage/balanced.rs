@@ -14,11 +14,11 @@ use crate::util::ordered::sort_by_key;
 
 /// The shortest hedge delay, which is the resolution of Tokio's timers.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(1);
-/// The last hedge is outside the budget, so it waits until a request has taken this multiple of the typical
-/// latency, and at least [`MIN_LAST_HEDGE_DELAY`]. It never waits for more than half of the timeout.
+/// The last hedge is not charged to the hedge budget, so it is sent only after this multiple of the typical
+/// latency, and no sooner than [`MIN_LAST_HEDGE_DELAY`]. Its delay is capped at half of the call's timeout.
 const LAST_HEDGE_MULTIPLE: u32 = 10;
-/// Half of the default timeout, so that a call with a longer timeout, or none, routes around a hung node just
-/// as quickly.
+/// The minimum delay before the last hedge. This is half of the default timeout, so that a call with a longer
+/// timeout, or none, routes around a hung node as quickly as a default call does.
 const MIN_LAST_HEDGE_DELAY: Duration = Duration::from_millis(2_500);
 
 /// The load-balancing state of one call. Dropping it ends the call's pending requests in the balancer.
@@ -54,7 +54,8 @@ impl BalancedCall {
     ) -> Self {
         let mut requests = SmallVec::with_capacity(ids.len());
         for (id, rank) in ids.iter().zip(ranks) {
-            // Connecting measures the round trip, so distant nodes are recognized without being asked.
+            // Connecting measures the round-trip time, so the balancer can identify distant nodes without
+            // sending them a request.
             rank.connect_if_idle();
             let node = Candidate { id: *id, round_trip: rank.round_trip() };
             requests.push(Request { node, sent_at: None });
@@ -62,8 +63,8 @@ impl BalancedCall {
         Self { balancer, requests, round_started_at: now, deadline }
     }
 
-    /// Sorts the node indices in `order` by whose turn it is, for a call that asks `width` nodes first. Pass the
-    /// result to [`take_turns`](Self::take_turns).
+    /// Sorts the node indices in `order` by their position in the round robin, for a call whose first stage
+    /// has `width` nodes. Pass the result to [`take_turns`](Self::take_turns).
     pub(super) fn sort_by_turn(&self, order: &mut [usize], width: usize) -> Turns {
         let candidates: SmallVec<[_; 8]> = order.iter().map(|index| self.requests[*index].node).collect();
         let mut turns = self.balancer.lock().turns(&candidates, width, self.round_started_at);
@@ -132,7 +133,8 @@ impl BalancedCall {
         self.round_started_at.checked_add(delays.next_after(elapsed))
     }
 
-    /// Selects all remaining nodes that may help. Returns when to reconsider the others.
+    /// Selects all remaining nodes that may help the call finish in time. Returns when to reconsider the
+    /// nodes that were not selected.
     ///
     /// Under overload, every call outlasts half of its timeout, and asking all nodes would multiply the load.
     fn select_last_hedge(
@@ -145,8 +147,9 @@ impl BalancedCall {
         let time_left = self.deadline.map_or(Duration::MAX, |deadline| deadline - now);
         let timeout = elapsed.saturating_add(time_left);
 
-        // If the awaited nodes are still replying, the call is probably just queued. The other nodes' queues may
-        // be growing too, so those nodes have to be clearly faster.
+        // If the nodes that were asked are still replying to other calls, this call's requests are probably
+        // just queued. The other nodes' queues may be growing too, so ask those nodes only if they are
+        // clearly faster.
         let is_replying = |request: &Request| {
             request.sent_at.is_none_or(|sent_at| balancer.has_replied_since(request.node.id, sent_at))
         };
@@ -158,7 +161,8 @@ impl BalancedCall {
             let node = self.requests[*index].node;
             match balancer.recent_latency(node, now).filter(|latency| *latency > max_latency) {
                 None => helpful.push(*index),
-                // This call may simply take as long as the recent ones.
+                // Skip this node. Its recent latency is within the timeout, and the call has not yet taken
+                // longer than that, so the pending requests may still finish in time.
                 Some(latency) if (elapsed..timeout).contains(&latency) => {}
                 Some(_) if balancer.has_pending_requests(node.id) => {}
                 Some(_) => doubtful.push(*index),
@@ -171,7 +175,7 @@ impl BalancedCall {
         }
 
         if helpful.len() == selection.unasked_count() {
-            // This also lets a call with rounds return to the nodes that have failed.
+            // Removing the limit also lets a call that retries in rounds ask the failed nodes again.
             selection.raise_wanted_node_count(usize::MAX);
             return None;
         }
@@ -190,7 +194,7 @@ impl BalancedCall {
         let round_trip = pending.map(|request| request.node.round_trip).max().unwrap_or_default();
         let typical = balancer.typical_latency(round_trip);
 
-        // The last hedge upholds G2, so an outdated average must not postpone it.
+        // Guarantee G2 depends on the last hedge, so do not let an outdated average postpone it.
         let current = typical.filter(|_| balancer.has_recent_reply(self.round_started_at));
         let mut last =
             current.unwrap_or_default().saturating_mul(LAST_HEDGE_MULTIPLE).max(MIN_LAST_HEDGE_DELAY);
@@ -223,8 +227,8 @@ impl Drop for BalancedCall {
 }
 
 impl HedgeDelays {
-    /// Returns the delay of the check that follows the one at `elapsed`. Once a call is late, its checks back
-    /// off exponentially.
+    /// Returns the time of the next check, given a check at `elapsed`. Both are measured from the start of
+    /// the round. Once a call is late, its checks back off exponentially.
     fn next_after(&self, elapsed: Duration) -> Duration {
         let first = self.first.unwrap_or(MIN_HEDGE_DELAY);
         let next = if elapsed < first { first } else { elapsed.saturating_mul(2) };

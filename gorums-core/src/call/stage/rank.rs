@@ -37,8 +37,8 @@ impl<'a> Rank<'a> {
     }
 
     /// Returns the network round-trip time, or zero if it is unknown. A busy connection is not pinged, so its
-    /// last ping may have been measured during a fault. The node's average latency is an upper bound that
-    /// stays current.
+    /// last ping may date from a past fault. The result is therefore capped at the node's average latency,
+    /// which stays up to date.
     pub(super) fn round_trip(&self) -> Duration {
         let ping = self.counters.last_ping().unwrap_or_default();
         self.latency.map_or(ping, |latency| ping.min(latency))
@@ -55,7 +55,8 @@ impl<'a> Rank<'a> {
         ((self.is_unusable, self.has_failed_without_reply), self.latency)
     }
 
-    /// Records that a call preferred other nodes. Returns whether this node is due for a latency probe.
+    /// Records that a call skipped this node in favor of others. Returns whether this node is due for a
+    /// latency probe.
     pub(super) fn record_skipped(&self, now: Instant) -> bool {
         !self.is_unusable && self.counters.latency.record_skipped(now)
     }
@@ -75,8 +76,8 @@ pub(in crate::call) fn failover_order(nodes: &[Node], first: &Node) -> Order {
     order.retain(|index| nodes[*index] != *first);
     sort_by_key(&mut order, |index| Rank::of(&nodes[*index]).key());
 
-    // Averages are not trusted after a latency probe. A node with a hung disk may still answer probes that
-    // only read, and would then stall a write after every probe.
+    // Once a latency probe has run, an improved average no longer shows that a node has recovered. A node
+    // with a hung disk may still answer read-only probes, and would then stall a write after every probe.
     let trusts_averages = !nodes.iter().any(|node| node.counters().latency.has_been_probed());
     sort_by_key(&mut order, |index| {
         let node = &nodes[*index];

@@ -73,7 +73,8 @@ impl Stages {
         }
 
         if matches!(self.hedge, Hedge::OneByOne) && !nodes.is_empty() {
-            // The deferred nodes together count as one share of the remaining time.
+            // Split the remaining time evenly between this node and the nodes that have not been asked. All
+            // deferred nodes together get one more share.
             let others = self.selection.unasked_count() + self.selection.deferred().len().min(1);
             let now = Instant::now();
             self.next_stage_at = self.deadline.map(|deadline| now + (deadline - now) / (others as u32 + 1));
@@ -122,8 +123,8 @@ impl Stages {
             self.selection.recall(*node);
         }
         if matches!(self.hedge, Hedge::OneByOne) {
-            // Unresponsive nodes that the call moved past may have failed since then. Regardless, the call
-            // asks only one node at a time.
+            // Nodes that the call stopped waiting for may have failed in the meantime. Do not ask a
+            // replacement for each of them, because the call must ask only one node at a time.
             self.selection.want_one_more_node(failures);
         }
     }

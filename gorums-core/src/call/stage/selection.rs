@@ -13,7 +13,7 @@ pub(in crate::call) type Order = SmallVec<[usize; 8]>;
 /// [`QuorumRule::would_decide`](crate::quorum::QuorumRule::would_decide).
 pub(crate) type WouldDecide<'a> = &'a dyn Fn(&[NodeId], &dyn Fn(NodeId) -> bool) -> Option<bool>;
 
-/// A stand-in for callers without a rule. It answers "unknown" for every set of nodes.
+/// A placeholder for calls without a quorum rule. It returns `None`, meaning unknown, for every set of nodes.
 pub(in crate::call) const NO_RULE: WouldDecide<'static> = &|_, _| None;
 
 pub(in crate::call) struct Selection {

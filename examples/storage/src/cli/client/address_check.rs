@@ -11,7 +11,8 @@ use storage::proto::RegistersNodeClient;
 use crate::cli::args::Connection;
 use crate::cli::client::run::CallFailure;
 
-/// Fails if node `id` is a member with a different saved address, and does not answer at `address`.
+/// Checks that a member that is moving to a new `address` is reachable there. Does nothing if node `id` is
+/// not a member, or if its address is unchanged.
 pub(super) async fn check(
     store: &Store,
     connection: &Connection,

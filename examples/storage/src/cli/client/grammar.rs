@@ -2,7 +2,8 @@
 
 use clap::{Arg, Command};
 
-/// The position in the command tree that a list of words leads to. The first word names a command.
+/// The command, operation and arguments that a list of words selects in the command tree. The first word
+/// names the command.
 pub(crate) struct Position<'a> {
     pub(crate) command: &'a Command,
     pub(crate) operation: Option<&'a Command>,

@@ -80,8 +80,8 @@ fn read(
             match runtime.block_on(session.line(line, Source::Prompt, interrupted.as_mut())) {
                 Next::Continue => {}
                 Next::Interrupted => {
-                    // Like a shell, discard any lines that were pasted or typed ahead. The editor has
-                    // buffered some of them, so replace it.
+                    // Like a shell, discard any lines that were pasted or typed ahead. Some of them are in
+                    // the editor's buffer, so create a new editor.
                     let history = std::mem::take(editor.history_mut());
                     let new = config().and_then(|config| Editor::with_history(config, history));
                     *editor = new.map_err(Failure::Prompt)?;

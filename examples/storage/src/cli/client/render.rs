@@ -32,7 +32,8 @@ pub(crate) fn level(level: usize, last: usize) -> String {
     format!("{FAINT}(level {level} of {last}){FAINT:#}")
 }
 
-/// Formats a key or value for output. It is made printable on a terminal, and left unchanged otherwise.
+/// Formats a key or value for output. If stdout is a terminal, control characters are escaped and invalid
+/// UTF-8 is replaced. Otherwise, the bytes are unchanged.
 pub(crate) fn bytes(bytes: &[u8]) -> Cow<'_, [u8]> {
     if !output::is_terminal() {
         return Cow::Borrowed(bytes);
@@ -85,14 +86,15 @@ pub(crate) fn nodes(configuration: &Configuration, local: Option<&LocalCluster>)
     )
 }
 
-/// Returns whether a node rejected a call by replying with its membership view. That is how clients learn the
-/// members, so it is not a real error.
+/// Returns whether a node rejected a call by replying with its membership view. Clients learn the members
+/// from these replies, so they are not real errors.
 fn is_new_view(kind: &NodeErrorKind) -> bool {
     // The view is carried in the status details. The store's own errors with this code have no details.
     matches!(kind, NodeErrorKind::Status(status) if status.code() == Code::FailedPrecondition && !status.details().is_empty())
 }
 
-/// Formats an aligned table on a terminal; otherwise, rows with tabs between the cells and no headings.
+/// Formats a table. On a terminal, the columns are aligned and have headings. Otherwise, the cells are
+/// separated by tabs, and there are no headings.
 pub(crate) fn table(headings: &[&str], mut rows: Vec<Vec<String>>) -> String {
     if !output::is_terminal() {
         return rows.iter().map(|row| row.join("\t")).collect::<Vec<_>>().join("\n");

@@ -172,8 +172,8 @@ impl Runner {
         }
     }
 
-    /// Connects to every node that answers in time. Otherwise, each connection is opened by the first call to
-    /// that node.
+    /// Opens connections to all nodes, waiting no longer than the call timeout. Without this step, each
+    /// connection is opened by the first call to its node.
     pub(crate) async fn dial(&mut self) {
         if !self.dialled {
             self.dialled = true;
@@ -235,7 +235,7 @@ impl Runner {
         Ok(Next::Continue)
     }
 
-    /// Starts a new node if it has no address and the other nodes run in this process.
+    /// Starts the `new` node in this process, if the user gave no address for it and the cluster is local.
     async fn start(&mut self, new: &mut NewNode) -> Result<(), Failure> {
         if let (None, Some(local)) = (&new.address, &mut self.local) {
             let address = local.add(new.id).await?;

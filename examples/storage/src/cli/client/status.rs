@@ -51,7 +51,8 @@ impl Status {
         Self { view: store.members().view(), nodes, replies, at: Instant::now(), mixed }
     }
 
-    /// Returns each node's problems: why it did not answer or, if it did, any problems with its machine.
+    /// Returns each node's problems. These are the cause of the error if the node did not answer, and
+    /// otherwise any problems that it reports with its machine.
     pub(crate) async fn problems(&self, store: &Store) -> Problems {
         let answered = self.replies.iter().filter(|(_, reply)| reply.is_ok()).map(|(id, _)| *id);
         let mut problems = diagnosis::problems(&store.members().configuration().only(answered)).await;
@@ -78,8 +79,8 @@ impl Status {
     }
 
     /// Formats a table with one row per node. `lag` is the number of keys that the node is known to have
-    /// missed, and `hints` is the number that it holds for other nodes. Reads and writes are totals since the
-    /// node started, or rates since `before`.
+    /// missed, and `hints` is the number of hints that it stores for other nodes. Reads and writes are shown
+    /// as rates if `before` is given, and otherwise as totals since the node started.
     pub(crate) fn table(&self, before: Option<&Self>) -> String {
         render::table(&HEADINGS, self.nodes.iter().map(|node| self.row(node, before)).collect())
     }
@@ -154,7 +155,8 @@ impl Status {
             }
             reply => {
                 let state = match reply {
-                    // A longer state would not fit in 80 columns. The cause is printed below the table.
+                    // On a terminal, show only "down", because an error description would not fit in 80
+                    // columns. The cause is printed below the table.
                     Some(Err(_)) if output::is_terminal() => "down".to_owned(),
                     Some(Err(error)) => render::short_description(error.kind()),
                     _ => unknown(),
@@ -180,8 +182,8 @@ fn progress(comparison: Comparison) -> String {
     format!("{} % of node {}", percent(comparison), comparison.node)
 }
 
-/// Shows the progress of the node that is furthest from finishing its copy. If no node is copying, shows what
-/// the change is waiting for.
+/// Shows the progress of a membership change, based on the node that is furthest from finishing its copy. If
+/// no node is copying, shows what the change is waiting for.
 pub(crate) async fn show_progress(store: &Store) -> Infallible {
     let bar = output::ProgressBar::new();
     let mut done = 0;

@@ -132,7 +132,8 @@ mod tests {
         assert_eq!(decide(4, 0, &[1, 3]), outdated(&[1, 3]));
         assert_eq!(decide(3, 1, &[1]), outdated(&[1]));
 
-        // Two rejections doom the write, but the outcome is not reported until a majority has replied.
+        // After two rejections, the write can no longer succeed, but the outcome is not reported until a
+        // majority has replied.
         assert_eq!(decide(2, 0, &[1, 3]), Decision::Pending);
     }
 }

@@ -9,7 +9,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The last hedge fires after half of this timeout, when 2 s have passed and 2 s remain.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Whether the awaited node has replied to other calls in the meantime.
+/// Whether the node that the call is waiting for has replied to other calls in the meantime.
 #[derive(Clone, Copy, Debug)]
 enum Awaited {
     Silent,
@@ -51,7 +51,7 @@ fn record_reply(balancer: &mut Balancer, node: Candidate, latency: Duration, now
 /// Runs the last hedge of a call that has asked node 0. The `spares` are nodes 1 and up.
 fn last_hedge(awaited: Awaited, spares: &[Spare], budget: Budget) -> LastHedge {
     let shared = Balancers::default().of_method("read", Some(1));
-    // Leave time for the replies that precede the call.
+    // Start the call in the future, so that replies can be recorded before its start time.
     let start = Instant::now() + 2 * TIMEOUT;
     let now = start + TIMEOUT / 2;
 
@@ -94,7 +94,7 @@ fn last_hedge_asks_a_node_only_if_it_may_help() {
     // Each case lists the inputs, whether the spare node is asked, and whether any hedge budget remains
     // afterwards.
     for (awaited, spare, budget, is_asked, is_budget_left) in [
-        // A node that may reply in time is asked outside the budget.
+        // A node that may reply in time is asked without using the hedge budget.
         (Silent, Unmeasured, Empty, true, false),
         (Silent, Idle(2_000), Empty, true, false),
         (Silent, Busy(2_000), Empty, true, false),
@@ -104,11 +104,12 @@ fn last_hedge_asks_a_node_only_if_it_may_help() {
         (Replying, Idle(1_500), Empty, false, false),
         (Replying, Idle(1_500), Available, true, false),
         (Replying, Busy(1_500), Available, false, true),
-        // The call has not yet taken longer than the spare's last reply, so it may still finish just as
-        // quickly.
+        // The call has not yet run for longer than the spare node's last latency, so it may still finish
+        // without a hedge.
         (Replying, Idle(2_000), Available, false, true),
         (Silent, Idle(3_999), Available, false, true),
-        // A node that was slower than the timeout is asked within the budget, once it is idle.
+        // A node whose last reply took at least the whole timeout is asked only if it is idle and the budget
+        // has a hedge left.
         (Silent, Idle(4_000), Available, true, false),
         (Silent, Idle(4_000), Empty, false, false),
         (Silent, Busy(4_000), Available, false, true),
