@@ -58,7 +58,7 @@ fn rolling_upgrade_loses_no_writes() {
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
-fn cluster_id_is_stable_while_nodes_are_old_or_down() {
+fn cluster_id_is_stable_while_nodes_run_old_release_or_are_down() {
     let cluster = cluster();
     (1..=3).for_each(|id| cluster.start(id, Old));
     cluster.run(New, "put before v");

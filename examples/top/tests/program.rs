@@ -93,7 +93,7 @@ async fn prints_tables_until_pipe_is_closed() {
 }
 
 #[tokio::test]
-async fn connects_with_ids_and_tls_or_shows_the_cause() {
+async fn connects_with_node_ids_and_tls_and_explains_connection_failures() {
     let directory = Directory::new(None, "top");
     let issuer = Certificates::new(directory.path());
     let node_options = issuer.options("node", Some(7));

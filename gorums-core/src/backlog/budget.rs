@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn default_tolerance_keeps_node_that_runs_at_half_speed_or_drains_quickly() {
+    fn by_default_node_misses_nothing_if_it_runs_at_half_speed_or_drains_quickly() {
         for (tolerance, kept_from) in [(Tolerance::FUNCTIONS, 50), (Tolerance::REQUESTS, 25)] {
             for taken in 0..=110 {
                 let Counts { calls, missed } = Model::with(tolerance).run(10_000, taken);
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn short_pauses_keeps_node_above_three_quarters_speed_and_limits_cost_of_slower_node() {
+    fn short_pauses_waits_for_slightly_slow_node_and_bounds_throughput_loss() {
         for taken in 0..=110 {
             let Counts { calls, missed } = Model::new().run(10_000, taken);
             assert!(taken < 78 || missed == 0, "{taken}: {missed} missed");
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn filling_buffers_after_lag_does_not_restore_budget() {
+    fn briefly_accepting_work_after_lag_does_not_restore_wait_budget() {
         let mut model = Model::new();
         assert!(model.run(1_000, 0).missed > 0);
 

@@ -70,7 +70,7 @@ fn node_twice_as_slow_gets_an_eighth_as_many_turns() {
 }
 
 #[test]
-fn distant_node_is_avoided_until_near_node_latency_exceeds_its_round_trip() {
+fn distant_node_is_avoided_until_near_nodes_take_longer_than_round_trip_to_it() {
     let mut fixture = Fixture::new(&[MS, 80 * MS]);
     fixture.request(0, 70 * MS, Outcome::Replied);
     assert_close(&fixture.count_choices(1)[1..], &[CALLS / 100]);

@@ -45,7 +45,7 @@ impl Subject for Store {
 }
 
 #[test]
-fn readme_recovery_loses_no_writes_after_another_disk_loss() {
+fn cluster_recovered_per_readme_keeps_writes_after_another_disk_loss() {
     disaster::recover_and_lose_another_disk(&mut Store::default());
 }
 
@@ -84,7 +84,7 @@ fn recovery_advice_starts_with_dry_run() {
 }
 
 #[test]
-fn node_with_peers_missing_from_its_list_warns_once_per_start() {
+fn node_warns_once_per_start_if_members_are_missing_from_its_node_list() {
     let mut cluster = Processes::start("grown", 1, 2, |_| Vec::new());
     let warnings = |cluster: &Processes, id| log(cluster, id).matches("could found a second cluster").count();
     cluster.ok(&["put", "k", "v", "--timeout=60s"]);

@@ -58,7 +58,7 @@ fn node_refuses_to_start_without_log_or_state() {
 }
 
 #[test]
-fn late_initial_member_restores_quorum_with_logged_advice() {
+fn following_logged_advice_lets_late_initial_member_restore_quorum() {
     let [_, after] = late_member::follow_advice(crate::cluster::program, [&["put", "k", "v"], &["get", "k"]]);
     assert!(after.starts_with("v (revision "), "{after}");
 }

@@ -72,7 +72,7 @@ fn prompt_exits_at_end_of_input() {
 }
 
 #[test]
-fn stores_values_verbatim_or_warns() {
+fn values_are_stored_verbatim_unless_a_warning_is_printed() {
     let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("raft-value");
     std::fs::write(&file, b"a\xff\n").unwrap();
     let from_file = format!("put-file c '{}'", file.display());
@@ -130,7 +130,7 @@ fn ctrl_c_between_commands_discards_rest_of_paste() {
 }
 
 #[test]
-fn nodes_exit_with_the_prompt() {
+fn nodes_exit_when_the_prompt_exits() {
     // Closing a terminal sends SIGHUP.
     for end in ["exit\n", "TERM", "HUP", "KILL"] {
         let mut terminal = prompt(&directory("raft-outlived"), "data");

@@ -167,7 +167,7 @@ fn cluster_makes_progress_with_one_bad_disk() {
 /// fail.
 #[test]
 #[ignore = "slow: simulates whole clusters"]
-fn reads_without_read_index_are_caught() {
+fn history_check_detects_stale_reads_if_read_index_is_skipped() {
     let depose_leader = |defect| {
         Simulation::new().fixed_seeds(1..2).shrink(false).try_run(async move |sim| {
             let cluster = cluster(&sim, defect);

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lost_nested_call_stays_ambiguous() {
+    async fn ambiguous_nested_call_error_is_still_ambiguous_for_outer_caller() {
         let nodes = MockNodes::<Peer>::new(1);
         let mut held = nodes[0].0.hold();
         let peers = nodes.configuration().clone();

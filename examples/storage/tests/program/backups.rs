@@ -33,7 +33,7 @@ pub async fn scan_all(store: &Store) -> Vec<(Bytes, Bytes)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backup_taken_under_load_survives_interrupted_restore() {
+async fn interrupted_restore_of_backup_taken_under_load_can_be_rerun() {
     let directory = tempdir().unwrap();
     let mut world = World::start(3, Options::default()).await;
     let file = directory.path().join("backup");
@@ -205,7 +205,7 @@ fn values_and_backups_can_be_piped() {
 }
 
 #[test]
-fn empty_store_overwrites_backup_only_with_force() {
+fn backup_of_empty_store_overwrites_earlier_backup_only_with_force() {
     let empty = Server::alone();
     let directory = tempdir().unwrap();
     let file = directory.path().join("nightly");

@@ -75,7 +75,7 @@ fn relocate_and_write(copy: &Cluster) {
 }
 
 #[test]
-fn store_restored_from_newest_rolling_copy_keeps_new_writes() {
+fn writes_made_after_restore_from_newest_directory_copy_are_kept() {
     let (cluster, servers) = start_cluster("rolling");
     let copies = cluster.data.join("copies");
     let mut running = Vec::new();
@@ -106,7 +106,7 @@ fn store_restored_from_newest_rolling_copy_keeps_new_writes() {
 }
 
 #[test]
-fn copy_with_unknown_addresses_requires_relocate() {
+fn copied_directory_needs_relocate_flag_to_start_at_new_address() {
     let (mut original, servers) = start_cluster("unlisted");
     let founders = original.addresses.join(",");
     let (fourth, address) = start_new_node(&original, 4);
@@ -139,7 +139,7 @@ fn copy_with_unknown_addresses_requires_relocate() {
 }
 
 #[test]
-fn copy_at_former_addresses_of_its_store_requires_relocate() {
+fn copied_directory_needs_relocate_flag_even_at_addresses_the_original_vacated() {
     let (mut original, servers) = start_cluster("moved");
     let old_addresses = original.addresses.clone();
     let new_addresses = other_addresses(&original, 3);

@@ -40,7 +40,7 @@ async fn full_disks_reject_puts_but_allow_gets_and_deletes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn value_that_cannot_be_written_back_can_be_deleted() {
+async fn delete_succeeds_when_full_disks_prevent_write_back() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     store.put("k", "old").await.unwrap();
@@ -84,7 +84,7 @@ fn deleting_keys_and_restarting_frees_space_on_a_real_disk() {
 }
 
 #[test]
-fn metrics_cover_disk_and_calls_and_health_requires_majority() {
+fn node_exports_metrics_for_disk_and_calls_and_health_check_needs_majority() {
     let cluster = Cluster::new("measured");
     let http_address = free_addresses(1).remove(0);
     let nodes = cluster.addresses.join(",");

@@ -9,7 +9,7 @@ use test_support::blocking::eventually;
 use crate::common::{Cluster, Server, assert_failed, free_addresses, run};
 
 #[test]
-fn wrong_id_does_not_claim_unused_directory() {
+fn unused_directory_is_reusable_after_start_with_wrong_id() {
     let cluster = Cluster::new("unclaimed");
     let data = cluster.data.join("2");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -21,7 +21,7 @@ fn replacement_node_detects_its_lost_disk() {
 }
 
 #[test]
-fn initial_member_detects_its_lost_disk_under_new_names() {
+fn initial_member_detects_lost_disk_even_if_host_names_changed() {
     let cluster = Cluster::new("lost-renamed");
     let [_first, second, _third] = start(&cluster);
     drop(second);
@@ -32,7 +32,7 @@ fn initial_member_detects_its_lost_disk_under_new_names() {
 }
 
 #[test]
-fn new_node_that_lists_itself_is_told_to_join_or_replace() {
+fn new_node_in_its_own_node_list_fails_with_advice_to_join_or_replace() {
     let cluster = Cluster::new("lost-outsider");
     let _servers = start(&cluster);
     let nodes = [cluster.addresses.clone(), free_addresses(1)].concat().join(",");

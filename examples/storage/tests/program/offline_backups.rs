@@ -13,7 +13,7 @@ fn save(cluster: &Cluster, file: &str, node: &str) -> Run {
 }
 
 #[test]
-fn store_without_majority_can_be_recovered_as_errors_advise() {
+fn following_error_advice_recovers_store_that_lost_its_majority() {
     let cluster = Cluster::new("rescued");
     let [first, second, third] = [1, 2, 3].map(|id| cluster.start(id));
     cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
@@ -39,7 +39,7 @@ fn store_without_majority_can_be_recovered_as_errors_advise() {
 }
 
 #[test]
-fn only_member_with_keys_overwrites_backup() {
+fn empty_or_non_member_directory_cannot_overwrite_existing_backup() {
     let cluster = Cluster::new("rescue-kept");
     let servers = [1, 2, 3].map(|id| cluster.start(id));
     let path = |name: &str| cluster.data.join(name).display().to_string();

@@ -103,7 +103,7 @@ async fn piped_output_preserves_raw_bytes() {
 /// The exit code for an ambiguous write takes precedence. The codes for the later failures would wrongly
 /// imply that no data has changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ambiguous_write_determines_exit_code() {
+async fn exit_code_reports_ambiguous_write_despite_later_failures() {
     let lose_writes = async |call: ServerCall, next: Next| match call.method() {
         "storage.Registers.Write" => Err(Status::unknown("it may be stored")),
         _ => next.run(call).await,

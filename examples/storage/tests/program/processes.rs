@@ -92,7 +92,7 @@ fn client_keeps_working_when_servers_die() {
 }
 
 #[test]
-fn nested_calls_need_peers() {
+fn nested_calls_fail_on_server_without_peers() {
     let server = Server::alone();
     let run = run_on(&[&server.address], "qc write k v; qc nread k; qc nwrite k w; qc read k");
 
@@ -179,7 +179,7 @@ fn servers_exit_when_cluster_command_is_killed() {
 /// On Windows, a process cannot open a socket without `SystemRoot`.
 #[test]
 #[cfg(target_os = "linux")]
-fn child_nodes_inherit_only_system_root() {
+fn child_nodes_inherit_no_environment_variable_except_system_root() {
     let mut program = crate::common::program();
     program.args(["cluster", "--size", "1"]).env("SystemRoot", r"C:\Windows").env("STORAGE_TIMEOUT", "3s");
 

@@ -44,7 +44,7 @@ fn store_restored_from_newest_copy_survives_disk_loss() {
 }
 
 #[test]
-fn store_restored_from_copies_of_one_shutdown_survives_disk_loss() {
+fn store_restored_from_copies_taken_during_full_shutdown_survives_disk_loss() {
     for has_moved in [false, true] {
         let (old, [first, second, third]) = start_cluster(&format!("recovery-stop-{has_moved}"));
 

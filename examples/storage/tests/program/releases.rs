@@ -144,7 +144,7 @@ fn incompatible_data_is_rejected_and_left_unmodified() {
 }
 
 #[test]
-fn f4fab93_server_flags_still_work_and_allow_empty_restart() {
+fn server_flags_of_release_f4fab93_work_and_allow_restart_without_data() {
     let addresses = free_addresses(2);
     let [one, two] = [addresses[0].as_str(), addresses[1].as_str()];
     let mut first = spawn_program(&["--listen", one, "--peers", two]);
@@ -165,7 +165,7 @@ fn f4fab93_server_flags_still_work_and_allow_empty_restart() {
 }
 
 #[test]
-fn f4fab93_cluster_flag_still_works() {
+fn cluster_flag_of_release_f4fab93_still_works() {
     let addresses = free_addresses(3).join(",");
     let mut cluster = spawn_program(&["--cluster", &addresses]);
 

@@ -357,7 +357,7 @@ async fn rejoining_node_discards_its_old_data() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleted_keys_are_forgotten_when_every_node_has_deleted_them() {
+async fn tombstones_are_removed_once_every_node_has_them() {
     let mut world = World::start(3, Options::default()).await;
     let store = world.client(1);
     put_many(&store, 0..20).await;
@@ -392,7 +392,7 @@ async fn deleted_keys_are_forgotten_when_every_node_has_deleted_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_deleted_keys_are_forgotten_in_one_round() {
+async fn many_tombstones_are_removed_in_one_round() {
     let world = World::start(3, Options::default()).await;
     let store = world.client(1);
     store.members().refresh().await.unwrap();

@@ -147,7 +147,7 @@ async fn original_disk_is_rejected_if_its_copy_stored_anything() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whole_store_can_be_restored_from_copies_of_one_shutdown() {
+async fn store_can_be_restored_from_copies_taken_while_all_nodes_were_down() {
     let mut world = World::start(3, Options::default()).await;
     put(&world, "first").await;
 

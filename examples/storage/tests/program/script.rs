@@ -131,7 +131,7 @@ fn exits_quietly_when_stdout_is_closed() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn unwritable_stdout_fails_reads_but_not_writes() {
+fn unwritable_stdout_fails_read_commands_but_not_write_commands() {
     let server = crate::common::Server::alone();
     let client = |arguments: &[&str]| {
         let mut program = program();

@@ -59,7 +59,7 @@ fn start(network: &Network, id: u32, host: &str, cluster: Option<ClusterId>, fir
 }
 
 #[tokio::test(start_paused = true)]
-async fn initial_members_from_523aeab_with_different_spellings_remain_one_store() {
+async fn members_upgraded_from_523aeab_agree_on_cluster_id_despite_address_aliases() {
     for (aliased, existing_id) in [(1, None), (3, None), (3, Some(ClusterId::random()))] {
         let network = Network::new();
         let started = [1, 2, 3].map(|id| {

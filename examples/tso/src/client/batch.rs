@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dropped_call_does_not_affect_its_batch() {
+    async fn dropping_one_call_does_not_affect_others_in_its_batch() {
         let server = Server::new();
         let batches = Batches::default();
         let first = alone(batches.join(1, server.ask()));

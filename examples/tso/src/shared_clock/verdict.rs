@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn every_quorum_of_old_and_new_nodes_gives_a_verdict() {
+    fn any_majority_yields_a_verdict_even_with_nodes_on_old_release() {
         for voters in 1..=7 {
             for (old, new) in (0..voters).flat_map(|old| (0..voters - old).map(move |new| (old, new))) {
                 for spread_ms in [0, 5_000] {

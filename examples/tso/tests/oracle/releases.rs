@@ -19,7 +19,7 @@ async fn start(storage: Storage, application: impl Application) -> Result<Node, 
 
 /// Checks the mark directly, because timestamps would increase with the clock even if the mark were lost.
 #[tokio::test(start_paused = true)]
-async fn mark_from_each_release_covers_its_last_timestamp() {
+async fn saved_mark_from_each_release_is_not_below_last_granted_timestamp() {
     for fixture in recorded("tso") {
         let last = std::fs::read_to_string(fixture.join("answers")).unwrap();
         let last = Timestamp::from_raw(last.trim().parse().unwrap()).physical();

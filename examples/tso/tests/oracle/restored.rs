@@ -11,7 +11,7 @@ use crate::embedded::Cluster;
 /// The leader raises the mark periodically, even when idle, so every copy of a directory lacks some log
 /// entries.
 #[tokio::test(start_paused = true)]
-async fn old_copy_is_rejected_only_if_timestamps_were_granted_under_missing_mark() {
+async fn old_copy_is_rejected_only_if_it_lacks_a_mark_used_to_grant_timestamps() {
     for is_idle in [true, false] {
         let mut cluster = Cluster::start(1).await;
         let client = cluster.client();
@@ -44,7 +44,7 @@ async fn old_copy_is_rejected_only_if_timestamps_were_granted_under_missing_mark
 /// The old cluster may have granted timestamps up to its clock plus the reserve. If the clock has since
 /// stepped back, the saved mark is the higher bound.
 #[tokio::test(start_paused = true)]
-async fn recovered_oracle_starts_above_mark_and_clock_plus_reserve() {
+async fn recovered_oracle_starts_above_any_timestamp_old_cluster_could_have_granted() {
     for shift_ms in [-20_000, 20_000] {
         let mut cluster = Cluster::start(2).await;
         let client = cluster.client();

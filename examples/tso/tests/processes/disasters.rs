@@ -69,7 +69,7 @@ impl Subject for Oracle {
 }
 
 #[test]
-fn readme_recovery_keeps_timestamps_increasing_after_another_disk_loss() {
+fn oracle_recovered_per_readme_keeps_timestamps_increasing_after_another_disk_loss() {
     disaster::recover_and_lose_another_disk(&mut Oracle::default());
 }
 
@@ -83,7 +83,7 @@ fn serve(id: u32, nodes: &str, data: &str, options: &[&str]) -> Process {
 /// The old cluster granted timestamps two days ahead of the clock, but the directory's mark is only one day
 /// ahead.
 #[test]
-fn recover_warns_about_future_mark_and_floor_raises_it() {
+fn recover_warns_if_mark_is_ahead_of_clock_and_floor_flag_raises_mark() {
     let directory = Directory::new(None, "tso-floor");
     let data = directory.path().to_str().unwrap();
     let address = free_addresses(1).unwrap().remove(0);

@@ -64,7 +64,7 @@ fn node_refuses_to_start_without_log() {
 }
 
 #[test]
-fn late_initial_member_restores_quorum_with_logged_advice() {
+fn following_logged_advice_lets_late_initial_member_restore_quorum() {
     let outputs = late_member::follow_advice(program, [&["get"]; 2]);
     let [before, after] = outputs.map(|output| output.split(' ').next().unwrap().parse::<u64>().unwrap());
     assert!(before < after, "{after} came after {before}");

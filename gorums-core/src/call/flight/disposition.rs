@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn uploads_and_overruns_clean_up_only_requests_that_are_not_in_flight() {
+    fn upload_and_overrun_cleanup_does_not_apply_to_in_flight_requests() {
         for (is_upload, is_mailbox_overrun, cleanup) in
             [(true, false, RemoveUploadLane), (false, true, WithdrawOrCancel), (true, true, WithdrawOrCancel)]
         {

@@ -132,7 +132,7 @@ fn last_hedge_skips_slow_node_and_reconsiders_it_later() {
 }
 
 #[test]
-fn one_hedge_from_the_budget_covers_all_idle_slow_nodes() {
+fn asking_all_idle_slow_nodes_takes_only_one_hedge_from_the_budget() {
     let mut hedge = last_hedge(Silent, &[Idle(5_000), Idle(6_000)], Available);
 
     hedge.asked.sort_unstable();
