@@ -109,8 +109,8 @@ async fn lagging_node_frees_its_queue_and_recovers() {
     let (cluster, nodes) = with_hung_node().await;
     let node = nodes.node(2).unwrap();
 
-    // Use up the credit with requests that never expire. Otherwise, the server would drop them and grant more
-    // credit.
+    // Use up the flow-control credit with requests that never expire. If they expired, the server would drop
+    // them and grant more credit.
     while node.stats().queue.queued == 0 {
         nodes.write(block()).no_timeout().first().await.unwrap();
         sleep(MS).await;
@@ -167,8 +167,8 @@ async fn stalled_upload_does_not_poll() {
     upload.await.unwrap().unwrap();
 
     assert!(start.elapsed() >= 2_000 * MS, "the upload finished too early: {:?}", start.elapsed());
-    // The budget and the stall timeout are checked 13 times, and Tokio parks up to four times per timer.
-    // Polling would cause 100 wake-ups.
+    // The budget and the stall timeout are checked 13 times, and Tokio parks up to four times per timer, so
+    // allow 60 wake-ups. Polling would cause 100.
     assert!(wakeups() - before <= 60, "{} wake-ups during the stall", wakeups() - before);
 }
 

@@ -26,7 +26,7 @@ pub(crate) fn spawn_on(runtime: &Handle, task: Task) -> JoinHandle<()> {
     runtime.spawn(task)
 }
 
-/// Boxes a future as a trait object, in the caller's codegen unit.
+/// Boxes a future as a trait object, so that its code is compiled in the caller's codegen unit.
 ///
 /// A wrapper such as `Timeout<F>` or `Pin<Box<F>>` would be compiled in another unit, along with a copy of
 /// all the code that `F` uses.
@@ -71,8 +71,8 @@ impl AbortSignal {
         &self.token
     }
 
-    /// Runs `task` until it completes or the signal is raised. Await this directly in a task, because only
-    /// the first waker is registered.
+    /// Runs `task` until it completes or the signal is raised. The signal wakes only the waker from the first
+    /// poll, so await this future directly in a task, where the waker never changes.
     pub(crate) async fn run_until_raised<F: Future + ?Sized>(
         &self,
         mut task: Pin<&mut F>,

@@ -69,7 +69,7 @@ pub enum DecodeError {
     /// A reply has more metadata than this end accepts.
     #[error("the metadata of a reply is larger than the limit of {limit} bytes")]
     Metadata {
-        /// The limit.
+        /// The maximum metadata size, in bytes.
         limit: usize,
     },
 }
@@ -175,8 +175,8 @@ pub(crate) fn encode_status(buf: &mut BytesMut, id: u64, method: &str, status: &
     finish(buf, start);
 }
 
-/// Writes a message up to the content of its last field, whose key and length are given in `last`. Returns
-/// the offset at which the message starts.
+/// Writes everything in a message except the content of its last field. `last` holds that field's key and
+/// length. Returns the offset at which the message starts.
 #[inline(always)]
 fn begin(buf: &mut BytesMut, outline: &Outline<'_>, last: Option<(u8, usize)>) -> usize {
     let start = buf.len();
@@ -200,7 +200,8 @@ fn begin(buf: &mut BytesMut, outline: &Outline<'_>, last: Option<(u8, usize)>) -
         put_number(buf, [key], len as u64);
     }
 
-    // Reserve last, so that the buffer for a long message grows only once, to its exact length.
+    // Reserve room for the content only after writing the other fields, so that the buffer for a long message
+    // grows only once, to its exact length.
     buf.reserve(last.map_or(0, |(_, len)| len));
     start
 }

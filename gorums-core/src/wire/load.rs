@@ -24,17 +24,18 @@ pub(crate) struct LoadReport {
     /// The node's `max_concurrent_requests`, if the caller has reached it; otherwise 0.
     #[prost(uint64, tag = "1")]
     pub(crate) handler_limit: u64,
-    /// The adjusted time that a request on this stream waits for its turn.
+    /// How long a request on this stream waits for its turn, as adjusted for admission control.
     #[prost(uint64, tag = "2")]
     pub(crate) turn_wait: u64,
-    /// The adjusted wait time inside the handler, for each overloaded method.
+    /// How long a request waits inside the handler of each overloaded method, as adjusted for admission
+    /// control.
     #[prost(btree_map = "string, uint64", tag = "3")]
     pub(crate) method_waits: BTreeMap<String, u64>,
     /// The longest measured wait, without adjustment. This is meant for operators.
     #[prost(uint64, tag = "4")]
     pub(crate) longest_wait: u64,
-    /// Why a request on this stream has waited for half of its timeout, or empty if none has. It is included
-    /// in the errors of calls that time out.
+    /// The cause of the delay, if a request on this stream has waited for half of its timeout; otherwise
+    /// empty. The cause is included in the errors of calls that time out.
     #[prost(string, tag = "5")]
     pub(crate) delay_cause: String,
 }
@@ -45,8 +46,8 @@ impl LoadReport {
         u64::try_from(wait.as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Returns how long a request for `method` would wait. With `None`, only the wait for its turn is
-    /// included.
+    /// Returns how long a request for `method` would wait. If `method` is `None`, returns only how long a
+    /// request would wait for its turn.
     pub(crate) fn wait(&self, method: Option<&str>) -> Duration {
         let in_handler = method.and_then(|method| self.method_waits.get(method)).copied().unwrap_or(0);
         Duration::from_micros(self.turn_wait.saturating_add(in_handler))

@@ -33,7 +33,8 @@ mod field {
     pub(super) const VALUE: u32 = 2;
 }
 
-/// A received message. It borrows the received data, so only the parts that are kept need a reference count.
+/// A received message that borrows from the receive buffer. The buffer's reference count is incremented only
+/// for parts that need to outlive the borrow.
 #[derive(Debug)]
 pub(crate) struct Message<'a> {
     /// The buffer that contains `bytes`.
@@ -127,7 +128,8 @@ impl<'a> Message<'a> {
         received.checked_add(self.timeout()?)
     }
 
-    /// Returns the size of the metadata, including the timeout: its bytes, plus 32 per entry.
+    /// Returns the size of the metadata, including the timeout entry. Each entry counts as its length plus 32
+    /// bytes.
     pub(crate) fn metadata_size(&self) -> usize {
         self.metadata_size
     }
@@ -194,8 +196,8 @@ impl<'a> Message<'a> {
         metadata
     }
 
-    /// Like [`metadata`](Self::metadata), but overwrites an existing map. A caller's requests usually have
-    /// the same keys, which can then be reused.
+    /// Like [`metadata`](Self::metadata), but overwrites an existing map. Requests from the same caller
+    /// usually have the same keys, so the keys already in the map can often be reused.
     ///
     /// Returns the keys of the omitted entries.
     pub(crate) fn read_metadata<'b>(bytes: &'b [u8], metadata: &mut MetadataMap) -> Vec<&'b [u8]> {

@@ -15,14 +15,14 @@ pub enum FrameError {
     TooLong {
         /// The length declared in the prefix.
         len: usize,
-        /// The limit.
+        /// The maximum message size, in bytes.
         limit: usize,
     },
 }
 
 /// How many bytes of an oversized message are kept.
 const HEAD: usize = 64;
-/// An oversized message is skipped only up to this multiple of the limit. A greater length suggests that the
+/// The longest message that is skipped, as a multiple of the size limit. A greater length suggests that the
 /// stream is corrupt or the peer is faulty.
 const SKIPPED: usize = 64;
 /// The minimum capacity allocated for a long message, even if little of it has arrived.
@@ -60,7 +60,7 @@ pub enum Cut {
         head: Bytes,
         /// The length declared in the prefix.
         len: usize,
-        /// The limit.
+        /// The maximum message size, in bytes.
         limit: usize,
     },
 }

@@ -22,7 +22,8 @@ const BLOCKED: &str = "gorums.Blocked";
 /// The initial credit for a reply stream. A request stream starts with no credit.
 pub(crate) const REPLY_CREDIT: usize = 4 << 20;
 
-/// Each end's initial request credit under the [`backlog`](super::FEATURE_BACKLOG) feature.
+/// The request credit that each end starts with when the [`backlog`](super::FEATURE_BACKLOG) feature is
+/// enabled.
 pub(crate) const REQUEST_CREDIT: usize = 4 << 20;
 
 /// Returns the credit consumed by a payload of `len` bytes. A sender may send as long as it has any credit

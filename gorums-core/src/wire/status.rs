@@ -89,7 +89,7 @@ impl RpcStatus {
     /// Splits a status into the wire status and the metadata of an error reply.
     pub(super) fn split(status: &Status) -> (Self, Cow<'_, HeaderMap>) {
         let metadata = status.metadata().as_ref();
-        // Go ends the stream if a value is not UTF-8.
+        // A Go peer ends the stream if it receives a metadata value that is not UTF-8.
         let fits = metadata_size(metadata) <= MAX_STATUS_METADATA
             && metadata.values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
         let (mut sent, mut entries) = if fits {
@@ -129,8 +129,8 @@ impl RpcStatus {
         let mut sent = Self { code: status.code() as i32, message: message.into(), details: parsed.details };
 
         if original.len() > MAX_STATUS {
-            // Conventional details repeat the status message, which does not count towards the limit on
-            // details.
+            // By gRPC convention, the encoded details also contain a copy of the status message. That copy
+            // does not count towards the size limit for details.
             let fits = (parsed.code, &*parsed.message) == (sent.code, status.message().as_bytes())
                 && sent.details.iter().map(Bytes::len).sum::<usize>() <= MAX_STATUS;
             if !fits {
@@ -161,8 +161,8 @@ impl RpcStatus {
         (any.type_url.is_empty() && !any.value.is_empty()).then_some(any.value)
     }
 
-    /// Returns the [`Original`] bytes, unless a node that is unaware of them changed the details while
-    /// forwarding the status.
+    /// Returns the [`Original`] bytes, or `None` if they are missing or out of date. They become out of date
+    /// when a node that does not know about them changes the details while forwarding the status.
     fn original(&self) -> Option<Bytes> {
         let original = Original::decode(self.details.last()?.clone()).ok()?.bytes;
         let expected = with_original(Self::decode(original.clone()).ok()?.details, &original);

@@ -1,5 +1,5 @@
-//! `drop_abandoned_handlers` drops a handler at any await point, and an interceptor until it calls
-//! `next.run`.
+//! With `drop_abandoned_handlers`, a handler can be dropped at any await point, but an interceptor can be
+//! dropped only before it calls `next.run`.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,5 @@
-//! A member's new address is verified, even if that member is the closest to the caller that requests the
-//! change.
+//! A member's new address is verified before the change takes effect, even if the caller's nearest member is
+//! the one that is moving.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The retry behavior that reliable broadcast relies on, and calls to nodes that do not implement a method.
+//! Tests the retry behavior that reliable broadcast relies on. Also tests calls to nodes that do not
+//! implement the requested method.
 
 use std::sync::atomic::Ordering::SeqCst;
 

@@ -135,7 +135,8 @@ async fn queued_waits_only_for_room() {
     assert_eq!(late.kind(), QuorumErrorKind::SendFailure);
     assert!(matches!(late.nodes()[0].kind(), NodeErrorKind::DeadlineExceeded), "{late}");
 
-    // The queue may notice the expired deadline before the caller does, when another call checks for room.
+    // When another call checks for room, the queue may notice that a waiting message has expired before that
+    // message's caller does.
     let mut waits = Box::pin(note().timeout(SHORT / 4).queued());
     assert!(waits.as_mut().now_or_never().is_none(), "the queue should be full");
     tokio::time::advance(SHORT / 2).await;
@@ -236,8 +237,8 @@ async fn message_waiting_for_room_is_counted_once() {
     within("close", configuration.abort()).await;
 }
 
-/// A request that its call still holds is always queued. The overflow policy applies only to one-way
-/// messages.
+/// A two-way request is queued even if the queue is full, as long as its call is still waiting for it. The
+/// overflow policy applies only to one-way messages.
 #[tokio::test]
 async fn two_way_call_is_queued_even_if_queue_is_full() {
     let (_cluster, configuration) = with_one_down().await;
@@ -317,7 +318,7 @@ async fn one_way_message_that_expires_at_node_counts_as_missed() {
     cluster.finish().await;
 }
 
-/// If a call succeeds and a node never confirms the request that it was sent, the request counts as missed
+/// If a call succeeds but one node never confirms that it handled its request, that request counts as missed
 /// exactly once.
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_straggler_counts_as_missed_once() {
@@ -399,7 +400,8 @@ async fn detached_call_rejected_as_overloaded_counts_as_missed() {
     assert_eq!(node.stats().missed, before.missed + 1);
 }
 
-/// Each call that succeeds without a node counts as exactly one miss for that node. No other call does.
+/// Each call that succeeds without a node increments that node's `missed` counter exactly once. Other calls
+/// leave the counter unchanged.
 #[tokio::test(start_paused = true)]
 async fn down_node_misses_calls_that_succeed_without_it() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;

@@ -46,7 +46,7 @@ async fn sent_call_yields_stream_of_replies() {
     outcomes.sort_unstable();
     assert_eq!(outcomes, [(1, true), (2, false), (3, true)]);
 
-    // Replies that were already read still count toward a terminal that is applied later.
+    // Replies that were already read from the stream still count toward a quorum that is awaited afterwards.
     let mut replies = configuration.quorum_call(&ECHO, text("hang:3")).send();
     assert!(replies.next().await.unwrap().result.is_ok());
     assert!(replies.majority().await.is_ok());

@@ -34,7 +34,7 @@ async fn reply_sent_just_before_close_is_delivered() {
     };
 
     spawn(async move {
-        // Use a Go node's settings, so that the first message is the request.
+        // Use a Go node's HTTP/2 settings, so that the client sends no other message before its request.
         let mut connection =
             h2::server::Builder::new().max_frame_size(16_384).handshake(server).await.unwrap();
         let (request, mut respond) = connection.accept().await.unwrap().unwrap();

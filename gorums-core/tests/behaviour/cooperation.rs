@@ -56,7 +56,8 @@ async fn every_kind_of_call_yields_when_failing_immediately() {
     }
 }
 
-/// Runs `job` inside `depth` nested sets, each of which also has `idle` futures that never finish.
+/// Runs `job` inside `depth` nested `FuturesUnordered` sets. Each set also contains `idle` futures that never
+/// finish.
 fn nested(job: LocalBoxFuture<'_, ()>, depth: usize, idle: usize) -> LocalBoxFuture<'_, ()> {
     (0..depth).fold(job, |job, _| {
         let mut set: FuturesUnordered<_> = (0..idle).map(|_| pending().boxed_local()).collect();

@@ -134,7 +134,7 @@ async fn grace_period_collects_stragglers_until_it_ends() {
     assert_eq!(ids(&all.unwrap()), [1, 2, 3]);
     assert!(start.elapsed() < 1_000 * MS);
 
-    // It also ends early for a streaming call, even though more replies may follow.
+    // The grace period also ends early for a streaming call, even though more replies may follow.
     let endless = configuration.streaming_call(&COUNT, number(0)).send();
     assert_eq!(ids(&endless.decide(quorum::any()).grace(3_000 * MS).await.unwrap()), [1, 2, 3]);
     assert!(start.elapsed() < 1_000 * MS);

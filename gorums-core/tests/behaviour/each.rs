@@ -1,4 +1,4 @@
-//! Quorums over async functions.
+//! Tests `each`, which runs an async function for every node or client and waits for a quorum of the results.
 
 use std::future::{pending, ready};
 use std::io;
@@ -147,7 +147,8 @@ async fn client_recovers_even_if_one_straggler_never_ends() {
     assert_eq!(clients.missed(3), Some(1_100));
 }
 
-/// One straggler reuses its call's timer, and the other sets its own.
+/// Covers both ways of timing a straggler: one of the two reuses the call's timer, and the other creates a
+/// new one.
 #[tokio::test(start_paused = true)]
 async fn busy_stragglers_end_at_deadline() {
     async fn work(millis: u32, _alive: Arc<()>) -> Result<u32, Status> {

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use crate::common::{MS, SECOND};
 
 const FOLLOWER: u32 = 1;
-/// The node that calls prefer while it is healthy.
+/// The nearest node, which a failover prefers as long as it is healthy.
 const NEAR: u32 = 2;
 const FAR: u32 = 3;
 
@@ -65,7 +65,8 @@ async fn append_from(first: u32, nodes: &Configuration) -> Result<u32, NodeError
 
 #[tokio::test(start_paused = true)]
 async fn hung_disk_costs_only_one_write() {
-    // The caller's own timeout expires either before or after the call's deadline.
+    // `limit` is a timeout that the caller wraps around the call. It expires either before or after the
+    // call's deadline.
     for (has_staged_reads, limit) in [(false, 60 * SECOND), (true, 60 * SECOND), (true, SECOND)] {
         let (_cluster, nodes, hung) = start().await;
         hung.store(NEAR, SeqCst);
@@ -128,7 +129,8 @@ async fn currently_hung_node_ranks_below_previously_hung_node() {
         };
         read_and_pause().await;
 
-        // The long wait pushes this node's average latency higher than the other node's will ever be.
+        // Let a write time out on node `before`, which raises its average latency above anything that node
+        // `now` will reach.
         hung.store(before, SeqCst);
         append_from(FOLLOWER, &nodes.only([FOLLOWER, before])).await.unwrap_err();
 

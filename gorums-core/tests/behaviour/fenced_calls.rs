@@ -1,5 +1,5 @@
-//! Members fence uploads and `each` just as they fence quorum calls, and callers can find the cluster after
-//! all its members are replaced.
+//! Members reject uploads and `each` calls from an outdated view, just as they reject quorum calls. Callers
+//! can still find the cluster after all its members have been replaced.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -46,7 +46,8 @@ impl Register for AtomicU64 {
 }
 
 async fn read(members: &Members) -> Result<u64, QuorumError> {
-    // Spell out the generic parameters, because applications have been able to do so since the first release.
+    // Spell out the generic parameters to check that this still compiles. Applications have been able to name
+    // them since the first release.
     let call = members.call::<(), u64, _>(RegisterClient::read);
     Ok(call.newest(|value| *value).await?.value)
 }

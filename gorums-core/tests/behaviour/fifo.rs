@@ -212,8 +212,8 @@ async fn resent_request_is_not_overtaken_by_later_message() {
     assert_eq!(first, [1, 2, 3], "handled: {:?}", numbers());
 }
 
-/// G1 across a reconnect: the server reads the resent copy of a request late, so that copy's timeout has not
-/// expired yet.
+/// G1 across a reconnect: an expired request must not run on the new stream. The server reads the resent copy
+/// late, so the timeout in that copy alone would not show that the request has expired.
 #[tokio::test(start_paused = true)]
 async fn request_that_expired_on_broken_stream_does_not_run_on_new_stream() {
     // The request expires either just before its turn comes, or long before.

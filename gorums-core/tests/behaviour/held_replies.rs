@@ -20,17 +20,18 @@ const CALLS: usize = 48;
 const MANY_CALLS: usize = 400;
 /// The number of finished replies that may still be in flight when another handler starts computing.
 const REPLIES_IN_FLIGHT: usize = 8;
-/// Enough relays to exceed [`TIMEOUT`] if each of them slept for 50 ms in turn.
+/// The number of `relay` calls. It is high enough that the test would exceed [`TIMEOUT`] if each call were
+/// delayed by 50 ms, one after another.
 const RELAYS: usize = 600;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[gorums_macros::service(crate = "::gorums_core")]
 trait Ledger {
-    /// Waits for the commit, then blocks its thread until all but `lead` of the earlier replies have reached
-    /// the client.
+    /// Waits for `commit` to run, and then blocks its thread until at most `lead` of the earlier replies have
+    /// yet to reach the client.
     #[rpc(concurrent)]
     async fn verify(&self, lead: u64) -> Result<(), Status>;
-    /// Like `verify`, but waits for an actor's response instead of the commit.
+    /// Like `verify`, but waits for a response from an actor task instead of waiting for `commit`.
     #[rpc(concurrent)]
     async fn verify_with_actor(&self, lead: u64) -> Result<(), Status>;
     #[rpc(concurrent)]
@@ -42,7 +43,7 @@ trait Ledger {
     /// Waits for a lock that all `relay` handlers share.
     #[rpc(concurrent)]
     async fn relay(&self) -> Result<(), Status>;
-    /// Blocks the stream's task until all relays have finished.
+    /// Blocks the stream's task until all `relay` handlers have finished.
     #[rpc(concurrent)]
     async fn block(&self) -> Result<(), Status>;
 }
@@ -53,7 +54,7 @@ struct Node {
     may_commit: Notify,
     actor: OnceLock<mpsc::UnboundedSender<oneshot::Sender<()>>>,
     baton: Arc<tokio::sync::Mutex<()>>,
-    /// Keeps the relays waiting until their stream's task is blocked.
+    /// A guard for `baton` that keeps the `relay` handlers waiting until their stream's task is blocked.
     held_baton: Mutex<Option<tokio::sync::OwnedMutexGuard<()>>>,
     started: AtomicUsize,
     computed: AtomicUsize,

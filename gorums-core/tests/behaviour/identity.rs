@@ -65,7 +65,7 @@ async fn two_addresses_for_one_server_do_not_form_a_majority() {
         sleep(10 * SECOND).await;
         assert_eq!(*service.seen.texts.lock().unwrap(), ["x", "y"]);
 
-        // Once the second address leads to a different server, there is a majority.
+        // Once the second address points to a different server, the call can reach a majority.
         names.serve("b", 2, Server::builder());
         names.point("b", "b");
         sleep(10 * SECOND).await;

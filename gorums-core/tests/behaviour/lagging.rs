@@ -80,8 +80,8 @@ async fn dropped_stragglers_still_receive_the_request() {
     cluster.finish().await;
 }
 
-/// Two of the three nodes are always reachable, but one of them is still lagging when another stops
-/// responding.
+/// Two of the three nodes are reachable at all times. However, node 3 is still marked as lagging when node 2
+/// stops responding, so calls have to use node 3 anyway.
 #[tokio::test(start_paused = true)]
 async fn lagging_node_is_used_when_another_stops_responding() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;

@@ -27,11 +27,13 @@ async fn bind_rejects_an_empty_list_of_addresses() {
     assert_eq!(source.kind(), io::ErrorKind::InvalidInput);
 }
 
-/// The `hostile` tests check this on Linux, where they can read the kernel's limit.
+/// On Linux, the `hostile` tests check the listen backlog instead, because they can read the kernel's limit
+/// there.
 #[cfg(windows)]
 #[tokio::test]
 async fn bind_queues_more_connections_than_the_default_backlog() {
-    /// Between Tokio's backlog of 128 and the limit of 200 on desktop editions of Windows.
+    /// More than Tokio's default backlog of 128, but less than the limit of 200 on desktop editions of
+    /// Windows.
     const CONNECTIONS: usize = 160;
 
     // The server is not serving, so it accepts nothing.

@@ -128,8 +128,8 @@ async fn stragglers_are_reported_after_the_result() {
     assert_eq!(failed, [1]);
 }
 
-/// Without this wait, a request that started in the old view could still count there after the data had been
-/// copied.
+/// If the change did not wait, a request that started in the old view could still count towards a quorum in
+/// that view after the data had been copied.
 #[tokio::test(start_paused = true)]
 async fn change_waits_for_running_requests() {
     let world = World::start();
@@ -154,7 +154,8 @@ fn transfer_from_all(member: Member) -> Member {
     })
 }
 
-/// Node 3 is still handling a write that counts in the old view when the other nodes move to the new one.
+/// When the other nodes move to the new view, node 3 is still handling a write that counts towards a quorum
+/// in the old view.
 #[tokio::test(start_paused = true)]
 async fn transfer_waits_for_writes_still_running_in_the_old_view() {
     let mut world = World::start_with(transfer_from_all);
@@ -177,7 +178,7 @@ async fn transfer_waits_for_writes_still_running_in_the_old_view() {
 #[tokio::test(start_paused = true)]
 async fn handler_can_call_the_members_during_a_transfer() {
     let world = World::start_with(transfer_from_all);
-    // Only node 1 is a seed for the operator, so node 1 drives the change.
+    // The operator's only seed is node 1, so node 1 drives the change.
     let caller = world.members();
     let operator = world.members_from([1]);
     caller.refresh().await.unwrap();
@@ -211,8 +212,8 @@ async fn callers_send_the_new_view_to_outdated_nodes() {
     }
 }
 
-/// Not every caller sends view updates. The calls in this test do not, so the node has to fetch the view
-/// itself.
+/// Some callers do not send the new view to outdated nodes. This test's caller is one of them, so the node
+/// has to fetch the view itself.
 #[tokio::test(start_paused = true)]
 async fn outdated_node_fetches_the_view_from_other_members() {
     let mut world = World::start();
@@ -234,7 +235,7 @@ async fn outdated_node_fetches_the_view_from_other_members() {
     node.quorum_call(&ECHO, text("handled")).all().await.unwrap();
 }
 
-/// Decides as soon as a node fails.
+/// A quorum rule that decides the call as soon as any node fails.
 struct AnyFailure;
 
 impl QuorumRule<Text> for AnyFailure {
@@ -364,8 +365,8 @@ async fn retrying_change_waits_for_members_until_its_timeout() {
     }
 }
 
-/// Starting late would be unsafe, because another caller may have made and reverted the same change in the
-/// meantime.
+/// Starting the change late would be unsafe, because another caller may have made the same change and
+/// reverted it in the meantime.
 #[tokio::test(start_paused = true)]
 async fn change_does_not_start_after_its_caller_gives_up() {
     let mut world = World::start();
@@ -608,7 +609,8 @@ async fn replacement_node_can_reuse_the_old_address() {
     assert_eq!(ids(&members.change(join, SECOND).await.unwrap()), [1, 3, 4, 5]);
 }
 
-/// The new node lacks the old member's stored data, which other nodes rely on.
+/// A new node at a member's address must not stand in for that member, because it lacks the stored data that
+/// other nodes rely on.
 #[tokio::test(start_paused = true)]
 async fn node_cannot_reply_for_the_member_that_had_its_address() {
     let mut world = World::start();

@@ -85,7 +85,8 @@ async fn mock_returns_the_configured_replies() {
         assert_eq!(mock.echo.requests(), [1, 2, 3, 4].map(number));
     }
 
-    // The latest configuration wins, and a closure can inspect the mock's recorded calls.
+    // The most recently configured behaviour takes precedence, and a closure can inspect the mock's recorded
+    // calls.
     let mock = nodes[0].clone();
     nodes[0].echo.answers(move |_| Ok(number(mock.echo.calls() as u64)));
     assert_eq!(configuration.nodes()[0].rpc(&ECHO, text("x")).await.unwrap(), number(5));
@@ -221,7 +222,8 @@ async fn streaming_mock_returns_the_configured_replies() {
     assert_eq!(results_from(2, &again), [Ok(9)]);
     assert_eq!(results_from(3, &again), [Err(Code::DataLoss)]);
 
-    // A hung stream never ends, whereas dropping or failing a hold ends the stream with an error.
+    // A hung stream never ends. A held stream ends with an error if the test drops its handle or calls `fail`
+    // on it.
     nodes[0].count.hangs();
     drop(nodes[1].count.hold());
     let failed = nodes[2].count.hold();

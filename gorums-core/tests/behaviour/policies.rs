@@ -23,7 +23,7 @@ struct Flaky {
     status: Arc<Mutex<Option<Status>>>,
     /// The text of each request received.
     requests: Arc<Mutex<Vec<String>>>,
-    /// Delays the reply to a successful `then hang` request until it is notified.
+    /// The reply to a successful `then hang` request is delayed until the test signals this `Notify`.
     gate: Arc<Notify>,
 }
 

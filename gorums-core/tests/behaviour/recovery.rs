@@ -1,5 +1,5 @@
-//! G12: state that gorums learns during a fault does not outlive the fault. The `recovery` simulation covers
-//! many more faults.
+//! G12: once a fault is over, gorums stops acting on what it observed during the fault. The `recovery`
+//! simulation covers many more faults.
 
 mod held_requests;
 mod outdated_rejections;

@@ -1,5 +1,5 @@
-//! A call that times out while its node is being dialled says so. A firewall may never answer a dial, and Windows
-//! takes about 2 s to refuse one.
+//! If a call times out while its node is still being dialled, the error mentions the dial. A firewall may
+//! never answer a dial, and Windows takes about 2 s to refuse one.
 
 use std::error::Error;
 use std::future::pending;

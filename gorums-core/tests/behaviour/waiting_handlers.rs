@@ -1,5 +1,5 @@
-//! Handlers that continue after an await can use all threads, and delay neither their stream nor finished
-//! replies.
+//! After its first await, a handler can run on any thread. It delays neither its stream nor the replies of
+//! handlers that have finished.
 
 use std::future::poll_fn;
 use std::pin::pin;

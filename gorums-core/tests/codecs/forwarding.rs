@@ -27,12 +27,13 @@ async fn error_of(status: Status, route: Route) -> NodeError {
     world.call(CallType::Rpc, String::new(), &MetadataMap::new()).await.unwrap_err()
 }
 
-/// Returns `status` as forwarded from a quorum call that failed with it on one node and ran on another.
+/// Makes a quorum call that runs on one node and fails with `status` on another, and returns the status that
+/// a handler would forward.
 async fn after_partial_write(status: Status) -> Status {
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(LogServer::new(Ok(())))).await;
     let nodes = cluster.configure(|builder| builder.local_node(2, LogServer::new(Err(status)))).unwrap();
 
-    // The call waits for node 1, and fails because it rejects that reply.
+    // The call waits for node 1's reply, and then fails because the mapping turns that reply into an error.
     let call = nodes
         .append(())
         .map_reply(|reply, node| reply.and(Err(NodeError::from_status(node, Status::aborted("")))));

@@ -34,7 +34,8 @@ async fn handler_status_is_escaped() {
 
 #[tokio::test(start_paused = true)]
 async fn stream_rejection_is_escaped() {
-    // With only one subscriber, `tracing` would let tests on other threads disable these events permanently.
+    // Register a second subscriber. With only one, `tracing` would let tests on other threads disable these
+    // events permanently.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let (log, _guard) = Log::capture(tracing::Level::DEBUG);
     let server = |_| Server::builder().on_connect(|_| async { Err(Status::permission_denied(TEXT)) });

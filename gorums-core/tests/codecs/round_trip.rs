@@ -1,4 +1,5 @@
-//! For every codec, call type and route, a value either arrives unchanged or is rejected with the cause.
+//! For every codec, call type and route, a value either arrives unchanged or is rejected with an error that
+//! explains why.
 
 mod errors;
 mod messages;

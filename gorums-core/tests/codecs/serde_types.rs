@@ -146,7 +146,8 @@ fn cbor_supports_visitor_that_accepts_null_only_as_none() {
 #[test]
 fn cbor_limits_nesting_and_claimed_lengths() {
     let deep = <Cbor as Codec<Tree>>::decode(&vec![0x81; 100_000]).unwrap_err();
-    // Decoding a `Some` consumes no input, so this type would recurse forever on any number.
+    // Decoding a `Some` consumes no input, so without a depth limit, decoding a number as `Chain` would
+    // recurse forever.
     let endless = <Cbor as Codec<Chain>>::decode(&[1]).unwrap_err();
     for error in [deep, endless] {
         assert_eq!(error.to_string(), "it is nested more than 128 levels deep");

@@ -51,7 +51,7 @@ async fn disconnect_drops_waiting_requests_and_cancels_handlers() {
         let [first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
         settle().await;
 
-        // Block the turn on every route, and queue another request behind each blocked handler.
+        // On every route, start a handler that holds its turn, and queue another request behind it.
         let routes = [second.node(1), second.node(1).with_order_key(1), second.back_to(1).nodes()[0].clone()];
         let blocked = routes.each_ref().map(|node| tokio::spawn(node.block(Bytes::new()).into_future()));
         settle().await;

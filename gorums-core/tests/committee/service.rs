@@ -132,8 +132,8 @@ async fn every_call(nodes: &Configuration) -> Vec<Option<NodeError>> {
         errors.push(nodes.put(chunks()).order_key(key).all().await.err().map(first));
 
         let each = nodes.each(move |node| async move { node.who(0).order_key(key).await });
-        // An `each` function may have had side effects before failing, so only the inner call's error is
-        // unambiguous.
+        // Extract the inner call's error, which is unambiguous. The outer error is ambiguous, because an
+        // `each` function may have had side effects before failing.
         errors.push(each.all().await.err().map(|error| first(error).find_source().cloned().unwrap()));
     }
     errors

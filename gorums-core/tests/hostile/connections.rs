@@ -127,7 +127,8 @@ async fn ten_thousand_silent_connections_are_closed_on_time() {
     };
 
     let attacks = async {
-        // A complete greeting counts as a sign of life, which restarts the timeout for the first ping.
+        // A complete preface with a `SETTINGS` frame counts as activity, so it restarts the timeout for the
+        // first ping.
         let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
         for (first_bytes, closed_after) in
             [(&[][..], 5 * SECOND), (&PREFACE[..7], 5 * SECOND), (&greeting[..], 6 * SECOND)]

@@ -16,8 +16,8 @@ use crate::common::{ECHO, OnNode, Test, number, soon, within};
 use crate::stopwatch::{Stopwatch, alone};
 
 /// How much more memory the process may use after the larger attack than after the smaller one. The memory
-/// that the allocator retains varies by about this much, whereas a leak for each of a few thousand messages
-/// would exceed it.
+/// that the allocator retains varies by about this much, whereas a per-message leak would exceed it over a
+/// few thousand messages.
 const NOISE: u64 = 8 << 20;
 
 #[global_allocator]
@@ -116,7 +116,8 @@ impl Fixture {
     }
 
     /// Measures allocated memory instead of resident memory. After thousands of connections, the allocator
-    /// retains hundreds of megabytes of free memory, and the next attack touches different pages of it.
+    /// retains hundreds of megabytes of free memory. The next attack touches different pages of that memory,
+    /// so the resident size grows even without a leak.
     pub(crate) fn counting_allocations(self) -> Self {
         Self { memory: || Some(allocated_bytes()), ..self }
     }

@@ -99,8 +99,8 @@ async fn rapid_resets_close_connection() {
         .await;
 }
 
-/// Streams are reset one at a time, after the server has accepted them. The client sends a name, so each
-/// stream supersedes the previous one.
+/// Streams are reset one at a time, after the server has accepted them. All streams carry the same client
+/// name, so each one supersedes the previous one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn slow_resets_leak_nothing() {

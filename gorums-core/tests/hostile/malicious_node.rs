@@ -197,8 +197,8 @@ async fn endless_streaming_replies_use_bounded_memory() {
         assert!(conversation.send(batch.clone().freeze()).await);
     }
 
-    // Once the client rejects this request, it has read all the replies. If the caller started reading any
-    // earlier, it might keep up and avoid the overrun.
+    // The client's rejection of this request shows that it has received all the replies. If the caller
+    // started consuming them any earlier, it might keep up, and the mailbox would not overflow.
     conversation.send(message(&request(HIGH_BIT, "test.Test.Unknown", "x"))).await;
     while conversation.next().await.unwrap().message_seq_no != HIGH_BIT {}
 

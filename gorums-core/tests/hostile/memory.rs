@@ -161,8 +161,8 @@ async fn unread_replies_use_bounded_memory() {
     fixture.finish("unread replies").await;
 }
 
-/// A client reconnects repeatedly while a handler from its first stream hangs. Only its newest stream waits,
-/// and once that one closes, the server no longer lists the client.
+/// A client reconnects repeatedly while a handler from its first stream hangs. Only the newest stream waits
+/// for that handler, and once the newest stream closes, the server no longer lists the client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn streams_waiting_for_an_older_stream_do_not_pile_up() {

@@ -97,7 +97,8 @@ async fn requests_with_unusual_ids_are_answered() {
             for _ in 0..count / 8 {
                 let mut batch = BytesMut::new();
                 for id in [0, 0, 1, 1, HIGH_BIT - 1, HIGH_BIT - 1, 0, 5] {
-                    // Send empty texts, because the service keeps every non-empty one.
+                    // Leave the text empty, because the service records every non-empty text, which would
+                    // look like a leak.
                     batch.extend_from_slice(&message(&request(id, ECHO, "")));
                 }
 

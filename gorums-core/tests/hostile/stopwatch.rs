@@ -20,7 +20,8 @@ pub(crate) struct Stopwatch {
 pub(crate) async fn alone() -> Stopwatch {
     let guard = soak::alone().await;
 
-    // This is several times what all the tests need together, so that a busy machine does not reach it.
+    // The limit is several times as long as all the tests take together, so that even a busy machine stays
+    // within it.
     let bound = length(300, 3_600) * SECOND;
     let name = thread::current().name().unwrap_or("a test").to_owned();
     let start = Instant::now();

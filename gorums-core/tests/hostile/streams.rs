@@ -95,8 +95,8 @@ async fn false_node_id_claims_do_not_disturb_other_members() {
         healthy.assert_served().await;
     }
 
-    // The most recent peer to claim node 3 becomes node 3, because only a certificate could tell the
-    // claimants apart.
+    // The server treats the most recent peer that claims to be node 3 as that node. Without certificates, it
+    // cannot tell which claim is genuine.
     let (three, mut first) = open(fixture.address, &[("gorums-node-id", "3")]).await;
     first.assert_served().await;
     let node = fixture.server.peers().node(3).unwrap().clone();
@@ -123,8 +123,8 @@ async fn false_node_id_claims_do_not_disturb_other_members() {
     fixture.finish("false node ids").await;
 }
 
-/// A client name affects only that client's own streams, so a peer cannot supersede a client whose name it
-/// does not know.
+/// A stream can supersede only streams with the same client name, so a peer cannot disconnect a client whose
+/// name it does not know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: floods a node"]
 async fn stale_stream_cannot_supersede_newer_one_with_same_client_name() {

@@ -1,6 +1,6 @@
 //! Once its work has ended, the runtime goes idle: it frees the memory used for that work, and wakes up only
-//! for keepalives. Waiting costs nothing either. After a shutdown, it drops all the values that the user
-//! passed to it.
+//! for keepalives. The runtime also stays idle while calls are waiting. After a shutdown, it drops all the
+//! values that the user passed to it.
 //!
 //! The checks rely on the allocator, Tokio's metrics and weak references, not on gorums' own counters. There
 //! is only one test, because all threads share the heap.
@@ -221,8 +221,8 @@ async fn runtime_goes_idle_after_every_kind_of_work() {
             let idle = live_bytes();
             nodes.read(4 * FRAME_BYTES as u64).all().await.unwrap();
             sleep(60 * SECOND).await;
-            // The in-memory network's pipes retain about two frames' worth. A buffer retained by a connection
-            // would add a third.
+            // The in-memory network's pipes retain about two frames' worth of memory. If a connection kept
+            // its buffer, the total would rise to three.
             violations.check_heap("after long frames", idle, 5 * FRAME_BYTES / 2);
         })
         .await;

@@ -17,8 +17,8 @@ use crate::{Replica, SECOND, StoreClient, StoreServer, Violations, live_bytes};
 
 /// The number of peers that connect and leave.
 const PEERS: u32 = 150;
-/// How much memory may be retained for all of them together. A server remembers why it rejects each former
-/// member, and Tokio's queues never shrink.
+/// The total memory that may be retained for all departed peers. It is not zero, because a server remembers
+/// why it rejects each former member, and Tokio's queues never shrink.
 const KEPT_BYTES: usize = 32 << 10;
 /// With no connections left, only the test's own timer runs. Tokio's timer wheel wakes up at most once per
 /// level.
@@ -51,7 +51,7 @@ pub async fn churn(violations: &mut Violations) {
     after(violations, "bans and rejections", Server::builder(), async |world, ids| {
         let server = world.system.server();
         (0..10 * ids.end).for_each(|number| server.ban(ip(number), 20 * SECOND));
-        // A long ban must neither keep the expired bans in memory nor wake the server.
+        // One long-running ban must not keep the expired bans in memory, or cause the server to wake up.
         server.ban(ip(u32::MAX), 3_600 * SECOND);
         for _ in ids {
             world.client().connect().await.unwrap_err();

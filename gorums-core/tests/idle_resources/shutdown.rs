@@ -1,7 +1,7 @@
-//! However a server, configuration or system ends, it drops all the values that the user passed to it.
+//! No matter how a server, configuration or system ends, it drops all the values that the user passed to it.
 //!
-//! Each scenario keeps the remaining handles alive. A service may hold such a handle, and must be dropped all
-//! the same.
+//! Each scenario keeps the remaining handles alive. A service must be dropped even if it holds one of those
+//! handles itself.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -196,7 +196,8 @@ impl AsRef<[u8]> for Request {
     }
 }
 
-/// Returns `value`. Calling this in a `move` closure makes the closure capture the witness.
+/// Returns `value` unchanged. Calling this in a `move` closure makes the closure capture the `Arc`, whose
+/// reference count then shows whether the closure has been dropped.
 fn holding<T>(_: &Arc<()>, value: T) -> T {
     value
 }

@@ -1,5 +1,5 @@
-//! Balanced stages under load. Each goal has a quick test with one cluster shape, and an ignored test with
-//! twelve.
+//! Tests balanced stages under load. Each property has a quick test with one cluster shape, and an ignored
+//! test with twelve shapes.
 #![allow(clippy::print_stdout, reason = "`--nocapture` shows the measured figures")]
 
 mod replicas;
@@ -14,7 +14,8 @@ use self::replicas::{Behaviour, Choice, READ_TIME, Replicas, Shape, WRITE};
 
 const QUICK_SHAPE: Shape = Shape { needed: 2, nodes: 5, clients: 10 };
 
-/// The hedge budget allows 1.05. The remainder covers each client's free hedge, and last-resort hedges.
+/// The hedge budget alone allows 1.05 reads per needed reply. The extra margin covers each client's one free
+/// hedge, and last-resort hedges.
 const MAX_READS_PER_NEEDED_REPLY: f64 = 1.15;
 
 fn all_shapes() -> impl Iterator<Item = Shape> {
@@ -132,7 +133,7 @@ async fn tolerates_faulty_node_and_uses_it_again_after_recovery(shape: Shape) {
     }
 }
 
-/// Starts a cluster in which exactly as many nodes are nearby as a call needs. The others are distant.
+/// Starts a cluster with just enough nearby nodes to complete a call. The other nodes are distant.
 async fn near_and_distant(shape: Shape) -> Replicas {
     let distant_nodes = shape.nodes - shape.needed;
     Replicas::at_distances(shape, |index| if index < distant_nodes { 80 * MS } else { MS }).await

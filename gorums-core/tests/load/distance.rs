@@ -88,7 +88,8 @@ async fn slow_link_that_makes_progress_is_not_declared_dead() {
     let world = World::on(network.clone(), 1);
     world.links[0].set_link(20 * MS, 128_000);
 
-    // A deep buffer absorbs the whole request, so the sender cannot see any progress in its own writes.
+    // A large network buffer absorbs the whole request, so the sender cannot tell from its own writes whether
+    // the link is making progress.
     network.between("client", "0").set_both(Traffic::Delay(MS));
     let nodes = gorums_core::Configuration::builder()
         .nodes(["0"])

@@ -103,7 +103,8 @@ async fn each_is_rejected_as_a_whole_once_its_method_is_known() {
         })
     };
 
-    // The first call is admitted, because the methods that its function calls are not known yet.
+    // The first call is admitted, because admission control does not know yet which methods the `each`
+    // function calls.
     let _admitted = tokio::time::timeout(MS, each(&SHARED).majority()).await.unwrap_err();
     assert!(nodes.iter().all(|node| node.stats().queue.sent == 1));
 

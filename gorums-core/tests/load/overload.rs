@@ -1,5 +1,5 @@
-//! More calls arrive than the nodes can answer. Their capacity is 200 calls per second in total, or per
-//! client if the handlers hold their turn.
+//! Tests nodes that receive more calls than they can answer. The nodes can answer 200 calls per second in
+//! total, or 200 per client if the handlers hold their turn.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use crate::world::{
     Counts, Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, WHOLE_RUN, Work, World, call,
 };
 
-/// Overloads the nodes for at least 70 s, and then offers half their capacity. At that rate, a queue of
-/// almost one timeout drains within two timeouts.
+/// Overloads the nodes for at least 70 s, and then reduces the load to half their capacity. At that rate, a
+/// queue that holds almost one timeout's worth of work drains within two timeouts.
 async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u32), rate: f64) {
     let world = World::new(size);
     let capacity = if method.name() == SERIAL.name() { 200 * clients as usize } else { 200 };
     assert!(rate > capacity as f64);
 
-    // No call is rejected while it can still meet its 5 s deadline, and a small excess load takes a long time
-    // to build up such a queue.
+    // Calls are rejected only once the queue is too long for them to meet their 5 s deadline. With a small
+    // excess load, the queue takes a long time to grow that long.
     let filling = Duration::from_secs_f64(5.0 * capacity as f64 / (rate - capacity as f64));
     let end = 70.max(filling.as_secs() + 50);
 
@@ -207,8 +207,8 @@ async fn stages_retries_and_failovers_are_rejected_like_other_calls() {
     assert!(!error.is_ambiguous());
 }
 
-/// Callers give up early when they use `tokio::time::timeout`, or when they run in another framework's
-/// handler and its client disconnects.
+/// Callers give up early when they use `tokio::time::timeout`, or when they run inside another framework's
+/// handler whose client disconnects.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn goodput_holds_when_callers_give_up_before_deadline() {

@@ -30,7 +30,8 @@ fn admission_control_does_no_harm_when_load_fits() {
         }
         let without = run(&shape, false);
 
-        // Compare counts rather than rates, because rejected callers get to make more calls.
+        // Compare the number of successes rather than the success rate, because a caller whose calls are
+        // rejected quickly makes more calls.
         let kept = with.succeeded as f64 / without.succeeded as f64;
         eprintln!(
             "seed {seed}: kept {kept:.3} of the successes; {:.3} succeed without admission control: {shape:?}",

@@ -291,8 +291,8 @@ async fn by_default_half_speed_node_misses_nothing_and_much_slower_node_costs_li
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn very_slow_disk_is_left_behind_by_every_call_kind() {
-    // Most of a short upload fits in its first window, so the slow node appears to make progress with each
-    // new one.
+    // Most of a short upload fits in its first flow-control window, so the slow node appears to make progress
+    // whenever a new upload starts.
     for kind in [Kind::Call, Kind::Each, Kind::Upload(8), Kind::Upload(128)] {
         let scenario = Scenario {
             kind,

@@ -1,4 +1,5 @@
-//! A slow node is no worse off when callers read the replies themselves than when they use a terminal.
+//! A slow node receives the same requests whether callers wait for a quorum or read the replies themselves,
+//! as long as they detach the reply stream instead of dropping it.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -107,8 +107,8 @@ impl Call {
     }
 }
 
-/// Checks that every node that did not fail sent `each` correct replies, and returns the errors of the
-/// others.
+/// Checks that every successful node sent the expected number of correct replies, given by `each`. Returns
+/// the errors from the nodes that failed.
 fn check(request: Tag, nodes: &Configuration, results: Results, each: u32) -> Result<Vec<NodeError>, String> {
     let mut counts: BTreeMap<_, _> = nodes.node_ids().map(|id| (id, 0)).collect();
     let mut errors = Vec::new();

@@ -68,8 +68,8 @@ pub struct Front {
     network: Network,
     server: std::sync::Mutex<Arc<str>>,
     pooled: Mutex<Option<SendRequest<Bytes>>>,
-    /// Signals connections to break. Each connection subscribes to this signal and to `go_away` until it ends
-    /// or receives the signal.
+    /// Tells connections to break. Each connection stays subscribed to this signal and to `go_away` until the
+    /// connection ends or the signal fires.
     cut: watch::Sender<()>,
     go_away: watch::Sender<()>,
 }

@@ -1,5 +1,5 @@
-//! Decodes the frames from one end into what a release would understand, regardless of framing and header
-//! compression. This module shares no code with the library.
+//! Decodes the frames that one end sent into a form that can be compared across releases, independently of
+//! framing and header compression. This module shares no code with the library.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,7 +144,8 @@ impl Data {
         {
             let Envelope { id, method, status, entries, payload } = Envelope::decode(message).unwrap();
             let entries: BTreeSet<_> = entries.iter().map(Entry::meaning).collect();
-            // Ignore probes. A release treats them like any unknown method, and no call uses their id.
+            // Ignore probes. A released version treats a probe like any other unknown method, and no call
+            // uses id 0.
             if (id, method.as_str()) != (0, "gorums.Probe") {
                 self.messages.push(format!("{id} {method} {status:02x?} {entries:?} {}", hex(&payload)));
             }

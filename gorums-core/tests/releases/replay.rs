@@ -48,7 +48,7 @@ struct Player {
     io: DuplexStream,
     under_test: Side,
     played: Meaning,
-    /// What the release sent when it had the role that is now under test.
+    /// The traffic that the recorded release sent in the role (client or server) that is now under test.
     recorded: Meaning,
     /// What the current code has sent.
     received: Meaning,
@@ -66,7 +66,8 @@ impl Player {
             } else if frame[3..5] != [PING, ACK] {
                 self.played.add(frame);
 
-                // A release accepts a stream without waiting for a message.
+                // A released server accepts a stream without waiting for its first message, so do not wait
+                // for messages before replaying the opening headers.
                 let is_opening_headers = frame[3] == HEADERS && frame[4] & END_STREAM == 0;
                 self.catch_up(!is_opening_headers).await;
 
@@ -83,9 +84,9 @@ impl Player {
         self.received.assert_matches(&self.recorded);
     }
 
-    /// If `frame` contains trailers that respond to the end of a stream, waits for a stream to end and
-    /// addresses the frame to it. The current client may end its streams in a different order than the
-    /// release did.
+    /// If `frame` contains the trailers that answer the end of a stream, waits until the client has ended a
+    /// corresponding stream, and rewrites the frame's stream id to match. The current client may end its
+    /// streams in a different order than the release did.
     async fn for_ended_stream(&mut self, mut frame: Vec<u8>) -> Vec<u8> {
         let place = self.recorded.ended.iter().position(|stream| stream.to_be_bytes() == frame[5..9]);
         if let (HEADERS, Some(place)) = (frame[3], place) {

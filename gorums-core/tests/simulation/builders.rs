@@ -120,7 +120,7 @@ pub fn server(host: &Host, scenario: &Arc<Scenario>) -> ServerBuilder {
 /// Returns the maximum number of connections to a node, excluding dead ones left behind by faults.
 fn connections(plan: &Plan) -> usize {
     let from_nodes = if plan.swarm.nodes_connect() { plan.routes.len() } else { 0 };
-    // The sender of bad input uses one connection for calls and one for raw bytes.
+    // The client that sends bad input uses one connection for calls and one for raw bytes.
     let from_bad_input = if plan.swarm.has(Feature::BadInput) { 2 } else { 0 };
     plan.programs.len() + from_nodes + from_bad_input + usize::from(plan.plain_calls() > 0)
 }
@@ -141,7 +141,8 @@ fn peer_limits(plan: &Plan, route: Route) -> PeerLimits {
     peer
 }
 
-/// Rejects one-way messages as the plan requires, because their handlers cannot return errors.
+/// Rejects the one-way messages that the plan says should fail. This needs an interceptor, because one-way
+/// handlers cannot return errors.
 async fn intercept(scenario: Arc<Scenario>, call: ServerCall, next: Next) -> Result<Reply, Status> {
     if call.call_type().is_one_way() && call.context().grpc().is_none() {
         let number = number_of(call.metadata(), &call.message::<Work>()?);

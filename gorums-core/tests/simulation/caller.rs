@@ -268,7 +268,8 @@ impl RunningCall {
             let hinted = hint_of(earlier[position - 1]).filter(|id| self.nodes.node(*id).is_some());
             let due = hinted.filter(|id| times(*id, earlier) == 0);
 
-            // An idempotent call moves on from unresponsive nodes, so their replies may arrive in any order.
+            // Skip this check for an idempotent call. It moves on from unresponsive nodes, so their replies
+            // may arrive in any order.
             let is_ignored = due.is_some_and(|due| due != node) && !call.is_idempotent;
             if is_ignored || times(node, earlier) >= call.attempts() {
                 let how = format_args!("call {} was answered by {answered:?}", self.number);

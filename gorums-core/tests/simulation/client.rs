@@ -1,4 +1,5 @@
-//! A client runs its program, checks that calls succeed again after the faults, and finally checks for leaks.
+//! A simulated client. It runs its planned calls, checks that calls succeed again after the faults, and
+//! finally checks for leaks.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -27,8 +28,8 @@ const PROBE_KEY: u8 = 7;
 pub const STUCK_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long a configuration's tasks may take to exit after the drain timeout.
 const CLOSING: Duration = Duration::from_millis(200);
-/// If a node never replies to a successful call, the miss is counted 2 s after the deadline, or slightly
-/// later.
+/// How long after a call's deadline a miss may be counted. If a call succeeds but one node never replies,
+/// that node's miss is counted 2 s after the deadline, or slightly later.
 const COUNTING_AFTER_DEADLINE: Duration = Duration::from_secs(3);
 /// The maximum time until a miss is counted, given that planned calls have timeouts of at most 5 s.
 const COUNTING: Duration = Duration::from_secs(5).saturating_add(COUNTING_AFTER_DEADLINE);
@@ -187,8 +188,8 @@ impl Client {
             self.probe("G2 a healthy quorum makes progress", ping().majority().with_stragglers()).await;
 
         sleep_until(BUSY + limits.client_detection() + 200 * MS).await;
-        // A server without lean frames may restrict pings. Detection then relies on TCP keepalive, which is
-        // not simulated.
+        // Check only servers with lean frames, because the others may restrict pings. Detecting their failure
+        // relies on TCP keepalive, which is not simulated.
         let direct =
             plan.minority.iter().filter(|node| plan.route(**node) == Route::Direct { lean_frames: true });
         for node in direct.map(|node| self.nodes.node(*node).unwrap()) {
@@ -200,7 +201,8 @@ impl Client {
         if let Some((_, stragglers)) = progress {
             let replies = stragglers.collect::<Vec<_>>().await;
             for error in replies.into_iter().filter_map(|reply| reply.result.err()) {
-                // If the request was sent, its reply may still arrive in time to confirm it.
+                // If the request was sent, it may not count as missed, because the node's reply can still
+                // arrive in time.
                 let time = sim::elapsed()..=sim::elapsed() + COUNTING;
                 let miss = Miss { call: None, is_certain: !error.is_ambiguous(), time };
                 let mut record = self.scenario.record();
@@ -212,8 +214,9 @@ impl Client {
         self.probe("G7 nodes are reached again", ping().all()).await;
     }
 
-    /// Returns whether every node drains its requests for every order key. Probes that are rejected by a
-    /// limit or by admission control are retried.
+    /// Returns whether every node answers a probe on every order key that this client used, which shows that
+    /// the earlier requests have drained. Probes that are rejected by a limit or by admission control are
+    /// retried.
     async fn all_nodes_answer(&self) -> bool {
         let own_calls = self.scenario.plan.calls.iter().filter(|call| call.client == self.index);
         let until = sim::elapsed() + STUCK_TIMEOUT;

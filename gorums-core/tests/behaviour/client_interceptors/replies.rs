@@ -216,8 +216,8 @@ async fn filtered_replies_do_not_count() {
     finish(cluster, configuration).await;
 }
 
-/// A call keeps waiting for slow nodes even if its raw failures would rule out a quorum, because an
-/// interceptor may turn them into replies.
+/// A call keeps waiting for slow nodes even if too many other nodes have failed to leave a quorum, because an
+/// interceptor may turn those failures into replies.
 #[tokio::test(start_paused = true)]
 async fn quorum_is_decided_on_intercepted_replies() {
     let (cluster, _, configuration) = connect_three().await;
@@ -231,7 +231,8 @@ async fn quorum_is_decided_on_intercepted_replies() {
         let reply = terminal(call().map_reply(recover), 3).await;
         assert!(reply.is_ok(), "{name}: {reply:?}");
 
-        // A call also keeps waiting if it has enough raw successes, because they may be filtered out.
+        // A call also keeps waiting if enough nodes have succeeded, because an interceptor may filter out
+        // their replies.
         let call = echo(&configuration, "x")
             .map_request(|_, node| Some(text(if node.id() == 3 { "sleep:500" } else { "x" })))
             .filter_replies(|_, node| node.id() == 3);

@@ -168,8 +168,8 @@ async fn multicast_maps_request_per_node() {
     }
 }
 
-/// For a multicast, `all` means all nodes that are not skipped. Skipping does not change the other quorum
-/// sizes.
+/// For a multicast, `all` needs only the nodes that are not skipped. Skipping nodes does not reduce the
+/// number that `majority` or `threshold` needs.
 #[tokio::test]
 async fn skipping_nodes_does_not_shrink_majority() {
     let (cluster, _, configuration) = connect_three().await;

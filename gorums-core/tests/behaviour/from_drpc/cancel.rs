@@ -26,7 +26,8 @@ fn assert_nothing_left(configuration: &Configuration) {
     assert_eq!(node.stats().connections, 1);
 }
 
-/// G2, G4: cancelling half of 30 talks at random times within 500 us does not affect the others.
+/// G2, G4: cancelling 15 of 30 streaming calls, each at a random time within 500 us, does not affect the
+/// other 15.
 ///
 /// Based on `TestStress_CancelStorm`.
 async fn cancellation_storm_spares_other_calls(transport: Transport) {

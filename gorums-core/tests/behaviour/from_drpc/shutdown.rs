@@ -131,7 +131,7 @@ async fn server_abort_ends_busy_talks(transport: Transport) {
     cluster.finish().await;
 }
 
-/// I1, I7: every call ends, however a cancellation, a `close` and a connection reset interleave.
+/// I1, I7: every call ends, no matter how a cancellation, a `close` and a connection reset are interleaved.
 ///
 /// Based on `TestStress_ConcurrentCancelCloseTransportClose`.
 async fn racing_cancel_close_and_reset_end_every_call(transport: Transport) {
@@ -266,8 +266,8 @@ impl Waiting {
         Self { talks, once, again, quorum }
     }
 
-    /// Asserts that the non-idempotent calls fail as lost, and that the idempotent call is resent and
-    /// succeeds.
+    /// Asserts that the non-idempotent calls fail with `ConnectionLost`, and that the idempotent call is
+    /// resent and succeeds.
     async fn end(self, node: &Talks) {
         for talk in self.talks {
             talk.lost().await;
@@ -289,8 +289,8 @@ impl Waiting {
     }
 }
 
-/// G3, G5: when a connection breaks, its calls fail as lost and their handlers are cancelled. Idempotent
-/// calls are resent instead.
+/// G3, G5: when a connection breaks, its calls fail with `ConnectionLost` and their handlers are cancelled.
+/// Idempotent calls are resent instead.
 ///
 /// Based on `TestMultiplex_TransportCloseTerminatesAllStreams` and `TestTransport_ErrorCausesCancel`.
 async fn connection_reset_ends_every_call(transport: Transport) {
@@ -306,7 +306,8 @@ async fn connection_reset_ends_every_call(transport: Transport) {
     cluster.finish().await;
 }
 
-/// G3, G5: when a node restarts, its calls fail as lost, except for idempotent ones, which are resent.
+/// G3, G5: when a node restarts, calls to it fail with `ConnectionLost`, except for idempotent ones, which
+/// are resent.
 ///
 /// Based on `TestMultiplex_TransportCloseTerminatesAllStreams`.
 async fn node_restart_ends_every_call(transport: Transport) {

@@ -89,8 +89,8 @@ async fn first_then_all_stays_in_order_with_local_node(transport: Transport) {
 /// G1, G2: while one node is still busy with a call, the others reply to the next one. The slow node also
 /// replies once it resumes.
 ///
-/// Based on `TestSystemLocalDispatchContentionSlowReplica`, which opens the gate after a delay without
-/// checking which nodes have replied.
+/// Based on `TestSystemLocalDispatchContentionSlowReplica`, which unblocks the slow node after a delay
+/// without checking which nodes have replied.
 async fn delayed(transport: Transport, local: bool) {
     let (cluster, configuration, nodes) = three_nodes(transport, local).await;
     configuration.quorum_call(&ASK, line(0, 0)).all().await.unwrap();

@@ -30,7 +30,8 @@ async fn one_node(transport: Transport) -> (Cluster, Talks, Configuration) {
     (cluster, node, configuration)
 }
 
-/// One call of each kind that has been sent but not polled yet. Their handlers wait at the node's gate.
+/// One call of each kind, sent but not yet polled. Their handlers are blocked until the test calls
+/// `set_gate(true)`.
 struct UnpolledCalls {
     rpc: RpcFuture<Line>,
     quorum: Replies<Line>,
@@ -156,7 +157,8 @@ async fn replies_race_with_deadlines(transport: Transport) {
         match within("a call", call).await {
             Ok(reply) => assert_eq!(reply, line(round, round)),
             Err(error) => {
-                // The reply itself may be the node reporting that the deadline has passed.
+                // A reply that has arrived can still be an error, if the node itself reported that the
+                // deadline had passed.
                 let by_node = error.status().is_some() || error.source().is_some();
                 assert!(!has_reply || by_node, "a reply had arrived: {error}");
                 assert!(is_late(&error), "{error} after {:?}", start.elapsed());

@@ -39,8 +39,9 @@ async fn wait_for_reconnect(configuration: &Configuration, old: u64) {
     eventually("a new connection", || node.is_connected() && connections(configuration) > old).await;
 }
 
-/// I3, G5: when a connection breaks, only the requests that were sent on it are resent. An idempotent request
-/// is handled at most once per connection during its lifetime, and any other request at most once overall.
+/// I3, G5: when a connection breaks, only the requests that were sent on that connection are resent. An
+/// idempotent request is handled at most once per connection that it is sent on, and any other request at
+/// most once overall.
 ///
 /// Based on `TestChannelStaleReceiverDoesNotRequeueCurrentPending` and
 /// `TestChannelConcurrentStreamReconnect`.
@@ -133,8 +134,8 @@ async fn requeued_requests_precede_new_ones(transport: Transport) {
     eventually("requests are sent and dropped", || target.stats().queue.sent >= 3).await;
     assert!(target.stats().queue.queued > 0, "some requests should still be queued");
 
-    // Forwarding again breaks the connection, because it has lost bytes. An explicit reset could hit the next
-    // connection instead.
+    // Bytes have been dropped, so the connection breaks as soon as forwarding resumes. An explicit reset
+    // could hit the next connection instead.
     cluster.faults(1).set(Direction::ToServer, Traffic::Forward);
     for (id, call) in (0..10).zip(calls) {
         assert_eq!(within("a call", call).await.unwrap(), line(0, id));
@@ -169,7 +170,7 @@ async fn cancellation_during_disconnect_strands_no_other_call(transport: Transpo
         };
         tokio::join!(cancel, cut);
 
-        // Both remaining calls must finish without a new call to prompt them.
+        // Both remaining calls must finish on their own, without a new call to trigger progress.
         other.lost().await;
         assert_eq!(within("the idempotent call", again).await.unwrap(), line(round, round));
 

@@ -171,7 +171,8 @@ async fn server_that_keeps_ending_streams_is_redialled_with_backoff() {
     }
 }
 
-/// G7: traffic on an order key's stream permits a ping, just like traffic on the main stream.
+/// G7: after receiving data on an order key's stream, the client may ping the Go server again, just as it may
+/// after data on the main stream.
 #[tokio::test(start_paused = true)]
 async fn hung_server_is_detected_promptly_with_order_key() {
     for silence in [Duration::ZERO, HOUR] {

@@ -21,7 +21,8 @@ use crate::vectors::{
     ReadResponse, Vector, WriteRequest, WriteResponse, conversation, found, read, to_hex, write,
 };
 
-/// Strips the deadline, which is our only addition to the format, from one of our messages.
+/// Removes the deadline from a message that our client sent. The deadline is the only field that we add to
+/// Go's format.
 fn without_deadline(message: &[u8]) -> Vec<u8> {
     const KEY: &[u8] = b"\x0a\x0cgrpc-timeout";
     let is_deadline = |(number, field): &(u8, Vec<u8>)| *number == 4 && field[2..].starts_with(KEY);

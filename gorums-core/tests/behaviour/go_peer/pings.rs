@@ -123,7 +123,7 @@ async fn hung_server_is_detected_by_next_call() {
     assert!(start.elapsed() <= 13 * SECOND, "{:?}", start.elapsed());
 }
 
-/// G7: a Go server that has recently sent data is pinged as often as one of our own servers.
+/// G7: if a Go server has recently sent data, the client pings it as often as it would ping a Rust server.
 #[tokio::test(start_paused = true)]
 async fn server_that_hangs_after_reply_is_detected_promptly() {
     let (fixture, mut peer) = connected(MIN_TIME).await;

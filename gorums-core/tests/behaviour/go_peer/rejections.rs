@@ -60,8 +60,8 @@ async fn status_after_request_is_ambiguous() {
     }
 }
 
-/// A response that can only occur before any handler runs is not ambiguous, so even a non-idempotent call can
-/// be retried.
+/// Some responses can only be sent before any handler has run. The resulting error is not ambiguous, so even
+/// a non-idempotent call can be retried.
 #[tokio::test]
 async fn stream_rejection_is_not_ambiguous() {
     for response in [
@@ -127,8 +127,8 @@ async fn idempotent_requests_are_resent_in_order() {
     }
 }
 
-/// Our server is sent no requests until it has accepted the stream, even if it answered the ping much
-/// earlier.
+/// The client sends no requests to our server until the server has accepted the stream, even if the server
+/// answered a ping much earlier.
 #[tokio::test]
 async fn our_server_rejects_stream_before_any_request_is_sent() {
     let hook = |_| async {

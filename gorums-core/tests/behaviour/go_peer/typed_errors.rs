@@ -31,7 +31,7 @@ impl ServiceError for NotLeader {
     }
 }
 
-/// An error reply, with the types that Go requires.
+/// An error reply, declared with the protobuf field types that Go requires.
 #[derive(PartialEq, Message)]
 struct GoReply {
     #[prost(uint64, tag = "1")]

@@ -15,7 +15,8 @@ use crate::grpc::fixture::Fixture;
 
 const UNARY: &str = "/test.Echo/Unary";
 
-/// Accepts all node streams and health probes. For other calls, the `mood` header decides.
+/// Accepts all node streams and health probes. Other calls are accepted, rejected or left hanging, depending
+/// on their `mood` header.
 async fn hook(client: ConnectRequest) -> Result<(), Status> {
     match client.grpc_path() {
         None => Ok(()),

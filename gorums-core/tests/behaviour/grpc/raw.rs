@@ -20,7 +20,7 @@ pub(crate) struct Raw {
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) headers: HeaderMap,
-    /// Whether the response ended with its headers.
+    /// Whether the response consisted only of headers, with no body or trailers.
     pub(crate) only_headers: bool,
     pub(crate) data: Bytes,
     pub(crate) trailers: Option<HeaderMap>,

@@ -39,7 +39,7 @@ async fn slow_interceptor_preserves_sender_order_and_does_not_delay_other_sender
     let calls: Vec<_> = (0..10).map(|n| slow.quorum_call(&ECHO, request(n)).send()).collect();
     slow.multicast(&NOTE, request(10)).send().unwrap();
 
-    // Those requests take a second in total, but another client does not wait for them.
+    // The slow client's requests take a second in total, but the other client does not wait for them.
     other.nodes()[0].rpc(&ECHO, number(99)).await.unwrap();
     assert!(start.elapsed() < Duration::from_millis(50), "{:?}", start.elapsed());
 

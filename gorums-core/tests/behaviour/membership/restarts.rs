@@ -18,8 +18,8 @@ use crate::common::{ECHO, MS, OnConfiguration, SECOND, spawn, text};
 /// Longer than the dial timeout, so that the members notice a node that does not respond.
 const OUTAGE: Duration = Duration::from_secs(60);
 
-/// A cluster whose initial members are nodes 1 to 3. Their seeds include node 4, so they remember that it was
-/// down. Only node 1 drives changes, so that no other member can mask its failure.
+/// A cluster whose initial members are nodes 1 to 3. Their seeds include node 4, so they remember when it was
+/// down. Only node 1 drives changes, so that another member cannot take over and hide a failure on node 1.
 struct Cluster {
     network: Network,
     settings: Settings,
@@ -167,8 +167,9 @@ async fn restarted_members_count_towards_the_old_and_new_majorities() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_node_counts_in_the_transfer_of_an_interrupted_change() {
-    // In this test, the earlier steps of the change already make node 1 dial. Calls with another order key
-    // see that connection slightly later than the change does, so the transfer could just miss it.
+    // Test only the default order key. Here, node 1 already dials during the earlier steps of the change.
+    // Calls with another order key see the new connection slightly later than the change does, so the
+    // transfer could start just too early to use it.
     for settings in all_settings().into_iter().filter(|settings| settings.order_key == 0) {
         let mut cluster = Cluster::new(settings);
 

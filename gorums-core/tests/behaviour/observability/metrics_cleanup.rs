@@ -76,8 +76,8 @@ async fn remaining_counts_are_published_on_drop() {
     cluster.finish().await;
 }
 
-/// The configuration continues with node 3 and never publishes the other two again. Node 1 was connected, and
-/// node 2 was unreachable.
+/// The remaining configuration contains only node 3, so it never publishes metrics for nodes 1 and 2 again.
+/// At the time of their removal, node 1 is connected and node 2 is unreachable.
 #[tokio::test(start_paused = true)]
 async fn gauges_are_reset_for_nodes_removed_from_every_configuration() {
     let recorder = DebuggingRecorder::new();
@@ -120,8 +120,8 @@ async fn gauges_are_reset_for_nodes_removed_from_every_configuration() {
     cluster.finish().await;
 }
 
-/// This can happen if the exporter uses another version of the `metrics` facade, in which case it receives
-/// nothing.
+/// The recorder can be missing because the exporter uses another version of the `metrics` facade. The
+/// exporter then receives no metrics.
 #[tokio::test(start_paused = true)]
 async fn warns_once_if_no_recorder_is_installed() {
     let (log, _guard) = Log::capture(tracing::Level::WARN);

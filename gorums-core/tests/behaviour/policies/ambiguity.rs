@@ -72,8 +72,8 @@ async fn quorum_error_with_a_rejected_resend_is_ambiguous() {
     finish(cluster, &nodes).await;
 }
 
-/// An interceptor that replaces the last attempt's error is unaware of earlier attempts, so the ambiguity
-/// must be preserved for it.
+/// An interceptor that replaces the last attempt's error does not know about earlier attempts, so the call
+/// itself must keep the new error ambiguous.
 #[tokio::test(start_paused = true)]
 async fn mapped_error_stays_ambiguous() {
     let (mut cluster, nodes) = flaky(1).await;

@@ -93,7 +93,7 @@ async fn each_key_has_its_own_queue_limit() {
     cluster.finish().await;
 }
 
-/// This holds for both remote and local nodes.
+/// On both remote and local nodes, a hung handler blocks only the requests that share its order key.
 #[tokio::test(start_paused = true)]
 async fn handler_blocks_only_requests_with_the_same_key() {
     let (mut cluster, _) = flaky(1).await;

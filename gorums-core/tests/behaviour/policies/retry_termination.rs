@@ -159,8 +159,8 @@ async fn close_interrupts_the_retry_backoff() {
     cluster.finish().await;
 }
 
-/// Each attempt on a node that is down fails immediately, so there is never a pending request for `close` to
-/// fail.
+/// Each attempt on a node that is down fails immediately. `close` therefore finds no pending request to
+/// abort, and must interrupt the backoff instead.
 #[tokio::test(start_paused = true)]
 async fn close_interrupts_the_retry_backoff_for_a_node_that_is_down() {
     let (mut cluster, _) = flaky(2).await;
@@ -171,8 +171,8 @@ async fn close_interrupts_the_retry_backoff_for_a_node_that_is_down() {
 
     let call = configuration.quorum_call(&ECHO, text("x")).retry(Retry::until_deadline().backoff(SLOW));
     let call = spawn(call.timeout(3600 * SECOND).all().into_future());
-    // The node is being redialled in the meantime, and the dialling task sees the close only after the call
-    // does.
+    // The node is redialled during this pause. The dialling task notices the close only after the call has
+    // noticed it.
     sleep(5 * SECOND).await;
     assert_close_ends_call(call, configuration).await;
     cluster.finish().await;

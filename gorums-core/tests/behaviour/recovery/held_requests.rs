@@ -1,4 +1,5 @@
-//! Tests requests that are held for a new token while an order key's stream is waiting to be accepted.
+//! Tests requests that are made after a token renewal, while an order key's stream with the old token is
+//! still waiting to be accepted. The client holds these requests back.
 
 use std::time::Duration;
 
@@ -30,8 +31,9 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Node 1 rejects every token. Node 2 is `round_trip` away, and accepts the `accepted` tokens. When this
-    /// returns, node 1 has rejected the old token, and a stream to node 2 has just been opened with it.
+    /// Starts two nodes. Node 1 rejects every token. Node 2 has the given round-trip time, and accepts the
+    /// tokens in `accepted`. On return, node 1 has rejected the old token, and a stream to node 2 has just
+    /// been opened with that token.
     async fn new(round_trip: Duration, queue_limit: usize, accepted: &'static [u64]) -> Self {
         let receiver = Test::new(2);
         let service = receiver.clone();
@@ -91,7 +93,7 @@ async fn held_messages_are_sent_before_the_queue_overflows() {
 
 #[tokio::test(start_paused = true)]
 async fn held_messages_are_sent_at_close() {
-    // The node's decision arrives after the drain timeout.
+    // The link is so slow that the node accepts the stream only after the drain timeout has passed.
     let fixture = Fixture::new(1_200 * MS, DEFAULT_QUEUE, &[FIRST_TOKEN, OLD_TOKEN, NEW_TOKEN]).await;
 
     fixture.renew_and_send(MESSAGES).await;

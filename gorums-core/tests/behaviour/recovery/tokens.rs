@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::{GIGABIT, echo};
 use crate::common::{ECHO, MS, OnConfiguration, OnNode, SECOND, Test, text};
 
-/// The number of consecutive renewals that trigger an immediate dial.
+/// How many consecutive token renewals can each trigger an immediate dial before the rate limit applies.
 pub(super) const BURST: u64 = 16;
 
 pub(super) fn token(number: u64) -> MetadataMap {
@@ -38,7 +38,7 @@ pub(super) async fn token_checking_cluster() -> (Cluster, Arc<AtomicU64>) {
 
 #[tokio::test(start_paused = true)]
 async fn next_call_uses_renewed_token() {
-    // With a round trip of 40 ms, some of these pauses renew the token during a dial.
+    // With a round trip of 40 ms, some of these pauses cause the token to be renewed during a dial.
     for (pause, order_key) in (0..12).flat_map(|step| [0, 1].map(|key| (step * 30 * MS, key))) {
         let (mut cluster, _) = token_checking_cluster().await;
         (1..=3).for_each(|id| cluster.faults(id).set_link(40 * MS, GIGABIT));
@@ -108,8 +108,8 @@ async fn rejected_renewals_dial_once_per_second_after_burst() {
     const SECONDS: u64 = 30;
     let long_backoff = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
 
-    // Each case gives whether every token is new, the back-off, and the maximum number of dials per
-    // node.
+    // Each case lists whether each renewal uses a new token, the back-off, and the maximum number of dials
+    // per node.
     for (is_new, backoff, max_dials) in [
         (true, None, BURST + SECONDS * 5 / 4),
         (true, Some(long_backoff), BURST + SECONDS + 1),
@@ -153,7 +153,7 @@ async fn every_token_in_burst_is_tried_and_bucket_refills() {
             for id in 1..=3 {
                 cluster.restart(id).await;
             }
-            // The regular redials during this pause do not draw from the renewal bucket.
+            // The regular redials during this pause do not count against the rate limit for renewals.
             sleep(20 * SECOND).await;
 
             for number in 0..wrong_tokens {
@@ -223,7 +223,8 @@ async fn login_loop_succeeds_quickly_when_nodes_learn_tokens_late() {
         let tokens = watch::Sender::new(token(u32::MAX.into()));
         let server = move |_| {
             Server::builder().add_service(Test::new(1)).on_connect(move |client| {
-                // A token is its issue time in milliseconds, and the nodes learn of it 60 ms later.
+                // A token's value is the time at which it was issued, in milliseconds. The nodes start
+                // accepting it 60 ms later.
                 let presented = client.metadata().get("token").unwrap();
                 let issued = presented.to_str().unwrap().parse::<u32>().unwrap();
                 let is_known = start.elapsed() >= issued * MS + 60 * MS;
@@ -279,7 +280,7 @@ async fn renewal_resets_long_back_off() {
             tokens.send_replace(token(2 + number));
         }
 
-        // The nodes learn of the token a little later than the client.
+        // The nodes start accepting the token shortly after the client has received it.
         sleep(50 * MS).await;
         is_known.store(true, SeqCst);
         sleep(300 * MS).await;
@@ -371,8 +372,9 @@ async fn continuous_renewals_do_not_hide_rejections() {
 #[tokio::test(start_paused = true)]
 async fn client_that_logs_in_after_each_rejection_eventually_succeeds() {
     const OUTAGE: Duration = Duration::from_secs(3);
-    // Either the nodes learn of each token late, or each login revokes the token that is still in transit.
-    // Each case gives whether a login revokes the previous token, how long a login takes, and the order key.
+    // Either the nodes start accepting each token late, or each login revokes the token that is still in
+    // transit. Each case lists whether a login revokes the previous token, how long a login takes, and the
+    // order key.
     for case in
         [(false, 10 * MS, 0), (false, 10 * MS, 1), (false, SECOND, 0), (true, 10 * MS, 0), (true, 10 * MS, 1)]
     {

@@ -189,7 +189,7 @@ fn server(row: &Row, path: RequestPath, variant: Variant, work: &Work) -> Server
         server = (row.on_server)(server, work);
     }
 
-    // Add what the request path needs, unless that is the setting under test.
+    // Add the settings that the request path needs, except for the setting under test.
     let present = ServerSetting::of(&server);
     let lacks = |setting| row.setting != Some(setting) && !present.contains(&setting);
     if lacks(ServerSetting::Services) {
@@ -208,8 +208,9 @@ fn server(row: &Row, path: RequestPath, variant: Variant, work: &Work) -> Server
 /// Mounts the member in a tonic server.
 fn mount(member: SystemBuilder, listener: Listener, row: &Row) -> Option<BoundSystem> {
     let (bound, mounted) = member.mount().ok()?;
-    // Over TCP, the host server reports each connection's address. Giving each stream its own port is
-    // equivalent, because no row that counts connections opens two streams on one connection.
+    // Over TCP, the host server would report each connection's address. This test assigns a port to each
+    // stream instead. The result is the same, because the rows that count connections open only one stream
+    // per connection.
     let next_port = Arc::new(AtomicU16::new(1));
     let service = InterceptedService::new(mounted, move |mut request: tonic::Request<()>| {
         let address = SocketAddr::new(CLIENT_IP, next_port.fetch_add(1, SeqCst));

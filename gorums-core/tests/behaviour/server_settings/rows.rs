@@ -25,8 +25,8 @@ pub struct Row {
     pub on_server: OnServer,
     /// Applies the equivalent setting to the member's configuration, if there is one.
     pub on_configuration: Option<OnConfiguration>,
-    /// The cell's text for a request path that shows the effect even without the setting. If this is `None`,
-    /// such a path fails the test.
+    /// The expected cell text for a request path on which the effect appears even without the setting. If
+    /// this is `None`, the test fails when that happens.
     pub if_seen_anyway: Option<&'static str>,
     /// Applies the other settings that this one depends on.
     pub base: fn(ServerBuilder, RequestPath) -> ServerBuilder,

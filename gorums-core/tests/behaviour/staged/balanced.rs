@@ -12,7 +12,7 @@ use super::cluster::{Action, MS, Nodes, READ};
 use crate::common::{MINUTE, OnConfiguration, OnNode, SECOND};
 
 const READ_TIME: Duration = Duration::from_millis(10);
-/// With the default timeout or none, a call asks all remaining nodes after this long.
+/// How long a call waits before asking all remaining nodes, if it has the default timeout or no timeout.
 const LAST_HEDGE_DELAY: Duration = Duration::from_millis(2_500);
 
 async fn equal_nodes(size: u32) -> Nodes {
@@ -261,7 +261,8 @@ async fn old_slow_call_does_not_prevent_last_hedge() {
 
 #[tokio::test(start_paused = true)]
 async fn recent_slow_calls_do_not_prevent_the_last_hedge() {
-    // The slow calls take more than half of the later call's timeout, or more than all of it.
+    // The earlier, slow call takes either more than half of the next call's timeout, or more than the whole
+    // timeout.
     for slow_time in [600 * MS, 900 * MS, 2 * SECOND] {
         let nodes = equal_nodes(3).await;
         set_all(&nodes, Action::Reply(slow_time));

@@ -155,8 +155,8 @@ async fn calls_wait_until_member_starts_serving() {
     stop(vec![first, second]).await;
 }
 
-/// When an unreachable member connects to this one, it is redialled immediately, even though the back-off
-/// would last for days.
+/// When a member receives a connection from a peer that it considers unreachable, it redials that peer
+/// immediately, even though the back-off would last for days.
 #[tokio::test]
 async fn member_that_connects_is_redialled_immediately() {
     let long = Backoff { initial: Duration::from_secs(1_000_000), max: Duration::from_secs(1_000_000) };

@@ -275,8 +275,8 @@ async fn endless_stream_does_not_delay_stop() {
 async fn stop_is_bounded_despite_hung_handler_and_hung_member() {
     for caller in Caller::OVER_CONFIGURATION {
         let fixture = Fixture::new(caller).await;
-        // Replace the third member with a plain server. A hung member that had dialled the first member would
-        // also delay that member's server.
+        // Replace the third member with a plain server, which never dials. If the hung node had a connection
+        // to the first member, it would also delay the shutdown of that member's server.
         drop(fixture.members[2].take_system());
         let _hung_member = spawn_at(Server::builder(), &fixture.network, ADDRESSES[2]);
         sleep(10 * SECOND).await;

@@ -125,8 +125,8 @@ async fn rejected_client_backs_off() {
     fixture.cluster.finish().await;
 }
 
-/// If a node knew the name that a client uses with other nodes, it could open a stream to them under that
-/// name, which would end the client's own stream.
+/// If a client used the same name with every node, a malicious node could open a stream to another node under
+/// that name, which would end the client's own stream.
 #[tokio::test(start_paused = true)]
 async fn client_uses_different_name_with_each_node() {
     let names: Arc<Mutex<Vec<String>>> = Arc::default();

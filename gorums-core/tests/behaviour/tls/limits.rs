@@ -24,8 +24,8 @@ async fn rejects_oversized_request_metadata() {
     let fixture = Fixture::new(|builder| builder, |builder| builder).await;
     let node = fixture.healthy();
 
-    // Each entry also counts 7 bytes for its key, 4 for its encoding and 32 of fixed overhead. The deadline
-    // takes some space too.
+    // In addition to its value, each entry counts 7 bytes for its key, 4 for its encoding and 32 of fixed
+    // overhead. The deadline takes some space too.
     for (entries, len, fits) in [(1, 16_000, true), (1, 16_384, false), (350, 0, true), (400, 0, false)] {
         let call = node.rpc(&ECHO, text("x")).metadata(metadata(entries, len));
         match call.await {
@@ -128,7 +128,8 @@ async fn stalled_connections_are_closed_after_timeout() {
     for (tls, sent) in [
         (false, &b""[..]),
         (false, &PREFACE[..10]),
-        // The client starts HTTP/2 and then goes silent. Its unanswered pings are detected after 6 s.
+        // The client starts HTTP/2 and then goes silent. After 6 s, the server detects that the client is not
+        // answering pings.
         (false, &begun),
         (true, &b""[..]),
         (true, &hello),

@@ -114,7 +114,7 @@ impl World {
             .serve()
     }
 
-    /// Returns a configuration for every gorums path that nodes 1 and 2 can open to each other.
+    /// Returns one configuration for each way in which nodes 1 and 2 can make gorums calls to each other.
     fn dialled_paths(&self, first: &System, second: &System) -> Vec<Configuration> {
         let client = || self.dialler(1).node(2, address(2));
         let paths = [

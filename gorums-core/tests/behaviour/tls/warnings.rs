@@ -70,7 +70,7 @@ async fn warns_about_banning_or_disconnecting_client_by_its_id() {
     let server = fixture.cluster.server(1).unwrap();
     let client = server.wait_for_clients(|clients| clients.len() == 1).await.unwrap().nodes()[0].id();
 
-    // These ids cause no warning, because a certificate could name either of them.
+    // Banning these ids causes no warning, because either could be the node id in a certificate.
     for node in [2, u32::MAX] {
         server.ban(NodeId::new(node).unwrap(), SECOND);
     }

@@ -83,12 +83,13 @@ async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
                 let may_reject = encoded.is_none_or(|encoded| encoded.len() > MAX_ERROR - OVERHEAD);
                 may_reject && status.code() == Code::Internal && error.is_ambiguous()
             } else {
-                // Compare with the codec's own round trip, which the `messages` tests check.
+                // The expected value is the result of encoding and decoding with the codec alone, which the
+                // `messages` tests verify.
                 let read = encoded.and_then(|encoded| C::decode(&encoded).ok());
                 let values = |drawn: Drawn<C>| (drawn.code, drawn.is_ambiguous, drawn.shape, drawn.padding);
 
-                // An upload's chunks may already have had an effect, and a forwarded error is ambiguous if
-                // its code is.
+                // Two cases make an error ambiguous: an upload, whose chunks may already have had an effect,
+                // and a forwarded error with an ambiguous code.
                 let adds_ambiguity = matches!(kind, CallType::Upload | CallType::QuorumUpload)
                     || route == Route::Nested && AMBIGUOUS_CODES.contains(&status.code());
                 // The message is truncated only when it is sent over the wire.

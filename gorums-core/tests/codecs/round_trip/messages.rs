@@ -28,8 +28,8 @@ fn postcard_round_trips_or_rejects_each_value() {
         let sample = Sample::draw(seed);
         let sent = format!("{:?}", sample.sent);
 
-        // The guide lists these attributes as unsafe with postcard, and the ones in `needs_names` as
-        // rejected.
+        // According to the guide, these two shapes use attributes that are unsafe with postcard, and the
+        // shapes in `needs_names` are rejected.
         if sent.contains("Shifted") || sent.contains("OneSided") {
             return None;
         }
@@ -56,7 +56,7 @@ async fn every_route_matches_codec_round_trip() {
                 let sent = Sample::draw(seed).intended;
                 let read = round_trip(&sent);
 
-                // Skip values that the codec changes, which the tests above cover.
+                // Skip values that the codec itself changes. The tests above cover those.
                 if read.as_ref().is_ok_and(|read| *read != sent) {
                     continue;
                 }

@@ -68,7 +68,7 @@ fn lowercase<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Er
 #[derive(Debug)]
 pub(crate) struct Sample {
     pub(crate) sent: Shape,
-    /// The value without the parts that its type drops on purpose.
+    /// The value that should arrive, which omits the parts that its type deliberately does not serialize.
     pub(crate) intended: Shape,
     /// The `intended` value with `Some(None)` collapsed to `None`, which is a documented loss in
     /// self-describing formats.
@@ -109,7 +109,8 @@ pub(crate) fn assert_none(mut violations: Vec<String>) {
 
 struct Generator {
     rng: Rng,
-    /// Whether to generate the value as it is decoded, without the parts that its type drops on purpose.
+    /// Whether to generate the value as it should arrive, omitting the parts that its type deliberately does
+    /// not serialize.
     as_read: bool,
     /// Whether to generate `None` in place of `Some(None)`.
     has_one_null: bool,
@@ -172,7 +173,7 @@ impl Generator {
         }
     }
 
-    /// Generates a value that JSON cannot preserve, at least under some attributes.
+    /// Generates a value that does not survive a JSON round trip, at least with some serde attributes.
     fn leaf_beyond_json(&mut self) -> Shape {
         match self.rng.u8(..3) {
             0 => Shape::Float(f64::INFINITY),

@@ -13,7 +13,7 @@ use crate::common::{Transport, servers};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Line {
-    /// Identifies the talk, or the test task, that this line belongs to.
+    /// Identifies the talk, or the test task, that this message belongs to.
     #[prost(uint64, tag = "1")]
     pub talk: u64,
     #[prost(uint64, tag = "2")]
@@ -30,12 +30,14 @@ pub fn line(talk: u64, value: u64) -> Line {
 pub const OPEN: Method<Line, Line> = Method::prost("test.Talk.Open", CallType::StreamingQuorumCall);
 /// Sends a value for an open talk to echo.
 pub const SAY: Method<Line, ()> = Method::prost("test.Talk.Say", CallType::Unicast);
-/// Echoes the request once the node's gate is open. Later requests wait until then.
+/// Echoes the request, but waits first if the test has paused the node with [`State::set_gate`]. Later
+/// requests wait behind it.
 pub const ASK: Method<Line, Line> = Method::prost("test.Talk.Ask", CallType::QuorumCall);
 /// An idempotent version of [`ASK`].
 pub const ASK_IDEMPOTENT: Method<Line, Line> =
     Method::prost("test.Talk.AskAgain", CallType::QuorumCall).idempotent();
-/// Replies once the gate is open, ignoring cancellation. Does not block later requests.
+/// Replies once [`State::set_gate`] allows it, even if the call has been cancelled. Does not block later
+/// requests.
 pub const IGNORE_CANCEL: Method<Line, Line> = Method::prost("test.Talk.Stubborn", CallType::Rpc);
 /// Adds a value to the talk's running total.
 pub const ADD: Method<Line, ()> = Method::prost("test.Talk.Add", CallType::Unicast);
@@ -50,7 +52,7 @@ pub const NOTE: Method<Line, ()> = Method::prost("test.Talk.Note", CallType::Mul
 pub const GREETING: u64 = u64::MAX;
 /// Ends a talk without an error.
 pub const BYE: u64 = u64::MAX - 1;
-/// Makes a talk or a [`IGNORE_CANCEL`] call fail.
+/// Makes a talk or an [`IGNORE_CANCEL`] call fail.
 pub const BAD: u64 = u64::MAX - 2;
 /// Makes the talk's handler panic.
 pub const PANIC: u64 = u64::MAX - 3;
@@ -162,7 +164,7 @@ impl State {
     }
 
     async fn pass_gate(&self) {
-        // The sender lives as long as the state.
+        // This cannot fail, because the channel's sender lives as long as `self`.
         let _ = self.gate.subscribe().wait_for(|open| *open).await;
     }
 

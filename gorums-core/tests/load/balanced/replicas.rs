@@ -23,7 +23,7 @@ pub const READ_TIME: Duration = Duration::from_millis(10);
 const ROUND_TRIP: Duration = Duration::from_millis(2);
 pub const GIGABIT: u64 = 1_000_000_000;
 
-/// The size of a test, in which each call needs replies from `needed` out of `nodes` nodes.
+/// The dimensions of a test cluster. Each call needs replies from `needed` of the `nodes` nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     pub needed: usize,
@@ -56,8 +56,7 @@ pub enum Behaviour {
 #[derive(Clone, Copy)]
 pub enum Choice {
     Balanced,
-    /// Each client starts each call where its previous call left off, and hedges only
-    /// after half of the timeout.
+    /// Each client rotates through the nodes in round-robin order, and hedges only after half of the timeout.
     RotatedByHand,
 }
 

@@ -149,7 +149,7 @@ pub fn run(shape: &Shape, admission_control: bool) -> Summary {
 }
 
 impl Simulation {
-    /// Returns the time since the start, in timeouts.
+    /// Returns the time since the start, as a multiple of the call timeout.
     fn time(&self) -> f64 {
         self.start.elapsed().div_duration_f64(self.shape.timeout)
     }

@@ -1,5 +1,5 @@
-//! Generates a random cluster, its callers and their load. Times are measured in timeouts, unless their type
-//! is `Duration`.
+//! Generates a random cluster, its callers and their load. Times are expressed as multiples of the call
+//! timeout, unless their type is `Duration`.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -49,10 +49,10 @@ pub enum Operation {
 pub enum Arrivals {
     /// Calls arrive at random times, at this fraction of the capacity.
     Open(f64),
-    /// Like `Open`, but the load rises to the second fraction between times 2 and 4.
+    /// Like `Open`, but the load rises to the second value from two to four timeouts after the start.
     Surge(f64, f64),
-    /// Each caller waits for its call before making the next. One call from every caller keeps the nodes busy
-    /// for this long.
+    /// Each caller waits for its call to finish before making the next. The value determines the number of
+    /// callers: it is how many timeouts the nodes need to answer one call from each of them.
     Closed(f64),
 }
 
@@ -161,7 +161,8 @@ impl Shape {
     pub fn storm(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed);
         let shape = Self::any(seed, rng);
-        // After a longer stall, stubborn handlers would need all five timeouts just to drain the backlog.
+        // Keep the stall shorter for handlers that ignore cancellation. Otherwise, they would need all five
+        // timeouts of recovery time just to drain the backlog.
         let end = between(rng, 3.0, if shape.queue == Queue::StubbornSemaphore { 4.0 } else { 5.0 });
         let arrivals = Arrivals::Open(between(rng, 0.5, 0.75));
 

@@ -47,7 +47,7 @@ async fn early_rejections_do_not_close_the_connection() {
     spawn(connection);
 
     for _ in 0..3 {
-        // The server rejects each call on its headers, before the request body arrives.
+        // The server rejects each call as soon as it sees the headers, before the request body arrives.
         world.faults.set(Direction::ToClient, Traffic::Hold);
         let head = || http::Request::post(format!("http://{ADDRESS}{ONE}")).body(()).unwrap();
         let mut calls: Vec<_> = (0..500).map(|_| client.send_request(head(), false).unwrap()).collect();

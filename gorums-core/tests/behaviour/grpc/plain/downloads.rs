@@ -61,8 +61,8 @@ async fn deadline_never_sends_trailers_after_a_partial_message() {
     sleep(4 * SECOND).await;
     assert_eq!(read_rest(body).await.1, Err(Some(h2::Reason::CANCEL)));
 
-    // If the window ends inside a long message's prefix, the rest is not available, so the server resets the
-    // stream.
+    // If the window runs out in the middle of a long message's length prefix, the server does not have the
+    // rest of that message to send, so it resets the stream.
     let body = download(&world, MANY, "flood", REPLY + 3, "1S").await;
     sleep(2 * SECOND).await;
     assert_eq!(read_rest(body).await.1, Err(Some(h2::Reason::CANCEL)));
@@ -100,8 +100,8 @@ async fn small_buffers_do_not_slow_downloads_on_a_high_latency_link() {
         len += body.data().await.unwrap().unwrap().len();
     }
 
-    // Transferring one window takes 67 ms. If the server waited for the client, it would take another round
-    // trip.
+    // Transferring one window takes 67 ms. If the server paused to wait for the client, the download would
+    // take an extra round trip.
     assert!(start.elapsed() < 80 * MS, "{:?}", start.elapsed());
 }
 

@@ -103,8 +103,8 @@ async fn silent_stream_opens_immediately_and_fails_on_shutdown() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_handlers_until_the_drain_timeout() {
     for (drain, succeeds) in [(20 * SECOND, true), (SECOND, false)] {
-        // No ping may coincide with the connection closing. On the in-memory network, writing its
-        // acknowledgement would fail before the replies are read.
+        // Choose a keepalive interval that sends no ping just as the connection closes. On the in-memory
+        // network, writing the ping's acknowledgement would fail before the replies are read.
         for world in World::both(|server| server.drain_timeout(drain).keepalive(4 * SECOND, SECOND)) {
             let shutdown = async {
                 sleep(SECOND).await;

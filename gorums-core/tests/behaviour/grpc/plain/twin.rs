@@ -50,7 +50,7 @@ fn client_observes_the_same_results_from_tonic_and_gorums() {
     }
 }
 
-/// A run with only a few seeds would miss some of these regressions.
+/// Replays fixed scripts, because a random run with only a few seeds would miss some of these regressions.
 #[test]
 fn previously_found_differences_stay_fixed() {
     let differing: Vec<_> = (script::once_different().into_iter())

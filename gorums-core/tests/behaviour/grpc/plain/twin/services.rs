@@ -26,7 +26,7 @@ type Replies = BoxStream<'static, Result<Text, Status>>;
 #[derive(Clone)]
 pub(super) struct Actor {
     calls: Arc<[Call]>,
-    /// Each handler holds a token while it works.
+    /// Counts the running handlers. Each handler holds one of the tracker's tokens while it works.
     running: TaskTracker,
 }
 
