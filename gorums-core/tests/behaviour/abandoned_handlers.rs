@@ -148,7 +148,7 @@ async fn interceptors_run_to_completion_after_calling_next() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handler_leaves_stream_task_at_first_await() {
+async fn handler_moves_to_another_task_after_first_await() {
     for drops in [false, true] {
         let (_cluster, plain) = serve(move |server| server.drop_abandoned_handlers(drops)).await;
         plain.run("moves".into()).await.unwrap();

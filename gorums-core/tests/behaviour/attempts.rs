@@ -99,7 +99,7 @@ async fn rejected_reply_is_retried_only_when_safe() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_without_method_is_skipped_by_failover_and_misses_messages() {
+async fn unimplemented_method_triggers_failover_and_counts_one_way_messages_as_missed() {
     let server = |id| if id == 1 { Server::builder() } else { Server::builder().add_service(Test::new(2)) };
     let mut cluster = Cluster::in_memory(2, server).await;
     let nodes = cluster.configuration();

@@ -126,7 +126,7 @@ async fn queue_overflow_leaves_nothing_behind() {
 /// `queued()` waits only until the queue has room or the deadline passes. It does not wait for the message to
 /// be written.
 #[tokio::test(start_paused = true)]
-async fn queued_waits_only_for_room() {
+async fn queued_returns_as_soon_as_queue_has_room() {
     let (_cluster, configuration) = with_one_down().await;
     let (down, taken) = fill_queue(&configuration, 2 * SHORT);
     let note = || down.multicast(&NOTE, text("x")).wait_for_ready(true);

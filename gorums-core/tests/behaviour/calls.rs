@@ -13,7 +13,7 @@ use gorums_core::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn terminals_count_successes() {
+async fn every_terminal_succeeds_with_enough_replies() {
     let cluster = Cluster::start(3).await;
     let configuration = cluster.configuration();
     let call = || configuration.quorum_call(&ECHO, text("hello"));
@@ -170,7 +170,7 @@ async fn one_way_calls_arrive_in_order() {
 }
 
 #[tokio::test]
-async fn streaming_replies_end_with_the_handlers() {
+async fn reply_stream_ends_when_handlers_return() {
     let cluster = Cluster::start(2).await;
     let configuration = cluster.configuration();
 

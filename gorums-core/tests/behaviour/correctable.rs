@@ -4,7 +4,7 @@ use crate::common::*;
 use gorums_core::*;
 
 #[tokio::test]
-async fn finished_correctable_keeps_requests_to_slower_nodes() {
+async fn finished_correctable_call_does_not_withdraw_queued_requests() {
     let cluster = Cluster::start(2).await;
     let backoff = Backoff { initial: 5 * MS, max: 5 * MS };
     let configuration = Configuration::builder()

@@ -26,7 +26,7 @@ fn fail_and_hang(configuration: &Configuration) -> gorums_core::QuorumCall<Text,
 }
 
 #[tokio::test(start_paused = true)]
-async fn rule_decides_every_kind_of_quorum_call() {
+async fn quorum_rules_work_with_every_kind_of_quorum_call() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
 

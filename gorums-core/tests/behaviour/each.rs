@@ -33,7 +33,7 @@ async fn counted(millis: u32, _alive: Arc<()>) -> Result<u32, Status> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn terminals_and_grace_wait_no_longer_than_needed() {
+async fn quorum_and_grace_period_end_as_early_as_possible() {
     let clients = clients([30, 10, 20]);
     let start = Instant::now();
     assert_eq!(spawn(clients.each(answer).majority()).await.unwrap().unwrap(), 10);
@@ -98,7 +98,7 @@ async fn errors_keep_their_type_and_are_retried_by_class() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stragglers_are_retried_while_they_are_read() {
+async fn stragglers_are_retried_while_caller_awaits_them() {
     let clients = clients([1, 1, NEVER]);
     let start = Instant::now();
     let call = clients.each(|millis| answer(if start.elapsed() > 60_000 * MS { 7 } else { millis }));
@@ -178,7 +178,7 @@ async fn busy_stragglers_end_at_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stages_learn_which_clients_are_fast() {
+async fn staged_call_prefers_clients_that_were_fastest_before() {
     let clients = clients([NEVER, 2, 1]);
     for expected in [&[NEVER, 2, 1][..], &[1, 2]] {
         let mut asked = Vec::new();
@@ -228,7 +228,7 @@ fn coordinator(nodes: Configuration) -> impl Service {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_in_handler_is_cancelled_with_caller_unless_it_succeeded() {
+async fn cancelling_outer_call_stops_nested_each_unless_it_already_succeeded() {
     for (leaves_after, steps) in [(50, 1), (250, 2)] {
         let (mut cluster, services) = faulty(Transport::Memory, 3).await;
         let nodes = cluster.configuration();

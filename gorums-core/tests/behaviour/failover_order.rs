@@ -64,7 +64,7 @@ async fn append_from(first: u32, nodes: &Configuration) -> Result<u32, NodeError
 }
 
 #[tokio::test(start_paused = true)]
-async fn hung_disk_costs_only_one_write() {
+async fn only_one_write_fails_when_a_disk_hangs() {
     // `limit` is a timeout that the caller wraps around the call. It expires either before or after the
     // call's deadline.
     for (has_staged_reads, limit) in [(false, 60 * SECOND), (true, 60 * SECOND), (true, SECOND)] {
@@ -147,7 +147,7 @@ async fn currently_hung_node_ranks_below_previously_hung_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn plain_calls_or_reconnect_restore_node_rank() {
+async fn recovered_node_is_preferred_again_after_plain_calls_or_reconnect() {
     for has_staged_reads in [false, true] {
         let (cluster, nodes, hung) = start().await;
         hung.store(NEAR, SeqCst);

@@ -137,7 +137,7 @@ async fn upload_during_change_reaches_new_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_and_each_continue_in_new_view() {
+async fn uploads_and_each_calls_continue_in_new_view() {
     let fixture = Fixture::start(5);
     let [uploader, runner, fresh] = [(); 3].map(|()| fixture.members());
     uploader.refresh().await.unwrap();

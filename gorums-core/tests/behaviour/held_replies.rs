@@ -228,7 +228,7 @@ async fn replies_are_sent_when_the_writer_is_behind_handlers_in_the_run_queue() 
 }
 
 #[tokio::test]
-async fn open_watches_and_long_polls_do_not_delay_replies_behind_busy_handlers() {
+async fn reply_does_not_wait_for_busy_handlers_while_long_lived_calls_are_open() {
     for is_long_poll in [false, true] {
         let setup = Setup::new(2).await;
         let client = setup.connect().await;
@@ -251,7 +251,7 @@ async fn open_watches_and_long_polls_do_not_delay_replies_behind_busy_handlers()
 }
 
 #[tokio::test]
-async fn handlers_do_not_wait_for_a_writer_that_another_handler_blocks() {
+async fn handlers_finish_while_another_handler_blocks_the_stream_task() {
     let setup = Setup::new(2).await;
     let client = setup.connect().await;
     *setup.node.held_baton.lock().unwrap() = setup.node.baton.clone().try_lock_owned().ok();

@@ -139,7 +139,7 @@ async fn positional_ids_and_labels_are_not_checked_against_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_reply_does_not_determine_the_cluster() {
+async fn client_does_not_adopt_cluster_id_of_first_server_to_reply() {
     let names = Names::default();
     names.serve("b", 9, member(3).cluster_id(B));
     let nodes = names.client().nodes(["a1", "a2", "b"]).timeout(30 * SECOND).connect_lazy().unwrap();

@@ -46,7 +46,7 @@ async fn lagging_node_is_used_when_another_is_skipped_or_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lagging_straggler_fails_immediately() {
+async fn stragglers_report_lagging_node_as_failed_immediately() {
     let (cluster, configuration) = with_lagging_node().await;
 
     let call = configuration.quorum_call(&ECHO, text("hang:2")).first();
@@ -60,7 +60,7 @@ async fn lagging_straggler_fails_immediately() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropped_stragglers_still_receive_the_request() {
+async fn slow_node_receives_request_after_stragglers_are_dropped() {
     let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
     write(&configuration, 0).all().await.unwrap();

@@ -11,7 +11,7 @@ use crate::common::{ECHO, OnNode, Test, spawn, text};
 const CALLS: usize = 500;
 
 #[tokio::test(start_paused = true)]
-async fn callers_run_between_batches_and_received_replies_survive_a_reset() {
+async fn reply_routing_yields_between_batches_and_loses_nothing_on_reset() {
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Test::new(1))).await;
     let configuration = cluster.configuration();
     configuration.wait_connected().await.unwrap();

@@ -263,7 +263,7 @@ async fn wrong_epoch_rejection_is_not_passed_to_the_rule() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repeated_change_waits_for_the_running_transfer() {
+async fn concurrent_identical_changes_share_one_transfer() {
     let transfers = Arc::new(AtomicUsize::new(0));
     let counts = transfers.clone();
     let mut world = World::start_with(move |member| {
@@ -317,7 +317,7 @@ async fn crashed_member_does_not_block_a_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_that_never_starts_the_change_does_not_block_it() {
+async fn change_succeeds_if_one_member_hangs_on_the_change_request() {
     for stuck in 1..=3 {
         let mut world = World::start();
         world.crash(stuck);
@@ -612,7 +612,7 @@ async fn replacement_node_can_reuse_the_old_address() {
 /// A new node at a member's address must not stand in for that member, because it lacks the stored data that
 /// other nodes rely on.
 #[tokio::test(start_paused = true)]
-async fn node_cannot_reply_for_the_member_that_had_its_address() {
+async fn new_node_at_member_address_does_not_count_as_that_member() {
     let mut world = World::start();
     let members = world.members();
     world.crash(2);

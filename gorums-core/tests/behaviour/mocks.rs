@@ -149,7 +149,7 @@ async fn held_replies_arrive_in_release_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_a_hold_fails_its_request() {
+async fn held_request_fails_when_its_handle_is_dropped() {
     let nodes = nodes(1);
     drop(nodes[0].echo.hold());
     let error = nodes.configuration().nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();

@@ -131,7 +131,7 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn handlers_for_one_sender_run_in_parallel_without_awaiting() {
+async fn blocking_handlers_for_one_sender_run_in_parallel() {
     let plain = Fixture::start(|server| server).await;
     let measured = Fixture::start(|server| server.metrics("parallel", MINUTE)).await;
     let own = Configuration::builder().local_node(1, WorkerServer::from_arc(Recorder::new()));

@@ -111,7 +111,7 @@ async fn reading_buffered_replies_yields() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn awaiting_ready_futures_yields() {
+async fn loop_over_ready_futures_lets_other_tasks_run() {
     let (cluster, nodes) = serve().await;
     let none = nodes.take(0);
     let server = cluster.server(1).unwrap();
@@ -210,7 +210,7 @@ async fn batch_of_calls_needs_few_polls_when_task_budget_is_exhausted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_repeated_inside_futures_unordered_yields() {
+async fn call_loop_inside_futures_unordered_lets_other_tasks_run() {
     let (_cluster, nodes) = serve().await;
     let call = || nodes.ping().threshold(0).into_future().map(drop).boxed_local();
     assert!(loop_yields(async || among_idle_futures(call()).await).await);

@@ -162,7 +162,7 @@ fn call_reports_that_its_runtime_has_shut_down() {
 /// A restarted server reuses its call ids, so a reply from before the restart could be matched to the wrong
 /// call.
 #[tokio::test(start_paused = true)]
-async fn reply_is_never_sent_on_later_stream() {
+async fn callback_reply_is_not_delivered_to_restarted_server() {
     let network = gorums_core::testing::Network::new();
     let client =
         Configuration::builder().nodes(["node"]).connector(network.clone()).serve_callbacks(Test::new(1));

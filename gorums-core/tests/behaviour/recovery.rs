@@ -129,7 +129,7 @@ async fn lagging_node_recovers_after_caller_runtimes_shut_down() {
 }
 
 #[tokio::test]
-async fn member_outlives_runtime_that_discovered_it() {
+async fn member_stays_reachable_after_runtime_that_discovered_it_shuts_down() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let addresses: Vec<_> = cluster.addresses().collect();
     let members = Members::new(cluster.configuration().take(1));

@@ -55,7 +55,7 @@ fn assert_timeout(error: &NodeError, source: Option<&str>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rpc_keeps_its_message_and_gains_a_source() {
+async fn rpc_timeout_reports_the_unfinished_dial_only_in_its_error_source() {
     let nodes = node_that_answers_no_dial();
 
     let error = nodes.nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
@@ -113,7 +113,7 @@ async fn message_waiting_for_queue_room_reports_the_unfinished_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn earlier_failure_remains_the_source_during_a_redial() {
+async fn timeout_during_a_redial_reports_the_earlier_connection_failure() {
     let (nodes, server) = node_that_answers_only_the_first_dial().await;
     nodes.nodes()[0].rpc(&ECHO, text("x")).await.unwrap();
     spawn(async move { server.shutdown().await });
@@ -135,7 +135,7 @@ async fn slow_handler_is_not_reported_as_an_unfinished_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn function_that_never_dials_is_not_reported_as_an_unfinished_dial() {
+async fn hung_each_function_is_not_reported_as_an_unfinished_dial() {
     let nodes = node_that_answers_no_dial();
 
     let error = nodes.each(|_| pending::<Result<(), Status>>()).all().await.unwrap_err();

@@ -31,7 +31,7 @@ fn missed(nodes: &Configuration) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_reach_live_nodes_however_call_fails() {
+async fn requests_reach_live_nodes_even_if_call_fails() {
     let (mut cluster, services, nodes) = connected(3).await;
     cluster.kill(2).await;
     cluster.kill(3).await;
@@ -172,7 +172,7 @@ async fn close_waits_for_uncancellable_request_up_to_drain_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_beyond_the_queue_limit_are_missed() {
+async fn requests_beyond_the_queue_limit_count_as_missed() {
     const CALLS: u64 = 600;
     const LIMIT: usize = 256 * KIB;
     let (mut cluster, services) = faulty(Transport::Memory, 1).await;

@@ -207,7 +207,7 @@ async fn abort_drops_handlers_running_in_reused_tasks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn request_burst_yields_to_task_that_handlers_wait_for() {
+async fn request_burst_does_not_starve_task_that_handlers_wait_for() {
     let (jobs, mut inbox) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
     let (node, _) = serve(handler(move |ctx: ServerContext, _| {
         let (done, finished) = oneshot::channel();

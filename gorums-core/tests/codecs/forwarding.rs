@@ -48,7 +48,7 @@ fn with_detail(status: &Status, name: &str, len: usize) -> Status {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forwarded_hint_is_ambiguous_only_if_its_call_was() {
+async fn forwarded_hint_is_ambiguous_only_after_partial_write() {
     let hint = Status::with_details(Code::FailedPrecondition, "not the leader", "node 3".into());
     for route in ROUTES {
         assert!(!error_of(hint.clone(), route).await.is_ambiguous());

@@ -61,7 +61,7 @@ async fn reply_decode_error_is_escaped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn error_from_each_is_escaped() {
+async fn error_from_each_function_is_escaped() {
     let clients = Clients::new([(1, ())]).unwrap();
     let error = clients.each(|()| async { Err::<(), _>(TEXT) }).all().await.unwrap_err();
     assert!(error.to_string().ends_with(ESCAPED), "{error}");

@@ -63,7 +63,7 @@ fn postcard_rejects_skipped_fields_at_any_depth() {
 }
 
 #[test]
-fn cbor_decodes_other_versions_correctly_or_fails() {
+fn cbor_never_misreads_another_version_of_a_type() {
     messages! {
         struct Old { term: u64, index: u64, dropped: Vec<String> }
         struct New { index: i64, term: u8, #[serde(default)] added: bool }
@@ -107,7 +107,7 @@ fn cbor_supports_serde_attributes() {
 }
 
 #[test]
-fn cbor_rejects_some_that_would_decode_as_none() {
+fn cbor_rejects_present_option_that_would_decode_as_none() {
     for encoded in
         [Cbor::encode(&Some(None::<u8>)), Cbor::encode(&[Some(())]), Cbor::encode(&Some(Chain(None)))]
     {
@@ -118,7 +118,7 @@ fn cbor_rejects_some_that_would_decode_as_none() {
 }
 
 #[test]
-fn cbor_supports_visitor_that_accepts_null_only_as_none() {
+fn cbor_supports_visitor_that_implements_only_visit_none() {
     #[derive(Debug, PartialEq, Serialize)]
     struct Absent;
 

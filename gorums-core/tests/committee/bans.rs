@@ -106,7 +106,7 @@ async fn client_ban_covers_its_subnet_and_grpc_services() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ban_from_handler_stops_requests_in_same_batch() {
+async fn ban_from_handler_drops_remaining_requests_in_same_batch() {
     let world = World::default();
     let all = committee(&[1, 2]);
     let handle = Arc::new(OnceLock::<ServerHandle>::new());

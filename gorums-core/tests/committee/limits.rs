@@ -175,7 +175,7 @@ async fn peer_just_below_memory_limit_does_not_starve_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn throttled_message_counts_at_most_twice_until_complete() {
+async fn throttled_message_uses_at_most_twice_its_size_in_memory() {
     for world in World::standalone_and_mounted() {
         let limits = PeerLimits::new().bytes_per_second(200_000);
         let server = Server::builder().peer_limits(limits).max_peer_memory(8 * MIB);

@@ -12,7 +12,7 @@ fn pins(ids: &[u32]) -> PinnedKeys {
 }
 
 #[tokio::test(start_paused = true)]
-async fn correct_key_is_served_in_both_directions() {
+async fn member_with_correct_key_can_call_over_either_connection() {
     for world in World::standalone_and_mounted() {
         let [first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
         settle().await;
@@ -41,7 +41,7 @@ async fn strangers_and_other_members_cannot_impersonate_a_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keyless_client_is_rejected_unless_allowed_and_is_never_a_node() {
+async fn client_without_key_is_served_only_as_an_allowed_anonymous_client() {
     for is_allowed in [false, true] {
         for world in World::standalone_and_mounted() {
             let server =

@@ -73,7 +73,7 @@ async fn non_ca_certificate_vouches_only_for_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn claimed_id_behind_tls_host_needs_certificate_or_explicit_trust() {
+async fn server_mounted_in_tls_host_accepts_claimed_id_only_if_verified_or_trusted() {
     let [first, second] = [1, 2].map(|node| certify(node, IsCa::NoCa, None));
     for (trusts, layer, is_served) in [
         (false, None, false),

@@ -72,7 +72,7 @@ async fn steady_sender_loses_no_messages_to_network_stalls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_steady_sender_earns_burst_allowance_while_silent() {
+async fn larger_burst_is_allowed_only_after_short_pause_in_steady_traffic() {
     let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(50));
     let [_first, sender, _third] = start(&World::default(), server).await;
     let node = sender.node(1);

@@ -27,7 +27,7 @@ async fn swamped() -> (World, Configuration) {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn new_clients_first_call_is_rejected_based_on_reported_wait() {
+async fn first_call_of_new_client_is_rejected_based_on_reported_wait() {
     let (_world, nodes) = swamped().await;
 
     let wait = nodes.nodes()[0].stats().wait;
@@ -92,7 +92,7 @@ async fn essential_calls_and_write_backs_bypass_admission_control() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn each_is_rejected_as_a_whole_once_its_method_is_known() {
+async fn each_call_is_rejected_before_running_once_its_method_is_known_to_be_overloaded() {
     let (_world, nodes) = swamped().await;
     let runs = AtomicUsize::new(0);
     let each = |method| {

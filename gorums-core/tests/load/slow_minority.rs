@@ -262,7 +262,7 @@ const SCENARIOS: u64 = 12;
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn short_pauses_keep_majority_throughput_and_nearly_as_fast_node_misses_nothing() {
+async fn slow_minority_meets_throughput_and_miss_targets_with_short_pauses() {
     let mut faults = Vec::new();
     for seed in seeds(SCENARIOS) {
         let scenario = Scenario::draw(seed).with_more_uploads(seed);
@@ -274,7 +274,7 @@ async fn short_pauses_keep_majority_throughput_and_nearly_as_fast_node_misses_no
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn by_default_half_speed_node_misses_nothing_and_much_slower_node_costs_little() {
+async fn slow_minority_meets_throughput_and_miss_targets_by_default() {
     let mut faults = Vec::new();
     // With seed 14, the node takes longer to process one large request than the callers take to fill a
     // quarter of its queue.
@@ -395,7 +395,7 @@ async fn one_low_bandwidth_link_delays_calls_only_once() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
-async fn short_pauses_hide_one_low_bandwidth_link_from_p99_latency() {
+async fn short_pauses_keep_one_low_bandwidth_link_from_raising_p99_latency() {
     let log = write_with_one_slow_link(true).await;
 
     let latencies = log.latencies(Outcome::Ok, WHOLE_RUN);

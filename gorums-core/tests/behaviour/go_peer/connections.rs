@@ -125,7 +125,7 @@ async fn retiring_connections_loses_no_one_way_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timeout_after_a_goaway_reports_the_unfinished_redial() {
+async fn timeout_after_goaway_reports_that_client_is_still_reconnecting() {
     let server = GoServer { max_age: Some(8 * SECOND), ignores_redials: true, ..GoServer::default() };
     let (_server, nodes) = server.start();
     nodes.wait_connected().await.unwrap();

@@ -66,7 +66,7 @@ async fn our_server_replies_with_the_recorded_bytes() {
 }
 
 #[tokio::test]
-async fn end_of_updates_is_sent_only_to_clients_that_support_it() {
+async fn end_of_stream_message_is_sent_only_to_clients_that_support_it() {
     let (address, _handle) = serve(Storage::default()).await;
     let request = conversation(&[8], "node1", true).remove(0);
     let after = conversation(&[2], "node1", true).remove(1);
@@ -97,7 +97,7 @@ async fn end_of_updates_is_sent_only_to_clients_that_support_it() {
 }
 
 #[tokio::test]
-async fn replies_are_short_only_for_clients_that_announce_it() {
+async fn replies_omit_method_name_only_if_client_supports_it() {
     let (address, _handle) = serve(Storage::default()).await;
     for (features, method) in [("cancel,end", READ_RPC.name()), ("short", "")] {
         let mut peer = GoClient::open(address, &[("gorums-features", features)]).await;

@@ -28,7 +28,7 @@ async fn count(peer: &mut GoClient, entries: &[(&'static str, &'static str)]) ->
 }
 
 #[tokio::test]
-async fn logs_why_stream_is_unreadable() {
+async fn warning_explains_why_stream_is_unreadable() {
     let (log, _guard) = Log::capture(Level::WARN);
     let (address, _handle) = serve().await;
 

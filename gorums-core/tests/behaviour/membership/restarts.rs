@@ -166,7 +166,7 @@ async fn restarted_members_count_towards_the_old_and_new_majorities() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restarted_node_counts_in_the_transfer_of_an_interrupted_change() {
+async fn resumed_change_includes_restarted_node_in_its_transfer() {
     // Test only the default order key. Here, node 1 already dials during the earlier steps of the change.
     // Calls with another order key see the new connection slightly later than the change does, so the
     // transfer could start just too early to use it.
@@ -190,7 +190,7 @@ async fn restarted_node_counts_in_the_transfer_of_an_interrupted_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn error_names_a_different_node_that_just_started_at_the_address() {
+async fn join_error_names_wrong_node_that_just_started_at_the_address() {
     let mut cluster = Cluster::new(Settings::default());
     cluster.stop(&[4], false).await;
     cluster.start(5, &address(4));

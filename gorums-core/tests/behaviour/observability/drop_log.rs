@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 const DROPPED: &str = "queue full, dropped";
 
 #[tokio::test(start_paused = true)]
-async fn drops_are_logged_once_per_window_and_only_while_dropping() {
+async fn drop_log_is_rate_limited_and_stops_when_drops_stop() {
     let (log, _guard) = Log::capture(tracing::Level::INFO);
     let configuration = Configuration::builder()
         .nodes(["10.0.0.1:1"])

@@ -270,7 +270,7 @@ async fn rejects_too_many_order_keys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_excess_keys_fail_unsent_without_affecting_others() {
+async fn only_calls_on_keys_over_the_stream_limit_fail() {
     let server = |_| Server::builder().add_service(Flaky::default()).max_streams(2);
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();

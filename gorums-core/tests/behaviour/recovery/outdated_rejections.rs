@@ -101,7 +101,7 @@ async fn routine_token_rotation_does_not_delay_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn constant_renewals_delay_each_failure_by_only_a_few_dials() {
+async fn call_fails_within_a_few_dials_despite_constant_renewals() {
     for (round_trip, max_dials) in [(40 * MS, 4), (VERY_FAR, 2)] {
         for order_key in [0, 1] {
             let (mut cluster, dials) = token_checking_cluster().await;

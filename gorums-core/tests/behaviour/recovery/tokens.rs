@@ -142,7 +142,7 @@ async fn rejected_renewals_dial_once_per_second_after_burst() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_token_in_burst_is_tried_and_bucket_refills() {
+async fn every_token_is_tried_in_repeated_bursts_of_renewals() {
     for (wrong_tokens, order_key) in [(2, 0), (2, 1), (BURST - 1, 0), (BURST - 1, 1)] {
         let (mut cluster, _) = token_checking_cluster().await;
         let tokens = watch::Sender::new(token(1));
@@ -170,7 +170,7 @@ async fn every_token_in_burst_is_tried_and_bucket_refills() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn accepted_renewals_do_not_drain_the_bucket() {
+async fn accepted_renewals_do_not_count_against_rate_limit() {
     for order_key in [0, 1] {
         let (mut cluster, _) = token_checking_cluster().await;
         let tokens = watch::Sender::new(token(1));
@@ -189,7 +189,7 @@ async fn accepted_renewals_do_not_drain_the_bucket() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn error_reports_when_latest_token_is_untried() {
+async fn error_says_if_latest_token_has_not_been_tried() {
     for order_key in [0, 1] {
         let (mut cluster, checks) = token_checking_cluster().await;
         let tokens = watch::Sender::new(token(1));
@@ -409,7 +409,7 @@ async fn client_that_logs_in_after_each_rejection_eventually_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn last_token_in_burst_is_dialled_without_back_off() {
+async fn last_renewal_in_burst_triggers_dial_without_back_off() {
     // With some of these pauses, the token is renewed during two dials in a row.
     for pauses in (1..=4).flat_map(|short| (0..10).map(move |long| [30 * short, 950 + 30 * long])) {
         let (mut cluster, _) = token_checking_cluster().await;

@@ -98,7 +98,7 @@ async fn rotating_tokens_do_not_stall_failovers_at_a_hung_hook() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repeated_renewals_are_dialled_immediately_without_delaying_calls() {
+async fn repeated_renewal_triggers_immediate_dial_without_delaying_calls() {
     let delay = 300 * MS;
     let fixture = Fixture::new(delay, Backoff { initial: 100 * MS, max: 3_600 * SECOND }).await;
     fixture.tokens.send_replace(token(1));

@@ -87,7 +87,7 @@ async fn calls_are_spread_over_the_quorums_of_a_quorum_system() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_spreads_calls_over_nodes_and_clients() {
+async fn balanced_each_calls_are_spread_evenly_over_nodes_and_clients() {
     let nodes = equal_nodes(3).await;
     let clients = Clients::new(nodes.configuration.iter().map(|node| (node.id(), node.clone()))).unwrap();
     let read = |node: Node| node.rpc(&READ, String::new());
@@ -120,7 +120,7 @@ async fn slow_call_hedges_to_one_node_until_budget_is_empty() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn last_hedge_reaches_only_healthy_node_with_any_timeout() {
+async fn last_hedge_reaches_the_one_healthy_node_regardless_of_timeout() {
     for (timeout, delay) in [
         (Some(100 * MS), 50 * MS),
         (Some(5 * SECOND), LAST_HEDGE_DELAY),
@@ -216,7 +216,7 @@ async fn last_hedge_leaves_enough_time_for_slow_method() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn growing_queue_delay_does_not_hedge_to_all_nodes() {
+async fn growing_queue_delay_does_not_cause_hedging_to_all_nodes() {
     let nodes = Nodes::unmeasured(5).await;
     let call = async |number: u32| {
         sleep(number * 100 * MS).await;

@@ -182,7 +182,7 @@ async fn hints_choose_next_node_without_asking_any_node_twice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hints_without_leader_end_in_unambiguous_error() {
+async fn circular_hints_end_in_unambiguous_error() {
     let nodes = Nodes::measured(4).await;
     (1..=4).for_each(|id| nodes.set(id, Action::Fail(MS)));
 

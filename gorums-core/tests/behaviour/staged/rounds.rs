@@ -56,7 +56,7 @@ async fn kill(nodes: &mut Nodes, ids: &[u32]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failover_outlasts_leader_election() {
+async fn failover_keeps_retrying_until_leader_is_elected() {
     for method in [&READ, &SAFE] {
         let nodes = nodes_with_action(3, Action::Fail(MS)).await;
 
@@ -71,7 +71,7 @@ async fn failover_outlasts_leader_election() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn up_to_limits_rounds_and_plain_retry_makes_only_one() {
+async fn retry_without_rounds_asks_each_node_once_and_rounds_respect_attempt_limit() {
     let nodes = nodes_with_action(3, Action::FailWith(Code::Unavailable)).await;
     let each = || nodes.configuration.each(|node| node.rpc(&READ, String::new()));
 
@@ -415,7 +415,7 @@ async fn wait_for_ready_resends_only_idempotent_requests_after_crash() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_ready_outlasts_any_number_of_restarts() {
+async fn wait_for_ready_succeeds_after_repeated_restarts() {
     let mut nodes = nodes_with_action(2, Action::Hang).await;
     let call = spawn(failover(&nodes, &SAFE).wait_for_ready(true).timeout(3_600 * SECOND).send());
 
@@ -463,7 +463,7 @@ async fn wait_for_ready_finds_new_leader_after_crash() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rounds_outlast_restart_of_all_nodes() {
+async fn retry_rounds_succeed_after_all_nodes_restart() {
     let mut nodes = Nodes::measured(3).await;
     kill(&mut nodes, &[1, 2, 3]).await;
 

@@ -67,7 +67,7 @@ async fn failed_node_is_replaced_immediately() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failure_arriving_with_replies_adds_only_one_node() {
+async fn failure_that_coincides_with_replies_triggers_only_one_extra_request() {
     let nodes = Nodes::measured(5).await;
     nodes.set(3, Action::Fail(2 * MS));
     nodes.set(1, Action::Reply(2 * MS));

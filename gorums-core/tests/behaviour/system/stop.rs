@@ -309,7 +309,7 @@ async fn handler_that_stops_its_own_member_is_dropped_at_drain_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn last_moment_call_finishes_despite_hung_handler() {
+async fn call_started_at_drain_timeout_finishes_despite_hung_handler() {
     let fixture = Fixture::new(Caller::Itself).await;
     let _hung = fixture.target.hang().no_timeout().send();
     let other = fixture.members[0].members.node(2).unwrap().clone();

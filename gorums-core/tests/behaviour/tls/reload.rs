@@ -180,7 +180,7 @@ async fn reload_rejects_unusable_replacement_for_working_certificate() {
 }
 
 #[test]
-fn reloaded_server_certificate_must_keep_one_hostname() {
+fn reloaded_server_certificate_must_share_a_hostname_with_the_old_one() {
     let ca = Ca::new("ca");
     let files = Files::new();
     let issue = |names: &str| ca.issue(&names.split(' ').collect::<Vec<_>>());

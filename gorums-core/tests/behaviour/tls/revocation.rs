@@ -205,7 +205,7 @@ async fn ban_ends_open_streams_and_closes_every_path() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_banned_at_startup_stays_out_and_can_be_replaced() {
+async fn node_banned_at_startup_cannot_connect_and_can_be_replaced() {
     for world in World::standalone_and_mounted() {
         let first = world.start(1, None);
         let [second, _third, _fourth] = [2, 3, 4].map(|id| world.start(id, NodeId::new(1)));

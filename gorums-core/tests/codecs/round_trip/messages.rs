@@ -44,7 +44,7 @@ fn postcard_round_trips_or_rejects_each_value() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_route_matches_codec_round_trip() {
+async fn every_route_delivers_same_value_as_direct_codec_round_trip() {
     static APIS: [Api<Shape>; 3] = [Api::new::<Cbor>(), Api::new::<Zstd<Cbor>>(), Api::new::<Postcard>()];
 
     let no_metadata = MetadataMap::new();

@@ -71,7 +71,7 @@ async fn members_only_requires_a_verified_identity() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_hides_membership_methods_and_fences_other_epochs() {
+async fn member_fences_other_epochs_and_does_not_expose_membership_methods() {
     let member = |id: u32| {
         let seeds =
             Configuration::builder().connector(Network::new()).nodes([ADDRESS]).connect_lazy().unwrap();

@@ -19,7 +19,7 @@ fn gorums_client(world: &World) -> Configuration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn explicit_settings_win_in_either_order() {
+async fn explicit_settings_override_preset_regardless_of_order() {
     let explicit = |server: ServerBuilder| {
         let server = server.idle_timeout(2 * SECOND).keepalive(20 * SECOND, SECOND).drain_timeout(SECOND);
         server.max_message_size(1_000).max_concurrent_requests(1).drop_abandoned_handlers(false)

@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout};
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn calls_run_concurrently_and_end_with_their_handlers() {
+async fn calls_run_concurrently_and_end_when_their_handlers_return() {
     for world in World::both(|server| server) {
         let start = Instant::now();
         let calls =
@@ -87,7 +87,7 @@ async fn stream_waits_for_a_slow_reader_until_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_stream_opens_immediately_and_fails_on_shutdown() {
+async fn stream_opens_before_first_reply_and_fails_on_shutdown() {
     for world in World::both(|server| server) {
         let request = Request::new(futures_util::stream::iter(["wait".to_owned()]));
         let mut replies =
