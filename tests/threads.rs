@@ -15,7 +15,7 @@ use gorums::{CallOptions, Configuration, Requests, Server, ServerHandle, Status,
 
 const NODES: usize = 3;
 const CALLERS: u64 = 4;
-/// The chunks add up to more than a stream's window, so senders have to wait for their readers.
+/// The number of chunks. Together they exceed a stream's window, so senders have to wait for their readers.
 const CHUNKS: u64 = 200;
 const CHUNK_SIZE: usize = 64 << 10;
 /// A generous timeout, whose only purpose is to turn a hang into a failure.

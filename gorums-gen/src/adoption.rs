@@ -39,11 +39,12 @@ pub(crate) enum Role {
 
 /// Assigns a role to each of the service's methods.
 ///
-/// If `is_imported` is set, the user did not ask for the service's file, so settings never cause errors in
-/// it.
+/// If `is_imported` is set, the service's file is only imported by the files that the user asked for, so a
+/// setting that cannot apply to the service is never an error.
 pub(crate) fn plan(service: &ServiceDescriptor, settings: &Settings, is_imported: bool) -> Plan {
     let is_mixed = settings.is_mixed(service.full_name());
-    // A converted method bypasses tonic's interceptors, so a path must name a mixed service explicitly.
+    // A method that is converted to gorums bypasses tonic's interceptors. A setting therefore applies to a
+    // mixed service only if its path names the service or the method, not just the package.
     let broadest = if is_mixed { Scope::Service } else { Scope::Package };
     let methods = service.methods().map(|method| (Choice::new(settings, &method, broadest), method));
     let has_options = has_marked_method(service);
@@ -241,8 +242,8 @@ impl Planner<'_> {
     }
 }
 
-/// Returns whether a call type setting matches one of the service's methods or the service itself, which may
-/// be empty.
+/// Returns whether a call type setting matches one of the service's methods, or the service itself, which may
+/// have no methods.
 fn is_matched(service: &ServiceDescriptor, settings: &Settings) -> bool {
     settings.call_types.iter().map(|setting| setting.path.as_str()).any(|path| {
         path.starts_with('.') && path_matches(path, service.full_name())

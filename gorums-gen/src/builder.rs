@@ -191,7 +191,8 @@ impl Builder {
             out_dir.as_ref().map(|directory| EarlierFiles::read(directory, &descriptors, without_package));
         config.service_generator(generated.appender(grpc_generator));
         generate::guarded(|| config.compile_fds(descriptors.to_set())).map_err(|error| {
-            // prost already generated this code in a dry run, so only writing it can fail.
+            // prost already generated this code in a dry run, so an error here can only come from writing the
+            // files.
             Error::new(ErrorKind::Output, format!("cannot write the code: {error}")).with_source(error)
         })?;
 

@@ -39,7 +39,8 @@ pub(crate) enum Origin {
 #[derive(Debug)]
 pub(crate) struct DraftMethod {
     pub(crate) method: Method,
-    /// The call types to try, in order. `None` if the call type is fixed, and a clash is an error.
+    /// The call types to try, in order. `None` means that the call type is fixed, so a name clash is an
+    /// error.
     pub(crate) candidates: Option<Vec<CallType>>,
 }
 
@@ -57,8 +58,9 @@ pub(crate) fn resolve(drafts: &[Draft], types: &BTreeMap<String, String>, option
     let mut namespace = Namespace::new(types, options, descriptor::rename_help);
     let mut versions: Vec<_> = drafts.iter().map(|draft| draft.version(Target::Node)).collect();
 
-    // Reserve the names of every service's fallback first, so that converting `DataNode` cannot displace
-    // `Data`. Services with streaming methods come last, because they get no code without a setting.
+    // Every service starts as a fallback version without quorum calls or multicasts. Reserve the names of all
+    // fallbacks first, so that converting a `DataNode` service cannot take a name that a `Data` service
+    // needs. Services with streaming methods come last, because they would get no code without a setting.
     let mut order: Vec<_> = drafts.iter().zip(&mut versions).collect();
     order.sort_by_key(|(draft, _)| (draft.origin != Origin::Declared && draft.has_streams(), draft.origin));
     for (draft, version) in &mut order {
@@ -85,8 +87,8 @@ pub(crate) fn resolve(drafts: &[Draft], types: &BTreeMap<String, String>, option
 }
 
 impl Version {
-    /// Replaces a fallback with the version that the settings ask for. If that would clash, adds a warning
-    /// instead.
+    /// Replaces this fallback version with the version that the settings ask for. If the names of `wanted`
+    /// would clash, keeps the fallback and adds a warning.
     fn upgrade(&mut self, wanted: Self, namespace: &Namespace) {
         let clash = wanted.service.iter().flat_map(|service| namespace.clashes(service)).next();
         let Some(clash) = clash else {

@@ -12,7 +12,8 @@ thread_local! {
     static IS_TAKEN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Returns the name and contents of a file that makes `{stem}.{extension}` available under its old name.
+/// Returns the name and contents of a file that includes `{stem}.{extension}`, so that the code is still
+/// available under its former name, `_.{extension}`.
 pub(crate) fn forward(stem: &str, extension: &str) -> Option<(String, String)> {
     let file = format!("{stem}.{extension}");
     let code = format!(

@@ -33,7 +33,8 @@ pub(crate) fn types(pool: &DescriptorPool, package: &str) -> BTreeMap<String, St
     types
 }
 
-/// Extends the advice to rename a service by suggesting `service_name`, which works without editing the file.
+/// Extends the "rename the service" advice by suggesting the `service_name` setting, which works without
+/// editing the file.
 pub(crate) fn rename_help(service: &Service, help: &str) -> String {
     format!("{help}, or set `service_name` of `{}` to give it another name in Rust only", service.full_name())
 }

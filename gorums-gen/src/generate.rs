@@ -61,8 +61,8 @@ impl Descriptors {
             })?;
 
             if is_edition {
-                // Otherwise, the pool would reject constructs that only proto3 forbids, such as an enum that
-                // starts at 1.
+                // Clear the syntax, or the pool would reject constructs that only proto3 forbids, such as an
+                // enum that starts at 1.
                 file.clear_field_by_name("syntax");
             }
             check_syntax(&descriptor)?;

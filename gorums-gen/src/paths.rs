@@ -23,7 +23,7 @@ pub(crate) fn check_service_settings(pool: &DescriptorPool, settings: &Settings)
 
 /// Warns about each path that matches nothing, but is clearly meant for the `wanted` files.
 ///
-/// Any other path may be meant for another run with the same settings.
+/// Other unmatched paths get no warning, because they may be meant for another run with the same settings.
 pub(crate) fn warnings(
     pool: &DescriptorPool,
     settings: &Settings,
@@ -90,7 +90,7 @@ impl SettingPath<'_> {
     /// Suggests a corrected path, if this one differs from a real name only in its prefix, case or
     /// separators.
     fn correction(&self, items: &[Item]) -> Option<String> {
-        // The plugin reads a key without a value as `true`.
+        // The plugin reads a key without a value as `true`, so the user probably left out the path.
         if self.text == "true" && !self.is_exact {
             return Some(".".to_owned());
         }

@@ -203,7 +203,8 @@ impl Context<'_> {
     }
 }
 
-/// Extends the advice to change a method's options by suggesting settings that work without editing the file.
+/// Extends the "change the method's options" advice by suggesting settings that work without editing the
+/// file.
 fn call_type_help(method: &MethodDescriptor, edit: &str) -> String {
     let name = method.full_name();
     let service = method.parent_service().full_name();

@@ -69,8 +69,8 @@ impl Settings {
         self.mixed_services.iter().any(|path| path_matches(path, service))
     }
 
-    /// Returns the Rust path of the extern types that cover a message, an enum or a service's package, if
-    /// any.
+    /// Returns the Rust path under which a message, an enum or a service's package already exists outside the
+    /// generated code, if it does.
     pub(crate) fn extern_path_of(&self, full_name: &str) -> Option<&str> {
         let named = self.extern_paths.iter().find(|(path, _)| path_matches(path, full_name));
         let is_well_known = !self.compiles_well_known_types && path_matches(".google.protobuf", full_name);

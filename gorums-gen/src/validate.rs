@@ -53,7 +53,8 @@ impl Mistake {
         Self { place, span: Span::call_site(), problem, help }
     }
 
-    /// Converts this mistake into a warning at `place`, which gives the mistake as the reason for `outcome`.
+    /// Converts this mistake into a warning at `place` that reads "`outcome`, because" followed by the
+    /// original problem.
     pub(crate) fn explaining(self, place: &str, outcome: &str) -> Self {
         Self::at(place.to_owned(), format!("{outcome}, because {}", self.problem), self.help)
     }

@@ -38,8 +38,8 @@ impl Builtin {
         builtin
     }
 
-    /// Removes the built-in attributes, and returns those that apply only to their own trait or method. The
-    /// others go to `every_item`.
+    /// Removes the built-in attributes, and returns those that apply only to the trait or method that they
+    /// are written on. The others are added to `every_item`.
     fn take_from(&mut self, attributes: &mut Vec<Attribute>) -> Vec<Attribute> {
         // If any doc attribute is computed, as in `#[doc = include_str!(..)]`, move all of them to preserve
         // their order.

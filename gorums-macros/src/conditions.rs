@@ -13,8 +13,8 @@ use syn::{Attribute, ItemTrait, Meta, Token, TraitItem};
 use crate::arguments::Arguments;
 use crate::errors::Errors;
 
-/// Splits the service in two on the first method condition, if there is one. Unrelated mistakes are left for
-/// the parser to report.
+/// Finds the first `cfg` condition on a method, if any, and emits one copy of the service for each outcome of
+/// that condition. Unrelated mistakes are left for the parser to report.
 pub(crate) fn split(arguments: &TokenStream, item: &ItemTrait) -> syn::Result<Option<TokenStream>> {
     let first = item.items.iter().find_map(|item| match item {
         TraitItem::Fn(method) => method.attrs.iter().find_map(parts),

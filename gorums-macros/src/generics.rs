@@ -60,7 +60,7 @@ pub(crate) fn needed_by(types: &TokenStream, all: &Generics) -> Generics {
     };
 
     let mut needed = mentioned(types);
-    // Each round adds at least one parameter until none are left, so one round per parameter is enough.
+    // Every pass adds at least one parameter until the set is complete, so one pass per parameter is enough.
     for _ in &all.parameters {
         for predicate in &all.predicates {
             if mentioned(&bounded_type(predicate)).iter().any(|name| needed.contains(name)) {

@@ -33,7 +33,8 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
     let unknown = recovery::unknown_type(&item.ident);
     let (mut arguments, has_valid_arguments) = errors.watch(|errors| Arguments::parse(arguments, errors));
     if !has_valid_arguments {
-        // Do not fall back to the default codec, which might reject every message.
+        // Do not fall back to the default codec, which might not support the message types and would then add
+        // an error for each one.
         arguments.codec = CodecChoice::Type(unknown.clone());
     }
 
@@ -106,7 +107,8 @@ fn check_qualifiers(item: &ItemTrait, errors: &mut Errors) {
 /// Parses a method's attributes and signature.
 fn read(function: &TraitItemFn, errors: &mut Errors) -> (attributes::MethodAttributes, Option<Signature>) {
     let (attributes, are_valid) = errors.watch(|errors| attributes::of_method(&function.attrs, errors));
-    // The rules for a signature depend on the call type.
+    // The rules for a signature depend on the call type, so the signature cannot be checked if the attributes
+    // are invalid.
     if !are_valid || syntax::is_unfinished(function) {
         return (attributes, None);
     }

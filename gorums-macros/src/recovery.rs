@@ -27,13 +27,15 @@ impl Outline {
     }
 }
 
-/// Returns the path of a service's unknown type.
+/// Returns the path of the unresolvable `Unknown` type, which stands in for anything in the service that
+/// cannot be parsed.
 pub(crate) fn unknown_type(service: &Ident) -> TokenStream {
     let module = module_name(service);
     quote!(#module::Unknown)
 }
 
-/// Generates the module that the unknown type points into, or returns `None` if there are no errors.
+/// Generates the module that [`unknown_type`] refers to, which contains only the errors. Returns `None` if
+/// there are no errors.
 pub(crate) fn module_with_errors(service: &Ident, errors: &TokenStream) -> Option<TokenStream> {
     let module = module_name(service);
     (!errors.is_empty()).then(|| quote!(#[allow(non_snake_case)] mod #module { #errors }))

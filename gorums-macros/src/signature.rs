@@ -14,8 +14,8 @@ use self::types::{check_message, is_named, last_segment, type_arguments, ungroup
 use crate::errors::Errors;
 use crate::recovery::Outline;
 
-/// Arguments are sent as a tuple, and the standard library implements its traits only for tuples up to this
-/// length.
+/// The maximum number of arguments. They are sent as a tuple, and the standard library implements its traits
+/// only for tuples up to this length.
 const MAX_ARGUMENTS: usize = 12;
 
 /// The types in a method's signature, as the user wrote them.

@@ -42,8 +42,8 @@ impl<C: RaftTypeConfig, T> Client<C, T> {
     }
 }
 
-/// Returns the lane and timeout for a vote request. It uses the hard deadline, because even a late vote can
-/// avoid another election.
+/// Returns the lane and timeout for a vote request. The timeout is openraft's hard deadline, because even a
+/// vote that arrives late can make another election unnecessary.
 fn vote_call(option: &RPCOption) -> Call {
     Call { lane: Lane::Control, timeout: option.hard_ttl() }
 }

@@ -16,8 +16,8 @@ use crate::transport::{Call, Transport};
 use crate::version::{self, AppendEntriesResponse, StreamResult};
 
 const APPENDS_IN_FLIGHT: usize = 8;
-/// Limits how much one group can queue ahead of other groups, and how much is resent after an error. The last
-/// append may exceed the limit.
+/// The maximum number of unacknowledged bytes. This bounds how much one group can queue ahead of other
+/// groups, and how much is resent after an error. The last append may exceed the limit.
 const BYTES_IN_FLIGHT: usize = 2 << 20;
 /// The size at which appends are split. This is well below gorums' maximum message size, which is 4 MiB by
 /// default.

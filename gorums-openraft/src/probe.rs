@@ -13,8 +13,8 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 use crate::pipeline;
 use crate::transport::{Call, Transport};
 
-/// The largest append that is sent without a probe, roughly TCP's initial window. Wasting this many bytes
-/// costs no more than a probe's round trip.
+/// The size of the largest append that is sent without a probe, roughly TCP's initial window. If an append
+/// this small is rejected, sending it has cost no more than a probe's round trip.
 const BYTES_WITHOUT_PROBE: usize = 16 << 10;
 
 /// Sends the appends from `input`, preceded by a probe if the first one is large. The probe's result is

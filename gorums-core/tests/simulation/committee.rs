@@ -30,7 +30,8 @@ const BUSY: Duration = SECOND;
 const LIMIT: Duration = Duration::from_secs(6);
 /// How long a connection can be silent before it is considered dead.
 const SILENCE: Duration = Duration::from_millis(200);
-/// The route number for callbacks. Lower numbers are order keys.
+/// The route number that stands for a callback. A lower route number is used as the order key of a direct
+/// call.
 const CALLBACK: u8 = 2;
 /// The per-peer rate limit, in runs that enable limits.
 const REQUESTS_PER_SECOND: u64 = 20;
@@ -71,7 +72,7 @@ trait Votes {
 struct Run {
     members: Vec<u32>,
     keys: BTreeMap<u32, PrivateKey>,
-    /// A member that wrongly registers node 1's address until the faults are healed.
+    /// A member that the committee wrongly lists with node 1's address, until the faults are healed.
     misplaced: Option<u32>,
     has_faults: bool,
     has_limits: bool,
@@ -188,8 +189,8 @@ async fn greet_as_outsider(host: &Host, committee: &Committee, is_admitted: bool
 }
 
 impl Run {
-    /// Returns whether a vote was rejected by the rate limit, and its sender sent enough votes to exceed that
-    /// limit.
+    /// Returns whether `error` is a rejection by the rate limit, and `sender` really sent enough votes to
+    /// exceed that limit.
     fn is_over_limit(&self, sender: u32, error: &NodeError) -> bool {
         self.has_limits
             && error.status().is_some_and(|status| status.code() == Code::ResourceExhausted)
@@ -233,7 +234,7 @@ async fn serve(host: &Host, run: Arc<Mutex<Run>>) -> sim::Result {
     if run.lock().unwrap().admits_outsiders {
         server = server.allow_anonymous_clients();
     }
-    // Trusting claimed ids must have no effect when keys are pinned.
+    // `trust_claimed_ids` must have no effect when keys are pinned.
     if chance(0.3) {
         server = server.trust_claimed_ids();
     }

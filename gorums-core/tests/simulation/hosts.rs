@@ -109,8 +109,8 @@ async fn serve_as_member(
     let mut member = System::builder().own(node).node_map(plan.addresses());
     member = member.server(server).configuration(builders::options(host, plan));
     if plan.route(node) == Route::Proxied {
-        // Only `bind` uses this address, and a simulation cannot call `bind`. This therefore only verifies
-        // that no peer dials it.
+        // Only `bind` uses the listen address, and a simulation cannot call `bind`. Setting the address here
+        // only verifies that no peer dials it.
         member = member.listen(host.address());
     }
     limits::count(&SystemSetting::of(&member));

@@ -1,8 +1,8 @@
 //! Checks that the local node behaves like any other: its handlers see renewed tokens, and can make calls
 //! while their member is stopping.
 //!
-//! In a three-member system, the first member is called over every request path while it renews its token. It
-//! then stops while the calls continue.
+//! In a three-member system, the first member is called over every request path while it renews its token.
+//! That member then stops while the calls continue.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -30,7 +30,7 @@ const PAUSED_MEMBER: &str = "a member was paused";
 
 /// The drain timeout for both the server and the configuration. A healthy member stops before either expires.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The maximum delay with which the simulator fires a host's timers.
+/// The maximum time by which the simulator may fire a host's timers late.
 const SLACK: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -121,7 +121,7 @@ async fn script(sim: Sim) {
         sleep(10 * MS).await;
     }
 
-    // A late change may have left only two members, in which case a quorum needs both.
+    // A membership change late in the run may have left only two members, in which case a quorum needs both.
     let newest = shared.views.lock().unwrap().values().next_back().cloned();
     let has_quorum =
         newest.is_some_and(|view| view.quorums(Quorum::Majority).is_quorum(&[], &|node| node != down));

@@ -19,7 +19,8 @@ use crate::record::Scenario;
 use crate::verdict::Reach;
 use crate::{SECOND, oracle, plain};
 
-/// The states that exercise the guarantees. A sweep that fails to reach them proves nothing.
+/// The rare states in which the guarantees are put to the test. A sweep must reach all of them, or passing
+/// would prove nothing.
 const RARE_STATES: &[&str] = &[
     "a node replied",
     "a handler said no",

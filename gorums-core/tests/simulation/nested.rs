@@ -15,9 +15,9 @@ use crate::record::{NestedFailure, Scenario};
 /// A generous upper bound on the latency of a callback or chunk, which takes one round trip when there are no
 /// faults.
 pub const PROMPT_LIMIT: Duration = Duration::from_secs(2);
-/// Long enough for all of a plan's relays to pass through a single handler slot, at one round trip each. It
-/// is shorter than the default timeout, because a nested call also ends when its parent call does, which
-/// would hide a deadlock.
+/// The timeout for a relay call. It is long enough for all of a plan's relays to pass through a single
+/// handler slot, at one round trip each. It must be shorter than the default timeout, or the parent call
+/// would expire first and end the nested call, which would hide a deadlock.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A violated rule and a description of the violation.
@@ -45,7 +45,7 @@ pub fn stream_name(ctx: &ServerContext) -> String {
     name.map(|name| name.to_str().unwrap().to_owned()).unwrap_or_default()
 }
 
-/// Members call this on one another, and each handler calls all members in turn.
+/// A service that members call on one another. Its handler makes a nested call to all members.
 #[gorums_macros::service(package = "simulation")]
 pub trait Relay {
     #[quorumcall]
@@ -64,8 +64,8 @@ impl Relay for Members {
     }
 }
 
-/// Makes a quorum call from a handler. If there are no faults, the call must not time out, and the oracle
-/// checks any other error.
+/// Makes a quorum call from a handler. In a run without faults, a timeout is a violation, and any other error
+/// is recorded for the oracle to check.
 pub async fn call_nodes(
     scenario: &Scenario,
     ctx: &ServerContext,

@@ -25,7 +25,7 @@ use crate::{MS, SECOND};
 pub const PLAIN_CALLS: usize = 8;
 /// The number of messages in a stream or upload.
 const PARTS: u64 = 3;
-/// The time that each message takes.
+/// How long a handler pauses for each message.
 const PAUSE: Duration = Duration::from_millis(80);
 /// A timeout long enough for all calls to run sequentially.
 const LONG_TIMEOUT: Duration = Duration::from_secs(4);

@@ -26,8 +26,8 @@ pub const REQUEST_MEMORY: usize = KIB;
 const STREAM_MEMORY: usize = 32 * KIB;
 /// The number of order keys (0 to 2) that members use to call one another.
 pub const NODE_KEYS: usize = 3;
-/// `bytes_per_second` is raised until all of a plan's requests fit into this many seconds, so that no seed
-/// runs for too long.
+/// The plan raises `bytes_per_second` until all of its requests can be sent within this many seconds, so that
+/// no seed runs for too long.
 const THROTTLED_SECONDS: usize = 20;
 
 /// A behavior or fault that a run may include. Each seed enables a random subset, so that rare combinations
@@ -167,9 +167,9 @@ pub struct Plan {
     pub programs: Vec<Vec<Step>>,
     /// The nodes that are cut off from [`BUSY`] until [`healed`](Self::healed).
     pub minority: Vec<u32>,
-    /// Whether the calls are enough to reach `max_peer_memory`.
+    /// Whether the calls use enough memory to reach `max_peer_memory`.
     can_fill_memory: bool,
-    /// Whether the calls are enough to reach `bytes_per_second`.
+    /// Whether the calls send enough data to reach `bytes_per_second`.
     can_be_throttled: bool,
 }
 
@@ -285,8 +285,8 @@ impl Plan {
         self.calls.iter().filter(|call| call.handler.nested.is_some()).count() * nodes * (1 + nodes)
     }
 
-    /// Returns whether the clients use admission control. It is on by default, so a plan that picks this
-    /// setting turns it off.
+    /// Returns whether the clients use admission control. It is on by default, so a plan that picks the
+    /// `AdmissionControl` setting uses that setting to turn it off.
     pub fn has_admission_control(&self) -> bool {
         !self.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
     }

@@ -48,7 +48,8 @@ pub struct Record {
     pub missed: BTreeMap<(usize, u32), MissedCounter>,
     /// The streams in use at the end of the run, keyed by client, order key and node.
     pub last_streams: BTreeMap<(usize, u8, u32), StreamName>,
-    /// The connection count at the time of the latest new-connection notification, keyed by client and node.
+    /// The node's connection count when the client was last notified of a new connection, keyed by client and
+    /// node.
     pub notified_connections: BTreeMap<(usize, u32), u64>,
     /// The nodes whose disks are currently slow, and the extra delay per unit of work.
     pub slow_disks: BTreeMap<u32, Duration>,
@@ -98,7 +99,7 @@ pub struct Probe {
     pub errors: Vec<NodeError>,
 }
 
-/// A call made by a handler that failed even though there were no faults.
+/// A nested call that failed even though the run had no faults.
 #[derive(Debug)]
 pub struct NestedFailure {
     pub call: Nested,

@@ -34,13 +34,13 @@ const SOON: Duration = Duration::from_secs(30);
 const SOON_IN_CALLS: usize = 10;
 /// G12 guarantees that this many consecutive token renewals are tried immediately.
 const RENEWAL_BURST: u64 = 16;
-/// After a burst of renewals, G12 allows one second before the next token is tried. The remainder covers two
-/// dials to the most distant node.
+/// How long a token renewal may take to succeed after a burst of rejected renewals. G12 allows one second
+/// before the next token is tried, and the rest of this time covers two dials to the most distant node.
 const RENEWAL_AFTER_REFUSAL: Duration = Duration::from_millis(1_700);
 /// The number of calls of each kind that are used to compute the median latency.
 const MEASURED_CALLS: usize = 5;
-/// The client's timeout. It is shorter than the flooding client's, so all of its calls are rejected during an
-/// overload.
+/// The client's timeout. It is shorter than the flooding client's timeout, so admission control rejects all
+/// of this client's calls during an overload.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Describes how the client uses its nodes. Most seeds use a single kind of call, so that other kinds cannot
@@ -77,7 +77,7 @@ impl Plan {
 #[derive(Clone, Copy, PartialEq)]
 enum Phase {
     Faults,
-    /// A node is paused, and the client writes until it lags.
+    /// A node is paused, and the client keeps writing until that node lags.
     Bulk,
     Recovery,
     Comparison,
@@ -152,9 +152,9 @@ async fn script(sim: Sim) {
     verdict.take().deliver(&sim);
 }
 
-/// Keeps a host busy, because the simulator may deliver a message to an idle host a few milliseconds late. A
-/// node that calls avoid is idle, so its latency probe would measure that delay, and G12 would then allow
-/// recovery to wait for the next probe.
+/// Keeps a host busy, because the simulator may deliver a message to an idle host a few milliseconds late.
+/// Otherwise, a node that the client's calls avoid would be idle, its latency probe would measure that extra
+/// delay, and G12 would allow recovery to wait for the next probe.
 fn keep_awake(node: &Host) {
     node.spawn(async {
         loop {
@@ -215,8 +215,8 @@ async fn run_client(
         sleep(plan.pause_between_calls).await;
     }
 
-    // Renew the token right before the comparison, because a fault that the application fixes itself gets no
-    // recovery period.
+    // Renew the token right before the comparison. The application fixes this fault itself, so calls must
+    // work again without a recovery period.
     if token.borrow().get(node::TOKEN) != cluster.token().get(node::TOKEN) {
         let wrong_tokens = one_of(&[0, 0, 1, 10, 3 * RENEWAL_BURST]);
         for number in 0..wrong_tokens {
@@ -245,8 +245,8 @@ async fn compare(call: Call, old: &Configuration, fresh: &Configuration, verdict
     let old = Observation::of(call, old).await;
     let fresh = Observation::of(call, fresh).await;
 
-    // Require both to succeed. They share the same servers, so if the servers had not recovered, they would
-    // fail identically.
+    // Require both configurations to succeed, not just to agree. They share the same servers, so they would
+    // fail identically if the servers had not recovered.
     if !old.failures.is_empty() || !fresh.failures.is_empty() || old.missed > fresh.missed {
         verdict.add(SAME_RESULTS, format_args!("{call:?}: old {old:?}, fresh {fresh:?}"));
     } else if call.regains_its_latency() && old.latency > fresh.latency + fresh.latency / 4 + 2 * MS {

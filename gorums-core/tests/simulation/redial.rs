@@ -1,5 +1,5 @@
-//! Checks G12: as long as calls need a node, each order key is redialled about once per second, however long
-//! the outage has lasted.
+//! Checks G12: while calls need a node that is down, the stream for each order key is redialled about once
+//! per second, however long the outage has lasted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};

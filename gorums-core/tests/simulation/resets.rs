@@ -1,9 +1,10 @@
 //! Hides the extra frames that h2 sends on a slow machine.
 //!
-//! After resetting a stream, h2 ignores frames for it for one second of real time. It answers a later frame with another
-//! reset. gorums turns that timeout off in a simulation. hyper's server and tonic's client have no such setting, so their
-//! hosts drop the extra resets instead. h2 still does the work of sending them, so a run with such a host can, rarely,
-//! diverge if it takes more than a second.
+//! After resetting a stream, h2 ignores frames on that stream for one second of real time, and answers any
+//! later frame with another reset. gorums turns that timeout off in a simulation. hyper's server and tonic's
+//! client have no such setting, so their hosts filter out the extra resets instead. h2 still does the work of
+//! sending the resets, so a run with such a host can, rarely, diverge if it takes more than a second of real
+//! time.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -101,7 +102,8 @@ fn mounted_server_ignores_late_data_on_a_slow_machine() {
 
 fn check_late_data(serve: impl AsyncFn(Host) -> sim::Result + Copy + Send + Sync + 'static) {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    // Client streams have odd ids, so this is one stream more than the 50 that h2 remembers by default.
+    // The id of the 51st client stream (client streams have odd ids). By default, h2 remembers only 50 reset
+    // streams.
     const LAST_STREAM: u8 = 101;
     const DATA: &[u8] = &[0, 0, 1, 0, 0, 0, 0, 0, LAST_STREAM, b'x'];
 

@@ -22,7 +22,7 @@ use crate::{MS, SECOND};
 
 const NODES: [u32; 4] = [1, 2, 3, 4];
 const REVOKED: u32 = 3;
-/// This node runs with the certificate of another node or workload.
+/// The node that runs with the certificate of another node or workload.
 const MISCONFIGURED: u32 = 4;
 const PREFIX: &str = "spiffe://simulation/node/";
 /// Faults occur until this time.

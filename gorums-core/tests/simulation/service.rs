@@ -28,9 +28,11 @@ use crate::record::{Run, Scenario, parse_stream_name};
 pub const CALL_NUMBER: &str = "call";
 /// The metadata key that carries padding.
 pub const METADATA_PADDING: &str = "padding";
-/// The status codes that handlers use to reject requests. Nothing else returns them for a two-way call.
+/// The status codes that handlers use to reject requests. A two-way call cannot get these codes from any
+/// other source.
 pub const REFUSALS: [Code; 2] = [Code::FailedPrecondition, Code::Aborted];
-/// A streaming handler is at most 16 MiB ahead of its reader, plus one message.
+/// The maximum number of unread reply bytes. A streaming handler may run 16 MiB ahead of its reader, plus one
+/// message.
 const MAX_UNREAD: usize = 21 * MIB;
 
 /// Returns the number of the call that a request belongs to.
@@ -361,7 +363,7 @@ impl RunningHandler<'_> {
 
     fn check_unread(&self, sent: usize) {
         let read = self.replica.scenario.record().calls[self.number].updates.get(&self.replica.node).copied();
-        // Replies are decompressed only when they are read.
+        // Count the size on the wire, because replies are decompressed only when they are read.
         let size = self.replica.scenario.plan.swarm.codec.wire_len(self.call.handler.reply_size);
         let unread = sent.saturating_sub(read.unwrap_or(0)) * size;
         if unread > MAX_UNREAD && self.call.options.mailbox.is_none() {

@@ -61,7 +61,7 @@ impl Blocks for Disk {
 #[derive(Clone, Copy, Debug)]
 enum Writes {
     Calls,
-    /// Uploads with the given number of blocks each.
+    /// Each write is an upload of the given number of blocks.
     Uploads(usize),
     Each,
 }
@@ -176,8 +176,8 @@ async fn script(sim: Sim) {
     // The disks limit throughput, so cap the baseline at their rate to remove measurement noise.
     let baseline = measure_throughput(BASELINE_PERIOD).await.min(1.0 / load.disk.as_secs_f64());
 
-    // The G2 bound applies to a node that runs at less than half of the offered load with short pauses, or
-    // less than a quarter without them.
+    // The G2 bound applies if the slow node runs at less than half of the offered load when `short_pauses` is
+    // set, and at less than a quarter otherwise.
     let slowdown = one_of(&[if load.short_pauses { 3 } else { 5 }, 5, 10, 20, 50]);
     let fault = one_of(&["a slow disk", "a slow disk", "a slow link", "a hung node"]);
     match fault {

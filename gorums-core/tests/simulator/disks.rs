@@ -318,7 +318,7 @@ fn long_sweep_shows_progress_on_a_terminal_despite_output_capture() {
         return;
     }
 
-    // `script` runs the child on a pseudo-terminal.
+    // The `script` utility runs the child process on a pseudo-terminal.
     let test = format!("'{}' --include-ignored --exact {NAME}", std::env::current_exe().unwrap().display());
     let output =
         Command::new("script").args(["--quiet", "--command", &test, "/dev/null"]).env(CHILD, "1").output();

@@ -33,7 +33,8 @@ fn failure_of(script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Failure {
     one_seed().try_run(script).unwrap_err()
 }
 
-/// Returns the failure of a run in which a client notes `text` and then stores it, which makes node 3 panic.
+/// Returns the failure of a run in which a client adds `text` to the trace as a note and then stores it,
+/// which makes node 3 panic.
 fn failure_of_storing(text: &'static str) -> Failure {
     failure_of(async move |sim| {
         for id in 1..=3 {
@@ -159,7 +160,7 @@ fn shrinking_never_tries_the_same_faults_twice() {
     let runs = RUNS.lock().unwrap();
     let distinct = runs.iter().collect::<BTreeSet<_>>().len();
     assert_eq!(failure.faults().len(), 2, "{failure}");
-    // Only the first run is repeated, to check that its seed is reproducible.
+    // The only duplicate is the first run, which is repeated to check that its seed is reproducible.
     assert_eq!(runs.len(), distinct + 1, "{failure}");
 }
 

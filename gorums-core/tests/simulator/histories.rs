@@ -88,12 +88,13 @@ fn wrong_result_is_identified_among_many_ambiguous_operations() {
     assert!(error.contains("> events 363 to 364: Read → 59"), "{error}");
 }
 
-/// The kind of [`Cell`] operation that stores its operand.
+/// The opcode that makes a [`Cell`] store the operand.
 const OVERWRITE: u8 = 0;
-/// The kind of [`Cell`] operation that adds its operand, modulo 3.
+/// The opcode that makes a [`Cell`] add the operand to its value, modulo 3.
 const ADD: u8 = 1;
 
-/// A model whose operations overwrite the state, add to it, or take the maximum, which may change nothing.
+/// A model of a single number. An operation overwrites the number, adds to it, or replaces it with the
+/// maximum of the number and the operand, which may leave it unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Cell(u8);
 

@@ -165,7 +165,7 @@ fn wall_clock_keeps_offset_and_drift_across_restart() {
 
         skewed.restart();
         sleep(10 * SECOND).await;
-        // The drift of 1% has made up for 100 ms of the offset.
+        // After 10 s, the 1% drift has reduced the offset by 100 ms.
         assert_eq!(accurate.clock().now(), skewed.clock().now() + 400 * MS);
 
         skewed.clock().set_offset_ms(i64::MIN);

@@ -32,8 +32,8 @@ fn excluding_crashes_also_excludes_power_loss() {
     assert_eq!(count_restarts(|| Nemesis::during(20 * SECOND).without(FaultKind::Crash)), 0);
 }
 
-/// The run fails only if the node crashes in the same millisecond as a write reply arrives, which a randomly
-/// timed crash would almost never do.
+/// The run fails only if the node crashes in the same millisecond in which a write reply arrives. A randomly
+/// timed crash would almost never hit that moment.
 #[test]
 fn crash_just_after_a_reply_is_found_and_shrunk() {
     let result = Simulation::new().fixed_seeds(1..51).try_run(async |sim| {

@@ -1,5 +1,5 @@
-//! Tests for `Workload::tolerates`, which takes nodes out until the service makes progress, but never more
-//! nodes than the service tolerates.
+//! Tests for `Workload::tolerates`. Each outage keeps nodes down until the service makes progress, and never
+//! affects more nodes than the service claims to tolerate.
 
 use std::cell::{Cell, RefCell};
 use std::process::Command;

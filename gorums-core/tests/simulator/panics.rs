@@ -1,5 +1,5 @@
-//! Tests that `Cluster::finish` reports every handler panic, except those that made one of the test's calls
-//! fail.
+//! Tests that `Cluster::finish` reports every handler panic, unless the panic made one of the test's calls
+//! fail. The test has already seen such a panic, so it is *excused*.
 
 use std::panic::AssertUnwindSafe;
 

@@ -1,4 +1,5 @@
-//! `Workload::tolerates_client_restarts` requires a client to start during each outage.
+//! Tests for `Workload::tolerates_client_restarts`, which restarts a client during each outage and requires
+//! it to make progress.
 
 use std::cell::RefCell;
 use std::process::Command;
@@ -132,7 +133,8 @@ fn interrupted_write_may_take_effect() {
     });
 }
 
-/// The setup leaves time for only two operations, so the client must not repeat a kind.
+/// The restarted client's slow setup leaves time for only two operations, so the workload must give it one
+/// read and one write.
 #[test]
 fn restarted_client_gets_the_whole_recovery_time() {
     Simulation::new().fixed_seeds(1..4).shrink(false).run(async |sim| {

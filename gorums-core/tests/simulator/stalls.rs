@@ -1,4 +1,4 @@
-//! What a failure report says about clients that make no progress.
+//! Tests how a failure report describes clients that make no progress.
 
 use std::cell::Cell;
 

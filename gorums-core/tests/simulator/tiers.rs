@@ -1,4 +1,4 @@
-//! `Workload::tolerates_among` takes out hosts of several tiers at the same time.
+//! Tests for `Workload::tolerates_among`, which takes down hosts from several tiers at the same time.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -11,10 +11,11 @@ use crate::machines::idle_node;
 use crate::register::{Bug, OneCopy, Op, RegisterClient, Value, add_node, execute};
 use crate::{MS, SECOND, one_seed};
 
-/// Short, because these tests are about the outages that follow.
+/// How long the nemesis runs. It is short, because these tests are about the outages that follow the nemesis.
 pub const NEMESIS_TIME: Duration = SECOND;
 
-/// A number that only grows, so a request may run on several coordinators.
+/// A service that stores a number that only grows, so it is safe to run the same request on several
+/// coordinators.
 #[gorums_macros::service(package = "test")]
 trait Watermark {
     #[rpc(idempotent, concurrent)]
@@ -56,12 +57,12 @@ pub fn short_nemesis() -> Nemesis {
     Nemesis::during(NEMESIS_TIME).longest(100 * MS)
 }
 
-/// A nemesis whose outages show in `Host::is_up`.
+/// Returns a nemesis that only crashes hosts, so that `Host::is_up` shows which hosts an outage affects.
 pub fn crashes() -> Nemesis {
     short_nemesis().only([FaultKind::Crash])
 }
 
-/// Tolerates one failed node.
+/// Returns a workload that tolerates one failed node.
 pub fn workload<M: Model<Op = Op>>(nemesis: Nemesis) -> Workload<M> {
     let workload = Workload::new().read(|_| Op::Read).write(Op::Write);
     workload.clients(2).nemesis(nemesis).recovery_time(20 * SECOND).tolerates(1)
@@ -85,7 +86,8 @@ fn idle_host(sim: &Sim, name: &str) -> Host {
     sim.host(name, async |_| std::future::pending().await)
 }
 
-/// The names of the hosts that an outage has crashed. Empty while the nemesis runs.
+/// Returns the names of the hosts that the current outage has crashed. The list is empty while the nemesis is
+/// still running.
 fn taken_out(hosts: &[Host]) -> Vec<&str> {
     hosts.iter().filter(|host| sim::elapsed() > NEMESIS_TIME && !host.is_up()).map(Host::name).collect()
 }

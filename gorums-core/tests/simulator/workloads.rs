@@ -211,7 +211,8 @@ fn nodes_are_cut_off_in_turn_until_a_write_succeeds() {
         let lines: Vec<_> =
             trace.lines().filter(|line| line.contains("** ") || line.contains(" ends ")).collect();
 
-        // A turn ends when a write returns: one node is released and the next is cut off at the same instant.
+        // Nodes are cut off in turns. When a write returns, one node is reconnected and the next is cut off
+        // at the same instant.
         let is_turn = |lines: &&[&str]| {
             let timestamp_len = 9;
             let is_same_instant = lines[0][..timestamp_len] == lines[2][..timestamp_len];

@@ -124,7 +124,8 @@ async fn increments(transport: Transport, batches: u64) {
     cluster.finish().await;
 }
 
-/// Resets the connections at random intervals, occasionally for long enough that the node is marked as down.
+/// Resets the connections at random intervals. Occasionally keeps resetting them for long enough that the
+/// node is marked as down.
 ///
 /// The intervals grow until a call is `answered`. Otherwise, on a slow machine, no connection would last long
 /// enough to carry a reply.
@@ -146,8 +147,8 @@ async fn reset_at_random(faults: Faults, answered: Arc<AtomicBool>) {
     }
 }
 
-/// Makes at least `batches` batches of calls. The number of resets that they hit depends on the machine, so
-/// it continues until there have been enough.
+/// Makes at least `batches` batches of calls. The number of resets that the calls encounter depends on the
+/// machine, so this function continues until they have encountered enough.
 async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) -> Outcome {
     let mut outcome = Outcome::default();
     let latest = Instant::now() + 30 * SECOND;

@@ -141,8 +141,8 @@ async fn black_hole(configuration: &Configuration, hole: &Hole, how: &str) {
     );
 
     // With a black hole, a majority waits for the slower of two nodes instead of the second fastest of three.
-    // On a busy machine, that alone is visible in a short run. A call that waited for the black hole would
-    // take hundreds of times longer.
+    // On a busy machine, this effect alone raises the latency in a short run, so the bound is loose. A call
+    // that waited for the black hole would take hundreds of times longer.
     let bound = length(3.0, 1.2);
     assert!(ratio <= bound, "p99 with a black hole is {ratio:.3} times the healthy p99");
     assert!(delivered < 6 * SECOND, "first delivery {delivered:?} after healing");
@@ -182,8 +182,9 @@ async fn alternate(
     (with_hole, without)
 }
 
-/// G3: asserts that a call that needs the black hole fails at its deadline and names that node. If the node
-/// is known to be `down`, a call that does not wait for it must fail immediately, and name it too.
+/// G3: asserts that a call that needs the black-holed node fails at its deadline, with an error that names
+/// the node. If the node is known to be `down`, a call without `wait_for_ready` must fail immediately, and
+/// also name the node.
 async fn assert_call_to_all_times_out(configuration: &Configuration, down: bool) {
     let start = Instant::now();
     let call = configuration.quorum_call(&CALL, item(8, 1 + u64::from(down)));

@@ -1,8 +1,8 @@
 //! Back-to-back quorum calls at full speed, none of which may be incomplete or out of order.
 //!
 //! Based on `TestSystemLocalDispatchContention` from Go Gorums, where such calls occasionally ended as
-//! incomplete. This is the long version, which runs directly over TCP. `from_gorums` contains a version of
-//! the original length for each transport.
+//! incomplete. This is the long version, which runs directly over TCP. `from_gorums` runs the test at its
+//! original length, over each transport.
 
 use crate::common::{Cluster, ECHO, OnConfiguration, Test, Text, number};
 use gorums_core::Configuration;

@@ -22,10 +22,10 @@ pub(crate) struct Value {
 }
 
 pub(crate) const WRITE: Method<Value, ()> = Method::prost("load.Store.Write", CallType::QuorumCall);
-/// Releases its turn and waits for a millisecond.
+/// A write whose handler releases its turn and then waits for a millisecond.
 pub(crate) const WRITE_SLOWLY: Method<Value, ()> =
     Method::prost("load.Store.WriteSlowly", CallType::QuorumCall);
-/// Releases its turn and writes to all members.
+/// A method whose handler releases its turn and then writes to all members.
 const FORWARD: Method<Value, ()> = Method::prost("load.Store.Forward", CallType::QuorumCall);
 const TELL: Method<Value, ()> = Method::prost("load.Store.Tell", CallType::Multicast);
 
@@ -154,7 +154,7 @@ pub(crate) async fn callers<F: Future<Output = Result<(), String>> + Send>(
     succeeded.map(|result| result.unwrap_or_else(|error| panic!("{what}: {error}"))).sum()
 }
 
-/// Each of these loads once caused rejected calls or lost requests.
+/// Regression test: each of these loads used to cause rejected calls or lost requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn ordinary_load_is_never_rejected_and_reaches_every_node() {

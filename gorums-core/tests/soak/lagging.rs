@@ -18,7 +18,7 @@ use crate::common::{OnConfiguration, soon, spawn_tcp, within};
 use crate::healthy::{Store, WRITE, value};
 
 const CALLERS: usize = 64;
-/// A measurement block with the slow node lasts this many times as long as one without it.
+/// How many times longer each measurement lasts with the slow node than without it.
 const LONGER: u32 = 3;
 
 /// Serves `store` on a free port, and returns the address.
@@ -58,9 +58,9 @@ async fn write(configuration: &Configuration, needed: usize, len: usize, time: D
     })
 }
 
-/// G2: one of three nodes takes 5 ms per request. Calls are as fast as they are without it. The node is
-/// reported as lagging, and each call is either handled by it or counted as missed. Once it catches up, it is
-/// treated like the other nodes again.
+/// G2: one of three nodes takes 5 ms per request, yet calls are as fast as they are without that node. The
+/// slow node is reported as lagging, and it either handles each call or has the call counted as missed. Once
+/// the node catches up, it is treated like the other nodes again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn permanently_slow_node_barely_reduces_throughput() {
@@ -86,10 +86,10 @@ async fn permanently_slow_node_barely_reduces_throughput() {
     let mut ratios = Vec::new();
     let mut rates = Vec::new();
     for _ in 0..runs {
-        // Alternate short blocks, because a machine's speed varies within a second, and sum them so that
-        // every pause counts. The slow node is probed again whenever its requests expire, and all of those
-        // probes fall in the blocks that include it. These blocks get most of the time, so that a probe
-        // weighs only slightly more here than under a steady load.
+        // A machine's speed varies within a second, so alternate short measurements with and without the slow
+        // node, and sum them so that every pause counts. The slow node is probed again whenever its requests
+        // expire, and those probes all fall in the measurements that include the node. Making those
+        // measurements longer keeps the relative cost of a probe close to its cost under a steady load.
         let mut with_slow = 0;
         let mut without = 0;
         for _ in 0..blocks {

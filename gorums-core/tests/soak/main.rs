@@ -1,4 +1,5 @@
-//! Soak tests, which check each guarantee under a sustained instance of the fault that threatens it most.
+//! Soak tests, which check each guarantee under prolonged exposure to the fault that is most likely to break
+//! it.
 //!
 //! Each test has a short and a long version. To run the long versions and print their measurements:
 //!

@@ -1,4 +1,5 @@
-//! Many clients serve callbacks for one server, which must release all their resources however they leave.
+//! Many clients serve callbacks for one server. The server must release all resources that it holds for a
+//! client, no matter how the client disconnects.
 //!
 //! To run the long versions over TCP and print their measurements:
 //!

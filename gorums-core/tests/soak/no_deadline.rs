@@ -23,14 +23,14 @@ async fn calls_without_a_deadline_time_out_behind_hung_handler() {
     never_answered(HANG, cluster_in_memory().await, "the first handler hangs, simulated").await;
 }
 
-/// Here the handlers release their turn, so all of them hang concurrently.
+/// The handlers release their turn, so all of them hang concurrently.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
 async fn calls_without_a_deadline_time_out_when_all_handlers_hang() {
     never_answered(RELEASE_AND_HANG, cluster_in_memory().await, "all handlers hang, simulated").await;
 }
 
-/// Runs both cases over TCP, on the real clock.
+/// Runs both of the preceding scenarios over TCP, on the real clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn calls_without_a_deadline_end_over_tcp() {

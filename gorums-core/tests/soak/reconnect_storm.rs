@@ -157,7 +157,8 @@ async fn load(
     };
 
     while !stop.load(Relaxed) {
-        // Send back to back without waiting, so that each kind of call has others ahead of it and behind it.
+        // Send back to back without waiting, so that each kind of call is queued between calls of other
+        // kinds.
         let majority = configuration.quorum_call(&CALL, next()).send();
         let send = |item| node.unicast(&NOTE, item).overflow(Overflow::DropNewest).send();
         let again = |item| node.rpc(&SAFE, item).wait_for_ready(true).timeout(60 * SECOND).send();

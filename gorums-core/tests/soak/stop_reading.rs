@@ -22,11 +22,12 @@ const PARKED: u64 = 96;
 
 /// The default queue limit, in bytes.
 const LIMIT: u64 = 16 << 20;
-/// The bytes that the callers themselves hold.
+/// The number of bytes that the callers themselves hold in memory.
 const HELD: u64 = (CALLERS as u64 + PARKED + 8) * LARGEST as u64;
-/// The most memory that a node that does not read may tie up: its queue, one unsent batch, the `h2` buffers,
-/// and the idempotent requests that were sent but not answered. That last list also retains answered requests
-/// until it is pruned, which happens once it has doubled and grown by 64.
+/// The maximum memory that the client may use for a node that has stopped reading: the node's queue, one
+/// unsent batch, the `h2` buffers, and the list of idempotent requests that were sent but not answered. That
+/// list also retains answered requests until it is pruned, which happens when it reaches twice its previous
+/// length plus 64.
 const PER_NODE: u64 = LIMIT + HELD + (1 << 20) + (1 << 20) + (2 * CALLERS as u64 + 64) * LARGEST as u64;
 /// An allowance for memory that the allocator retains.
 const ALLOCATOR: u64 = 32 << 20;
@@ -36,16 +37,17 @@ const ALLOCATOR: u64 = 32 << 20;
 /// stopped node. (Three healthy nodes would be an unfair baseline, because the third node would use its share
 /// of the CPU.)
 ///
-/// The two setups are measured in alternating blocks, and the median ratio counts. If the short version sees
-/// throughput fall, it measures more blocks, because other processes may have been the cause.
+/// The two setups are measured in alternating blocks, and the test checks the median ratio of their
+/// throughputs. If throughput appears to fall in the short version, the test measures more blocks, because
+/// other processes may have been the cause.
 ///
 /// Both ends use a very long keepalive, so the connection stays open and the queue stays full throughout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn peer_that_stops_reading_uses_bounded_memory_and_does_not_slow_others() {
     let _alone = alone().await;
-    // The short version runs unoptimized, where the caller's own cost per call weighs more. Its ratio varies
-    // between 0.87 and 0.96 from machine to machine.
+    // The short version runs in an unoptimized build, where the caller's own overhead per call matters more.
+    // There, the ratio varies between 0.87 and 0.96 from machine to machine.
     let (block, blocks, at_most, least) = length((100 * MS, 12, 120, 0.8), (SECOND, 60, 60, 0.9));
     let never = 3_600 * SECOND;
     let (mut cluster, _) = over_tcp_with(5, move || Server::builder().keepalive(never, never)).await;
@@ -149,7 +151,8 @@ async fn give_up_parked_senders(configuration: &Configuration) -> Vec<Duration> 
     let give_up = Instant::now() + 400 * MS;
 
     let mut senders = Vec::new();
-    // Start the calls first, because they could not enter the queue behind waiting messages.
+    // Start the calls first, because they could not enter the queue once one-way messages are waiting for
+    // space.
     for number in 0..8 {
         let call = node.rpc(&CALL, request(number)).send();
         senders.push(tokio::spawn(async move {
@@ -175,8 +178,8 @@ async fn give_up_parked_senders(configuration: &Configuration) -> Vec<Duration> 
         }
     }
 
-    // The queue has room for requests that their senders still hold, even when it rejects fire-and-forget
-    // messages.
+    // Send until the queue rejects a fire-and-forget message. At that point, it still accepts requests whose
+    // senders are waiting for them.
     let errors = std::iter::repeat_with(|| node.unicast(&NOTE, request(PARKED)).send().err());
     let rejection = errors.flatten().next().unwrap();
     assert!(matches!(rejection.kind(), NodeErrorKind::QueueFull), "{rejection}");

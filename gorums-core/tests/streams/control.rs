@@ -16,13 +16,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::world::{MIB, PING, Part, REMOTE, SECOND, WAYS, Way, World, part, parts};
 
-/// Briefly takes the lock while holding its turn.
+/// A method whose handler briefly takes the lock while holding its turn.
 static WRITE: Method<Part, ()> = Method::prost("test.Store.Write", CallType::Rpc);
-/// Holds its turn until it is cancelled.
+/// A method whose handler holds its turn until it is cancelled.
 static HOLD: Method<(), ()> = Method::prost("test.Store.Hold", CallType::Rpc);
 /// Replies after 100 ms, unless it is cancelled first.
 static NAP: Method<(), ()> = Method::prost("test.Store.Nap", CallType::Rpc).idempotent().concurrent();
-/// Waits one second and then calls its caller back, while holding its turn.
+/// A method whose handler holds its turn while it waits one second and then calls its caller back.
 static ASK: Method<(), ()> = Method::prost("test.Store.Ask", CallType::Rpc);
 /// Streams the requested number of MiB while holding the lock.
 static DUMP: Method<u64, Part> = Method::prost("test.Store.Dump", CallType::StreamingQuorumCall);
@@ -204,7 +204,8 @@ fn is_late(error: &NodeError) -> bool {
         || error.status().is_some_and(|status| status.code() == Code::DeadlineExceeded)
 }
 
-/// The caller polls only after the node has replied, and a reply takes precedence over the deadline (I6).
+/// The caller polls only after the node has replied. A reply takes precedence over the deadline (I6), so the
+/// node itself must report the expiry.
 #[tokio::test(start_paused = true)]
 async fn ok_after_deadline_is_reported_as_deadline_exceeded() {
     for &way in WAYS {

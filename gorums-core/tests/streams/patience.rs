@@ -186,7 +186,7 @@ async fn slow_or_hung_replica_delays_callers_once_and_regains_budget_by_keeping_
 #[tokio::test(start_paused = true)]
 async fn waiting_for_slow_replica_never_makes_upload_time_out() {
     for time in [HANGS, 4 * HEALTHY, 11 * MS] {
-        // The majority needs 900 ms.
+        // The two healthy replicas need 900 ms to store the file.
         for (file, timeout) in [(file(150), 1_000 * MS), (file_of_unknown_length(150), 1_400 * MS)] {
             let (_cluster, nodes, disk) = replicas(|builder| builder).await;
             disk.set_speed(move |_| time);
@@ -217,7 +217,7 @@ async fn handler_waiting_for_replica_still_replies_in_time() {
         });
 
         let client = Configuration::builder().local_node(9, coordinator).connect().await.unwrap();
-        // Stragglers with distant deadlines fill the backlog.
+        // The calls with the long timeout leave stragglers that fill the backlog.
         for timeout in [5 * SECOND, 60 * MS, 60 * MS].repeat(25) {
             client.write(block()).timeout(timeout).all().await.unwrap();
         }

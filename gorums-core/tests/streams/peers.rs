@@ -310,8 +310,8 @@ async fn oldest_streaming_calls_are_evicted_at_limit_if_caller_cannot_cancel() {
     }
 }
 
-/// The watches ignore their eviction, and later requests reuse their memory. Those requests must still get
-/// their error replies.
+/// The evicted `WATCH` handlers keep running, while later requests reuse the memory that was reserved for
+/// them. Those later requests must still get their error replies.
 #[tokio::test(start_paused = true)]
 async fn errors_are_still_sent_after_evicted_handlers_ignore_cancellation() {
     static WATCH: Method<(), ()> = Method::prost("test.Deaf.Watch", CallType::StreamingQuorumCall);

@@ -1,5 +1,5 @@
-//! G5: a request that is reported as not having run never runs, and a rejected one-way message is never lost
-//! silently.
+//! G5: a request never runs after the caller was told that it did not run, and a rejected one-way message is
+//! never lost silently.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Barrier, OnceLock};
@@ -39,7 +39,8 @@ async fn rejected_one_way_messages_count_as_missed_with_rate_limited_warning() {
         let (log, _guard) = Log::capture(Level::WARN);
 
         for (method, missed) in [(&UNDECODABLE, 200), (&UNKNOWN, 400)] {
-            // The rejections queue up behind this call, whose own late error must not count as a miss.
+            // The rejections queue up behind this call. The call itself fails after its caller has given up,
+            // and that error must not count as a miss.
             tokio::time::timeout(SECOND / 2, NodeTarget::rpc(node, &FAIL_LATE, ())).await.unwrap_err();
             for _ in 0..100 {
                 NodeTarget::unicast(node, method, "text".to_owned()).await.unwrap();

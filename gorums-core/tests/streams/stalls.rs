@@ -1,4 +1,5 @@
-//! Limits have no side effects, and a call that is stuck behind a turn or a limit reports the cause.
+//! Tests that one limit does not interfere with another, and that a call that is stuck waiting for a turn or
+//! a limit reports the cause.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

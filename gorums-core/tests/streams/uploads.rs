@@ -314,7 +314,7 @@ async fn expired_call_handle_does_not_keep_retired_stream_open() {
     }
 }
 
-/// G2: these uploads fill the backlog by their number rather than by their size.
+/// G2: these uploads are tiny, so it is their number rather than their size that fills the backlog.
 #[tokio::test(start_paused = true)]
 async fn tiny_uploads_leave_hung_node_behind() {
     let (mut cluster, _, _) = cluster::<3>().await;

@@ -13,7 +13,7 @@ use crate::settings::{CallTypeSetting, Scope, Settings};
 pub(super) struct Choice<'a> {
     /// The call type of the most specific setting that can apply.
     pub(super) call_type: Option<CallType>,
-    /// The most specific setting, if it cannot apply.
+    /// The most specific matching setting, if that setting cannot apply to the method.
     pub(super) skip: Option<Skip<'a>>,
 }
 
@@ -55,8 +55,9 @@ impl<'a> Choice<'a> {
 }
 
 fn reason_to_skip(method: &MethodDescriptor, call_type: CallType, scope: Scope) -> Option<Reason> {
-    // Like the option, `multicast` can turn each message of a request stream into a call. That changes the method for gRPC
-    // clients, so the path has to name the method.
+    // Like the `multicast` option, the `multicast` setting can turn each message of a request stream into a
+    // separate call. This changes the method for gRPC clients, so the setting's path has to name the method
+    // explicitly.
     let splits_stream = call_type == CallType::Multicast && scope == Scope::Method;
 
     match (method.is_client_streaming(), method.is_server_streaming()) {

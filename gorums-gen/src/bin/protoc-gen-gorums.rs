@@ -70,7 +70,8 @@ fn main() -> ExitCode {
         [] => run_plugin(),
         ["--print-proto"] => print(PROTO.as_bytes()),
         ["--print-go-features"] => print(GO_FEATURES.as_bytes()),
-        // These forms work in any shell, whereas Windows PowerShell's `>` converts the output to UTF-16.
+        // Writing to a named file works in any shell, whereas redirecting with `>` in Windows PowerShell
+        // converts the output to UTF-16.
         ["--print-proto", file] if !file.starts_with('-') => write_file(&raw_arguments[1], PROTO),
         ["--print-go-features", file] if !file.starts_with('-') => write_file(&raw_arguments[1], GO_FEATURES),
         ["--version" | "-V"] => print(VERSION.as_bytes()),

@@ -37,8 +37,8 @@ impl EarlierFiles {
             let (source, advice) = if is_second_call {
                 ("an earlier call of gorums_gen", "pass all files of the package to one call")
             } else if is_from_tonic(&before) {
-                // Other items may be left over from an earlier build, if the user has since removed them from
-                // the `.proto` file.
+                // Report only lost tonic services. Any other missing item may be a leftover from an earlier
+                // build, which the user has since removed from the `.proto` file.
                 lost.retain(|item| item.ends_with("_server") || item.ends_with("_client"));
                 (
                     "tonic",

@@ -52,8 +52,8 @@ pub(crate) fn call_types(method: &MethodDescriptor) -> Vec<CallType> {
     chosen.map(|(_, call_type)| call_type).collect()
 }
 
-/// Returns whether the method's options override a setting for `call_type`, either by selecting a call type
-/// or by setting this one to `false`.
+/// Returns whether the method's options override a setting for `call_type`. They do if they select any call
+/// type, or if they set the option for `call_type` to `false`.
 pub(crate) fn overrides(method: &MethodDescriptor, call_type: CallType) -> bool {
     REMOTECALL.is_set(method)
         || CALL_TYPES

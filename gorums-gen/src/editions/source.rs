@@ -80,7 +80,8 @@ fn tokens(mut source: &str) -> impl Iterator<Item = (&str, &str)> {
         let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '.';
         let end = match rest.chars().next()? {
             quote @ ('"' | '\'') => {
-                // Starting as escaped skips the opening quote.
+                // Start in the escaped state, so that the opening quote is not mistaken for the closing
+                // quote.
                 let mut is_escaped = true;
                 let closes = |c| {
                     let closes = c == quote && !is_escaped;

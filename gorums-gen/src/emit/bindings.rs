@@ -49,12 +49,14 @@ impl<'a> Bindings<'a> {
 
         let names: Vec<_> = signature.arguments.iter().map(|(name, _)| unraw(name)).collect();
         for (name, _) in &mut signature.arguments {
-            // In a trait from `macro_rules!`, two names may differ only in hygiene, which they have to keep.
+            // In a trait that `macro_rules!` generates, two argument names may differ only in hygiene. Such
+            // names must keep their spans to remain distinct.
             let is_unique = names.iter().filter(|other| **other == unraw(name)).count() == 1;
             *name = self.bound_name(name);
 
-            // `bindings_with_variant_name` rejects an argument that is named after a variant of its own type,
-            // but it ignores generated code. An `allow` would conflict with a user's `forbid`.
+            // Mark the name as macro-generated. The `bindings_with_variant_name` lint rejects an argument
+            // that is named after a variant of its own type, but ignores generated code. Emitting an `allow`
+            // instead would conflict with a user's `forbid`.
             if is_unique {
                 *name = respan(name, name.span().resolved_at(Span::call_site()));
             }
@@ -71,7 +73,7 @@ impl<'a> Bindings<'a> {
         let arguments = self.declaration.signatures.values().flat_map(|signature| &signature.arguments);
         let mut functions = BTreeMap::new();
         for (name, _) in arguments {
-            // With the user's span, lints and editors would treat the function as the user's code.
+            // Use the macro's span, or lints and editors would treat the function as the user's code.
             let function = respan(&self.bound_name(name), Span::call_site());
             functions.insert(unraw(&function), function);
         }
@@ -86,7 +88,8 @@ impl<'a> Bindings<'a> {
         }
     }
 
-    /// Returns the argument's name, or a substitute if a type such as `[u8; size]` may need the item that it would hide.
+    /// Returns the name to bind the argument to. This is the argument's own name, unless a type such as
+    /// `[u8; size]` may refer to an item with that name, which [`enclose`](Self::enclose) would hide.
     fn bound_name(&self, name: &Ident) -> Ident {
         if may_mention(self.types.clone(), &unraw(name)) { format_ident!("__{}", name) } else { name.clone() }
     }
@@ -94,7 +97,8 @@ impl<'a> Bindings<'a> {
 
 /// Returns `name` with a span that belongs to the macro.
 fn respan(name: &Ident, span: Span) -> Ident {
-    // Such a span uses the macro's edition, in which `gen` is reserved, although older editions allow it.
+    // The new span uses the macro's edition, in which `gen` is a keyword. The user's edition may be older and
+    // allow `gen` as a name.
     if name == "gen" {
         return Ident::new_raw("gen", span);
     }

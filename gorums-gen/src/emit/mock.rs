@@ -151,8 +151,8 @@ fn implementation(service: &Service, declaration: &Declaration, condition: &Toke
     let allow = allow_lints(service);
 
     let Declaration { generics, supertraits, .. } = declaration;
-    // `for<..>` defers the check, so a mock that lacks a supertrait still compiles; it just does not
-    // implement the service trait.
+    // `for<..>` stops the compiler from checking the bound right away. A mock that does not implement a
+    // supertrait then still compiles; it just does not implement the service trait.
     let mut generics = generics.clone();
     generics.predicates.extend(supertraits.iter().map(|bound| quote!(for<'__mock> Self: #bound)));
     let list = generics.list();

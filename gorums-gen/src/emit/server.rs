@@ -170,7 +170,7 @@ fn register(
     let ident = &service.ident;
     let list = declaration.generics.list();
     let mut inner = implementation(declaration);
-    // A supertrait may have a method of the same name.
+    // Qualify the call with the trait, because a supertrait may have a method of the same name.
     if list.is_some() || !declaration.supertraits.is_empty() {
         inner = quote!(<#inner as #ident #list>);
     }

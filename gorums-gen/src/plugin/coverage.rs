@@ -20,7 +20,8 @@ pub(super) struct Coverage<'a> {
 }
 
 impl Coverage<'_> {
-    /// Returns a warning for each file that is only imported, even though the run generates its package.
+    /// Returns a warning for each file that the run only imports, even though it generates other files in the
+    /// same package.
     pub(super) fn partial_packages(&self) -> Vec<String> {
         let missing =
             self.imported().filter(|file| self.generates(file.package_name()) && self.has_code(file));

@@ -36,7 +36,8 @@ impl Settings {
         matching
     }
 
-    /// Rejects a path that has two call types, because neither is more specific.
+    /// Rejects a path that is assigned two different call types, because neither setting would take
+    /// precedence.
     pub(crate) fn check_call_types(&self) -> Result<(), Error> {
         let conflicts = self.call_types.iter().enumerate().filter_map(|(index, setting)| {
             let CallTypeSetting { name, path, .. } = setting;

@@ -6,13 +6,13 @@ use super::Mistake;
 use crate::emit::{self, Options};
 use crate::model::Service;
 
-/// Extends the advice to rename a service with the alternatives that the front end offers.
+/// A function that extends the "rename the service" advice with any alternatives that the front end offers.
 pub(super) type RenameHelp = fn(&Service, &str) -> String;
 
 /// The names that are taken in a package's module.
 #[derive(Debug)]
 pub(crate) struct Namespace {
-    /// For each name, how error messages describe its owner.
+    /// Maps each name to a description of the item that owns it, for use in error messages.
     owners: BTreeMap<String, String>,
     options: Options,
     rename_help: RenameHelp,

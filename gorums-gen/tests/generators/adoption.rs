@@ -1,4 +1,4 @@
-//! `.proto` files that were written for plain gRPC or for Go, and that use gorums only in part.
+//! Tests for `.proto` files that were written for plain gRPC or for Go, and that use gorums only in part.
 
 use gorums_gen::{Builder, configure};
 use prost_build::{Service, ServiceGenerator};

@@ -1,4 +1,4 @@
-//! The inputs that a build script takes, and what it prints for cargo.
+//! Tests the inputs that a build script accepts, and what it prints for cargo.
 
 use std::process::Command;
 use std::{env, fs, thread};

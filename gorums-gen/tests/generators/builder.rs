@@ -59,7 +59,7 @@ fn output_without_package_is_named_after_proto_file() {
     assert!(project.output("store.rs").contains("struct Used"));
     assert!(project.output("store.rs").contains("struct User"));
 
-    // If a package already uses that name, the code without a package goes to `_.rs` instead.
+    // If a package's output is already named `store.rs`, the code without a package goes to `_.rs` instead.
     let packaged = imported.replace("message", "package store; message");
     let project = Project::new(&[("store.proto", &store), ("used.proto", &packaged)]);
     project.compile_files(configure(), &["store.proto"]).unwrap();

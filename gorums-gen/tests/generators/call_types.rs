@@ -5,7 +5,7 @@ use gorums_gen::{Builder, ErrorKind, configure};
 use crate::common::{HEADER, Project};
 use crate::plugin::Request;
 
-/// All four kinds of gRPC method, and one without a reply.
+/// A service with all four kinds of gRPC method, plus a method without a reply.
 const STORE: &str = "service Store {
   rpc Get(M) returns (M);
   rpc Drop(M) returns (google.protobuf.Empty);

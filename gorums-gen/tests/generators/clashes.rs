@@ -1,4 +1,4 @@
-//! Names that would clash once a setting converts their methods.
+//! Tests for name clashes that arise only when a setting changes a method's call type.
 
 use gorums_gen::configure;
 use proptest::prelude::*;
@@ -65,7 +65,7 @@ fn clashing_service_keeps_rpcs_or_is_skipped() {
             "DataNode",
             "DataNode.Get=Rpc Data.Get=QuorumCall",
         ),
-        // Without a setting, only the second service is generated, so it takes priority.
+        // Only the second service would be generated without a setting, so it takes priority over the first.
         (
             format!("service S {{ rpc Load(stream M) returns (M); }} service SServer {get}"),
             "S",

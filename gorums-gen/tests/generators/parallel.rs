@@ -1,4 +1,4 @@
-//! Marking methods as parallel, and unrelated items that are also named `parallel`.
+//! Tests that methods can be marked as parallel, and that unrelated items named `parallel` have no effect.
 
 use gorums_gen::configure;
 

@@ -1,5 +1,5 @@
-//! Using the plugin together with `protoc-gen-prost` and related plugins. `.ci/prost-plugins` runs the real
-//! ones.
+//! Tests the plugin in combination with `protoc-gen-prost` and related plugins. `.ci/prost-plugins` runs it
+//! with the real plugins.
 
 use std::process::Command;
 

@@ -184,8 +184,8 @@ enum E { option features.(pb.go).strip_enum_prefix = STRIP_ENUM_PREFIX_STRIP; E_
     assert_eq!(project.output("test.rs"), without_insertion_point(&from_protoc));
 }
 
-/// Uses files in editions 2023 and 2024, written in the style of Gorums for Go, along with a copy of the
-/// options. A comment in each file explains what it tests.
+/// Uses files in editions 2023 and 2024, written in the style of Gorums for Go, along with a copy of
+/// `gorums.proto`. A comment in each file explains what it tests.
 #[test]
 #[ignore = "needs a protoc that supports editions"]
 fn editions_output_is_identical_for_protoc_and_build_script() {

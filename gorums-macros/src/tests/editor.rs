@@ -7,7 +7,8 @@ use quote::quote;
 use super::{expand, expand_with_errors, formatted};
 
 /// The number of times a quorum call is declared: in the service trait, both client traits, and their blanket
-/// implementations. An editor completes a call from the trait, but shows the implementation on hover.
+/// implementations. All copies matter, because an editor takes completions from the trait, but shows the
+/// implementation on hover.
 const COPIES: usize = 5;
 
 /// Returns the parameter list of each generated declaration of a method, with whitespace removed.
@@ -57,7 +58,8 @@ fn single_argument_keeps_snake_case_name() {
 fn partially_typed_method_does_not_affect_other_methods() {
     let typed = "#[quorumcall] async fn put (&self) -> Result < u64 , Status >";
     let words: Vec<_> = typed.split(' ').collect();
-    // An editor closes parentheses as soon as they are opened.
+    // An editor inserts the closing parenthesis automatically, so only the text between the parentheses is
+    // incomplete.
     let parameters = ["&", "&self, key", "&self, key:", "&self, key: Vec<", "&self, key: String"];
     let prefixes = (2..=words.len()).map(|count| words[..count].join(" "));
     let others = ["asy", "#", "async fn put(&self) -> Result<(), Status> { let }", "async fn put(&self);"];

@@ -77,7 +77,8 @@ async fn send_whole<C: RaftTypeConfig>(
     if packed.entries.iter().all(Packed::is_postcard) {
         let rpc = NodeTarget::rpc(node, RaftMethods::APPEND, (to.clone(), Shared(Arc::new(request))));
         match rpc.options(options.clone()).await {
-            // gorums' codec has its own limits, such as on nesting depth, so retry with the packed format.
+            // The gorums codec may have hit one of its own limits, such as the nesting depth, so retry with
+            // the packed format.
             Err(error) if has_code(&error, Code::InvalidArgument) => first_error = Some(error),
             result => return result,
         }

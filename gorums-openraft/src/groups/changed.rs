@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::wire::GroupId;
 
-/// Counts entries that may change in transit. The change may be intentional, so they are still replicated,
-/// and warnings are logged at exponentially increasing intervals.
+/// Counts the entries that may not survive a serialization round trip unchanged. The change may be
+/// intentional, so these entries are still replicated, and warnings are logged at exponentially increasing
+/// intervals.
 #[derive(Debug, Default)]
 pub(super) struct ChangedEntries(AtomicU64);
 

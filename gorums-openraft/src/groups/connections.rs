@@ -12,14 +12,15 @@ use tokio::time::Instant;
 
 use super::progress::Progress;
 
-/// The backoff is short, so that a recovered peer hears from its leaders before it starts elections.
+/// The reconnect backoff. It is short, so that leaders reach a recovered peer before that peer starts
+/// elections.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_millis(500) };
 /// How long an unused connection stays open. openraft creates a new client for each vote, so connections must
 /// outlive their clients.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a connection may keep failing before its address is redialled with another node id.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// The lower bound on the learned message size limit, which must leave room for headers.
+/// The lowest value to which rejections can reduce the message size limit. It must leave room for headers.
 const SMALLEST_MESSAGE: usize = 256;
 
 pub(super) struct Connections {
@@ -65,7 +66,8 @@ impl Connections {
 
         let mut by_address = self.lock();
         let (connection, _) = by_address.entry(address.to_owned()).or_insert_with(|| (new.clone(), now));
-        // The entry may predate this call or come from another group, so keep it only if it suits `id`.
+        // The map may already hold a connection, possibly dialled for another group. Keep that connection
+        // only if it can be used for node `id`.
         if !connection.suits(id) {
             *connection = new;
         }
@@ -73,9 +75,10 @@ impl Connections {
     }
 
     fn node<C: RaftTypeConfig>(&self, id: NodeId, address: &str) -> Result<Node, Unreachable<C>> {
-        // `node(id, ..)` would require the gorums server to have this id too, but it may have a different
-        // one. `nodes` has no such requirement, and assigns the id after the highest so far, so add a
-        // placeholder with `id - 1`. It is dropped without being dialled.
+        // The configuration's node must get `id`, but `node(id, ..)` would also require the gorums server to
+        // have that id, and the server may have a different one. `nodes` has no such requirement, and assigns
+        // the next id after the highest so far. Adding a placeholder with `id - 1` therefore gives the real
+        // node `id`. The placeholder is dropped without being dialled.
         let placeholder = NodeId::new(id.get() - 1).map(|previous| (previous, "unused.invalid:1"));
         let builder = Configuration::builder().backoff(BACKOFF).node_map(placeholder).nodes([address]);
 
@@ -125,7 +128,8 @@ impl Connection {
         size < self.too_long.load(Relaxed)
     }
 
-    /// Returns the size limit for batches and chunks. It halves after each rejection, until they fit.
+    /// Returns the size limit for batches and chunks. The limit is halved each time a message is rejected as
+    /// too long.
     pub(super) fn safe_size(&self) -> usize {
         self.too_long.load(Relaxed) / 2
     }

@@ -71,7 +71,8 @@ impl Packed {
     /// Packs a value in the first encoding that round-trips it unchanged, and returns how the receiver's copy
     /// will differ.
     ///
-    /// If no encoding does, as when `Deserialize` normalizes the value, this uses the closest one.
+    /// If no encoding preserves the value, as when `Deserialize` normalizes it, this uses the encoding that
+    /// changes it least.
     pub(super) fn new<T: Serialize + DeserializeOwned + Debug>(
         value: &T,
     ) -> Result<(Self, Difference), Unsendable> {
@@ -186,8 +187,9 @@ impl<T: Serialize + DeserializeOwned> Trial<T> {
         let copy = packed.unpack()?;
 
         let matches = |form| fingerprint(value, form) == fingerprint(&copy, form);
-        // Compare both forms, because two variants of an untagged enum may look the same in one. postcard
-        // cannot decode such enums, so it needs only one.
+        // Compare both the compact and the text form, because two variants of an untagged enum may look the
+        // same in one of them. postcard cannot decode untagged enums at all, so the compact form is enough
+        // for postcard.
         let is_equal = matches(Form::Compact) && (packed.is_postcard() || matches(Form::Text));
 
         let difference = if is_equal { Difference::default() } else { Difference::between(value, &copy) };

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// A large append is allowed one timeout for each block of this size. With the default of 10 s, this supports
-/// links as slow as 210 kbit/s.
+/// A large append gets one timeout period for every this many bytes. With the default timeout of 10 s, this
+/// supports links as slow as 210 kbit/s.
 const BYTES_PER_TIMEOUT: usize = 256 << 10;
 
 /// Tracks which appends on a connection the peer has answered.
@@ -28,8 +28,8 @@ struct State {
 }
 
 impl Progress {
-    /// Runs an append of `size` bytes. Returns `None` if the peer makes no progress towards it for a full
-    /// `timeout`.
+    /// Runs an append of `size` bytes. Returns `None` if the peer answers neither this append nor any earlier
+    /// one for a full `timeout`, which is extended for large appends.
     ///
     /// # Cancel safety
     ///
@@ -73,7 +73,7 @@ impl<'a> InFlight<'a> {
         Self { progress, number }
     }
 
-    /// Waits until the peer has stopped making progress towards this append.
+    /// Waits until the peer has stopped answering the appends up to and including this one.
     async fn stalled(&self, timeout: Duration) {
         let (mut ahead, _) = self.ahead();
         let mut since = Instant::now();

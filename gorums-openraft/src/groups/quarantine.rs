@@ -53,7 +53,7 @@ impl<C: RaftTypeConfig> Quarantine<C> {
         let entries = request.entries.iter().map(pack).collect::<Result<_, Unreachable<C>>>()?;
 
         let mut stuck = self.lock();
-        // An encoding that failed once may succeed on a retry.
+        // An entry that once failed to encode may succeed on a retry, which ends the quarantine.
         let is_packed = |id: &LogIdOf<C>| request.entries.iter().any(|entry| entry.log_id() == *id);
         stuck.take_if(|stuck| is_packed(&stuck.id) || is_committed(request, &stuck.id));
 

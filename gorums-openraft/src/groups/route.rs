@@ -20,8 +20,8 @@ pub(super) struct Route {
     connections: Arc<Connections>,
     /// The node id that the member's certificate must name.
     id: NodeId,
-    /// Looks up the member's address in the current membership. Returns `None` unless the group is inserted
-    /// and contains the member.
+    /// Looks up the member's address in the current membership. Returns `None` if the group has not been
+    /// inserted into `Groups`, or does not contain the member.
     address: Box<dyn Fn() -> Option<String> + Send + Sync>,
     last: Mutex<Arc<Connection>>,
 }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::append::has_code;
 use super::wire::{RaftMethods, Recipient};
 
-/// A copy of the alpha release's `VoteRequest`.
+/// A copy of the `VoteRequest` type from openraft's alpha release.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) struct FlaggedVoteRequest<C: RaftTypeConfig> {
@@ -35,8 +35,8 @@ impl<C: RaftTypeConfig> From<VoteRequest<C>> for FlaggedVoteRequest<C> {
 impl<C: RaftTypeConfig> FlaggedVoteRequest<C> {
     /// Converts this to a `VoteRequest` for `voter`.
     ///
-    /// The flag counts as consent from the voter's leader only if the request is for the very next term, so
-    /// that a delayed request cannot override a later leader's lease.
+    /// The `leadership_transfer` flag counts as consent from the voter's current leader only if the request
+    /// is for the very next term. Otherwise, a delayed request could override a later leader's lease.
     pub(super) fn for_voter<SM: RaftStateMachine<C>>(self, voter: &Raft<C, SM>) -> VoteRequest<C> {
         let Self { vote, last_log_id, leadership_transfer } = self;
         let voter_vote = leadership_transfer.then(|| voter.metrics().borrow_watched().vote.clone());

@@ -9,7 +9,8 @@ pub(crate) type AppendReply<C> = AppendResult<C>;
 /// The result reported to openraft for each append in a stream.
 pub(crate) type StreamResult<C> = AppendResult<C>;
 
-/// A copy of the alpha release's reply type, which remains the wire format. It cannot carry a conflict hint.
+/// A copy of the reply type from openraft's alpha release, which is still the wire format. This type cannot
+/// carry a conflict hint.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(bound = ""))]
 pub(crate) enum AppendEntriesResponse<C: RaftTypeConfig> {

@@ -64,7 +64,8 @@ impl Replica {
         self.applied(1).await;
     }
 
-    /// Becomes the only member and purges the log, so that the next member to join needs a snapshot.
+    /// Makes this replica the leader and only member of the group, and purges its log, so that the next
+    /// member to join needs a snapshot.
     pub(crate) async fn lead_compacted(&self, local_node: BasicNode) {
         self.lead([(*self.raft.node_id(), local_node)]).await;
         self.raft.trigger().snapshot().await.unwrap();

@@ -1,4 +1,4 @@
-//! How replies from a scripted peer are reported to openraft.
+//! Tests how the replies from a scripted peer are reported to openraft.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,5 @@
-//! The current client and server exchange the same bytes as each release, as recorded in `tests/releases`.
+//! Checks that the current client and server exchange the same bytes as every past release did, according to
+//! the recordings in `tests/releases`.
 //!
 //! To add a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test record -- --ignored`.
 

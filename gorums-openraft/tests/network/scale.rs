@@ -146,7 +146,7 @@ async fn node() {
 trait Control {
     #[quorumcall]
     async fn start(&self, ctx: &ServerContext, groups: u64) -> Result<(), Status>;
-    /// Initializes every third group.
+    /// Initializes this node's share of the groups, which is every third one.
     #[quorumcall]
     async fn lead(&self, ctx: &ServerContext, addresses: Vec<String>) -> Result<(), Status>;
     async fn terms(&self, ctx: &ServerContext, request: ()) -> Result<Vec<u64>, Status>;

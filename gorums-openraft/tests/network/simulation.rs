@@ -1,5 +1,5 @@
-//! A register backed by one group is linearizable under all host and link faults. `examples/raft` tests the
-//! same for the alpha.
+//! Checks that a register backed by one group is linearizable under all host and link faults. `examples/raft`
+//! runs the equivalent test with openraft's alpha release.
 
 use std::error::Error;
 use std::time::Duration;

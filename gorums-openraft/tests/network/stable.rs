@@ -1,4 +1,5 @@
-//! Tests specific to stable openraft, and shims for the alpha's reply types, which the other tests use.
+//! Tests specific to stable openraft. Also provides shims for the reply types of openraft's alpha release,
+//! which the other tests use.
 
 use std::sync::{Arc, Mutex};
 
@@ -110,8 +111,8 @@ async fn alpha_transfer_flag_overrides_lease_only_in_next_term() {
     assert!(grants(&calling, 6, Some(Vote::new_committed(5, 1))).await);
 }
 
-/// Stable openraft does not drop these streams, and sends no further heartbeat until the previous one has
-/// ended.
+/// The streams must time out on their own. Stable openraft never drops a stream to a silent peer, and sends
+/// no further heartbeat until the previous one has ended.
 #[tokio::test(start_paused = true)]
 async fn streams_to_silent_peer_time_out() {
     let cluster = Cluster::new();

@@ -1,5 +1,5 @@
-//! Runs async-raft on gorums. No setting avoids its bugs, so this port has no simulation test that is
-//! expected to pass.
+//! Runs async-raft on gorums. async-raft has bugs that no setting avoids, so this port has no simulation test
+//! that is expected to pass.
 
 mod network;
 mod node;

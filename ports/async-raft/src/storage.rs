@@ -91,9 +91,10 @@ impl RaftStorage<Write, Output> for Storage {
     type Snapshot = Cursor<Vec<u8>>;
     type ShutdownError = io::Error;
 
-    /// The members never change, so there is no need to search the log. Nor would that be enough:
-    /// `Raft::initialize` keeps the members only in memory, and fails on a node that has voted, so a cluster
-    /// that restarts before its first entry would never elect a leader.
+    /// Returns the fixed membership. The members never change, so there is no need to search the log.
+    /// Searching the log would not be enough anyway: `Raft::initialize` keeps the members only in memory, and
+    /// fails on a node that has voted, so a cluster that restarts before its first entry would never elect a
+    /// leader.
     async fn get_membership_config(&self) -> Result<MembershipConfig> {
         Ok(match self.state().saved.hard_state {
             Some(_) => MembershipConfig { members: self.members.clone(), members_after_consensus: None },

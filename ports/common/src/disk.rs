@@ -21,7 +21,8 @@ pub enum Disk {
 impl Disk {
     /// Reads the most recently saved state, or returns `None` on the first start.
     ///
-    /// The previous process may have died in the middle of that save, so this makes the state durable before the node acts on it.
+    /// The previous process may have died before its last save was synced, so this method makes the state
+    /// durable before the node acts on it.
     pub async fn load<T: DeserializeOwned>(&self) -> io::Result<Option<T>> {
         let bytes = match self {
             Self::Simulated(file) => {

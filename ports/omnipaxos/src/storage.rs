@@ -41,7 +41,8 @@ impl<const SNAPSHOTS: bool> storage::Snapshot<Proposal<SNAPSHOTS>> for Snapshot 
     }
 }
 
-/// The state that is saved on disk. There is no stop sign, because the members never change.
+/// The state that is saved on disk. It omits omnipaxos's `StopSign`, which marks a reconfiguration, because
+/// the members never change.
 #[derive(Serialize, Deserialize)]
 struct Saved<const SNAPSHOTS: bool> {
     promise: Ballot,
@@ -52,8 +53,8 @@ struct Saved<const SNAPSHOTS: bool> {
     log: Vec<Proposal<SNAPSHOTS>>,
 }
 
-/// omnipaxos cannot wait for a disk, so it writes to memory through one clone, and the node's event loop
-/// saves through another.
+/// Storage that is shared between its clones. omnipaxos cannot wait for a disk, so it writes to memory
+/// through one clone, and the node's event loop saves the state to disk through another.
 #[derive(Clone, Default)]
 pub(crate) struct Storage<const SNAPSHOTS: bool> {
     memory: Rc<RefCell<MemoryStorage<Proposal<SNAPSHOTS>>>>,

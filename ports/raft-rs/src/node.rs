@@ -73,7 +73,8 @@ pub async fn run(system: BoundSystem, disk: Disk, first_term: u64) -> Result {
         tokio::select! {
             biased;
             _ = ticks.tick() => { node.tick(); }
-            // Appends may have been lost, so the leader must probe again for the entries that the peer has.
+            // After a reconnect, appends may have been lost, so the leader must find out again which entries
+            // the peer has.
             Some(peer) = connections.next() => node.report_unreachable(peer.get().into()),
             Some(message) = messages.recv() => node.step(message)?,
             Some(request) = requests.recv() => {

@@ -26,7 +26,7 @@ impl gorums::ServiceError for own::tail::Compacted {
     const NAME: &str = "tail.Compacted";
 }
 
-/// A file without gorums options, converted by a setting.
+/// Code generated from a file without gorums options, whose call types come from a builder setting.
 pub mod converted {
     include!(concat!(env!("OUT_DIR"), "/unedited/all.rs"));
 }

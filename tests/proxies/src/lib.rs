@@ -122,8 +122,9 @@ impl Proxy {
         self.wait_until("the old workers exit", is_drained).await;
     }
 
-    /// Writes the configuration files, and returns the command-line arguments. The settings added to the
-    /// guide's only limit the proxy's resources and keep its files in its own directory.
+    /// Writes the configuration files, and returns the command-line arguments. Beyond the guide's
+    /// configuration, the files only contain settings that limit the proxy's resources and keep its files in
+    /// its own directory.
     fn configure(&self) -> &'static str {
         let write = |name: &str, text: String| {
             fs::write(self.directory.path().join("new"), text).unwrap();

@@ -108,7 +108,7 @@ impl Internal for Handlers {
     }
 }
 
-/// Starts node 1 of a three-node membership. It rejects the tenant `stranger`.
+/// Starts node 1 of a three-node membership. The node rejects requests from the tenant named `stranger`.
 async fn serve(proxy: &Proxy) -> (Handlers, ServerHandle) {
     let handlers = Handlers { id: 1, ..Handlers::default() };
     let server = Server::builder().membership(1, [1, 2, 3]).unwrap().drain_timeout(PATIENCE);

@@ -30,7 +30,7 @@ mod unix {
 
     /// The highest soft limit that every version of macOS accepts (`OPEN_MAX`).
     const TARGET: u64 = 10_240;
-    /// Enough for 64 concurrent tests.
+    /// A limit that is high enough for 64 concurrent tests.
     const SUFFICIENT: u64 = 1_024;
 
     pub(super) fn raise_limit() {

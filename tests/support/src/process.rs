@@ -56,7 +56,7 @@ impl Process {
         let is_logged = (&mut log).lines().any(|line| line.unwrap().contains(text));
         assert!(is_logged, "the process exited without logging {text:?}");
 
-        // The process would block once the pipe is full.
+        // Keep draining stderr, or the process would block once the pipe is full.
         thread::spawn(move || io::copy(&mut log, &mut io::sink()));
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-/// Turns a hang into a failure. It is generous, so that tests pass on a busy machine.
+/// The timeout that turns a hang into a failure. It is generous, so that tests pass on a busy machine.
 pub(crate) const HANG_LIMIT: Duration = Duration::from_secs(30);
 
 /// Awaits a future, and panics if it takes more than 30 seconds.

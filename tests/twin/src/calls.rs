@@ -28,17 +28,17 @@ pub(crate) enum Call {
     Rpc,
     /// An RPC to a faulty node, with `wait_for_ready`.
     WaitForReady,
-    /// A write that starts at the follower.
+    /// A failover write that tries the follower first.
     Failover,
-    /// A read that starts at the follower.
+    /// A failover read that tries the follower first.
     IdempotentFailover,
-    /// A read that starts at a faulty node.
+    /// A failover read that tries a faulty node first.
     FailoverFromFaulty,
     /// A [`Failover`](Self::Failover) with `wait_for_ready`.
     WaitingFailover,
     /// A [`FailoverFromFaulty`](Self::FailoverFromFaulty) with `wait_for_ready`.
     WaitingFailoverFromFaulty,
-    /// A [`Failover`](Self::Failover) with a `Retry` that it has to ignore.
+    /// A [`Failover`](Self::Failover) with a `Retry` policy, which the failover must ignore.
     RetriedFailover,
     /// A staged read, and then a [`Failover`](Self::Failover). Both choose their nodes by latency.
     StagedAndFailover,

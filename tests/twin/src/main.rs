@@ -1,5 +1,5 @@
-//! Measures what permanent faults cost each kind of call. `.ci/twin` builds this program against two versions
-//! of gorums, so it may use only the public API of the last release.
+//! Measures the cost of permanent faults for each kind of call. `.ci/twin` builds this program against two
+//! versions of gorums, so it may use only the public API of the last release.
 //!
 //! ```text
 //! twin measure [FILTER]              prints the costs of each scenario whose name contains FILTER

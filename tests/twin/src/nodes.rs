@@ -22,8 +22,8 @@ const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(10);
 const BITS_PER_SECOND: u64 = 1_000_000_000;
 const HEALTHY_WORK: Duration = Duration::from_millis(5);
-/// The time that a slow node takes per request. An overloaded node takes just as long, but handles one
-/// request at a time, which is less than the offered load.
+/// The time that a slow node takes per request. An overloaded node takes just as long, but handles only one
+/// request at a time, so it cannot keep up with the offered load.
 const SLOW_WORK: Duration = Duration::from_millis(600);
 
 #[derive(Clone, Copy, Debug, PartialEq)]

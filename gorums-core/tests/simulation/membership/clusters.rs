@@ -24,8 +24,8 @@ const ANY: u32 = u32::MAX;
 
 #[gorums_macros::service]
 trait Clusters {
-    /// Returns the node's id, given the caller's cluster. If that is `ANY`, returns `10 * cluster + id`
-    /// instead.
+    /// Returns the node's id. `caller` is the number of the caller's cluster. If `caller` is `ANY`, returns
+    /// `10 * cluster + id` instead.
     #[quorumcall(idempotent)]
     async fn who(&self, caller: u32) -> Result<u32, Status>;
 }
@@ -92,8 +92,8 @@ fn clusters_stay_isolated_when_they_swap_addresses() {
 impl World {
     async fn play(&mut self) {
         let mut rng = StdRng::seed_from_u64(self.seed);
-        // Cluster 0 may start with state saved by release 0.1.1. Only its addresses then distinguish it from
-        // the other cluster, so its members must not move.
+        // Cluster 0 may start with state saved by release 0.1.1. In that case, only its addresses distinguish
+        // it from the other cluster, so its members must not move.
         let is_upgraded = self.seed.is_multiple_of(4);
         // Cluster 1 may be created at the same addresses as cluster 0, once cluster 0 has an id.
         let is_successor = self.seed % 4 == 1;
@@ -237,8 +237,8 @@ impl World {
         }
     }
 
-    /// Makes a call from a client that only knows addresses, and so is protected only by the checks on each
-    /// stream.
+    /// Makes a call from a client that knows only addresses. Without a view, the client relies solely on the
+    /// identity checks on each stream.
     async fn call_without_view(&self, nodes: &Configuration) {
         let replies = nodes.who(ANY).timeout(50 * MS).send().into_map().await;
         let hosts: Vec<_> = replies.into_values().flatten().collect();
@@ -276,7 +276,8 @@ impl World {
             .filter(|host| host.saved().epoch() > 0 && !host.places.is_disjoint(&list.into()));
         let is_mixed = listed.clone().map(|host| host.cluster).collect::<BTreeSet<_>>().len() == 2;
 
-        // A single reply is not trusted if its view lists the two unresponsive seeds at different addresses.
+        // The client does not trust a lone reply if the view in that reply lists the other two seeds, which
+        // do not respond, at different addresses from the ones that the client dialed.
         let is_doubtful = listed.clone().any(|host| {
             let view = host.saved();
             let members: BTreeMap<_, _> =

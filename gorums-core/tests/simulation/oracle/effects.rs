@@ -51,8 +51,8 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
     }
 }
 
-/// Returns whether an unambiguous error implies that the call had no effect. This does not hold for `each`
-/// with retries, which cannot know what its function did before the failing step.
+/// Returns whether an unambiguous error implies that the call had no effect. The exception is `each` with
+/// retries, because gorums cannot know what the function did before the step that failed.
 fn errors_rule_out_effects(case: &Case<'_>) -> bool {
     case.call.kind != CallKind::Each || case.call.options.retry.is_none()
 }
@@ -113,10 +113,10 @@ fn error_matches_effects(case: &Case<'_>, node: u32, error: &NodeError, verdict:
         return sim::count("an upload was cut off", is_cut_off.into());
     }
 
-    // An unambiguous error normally means that no handler ran: the caller cannot know the outcome of a
-    // request that it had to resend, and a request that is reported as undelivered must not have reached a
-    // handler. The exceptions are a handler's own rejection, and an upload handler that starts before a chunk
-    // is rejected.
+    // An unambiguous error normally means that no handler ran, because a request that was resent must fail
+    // with an ambiguous error, and a request that is reported as undelivered must not have reached a handler.
+    // There are two exceptions: a handler that rejects the request itself, and an upload handler that starts
+    // before one of the chunks is rejected.
     let runs_known_harmless = usize::from(is_refusal(error) || case.call.source().is_some());
     if errors_rule_out_effects(case) && (has_effect || runs > runs_known_harmless && !is_retried) {
         case.violates(

@@ -1,5 +1,5 @@
-//! Checks that the plan explains every error, through a fault, a handler, or a limit that this particular
-//! request could have hit.
+//! Checks that every error has a cause in the plan: a fault, a handler's behavior, or a limit that this
+//! particular request could have hit.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -53,7 +53,8 @@ impl Causes<'_> {
             NodeErrorKind::Unavailable | NodeErrorKind::ConnectionLost => self.can_be_cut_off(error),
             NodeErrorKind::DeadlineExceeded if is_left_behind(error) => call.kind == CallKind::QuorumUpload,
             NodeErrorKind::DeadlineExceeded => self.can_be_late(),
-            // The `termination` module checks that the other nodes decided the call.
+            // A request is cancelled when the other nodes have already decided the call, which the
+            // `termination` module checks.
             NodeErrorKind::Cancelled => true,
             NodeErrorKind::QueueFull => match call.shape {
                 Shape::Unicast { .. } | Shape::Multicast { .. } => self.can_fill_queue(error, 1),
@@ -155,8 +156,8 @@ impl Causes<'_> {
                 || !plan.is_calm && plan.nodes().any(|node| self.would_expire_in_queue(node)))
     }
 
-    /// Returns whether the calls queued ahead of this one for `node` would have used up its timeout, had a
-    /// fault not ended them before any could expire.
+    /// Returns whether the calls queued ahead of this call on `node` had enough work to use up its timeout,
+    /// but were cut off by a fault before any of them could expire.
     fn would_expire_in_queue(&self, node: u32) -> bool {
         let (call, now) = (self.case.call, self.case.started.time);
         let is_cut_off = |error: &NodeError| {

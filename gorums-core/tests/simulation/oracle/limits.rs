@@ -16,7 +16,7 @@ use crate::verdict::Verdict;
 /// The maximum number of times that broken streams cause an idempotent request to be sent within one
 /// rate-limit window.
 const RESENDS: usize = 4;
-/// The maximum number of calls that the sender of bad input makes.
+/// The maximum number of calls that `send_bad_input` makes.
 const BAD_CALLS: usize = 40;
 /// The time that a dial takes without faults: a few round trips, possibly through a proxy.
 const CALM_DIAL: Duration = Duration::from_millis(100);
@@ -126,8 +126,8 @@ impl<'a> Load<'a> {
         })
     }
 
-    /// Returns whether the node could have hit its memory limit. A peer may use as much memory as remains
-    /// free, so nothing is rejected until the total reaches half of the limit.
+    /// Returns whether the node could have hit its memory limit. A peer is only rejected once it uses more
+    /// memory than is still free, which cannot happen until the total reaches half of the limit.
     fn can_fill_memory(&self, node: u32, time: &RangeInclusive<Duration>) -> bool {
         let Some(limit) = self.plan.swarm.limits.memory else { return false };
         let is_held = |demand: &&Demand| demand.started <= *time.end() && demand.freed >= *time.start();
@@ -135,9 +135,9 @@ impl<'a> Load<'a> {
         exceeds(held.chain([self.plan.stream_memory()]), limit / 2)
     }
 
-    /// Returns whether admission control could have rejected a probe for stuck requests. The probe shares its
-    /// order key with the client's calls, and only a burst of those can make the expected wait as long as the
-    /// probe's timeout.
+    /// Returns whether admission control could have rejected the probe that checks for stuck requests. That
+    /// probe shares its order key with the client's calls, and only a burst of calls can make the expected
+    /// wait as long as the probe's timeout.
     fn explains_overload(&self, probe: &Probe, error: &NodeError) -> bool {
         matches!(error.kind(), NodeErrorKind::Overloaded)
             && probe.rule == STUCK
@@ -189,7 +189,8 @@ impl<'a> Load<'a> {
     }
 }
 
-/// Returns the number of streams that each client opens to a node, followed by the total that the nodes open.
+/// Returns the number of streams that each client opens to a node, followed by the total number of streams
+/// that the nodes themselves open to it.
 fn streams(plan: &Plan) -> impl Iterator<Item = (Option<usize>, usize)> {
     let client_streams = |client| {
         let calls = plan.calls.iter().filter(|call| call.client == client);

@@ -1,5 +1,5 @@
-//! Checks G5: a node's `missed` counter includes exactly the successful or uncancellable writes that the node
-//! lacks, so that applications know when to repair it.
+//! Checks G5: a node's `missed` counter counts exactly the successful or uncancellable writes that the node
+//! lacks, so that applications know when to repair the node.
 //!
 //! `missed` is a single number per node, so the oracle has to match each increment to a request. The node's
 //! history determines whether a request must, may or must not be counted, and in which time window. Every
@@ -125,8 +125,8 @@ fn ended_in_time(case: &Case<'_>) -> bool {
     case.observed.ended.is_some_and(|ended| ended.time + SLACK < deadline(case))
 }
 
-/// Returns whether the node definitely missed a two-way request. Returns `None` if the node definitely
-/// confirmed it, and `Some(false)` if the reply may have been late or lost.
+/// Returns `Some(true)` if the node definitely missed a two-way request, `None` if it definitely confirmed
+/// the request, and `Some(false)` if its reply may have been late or lost.
 fn lacks_two_way(case: &Case<'_>, node: u32) -> Option<bool> {
     if matches!(case.observed.nodes.get(&node), Some(NodeResult::Replied)) {
         return None;

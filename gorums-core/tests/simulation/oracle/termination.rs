@@ -22,7 +22,7 @@ pub const SLACK: Duration = Duration::from_millis(2);
 const CANCELLATION: Duration = Duration::from_millis(500);
 
 pub fn judge(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
-    // If the call never ended, its client has already reported that.
+    // If the call never ended, its client has already reported a violation.
     let Some(ended) = case.observed.ended else { return };
     sim::count("a call was dropped", case.observed.was_dropped.into());
 
@@ -43,7 +43,7 @@ pub fn judge(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
     }
 }
 
-/// Checks that a request never waits long while its node has no running handlers, regardless of the limits.
+/// Checks that, whatever the limits are, a request never waits long while its node has no running handlers.
 fn waits_only_for_handlers(
     case: &Case<'_>,
     node: u32,
@@ -177,7 +177,7 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
     else {
         return;
     };
-    // A caller that stops polling sees the deadline first.
+    // A caller that stops polling may see the deadline expire before it sees the broken stream.
     if case.call.caller != Caller::Waits || matches!(case.call.kind, CallKind::StreamingQuorumCall) {
         return;
     }
@@ -185,8 +185,8 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
     for run in &case.runs {
         let Some(NodeResult::Failed(error)) = case.observed.nodes.get(&run.node) else { continue };
 
-        // An upload reports the same error kind for a node that it leaves behind, but does so before the call
-        // completes.
+        // An upload also reports `DeadlineExceeded` for a node that it leaves behind. In that case, the wait
+        // ended when the call completed, not at the deadline.
         let result_at =
             case.observed.result.as_ref().filter(|_| is_left_behind(error)).map(|(at, _)| at.time);
         let waited_until = result_at.unwrap_or(case.started.time + timeout);

@@ -147,7 +147,7 @@ pub enum Timeout {
 pub struct Retries {
     pub attempts: u32,
     pub attempt_timeout: Option<Duration>,
-    /// Whether to enable rounds. Without them, failovers and staged calls ignore the retry policy.
+    /// Whether to enable retry rounds. Without rounds, failovers and staged calls ignore the retry policy.
     pub has_rounds: bool,
 }
 
@@ -215,7 +215,7 @@ impl Call {
         let shape = Shape::draw(swarm, kind, size, handler.reply_size);
         let mut options = Options::draw(swarm, shape);
 
-        // Further rounds only happen if nodes reject requests, as they do during an election.
+        // A call only starts another retry round if nodes reject its requests, as they do during an election.
         if shape.is_staged() && options.retry.is_some() && chance(0.5) {
             handler.outcome = one_of(&[Outcome::Refuses, Outcome::IsBusyOnce]);
         }

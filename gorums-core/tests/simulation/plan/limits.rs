@@ -1,4 +1,5 @@
-//! Builder settings: which simulation covers each one, and the values that `mixed` generates for them.
+//! Lists which simulation covers each builder setting, and generates the values that `mixed` uses for those
+//! settings.
 
 use std::fmt::Debug;
 use std::time::Duration;

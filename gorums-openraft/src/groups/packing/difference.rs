@@ -15,7 +15,8 @@ pub(crate) struct Difference {
     places: usize,
 }
 
-/// The original's parts minus the copy's parts, for one path and kind.
+/// A tally of the parts with one path and kind. The original value's parts are added, and the copy's parts
+/// are subtracted.
 #[derive(Default, PartialEq)]
 struct Balance {
     count: i64,
@@ -39,8 +40,8 @@ impl Difference {
     fn from_balances(mut balances: Balances) -> Self {
         balances.retain(|_, balance| *balance != Balance::default());
 
-        // Null does not count as a type change, because a dynamic value with `skip_deserializing` is meant to
-        // become null.
+        // Becoming null does not count as a type change, because a dynamically typed field with
+        // `skip_deserializing` is meant to be decoded as null.
         let paths = |sign| -> HashSet<u64> {
             let typed = balances
                 .iter()

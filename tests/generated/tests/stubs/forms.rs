@@ -22,7 +22,8 @@ where
     assert_eq!(&A::decode(bytes.as_slice()).unwrap(), a);
 }
 
-/// Builds sample message number `$n` in the given form, so that both forms share one definition.
+/// Builds sample message number `$n` from the types in module `$form`, so that the editions and proto3
+/// versions of the message share one definition.
 macro_rules! both {
     ($form:ident, $all:ident, $n:expr) => {{
         use forms::$form::{Color, all, $all};
@@ -160,7 +161,8 @@ impl classic::counter::Counter for Proto3 {
     }
 }
 
-/// The client and server are generated from different forms, but use the same method name on the wire.
+/// The client is generated from an editions file and the server from its proto3 equivalent, but both use the
+/// same method name on the wire.
 #[tokio::test(start_paused = true)]
 async fn edition_client_calls_proto3_server() {
     use editions::counter::CounterClient;
@@ -177,7 +179,7 @@ async fn edition_client_calls_proto3_server() {
     drop(configuration);
     cluster.finish().await;
 
-    // These two forms are in different packages, so the method is declared by hand.
+    // These two versions of the service are in different packages, so the method is declared by hand.
     let server = |_| Server::builder().add_service(forms::classic::FormsServer::new(Classic));
     let mut cluster = Cluster::in_memory(3, server).await;
     let configuration = cluster.configuration();

@@ -79,7 +79,8 @@ macro_rules! with_items {
     };
 }
 
-// The constant has the argument's type, so a pattern would silently match it instead of causing a type error.
+// The constant has the same type as the argument, so a parameter pattern with that name would silently match
+// the constant instead of causing a type error.
 with_items!(constant, key: const key: u64 = 1;);
 with_items!(static_item, key: static key: u64 = 1;);
 with_items!(unit_struct, key: struct key;);
@@ -88,7 +89,8 @@ with_items!(unit_variant, key: enum Kind { key } use Kind::*;);
 with_items!(tuple_variant, key: enum Kind { key(u64) } use Kind::key;);
 with_items!(raw_name, r#type: const r#type: u64 = 1;);
 
-/// The macro declares its own argument called `other`, which differs from this one only in hygiene.
+/// `test_argument_named!` declares its own argument called `other`, which differs from the `other` passed
+/// here only in hygiene.
 mod same_name_in_macro {
     use super::*;
 
@@ -110,7 +112,7 @@ async fn argument_may_share_name_with_its_type_or_variant() {
     trait Switch {
         async fn set(&self, mode: Mode) -> Result<Mode, Status>;
 
-        // With a default body, this is an ordinary pattern that matches the unit struct.
+        // In a method with a default body, `ping` is an ordinary pattern that matches the unit struct.
         async fn check(&self, ping: ping) -> Result<bool, Status> {
             Ok(true)
         }
