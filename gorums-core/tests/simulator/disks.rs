@@ -69,7 +69,7 @@ fn unsynced_data_survives_crash_but_not_power_loss() {
 }
 
 #[test]
-fn power_loss_can_tear_an_append_in_every_way_and_trace_says_how() {
+fn power_loss_produces_and_traces_every_kind_of_torn_append() {
     let states = ["lost", "short", "whole", "only zeros", "zeros first", "zeros last"];
     realistic(1).must_reach(states).run(async |sim| {
         let node = idle_node(&sim, 1);
@@ -129,7 +129,7 @@ fn write_can_be_reordered_before_truncate_but_not_replace() {
 }
 
 #[test]
-fn crash_can_preempt_a_blocking_job_and_timers_stay_exact() {
+fn pending_blocking_job_does_not_delay_timers_and_is_lost_in_a_crash() {
     realistic(8).check_repeats().run(async |sim| {
         let node = sim.node(1, async |host| {
             let start = Instant::now();
@@ -202,7 +202,7 @@ fn nemesis_can_crash_a_host_during_a_blocking_sync() {
 }
 
 #[test]
-fn only_realistic_disks_stall_and_the_node_keeps_responding() {
+fn disk_stall_requires_realistic_disks_and_leaves_the_node_responsive() {
     let script = async |sim: Sim| {
         sim.node(1, async |host| {
             let file = host.file("log");

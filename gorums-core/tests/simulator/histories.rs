@@ -247,7 +247,7 @@ fn ambiguous_log<const HAS_HINT: bool>(
 }
 
 #[test]
-fn log_with_many_ambiguous_appends_is_decided() {
+fn checker_reaches_a_verdict_despite_many_ambiguous_appends() {
     for read in [&[][..], &[16, 3], &[9, 10, 11, 12, 13, 14, 15, 16]] {
         ambiguous_log::<WITHOUT_HINT>(History::new(), read).check().unwrap();
     }

@@ -228,7 +228,7 @@ fn system_members_can_call_each_other() {
 }
 
 #[test]
-fn twins_give_different_peers_different_replies() {
+fn different_peers_can_reach_different_twins_of_a_node() {
     Simulation::new().fixed_seeds(1..4).run(async |sim| {
         let twins = sim.twins(1, async |host| {
             let value = Value { version: 1, number: host.is_twin().into() };

@@ -25,7 +25,7 @@ async fn add_caller(sim: &Sim, name: &str) -> (Host, Configuration) {
 }
 
 #[test]
-fn sent_request_survives_power_loss_but_not_crash() {
+fn request_in_flight_survives_sender_power_loss_but_not_sender_crash() {
     for (stop, expected) in [(Host::lose_power as fn(&Host), 7), (Host::crash, 0)] {
         run_once(async move |sim| {
             let node = add_node(&sim, 1, Bug::None);

@@ -158,7 +158,7 @@ fn outage_waits_for_slow_failover_beyond_the_time_limit() {
 }
 
 #[test]
-fn operation_started_before_the_outage_is_not_progress() {
+fn operation_started_before_the_outage_does_not_count_as_progress() {
     let result = one_seed().shrink(false).try_run(async |sim| {
         let [leader, _] = [1, 2].map(|id| idle_node(&sim, id));
         let workload = workload(nemesis().only([FaultKind::Crash]).among([&leader])).clients(12);
@@ -201,7 +201,7 @@ fn outages_use_only_the_allowed_faults_and_nodes() {
 }
 
 #[test]
-fn outages_reach_every_node_and_favour_the_busiest() {
+fn outages_affect_every_node_and_favour_the_busiest() {
     let paused = |id| format!("node{id} pauses");
     Simulation::new().fixed_seeds(1..6).must_reach((1..=5).map(paused)).run(async move |sim| {
         add_nodes(&sim, 4);
@@ -239,7 +239,7 @@ fn nodes_taken_out_by_the_script_count_as_failed() {
 }
 
 #[test]
-fn twins_count_as_failed() {
+fn node_with_twins_counts_as_a_failed_node() {
     Simulation::new().fixed_seeds(1..3).run(async |sim| {
         add_nodes(&sim, 3);
         sim.twins(4, async |_| std::future::pending().await);
@@ -370,7 +370,7 @@ fn client_isolated_by_the_script_does_not_fail_the_run() {
 }
 
 #[test]
-fn extended_outages_also_reach_a_quiet_node() {
+fn extended_outages_also_affect_a_node_with_little_traffic() {
     let reaches_quiet_node = |seed| {
         let report = Simulation::new().fixed_seeds(seed..seed + 1).run(async |sim| {
             let nodes =

@@ -172,7 +172,7 @@ fn trace_names_the_enum_variant_of_each_message() {
 }
 
 #[test]
-fn bursts_prefer_rare_enum_variants() {
+fn fault_bursts_prefer_to_trigger_on_rare_enum_variants() {
     let mut faults = Vec::new();
     for seed in 1..=4 {
         let result = Simulation::new().fixed_seeds(seed..seed + 1).shrink(false).try_run(async |sim| {

@@ -58,7 +58,7 @@ fn correct_register_passes() {
 }
 
 #[test]
-fn report_says_that_no_client_had_to_start() {
+fn report_says_when_no_client_had_to_start_during_an_outage() {
     let report = one_seed().run(async |sim| {
         run_register(&sim, workload(crashes().crash_clients()), Setup::NeedsAllNodes).await;
     });
@@ -96,7 +96,7 @@ fn client_that_needs_all_nodes_is_reported_shrunk_and_replayed() {
 }
 
 #[test]
-fn other_clients_cannot_make_progress_for_the_restarted_one() {
+fn progress_of_other_clients_does_not_hide_a_stuck_restarted_client() {
     let result = one_seed().shrink(false).try_run(async |sim| {
         add_idle_nodes(&sim);
         let workload = workload(crashes()).clients(6).tolerates_client_restarts();
@@ -159,7 +159,7 @@ fn restarted_client_gets_the_whole_recovery_time() {
 }
 
 #[test]
-fn restarted_client_that_the_script_pauses_is_excused() {
+fn restarted_client_paused_by_the_script_does_not_fail_the_run() {
     one_seed().shrink(false).run(async |sim| {
         add_idle_nodes(&sim);
         let workload = workload(crashes()).tolerates_client_restarts();

@@ -140,7 +140,7 @@ fn correct_two_tier_service_passes() {
 }
 
 #[test]
-fn single_coordinator_fails_and_shrinks_to_its_outage() {
+fn failure_with_a_single_coordinator_shrinks_to_that_outage() {
     let result = one_seed().try_run(async |sim| {
         let coordinators = add_service(&sim, 1);
         run_clients(&sim, workload(short_nemesis()).tolerates_among(1, &coordinators), &coordinators).await;
@@ -155,7 +155,7 @@ fn single_coordinator_fails_and_shrinks_to_its_outage() {
 }
 
 #[test]
-fn client_that_ignores_the_standby_fails() {
+fn run_fails_if_clients_never_fail_over_to_the_standby() {
     let result = Simulation::new().fixed_seeds(1..3).shrink(false).try_run(async |sim| {
         let coordinators = add_service(&sim, 2);
         run_clients(&sim, workload(short_nemesis()).tolerates_among(1, &coordinators), &coordinators[1..])
@@ -246,7 +246,7 @@ fn host_that_the_script_takes_out_counts_toward_its_own_tier_only() {
 }
 
 #[test]
-fn only_tiers_that_report_recoveries_have_to_recover() {
+fn outages_wait_only_for_tiers_that_report_recoveries() {
     for has_stateful_nodes in [true, false] {
         let report = one_seed().run(async move |sim| {
             let program = |is_stateful: bool| {
@@ -277,7 +277,7 @@ fn only_tiers_that_report_recoveries_have_to_recover() {
 }
 
 #[test]
-fn tier_can_fail_in_a_service_without_nodes() {
+fn tier_outages_are_tested_even_if_the_service_has_no_nodes() {
     let report = one_seed().run(async |sim| {
         let proxies = ["a", "b"].map(|name| idle_host(&sim, name));
         let workload = workload(crashes()).tolerates(0).tolerates_among(1, &proxies);

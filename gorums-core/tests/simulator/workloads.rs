@@ -264,7 +264,7 @@ fn workload_injects_only_the_allowed_faults() {
 }
 
 #[test]
-fn workload_delays_messages_only_if_jitter_may_hit_all_hosts() {
+fn workload_adds_no_delay_unless_jitter_is_allowed_on_all_hosts() {
     for excludes_jitter in [true, false] {
         one_seed().latency(5 * MS..=5 * MS).run(async move |sim| {
             sim.node(1, async |host| {

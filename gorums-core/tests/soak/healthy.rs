@@ -288,7 +288,7 @@ async fn clients_share_a_server_fairly() {
 /// The queue limit does not apply to requests whose caller still holds the call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn many_calls_sent_before_awaiting_any_all_succeed() {
+async fn calls_succeed_when_many_are_sent_before_any_is_awaited() {
     let _alone = alone().await;
     let stores = Stores::start().await;
 

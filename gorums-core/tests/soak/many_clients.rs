@@ -205,14 +205,14 @@ async fn assert_lost(mut replies: Replies<crate::common::Text>, lost: usize) {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: runs for a fixed time"]
-async fn server_releases_vanished_half_of_a_thousand_clients_in_memory() {
+async fn server_cleans_up_when_half_of_a_thousand_clients_vanish_in_memory() {
     half_vanish(World::in_memory(), 1_000).await;
 }
 
 /// Uses the real clock, so it has to wait out the keepalive time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
-async fn server_releases_vanished_half_of_a_thousand_clients_over_tcp() {
+async fn server_cleans_up_when_half_of_a_thousand_clients_vanish_over_tcp() {
     let took = half_vanish(World::over_tcp().await, 1_000).await;
     report("1,000 clients over TCP, of which 500 vanish", &format!("gone from all tables after {took:.1?}"));
 }

@@ -144,7 +144,7 @@ async fn cancellation_overtakes_requests_queued_behind_its_handler() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_withdraws_unsent_requests_after_mailbox_overrun() {
+async fn call_dropped_after_mailbox_overrun_withdraws_its_unsent_requests() {
     let (cluster, nodes, blobs) = crate::world::cluster::<2>().await;
     cluster.faults(2).set_both(Traffic::Hold);
     let fill = |_| crate::world::get(&nodes, 0, 3 * MIB).send();
@@ -207,7 +207,7 @@ fn is_late(error: &NodeError) -> bool {
 /// The caller polls only after the node has replied. A reply takes precedence over the deadline (I6), so the
 /// node itself must report the expiry.
 #[tokio::test(start_paused = true)]
-async fn ok_after_deadline_is_reported_as_deadline_exceeded() {
+async fn handler_returning_ok_after_deadline_is_reported_as_deadline_exceeded() {
     for &way in WAYS {
         let world = start(way).await;
         let mut watch = QuorumTarget::streaming_call(&world.nodes, &WATCH, ()).timeout(SECOND).send();

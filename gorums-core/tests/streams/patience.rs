@@ -161,7 +161,7 @@ async fn calls_wait_about_100_ms_for_full_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_or_hung_replica_delays_callers_once_and_regains_budget_by_keeping_up() {
+async fn slow_or_hung_replica_is_not_waited_for_again_until_it_keeps_up() {
     for (from, time) in [(0, HANGS), (30, HANGS), (0, 20 * HEALTHY)] {
         let (_cluster, nodes, disk) = replicas(|builder| builder).await;
         disk.set_speed(move |block| if block < from { HEALTHY } else { time });
@@ -225,7 +225,7 @@ async fn handler_waiting_for_replica_still_replies_in_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_pauses_leave_slow_replica_behind_sooner() {
+async fn short_pauses_option_shortens_wait_for_slow_replica() {
     let (_cluster, nodes, disk) = replicas(|builder| builder.short_pauses(true)).await;
     disk.pause_at(&[16], SECOND);
     let took = put(&nodes, file(64), 5 * SECOND).await;

@@ -94,7 +94,7 @@ impl Peer {
 }
 
 #[tokio::test(start_paused = true)]
-async fn caller_without_credit_support_gets_all_replies_and_no_signals() {
+async fn caller_without_credit_support_gets_all_replies_and_no_control_messages() {
     let (mut peer, _) = Peer::client("").await;
     peer.send(1, GET.name(), part(10, MIB).encode_to_vec());
     assert_eq!(peer.methods().await, [GET.name(); 10]);
@@ -123,7 +123,7 @@ async fn credit_is_counted_in_bytes_and_cannot_overflow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn credit_too_small_for_a_reply_gets_no_response() {
+async fn server_sends_nothing_while_credit_is_too_small_for_a_reply() {
     let (mut peer, _) = Peer::client("credit,short").await;
     peer.send(1, GET.name(), part(7, MIB).encode_to_vec());
     assert_eq!(peer.methods().await.last().unwrap(), "gorums.Blocked");
@@ -154,7 +154,7 @@ async fn expired_requests_free_window_for_older_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_ignoring_request_credit_is_stopped_by_window() {
+async fn client_ignoring_request_credit_is_blocked_by_http2_window() {
     let mut peer = Peer::at_limit("credit,backlog").await;
     let len = 64 << 10;
     let mut sent = 0;
@@ -211,7 +211,7 @@ async fn upload_fails_if_it_exceeds_credit_or_lacks_end_marker() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_without_credit_support_overruns_without_affecting_others() {
+async fn mailbox_overrun_by_node_without_credit_support_does_not_affect_others() {
     let (near, far) = tokio::io::duplex(MIB);
     let near = std::sync::Mutex::new(Some(Box::new(near) as BoxedIo));
     let connector = move |_: std::sync::Arc<str>| {

@@ -82,7 +82,7 @@ async fn message_blocked_by_interceptor_or_size_limit_counts_as_missed() {
 /// The handler detects its deadlock and releases its turn while the local node is busy taking another message
 /// from its queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn local_request_reported_as_not_run_never_runs() {
+async fn local_request_never_runs_after_failing_unambiguously() {
     static OUTER: Method<(), bool> = Method::prost("test.Own.Outer", CallType::Rpc);
     static INNER: Method<(), ()> = Method::prost("test.Own.Inner", CallType::Rpc);
 

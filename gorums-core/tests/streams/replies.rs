@@ -111,7 +111,7 @@ async fn local_streaming_handler_yields_to_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn credit_reaches_retired_stream() {
+async fn streaming_call_keeps_receiving_credit_after_goaway() {
     for &way in REMOTE {
         let world = World::start(way).await;
         let replies = blocked(&world).await;
@@ -155,7 +155,7 @@ async fn shutdown_waits_only_for_callers_that_are_reading() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn closing_configuration_still_grants_credit() {
+async fn configuration_keeps_granting_credit_while_it_closes() {
     for &way in DIALLED {
         let world = World::start(way).await;
         let replies = blocked(&world).await;

@@ -57,7 +57,7 @@ fn assert_mentions(error: &NodeError, words: &[&str]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timeout_behind_turn_names_blocking_handler_and_logs_warning() {
+async fn timeout_waiting_for_turn_names_blocking_handler_and_logs_warning() {
     for &way in WAYS {
         let World { node, .. } = &World::with_service(way, Some(stalls(Arc::default()))).await;
         let (log, _guard) = Log::capture(Level::WARN);
@@ -74,7 +74,7 @@ async fn timeout_behind_turn_names_blocking_handler_and_logs_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timeout_behind_limit_names_limit_and_suggests_working_fix() {
+async fn timeout_caused_by_limit_names_the_limit_and_suggests_a_working_fix() {
     let (_cluster, node) = node(|| {
         Server::builder()
             .max_concurrent_handlers(NEST.name(), 1)

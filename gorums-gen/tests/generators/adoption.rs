@@ -115,7 +115,7 @@ fn legacy_go_async_option_is_ignored() {
 }
 
 #[test]
-fn more_specific_of_mixed_service_and_grpc_service_wins() {
+fn specific_path_wins_when_mixed_service_and_grpc_service_both_match() {
     let project = Project::with_items(LEASES);
     let all = "grant revoke renew follow fetch put scan";
     assert_eq!(methods(&project, configure().grpc_service(".").mixed_service("Lease")), ["grant", all]);

@@ -302,7 +302,7 @@ message M {
 }
 
 #[test]
-fn accepts_features_in_braces() {
+fn accepts_edition_features_in_aggregate_syntax() {
     let source = "edition = \"2023\"; package test;
 option features = { field_presence: IMPLICIT, repeated_field_encoding: EXPANDED };
 message M {
@@ -325,7 +325,7 @@ message M {
 }
 
 #[test]
-fn maps_are_never_groups() {
+fn delimited_encoding_does_not_apply_to_map_fields() {
     let source = "edition = \"2023\"; package test; option features.message_encoding = DELIMITED;
 message M { map<string, M> inner = 1; }";
     let project = Project::new(&[("test.proto", source)]);

@@ -152,7 +152,7 @@ fn method_option_overrides_setting() {
 }
 
 #[test]
-fn idempotent_alone_converts_nothing() {
+fn idempotent_setting_alone_does_not_convert_methods() {
     assert_eq!(generate(STORE, "idempotent=.").0, "");
     assert_eq!(generate("service S { rpc A(M) returns (M); }", "idempotent=S.A,mixed_service=S").0, "");
 }

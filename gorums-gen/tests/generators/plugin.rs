@@ -368,7 +368,7 @@ fn binary_handles_command_line_flags() {
 }
 
 #[test]
-fn print_options_write_to_the_given_file() {
+fn print_flags_write_to_the_given_file() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("written.proto");
 

@@ -64,7 +64,7 @@ async fn unserializable_command_fails_and_next_command_commits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_moves_learner_past_committed_unserializable_command() {
+async fn learner_catches_up_by_snapshot_after_unserializable_command_commits() {
     let cluster = Cluster::new();
     let leader = cluster.replica(0, 1, Store::default()).await;
     let learner = cluster.replica(0, 2, Store::default()).await;
@@ -185,7 +185,7 @@ async fn stalled_append_times_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_release_node_replicates_until_entry_requires_upgrade() {
+async fn node_on_old_release_replicates_until_an_entry_needs_the_new_format() {
     let network = Network::new();
     let connector = network.clone();
     let new = Groups::with_connections(|node| node.addr.clone(), move |b| b.connector(connector.clone()));

@@ -150,7 +150,7 @@ async fn results_arrive_in_order_and_stop_at_first_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_peer_receives_two_mebibytes_in_batches() {
+async fn sending_to_silent_peer_stops_after_two_mebibytes_of_batches() {
     // With stable openraft, the peer first answers an empty probe, and then goes silent.
     let probes = usize::from(cfg!(stable_openraft));
     let script = Script { entry_size: 400 << 10, replies: vec![Success; probes], ..Script::default() };

@@ -149,7 +149,7 @@ impl Numbers for Queue {
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_turn_starts_burst_in_order() {
+async fn in_turn_starts_concurrent_requests_in_arrival_order() {
     let network = Network::new();
     let (numbers, mut received) = mpsc::channel(1000);
     let server = Server::builder().add_service(NumbersServer::new(Queue(numbers)));

@@ -101,7 +101,7 @@ trait Versions {
 }
 
 #[tokio::test(start_paused = true)]
-async fn newest_waits_for_configuration_quorum() {
+async fn newest_terminal_waits_for_configuration_quorum() {
     let mocks = VersionsMock::nodes(3);
     let nodes = mocks.configuration();
     mocks[0].latest.replies(Version(1));
@@ -123,7 +123,7 @@ async fn mock_timeout_panic_lists_received_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hung_replica_set_does_not_lose_other_results() {
+async fn per_set_returns_results_of_other_sets_when_one_set_hangs() {
     use gorums::quorum::{agreement, per_set};
 
     let mocks = VersionsMock::nodes(5);

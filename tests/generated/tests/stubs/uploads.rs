@@ -50,7 +50,7 @@ async fn uploads_work_for_trait_service() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn configuration_quorum_supports_with_stragglers() {
+async fn with_stragglers_uses_the_configuration_quorum() {
     let mocks = SumsMock::nodes(3);
     for mock in &mocks {
         mock.count.replies(1);

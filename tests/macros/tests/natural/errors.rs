@@ -94,7 +94,7 @@ impl Log for Follower {
 }
 
 #[tokio::test(start_paused = true)]
-async fn service_error_fails_its_node_and_keeps_its_type() {
+async fn quorum_error_exposes_typed_service_error_of_each_failed_node() {
     let mocks = LogMock::nodes(3);
     mocks[0].append.replies(1);
     mocks[1].append.fails(Refusal::NotLeader(4).to_status());
