@@ -59,7 +59,8 @@ pub fn warn_of_hidden_loopback(address: &str, bound: SocketAddr) {
     }
 }
 
-/// Applies the same rule as `SystemBuilder::bind`, which these programs do not call.
+/// Returns whether `address` is a host name other than `localhost` that resolved to a loopback address. This
+/// repeats the check in `SystemBuilder::bind`, which these programs do not call.
 fn hides_loopback(address: &str, bound: SocketAddr) -> bool {
     let is_ip_literal = address.parse::<SocketAddr>().is_ok();
     let names_localhost = address.split(['.', '-', ':']).any(|word| word.eq_ignore_ascii_case("localhost"));
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcard_or_loopback_among_remote_members_is_undialable() {
+    fn detects_wildcard_addresses_and_loopback_mixed_with_remote_addresses() {
         for (addresses, expected) in [
             (&["127.0.0.1:1", "localhost:2", "[::1]:3", "name:4"][..], &[][..]),
             (&["0.0.0.0:1", "[::]:2", "127.0.0.1:3"], &[1, 2]),

@@ -3,8 +3,8 @@
 
 use std::io::{self, Write};
 
-/// Library phrases and their replacements, applied in order. An empty replacement removes advice that has no
-/// matching flag.
+/// Phrases from the library's error messages, and the text that replaces each one for operators. They are
+/// applied in order. An empty replacement removes advice for which there is no command-line flag.
 const REWORDINGS: &[(&str, &str)] = &[
     ("set `.tls(..)`", "pass --tls-ca, --tls-cert and --tls-key"),
     ("call `.tls(..)`", "pass --tls-ca, --tls-cert and --tls-key"),
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn library_still_uses_each_phrase() {
+    fn every_reworded_phrase_occurs_in_library_source() {
         let library = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../gorums-core/src"));
         for (phrase, _) in REWORDINGS {
             assert!(library.contains(phrase), "the library has reworded {phrase:?}: update the table");

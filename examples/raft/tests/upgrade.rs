@@ -58,7 +58,7 @@ fn rolling_upgrade_loses_no_writes() {
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
-fn cluster_id_is_stable_while_nodes_are_old_or_down() {
+fn cluster_id_is_stable_while_nodes_run_old_release_or_are_down() {
     let cluster = cluster();
     (1..=3).for_each(|id| cluster.start(id, Old));
     cluster.run(New, "put before v");
@@ -74,7 +74,8 @@ fn cluster_id_is_stable_while_nodes_are_old_or_down() {
     make_leader(&cluster, 1);
     assert_eq!(cluster_id(&cluster, 1), id);
 
-    // With the only new node down, an old node has to pass the id on.
+    // Node 1 is the only upgraded node. While it is down, node 3 has to get the cluster id from a node that
+    // runs the old release.
     cluster.kill(1);
     cluster.start(3, New);
     make_leader(&cluster, 3);

@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Once;
 
-/// Logs a warning, once per process, if the local member's `address` resolved to a loopback address without
-/// naming one explicitly.
+/// Logs a warning, once per process, if the local member's `address` is an ordinary host name that resolved
+/// to a loopback address.
 pub(super) fn warn_if_unintended(address: &str, bound: SocketAddr) {
     static WARNING: Once = Once::new();
     if is_unintended(address, bound) {
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_is_unintended_only_for_ordinary_host_names() {
+    fn flags_only_ordinary_host_names_that_resolve_to_loopback() {
         for (address, bound, expected) in [
             ("node1:80", "127.0.1.1:80", true),
             ("node1.example.org:80", "[::1]:80", true),

@@ -26,7 +26,7 @@ fn fail_and_hang(configuration: &Configuration) -> gorums_core::QuorumCall<Text,
 }
 
 #[tokio::test(start_paused = true)]
-async fn rule_decides_every_kind_of_quorum_call() {
+async fn quorum_rules_work_with_every_kind_of_quorum_call() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
 
@@ -134,7 +134,7 @@ async fn grace_period_collects_stragglers_until_it_ends() {
     assert_eq!(ids(&all.unwrap()), [1, 2, 3]);
     assert!(start.elapsed() < 1_000 * MS);
 
-    // It also ends early for a streaming call, even though more replies may follow.
+    // The grace period also ends early for a streaming call, even though more replies may follow.
     let endless = configuration.streaming_call(&COUNT, number(0)).send();
     assert_eq!(ids(&endless.decide(quorum::any()).grace(3_000 * MS).await.unwrap()), [1, 2, 3]);
     assert!(start.elapsed() < 1_000 * MS);

@@ -65,7 +65,7 @@ async fn two_addresses_for_one_server_do_not_form_a_majority() {
         sleep(10 * SECOND).await;
         assert_eq!(*service.seen.texts.lock().unwrap(), ["x", "y"]);
 
-        // Once the second address leads to a different server, there is a majority.
+        // Once the second address points to a different server, the call can reach a majority.
         names.serve("b", 2, Server::builder());
         names.point("b", "b");
         sleep(10 * SECOND).await;
@@ -139,7 +139,7 @@ async fn positional_ids_and_labels_are_not_checked_against_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_reply_does_not_determine_the_cluster() {
+async fn client_does_not_adopt_cluster_id_of_first_server_to_reply() {
     let names = Names::default();
     names.serve("b", 9, member(3).cluster_id(B));
     let nodes = names.client().nodes(["a1", "a2", "b"]).timeout(30 * SECOND).connect_lazy().unwrap();

@@ -1,5 +1,5 @@
-//! Handlers that continue after an await can use all threads, and delay neither their stream nor finished
-//! replies.
+//! After its first await, a handler can run on any thread. It delays neither its stream nor the replies of
+//! handlers that have finished.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -207,7 +207,7 @@ async fn abort_drops_handlers_running_in_reused_tasks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn request_burst_yields_to_task_that_handlers_wait_for() {
+async fn request_burst_does_not_starve_task_that_handlers_wait_for() {
     let (jobs, mut inbox) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
     let (node, _) = serve(handler(move |ctx: ServerContext, _| {
         let (done, finished) = oneshot::channel();

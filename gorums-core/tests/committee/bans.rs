@@ -51,7 +51,7 @@ async fn disconnect_drops_waiting_requests_and_cancels_handlers() {
         let [first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
         settle().await;
 
-        // Block the turn on every route, and queue another request behind each blocked handler.
+        // On every route, start a handler that holds its turn, and queue another request behind it.
         let routes = [second.node(1), second.node(1).with_order_key(1), second.back_to(1).nodes()[0].clone()];
         let blocked = routes.each_ref().map(|node| tokio::spawn(node.block(Bytes::new()).into_future()));
         settle().await;
@@ -106,7 +106,7 @@ async fn client_ban_covers_its_subnet_and_grpc_services() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ban_from_handler_stops_requests_in_same_batch() {
+async fn ban_from_handler_drops_remaining_requests_in_same_batch() {
     let world = World::default();
     let all = committee(&[1, 2]);
     let handle = Arc::new(OnceLock::<ServerHandle>::new());

@@ -25,7 +25,7 @@ async fn add_caller(sim: &Sim, name: &str) -> (Host, Configuration) {
 }
 
 #[test]
-fn sent_request_survives_power_loss_but_not_crash() {
+fn request_in_flight_survives_sender_power_loss_but_not_sender_crash() {
     for (stop, expected) in [(Host::lose_power as fn(&Host), 7), (Host::crash, 0)] {
         run_once(async move |sim| {
             let node = add_node(&sim, 1, Bug::None);
@@ -165,7 +165,7 @@ fn wall_clock_keeps_offset_and_drift_across_restart() {
 
         skewed.restart();
         sleep(10 * SECOND).await;
-        // The drift of 1% has made up for 100 ms of the offset.
+        // After 10 s, the 1% drift has reduced the offset by 100 ms.
         assert_eq!(accurate.clock().now(), skewed.clock().now() + 400 * MS);
 
         skewed.clock().set_offset_ms(i64::MIN);

@@ -211,7 +211,8 @@ fn nodes_are_cut_off_in_turn_until_a_write_succeeds() {
         let lines: Vec<_> =
             trace.lines().filter(|line| line.contains("** ") || line.contains(" ends ")).collect();
 
-        // A turn ends when a write returns: one node is released and the next is cut off at the same instant.
+        // Nodes are cut off in turns. When a write returns, one node is reconnected and the next is cut off
+        // at the same instant.
         let is_turn = |lines: &&[&str]| {
             let timestamp_len = 9;
             let is_same_instant = lines[0][..timestamp_len] == lines[2][..timestamp_len];
@@ -263,7 +264,7 @@ fn workload_injects_only_the_allowed_faults() {
 }
 
 #[test]
-fn workload_delays_messages_only_if_jitter_may_hit_all_hosts() {
+fn workload_adds_no_delay_unless_jitter_is_allowed_on_all_hosts() {
     for excludes_jitter in [true, false] {
         one_seed().latency(5 * MS..=5 * MS).run(async move |sim| {
             sim.node(1, async |host| {

@@ -59,7 +59,7 @@ fn output_without_package_is_named_after_proto_file() {
     assert!(project.output("store.rs").contains("struct Used"));
     assert!(project.output("store.rs").contains("struct User"));
 
-    // If a package already uses that name, the code without a package goes to `_.rs` instead.
+    // If a package's output is already named `store.rs`, the code without a package goes to `_.rs` instead.
     let packaged = imported.replace("message", "package store; message");
     let project = Project::new(&[("store.proto", &store), ("used.proto", &packaged)]);
     project.compile_files(configure(), &["store.proto"]).unwrap();
@@ -302,7 +302,7 @@ message M {
 }
 
 #[test]
-fn accepts_features_in_braces() {
+fn accepts_edition_features_in_aggregate_syntax() {
     let source = "edition = \"2023\"; package test;
 option features = { field_presence: IMPLICIT, repeated_field_encoding: EXPANDED };
 message M {
@@ -325,7 +325,7 @@ message M {
 }
 
 #[test]
-fn maps_are_never_groups() {
+fn delimited_encoding_does_not_apply_to_map_fields() {
     let source = "edition = \"2023\"; package test; option features.message_encoding = DELIMITED;
 message M { map<string, M> inner = 1; }";
     let project = Project::new(&[("test.proto", source)]);

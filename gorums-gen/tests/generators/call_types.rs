@@ -5,7 +5,7 @@ use gorums_gen::{Builder, ErrorKind, configure};
 use crate::common::{HEADER, Project};
 use crate::plugin::Request;
 
-/// All four kinds of gRPC method, and one without a reply.
+/// A service with all four kinds of gRPC method, plus a method without a reply.
 const STORE: &str = "service Store {
   rpc Get(M) returns (M);
   rpc Drop(M) returns (google.protobuf.Empty);
@@ -152,7 +152,7 @@ fn method_option_overrides_setting() {
 }
 
 #[test]
-fn idempotent_alone_converts_nothing() {
+fn idempotent_setting_alone_does_not_convert_methods() {
     assert_eq!(generate(STORE, "idempotent=.").0, "");
     assert_eq!(generate("service S { rpc A(M) returns (M); }", "idempotent=S.A,mixed_service=S").0, "");
 }

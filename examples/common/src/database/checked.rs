@@ -137,7 +137,7 @@ mod tests {
     use crate::testing::Disk;
 
     #[test]
-    fn detects_corruption_but_accepts_own_writes() {
+    fn reads_fail_only_for_blocks_modified_outside_the_wrapper() {
         let disk = Disk::new();
         let checked = Checked::new(disk.backend());
         let other = disk.backend();
@@ -146,7 +146,7 @@ mod tests {
         let read = |from: usize, len: usize| checked.read(from as u64, &mut vec![0; len]);
         read(0, 4 * BLOCK).unwrap();
 
-        // A change that bypasses the wrapper fails only the reads that include the block.
+        // Corrupt one block by writing directly to the disk. Only reads that include this block should fail.
         other.write(2 * BLOCK as u64 + 7, &[2]).unwrap();
         read(BLOCK, BLOCK).unwrap();
         let error = read(BLOCK, 2 * BLOCK).unwrap_err();

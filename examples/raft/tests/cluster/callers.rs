@@ -108,8 +108,8 @@ async fn duplicate_write_from_expired_session_is_rejected() {
     let request = GetRequest { key: "k".into(), ..GetRequest::default() };
     assert_eq!(node.get(request, None).await.unwrap().value.as_deref(), Some(&b"new"[..]));
 
-    // A write that leaves the session to the node still succeeds, because the node transparently opens a new
-    // one.
+    // A write without a session of its own still succeeds, because the node transparently opens a new session
+    // for it.
     node.write(put("unnoticed".into()), None).await.unwrap();
     cluster.finish().await;
 }
@@ -168,7 +168,7 @@ async fn outcome_stays_unknown_after_ambiguous_attempt() {
 
 /// Ten reads share a round trip to the quorum, and one of them is cancelled.
 #[tokio::test(start_paused = true)]
-async fn cancelling_one_read_does_not_affect_its_round() {
+async fn cancelling_one_read_does_not_affect_concurrent_reads() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader).clone();

@@ -94,7 +94,7 @@ impl World {
     }
 }
 
-/// Checks the value of `k` on every node that the client uses, as stale reads rotate through them.
+/// Checks the value of `k` on every node that the client uses. Stale reads go to each node in turn.
 async fn assert_reads(client: &Client, value: &str) {
     for _ in 0..6 {
         assert_eq!(client.get("k", Consistency::Stale).await.unwrap().value.unwrap(), value);
@@ -165,7 +165,7 @@ async fn new_cluster_does_not_disturb_node_of_another_cluster() {
     let mut world = World::with(&[A]).await;
     let wrong = [4, 5, 3];
 
-    // Without its leader, node 3 is free to vote.
+    // Kill the other nodes of cluster A, so that node 3 has no leader and is free to vote.
     world.kill(A, 1).await;
     world.kill(A, 2).await;
     sleep(10 * SECOND).await;
@@ -186,7 +186,7 @@ async fn new_cluster_does_not_disturb_node_of_another_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn initial_member_at_another_clusters_address_is_not_taken_over() {
+async fn cluster_does_not_take_over_new_node_of_another_cluster() {
     let mut world = World::with(&[]).await;
     let other = [4, 5, 3];
     world.start(A, 1, 1).await;
@@ -233,7 +233,7 @@ async fn client_rejects_node_list_that_mixes_clusters() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_trusts_sole_responder_only_if_its_members_match_node_list() {
+async fn client_accepts_cluster_id_of_only_reachable_node_if_members_match_list() {
     let mut world = World::with(&[A, B]).await;
     world.kill(A, 1).await;
     world.links.link(0, 2).unwrap().set_both(Traffic::Hold);

@@ -27,7 +27,7 @@ impl Drop for EndGuard {
 }
 
 #[tokio::test(start_paused = true)]
-async fn isolated_leader_reports_loss_and_cancels_routines_in_time() {
+async fn isolated_leader_becomes_unconfirmed_and_cancels_routines_within_two_seconds() {
     let cluster = Cluster::builder(3).start().await;
     let leader = cluster.leader().await;
 
@@ -59,8 +59,8 @@ async fn isolated_leader_reports_loss_and_cancels_routines_in_time() {
     let state = lost.await.expect("the loss of leadership was not noticed").unwrap().clone();
     let noticed = cut.elapsed();
     assert!(matches!(state, Leadership::Unconfirmed { .. }), "{state:?}");
-    // At the time of the cut, the last acknowledgement may already be one heartbeat interval plus the reply's
-    // latency old.
+    // The leader may notice early, because its last acknowledgement may predate the cut by one heartbeat
+    // interval plus the reply's latency.
     assert!((800 * MS..=2 * SECOND).contains(&noticed), "{noticed:?}");
 
     let (at, event) = timeout(10 * SECOND, events.recv()).await.expect("the routine did not end").unwrap();
@@ -150,7 +150,7 @@ async fn panicking_routine_restarts_with_backoff() {
 
 /// Sends 200 gets per second, without deadlines, to a leader that cannot reach a quorum.
 #[tokio::test(start_paused = true)]
-async fn unconfirmed_gets_fail_after_five_seconds_without_leaking() {
+async fn gets_on_leader_without_quorum_fail_after_five_seconds_and_do_not_leak() {
     const RATE: u32 = 200;
     const LIMIT: Duration = Duration::from_secs(5);
 

@@ -115,7 +115,8 @@ async fn write_backlog(client: &Client) {
 
 #[tokio::test(start_paused = true)]
 async fn ready_page_waits_until_restarted_node_has_caught_up() {
-    // A new leader that needs node 3 for its majority does not initially know what is committed.
+    // In the last case, a new leader needs node 3 for its majority, and so does not know at first which
+    // entries are committed.
     for (needs_snapshot, has_new_leader) in [(false, false), (true, false), (false, true)] {
         let builder = Cluster::builder(3).options(|mut options| {
             options.keep_entries = 0;
@@ -194,7 +195,7 @@ async fn follower_trailing_busy_leader_becomes_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn caught_up_node_stays_ready_while_lagging() {
+async fn node_that_has_caught_up_stays_ready_if_it_falls_behind_again() {
     let cluster = settled(3).await;
     cluster.links().link(1, 3).unwrap().set_both(SLOW);
     write_backlog(&cluster.client()).await;

@@ -83,8 +83,8 @@ fn client_keeps_working_when_servers_die() {
     servers[0].process.kill();
     assert_eq!(ask("rpc 2 read k\n"), "k = w");
 
-    // A new server completes the majority even though it is empty. It needs a new id, because node 3 has lost
-    // its data and would not start.
+    // A new server counts towards the majority even though it has no data. It needs a new id, because a
+    // server with id 3 would detect its lost data and refuse to start.
     let others = addresses[..2].join(",");
     let new = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &others, "--quiet"]);
     let fresh = run_on(&[&addresses[1], &new.address], "qc read k");
@@ -93,7 +93,7 @@ fn client_keeps_working_when_servers_die() {
 }
 
 #[test]
-fn nested_calls_need_peers() {
+fn nested_calls_fail_on_server_without_peers() {
     let server = Server::alone();
     let run = run_on(&[&server.address], "qc write k v; qc nread k; qc nwrite k w; qc read k");
 
@@ -180,7 +180,7 @@ fn servers_exit_when_cluster_command_is_killed() {
 /// On Windows, a process cannot open a socket without `SystemRoot`.
 #[test]
 #[cfg(target_os = "linux")]
-fn child_nodes_inherit_only_system_root() {
+fn child_nodes_inherit_no_environment_variable_except_system_root() {
     let mut program = crate::common::program();
     program.args(["cluster", "--size", "1"]).env("SystemRoot", r"C:\Windows").env("STORAGE_TIMEOUT", "3s");
 

@@ -131,7 +131,7 @@ fn exits_quietly_when_stdout_is_closed() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn unwritable_stdout_fails_reads_but_not_writes() {
+fn unwritable_stdout_fails_read_commands_but_not_write_commands() {
     let server = crate::common::Server::alone();
     let client = |arguments: &[&str]| {
         let mut program = program();
@@ -169,7 +169,8 @@ fn no_command_panics_on_bad_arguments() {
     assert!(names.contains(&"rpc"), "{help}");
     assert!(names.contains(&"exit"), "{help}");
 
-    // Run these commands last, so that the others see an empty store without a node 9.
+    // Run `put`, `join` and `exit` last, so that the other commands run against an empty store that has no
+    // node 9.
     names.sort_by_key(|name| ["put", "join", "exit"].iter().position(|last| last == name));
 
     let arguments = ["", "9", "1 read", "1:9 write k", "x y z w v", "'' '' ''"];

@@ -28,8 +28,8 @@ fn nodes(network: &Network) -> Configuration {
     Configuration::builder().node_map(list("host")).connector(connector).connect_lazy().unwrap()
 }
 
-/// Starts an initial member from a saved view. The view is as release 0.1.1 saved it or, if `cluster` is set,
-/// has the cluster id that 0.1.2 added.
+/// Starts an initial member from a saved view. The view is in the format of release 0.1.1 or, if `cluster` is
+/// set, also contains the cluster id that 0.1.2 introduced.
 fn start(network: &Network, id: u32, host: &str, cluster: Option<ClusterId>, first_disk: u64) -> Node {
     let test_disk = TestDisk::new();
     let own = NodeId::new(id).unwrap();
@@ -59,7 +59,7 @@ fn start(network: &Network, id: u32, host: &str, cluster: Option<ClusterId>, fir
 }
 
 #[tokio::test(start_paused = true)]
-async fn initial_members_from_523aeab_with_different_spellings_remain_one_store() {
+async fn members_upgraded_from_523aeab_agree_on_cluster_id_despite_address_aliases() {
     for (aliased, existing_id) in [(1, None), (3, None), (3, Some(ClusterId::random()))] {
         let network = Network::new();
         let started = [1, 2, 3].map(|id| {

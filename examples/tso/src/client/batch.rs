@@ -97,7 +97,7 @@ impl Batches {
                     return Share::Of { batch, offset };
                 }
 
-                // The new batch only needs to know when this one finishes.
+                // The new batch only needs to know when the previous batch finishes, so discard the result.
                 batch.map(drop).boxed()
             }
         };
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dropped_call_does_not_affect_its_batch() {
+    async fn dropping_one_call_does_not_affect_others_in_its_batch() {
         let server = Server::new();
         let batches = Batches::default();
         let first = alone(batches.join(1, server.ask()));

@@ -64,7 +64,8 @@ impl Readings {
         }
 
         let earliest = self.others.values().copied().fold(self.own, i64::min);
-        // Old nodes count here, so that any quorum that can elect a leader also lets it serve.
+        // Include the nodes that run an old release, so that any quorum that can elect a leader is also
+        // enough for that leader to serve.
         let answered = 1 + self.others.len() + self.old_voters;
         (2 * answered > self.voters).then_some(Verdict::Split { earliest })
     }
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn every_quorum_of_old_and_new_nodes_gives_a_verdict() {
+    fn any_majority_yields_a_verdict_even_with_nodes_on_old_release() {
         for voters in 1..=7 {
             for (old, new) in (0..voters).flat_map(|old| (0..voters - old).map(move |new| (old, new))) {
                 for spread_ms in [0, 5_000] {

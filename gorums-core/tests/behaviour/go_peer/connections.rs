@@ -125,7 +125,7 @@ async fn retiring_connections_loses_no_one_way_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timeout_after_a_goaway_reports_the_unfinished_redial() {
+async fn timeout_after_goaway_reports_that_client_is_still_reconnecting() {
     let server = GoServer { max_age: Some(8 * SECOND), ignores_redials: true, ..GoServer::default() };
     let (_server, nodes) = server.start();
     nodes.wait_connected().await.unwrap();
@@ -171,7 +171,8 @@ async fn server_that_keeps_ending_streams_is_redialled_with_backoff() {
     }
 }
 
-/// G7: traffic on an order key's stream permits a ping, just like traffic on the main stream.
+/// G7: after receiving data on an order key's stream, the client may ping the Go server again, just as it may
+/// after data on the main stream.
 #[tokio::test(start_paused = true)]
 async fn hung_server_is_detected_promptly_with_order_key() {
     for silence in [Duration::ZERO, HOUR] {

@@ -93,7 +93,7 @@ async fn each_key_has_its_own_queue_limit() {
     cluster.finish().await;
 }
 
-/// This holds for both remote and local nodes.
+/// On both remote and local nodes, a hung handler blocks only the requests that share its order key.
 #[tokio::test(start_paused = true)]
 async fn handler_blocks_only_requests_with_the_same_key() {
     let (mut cluster, _) = flaky(1).await;
@@ -270,7 +270,7 @@ async fn rejects_too_many_order_keys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_excess_keys_fail_unsent_without_affecting_others() {
+async fn only_calls_on_keys_over_the_stream_limit_fail() {
     let server = |_| Server::builder().add_service(Flaky::default()).max_streams(2);
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();

@@ -114,7 +114,7 @@ impl World {
             .serve()
     }
 
-    /// Returns a configuration for every gorums path that nodes 1 and 2 can open to each other.
+    /// Returns one configuration for each way in which nodes 1 and 2 can make gorums calls to each other.
     fn dialled_paths(&self, first: &System, second: &System) -> Vec<Configuration> {
         let client = || self.dialler(1).node(2, address(2));
         let paths = [
@@ -205,7 +205,7 @@ async fn ban_ends_open_streams_and_closes_every_path() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_banned_at_startup_stays_out_and_can_be_replaced() {
+async fn node_banned_at_startup_cannot_connect_and_can_be_replaced() {
     for world in World::standalone_and_mounted() {
         let first = world.start(1, None);
         let [second, _third, _fourth] = [2, 3, 4].map(|id| world.start(id, NodeId::new(1)));

@@ -27,7 +27,8 @@ fn pipelined_writes_and_staged_reads_succeed() {
 
 #[test]
 fn balanced_reads_succeed() {
-    /// Half the default timeout, plus a few round trips.
+    /// The latency of a read that needs its last hedged request: half the default timeout, plus a few round
+    /// trips.
     const LAST_HEDGE: Duration = Duration::from_millis(2_600);
 
     harness::run(async |place| {
@@ -69,7 +70,7 @@ fn each_call_updates_a_majority() {
 }
 
 #[test]
-fn restarted_node_receives_lost_message_again() {
+fn lost_message_is_resent_to_restarted_node() {
     harness::run(async |place| {
         // These nodes lose their values when they are killed.
         let cluster =

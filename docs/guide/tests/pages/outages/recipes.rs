@@ -8,7 +8,7 @@ use guide::{RegisterClient, RegisterNodeClient, Value, eprintln, value};
 use crate::harness::{self, Cluster, ONE_TIMEOUT};
 
 #[test]
-fn certificate_tolerates_any_fault_except_on_largest_stakeholder() {
+fn certificate_is_collected_unless_node_with_most_stake_is_faulty() {
     async fn verify(_: NodeId, _: &Value) -> Result<(), Status> {
         Ok(())
     }
@@ -357,7 +357,7 @@ mod snapshot {
             let source = tempfile::NamedTempFile::new().unwrap();
             let target = tempfile::tempdir().unwrap();
 
-            // This is more than a node accepts in one round trip.
+            // Use more data than a node accepts in one round trip.
             let data = vec![7; 2 << 20];
             std::fs::write(&source, &data).unwrap();
 

@@ -50,7 +50,7 @@ impl FreeSlots {
         Some(slot as u32)
     }
 
-    /// Frees a slot. If the table should now shrink, returns how many slots new calls may soon need.
+    /// Frees a slot. If the table should now shrink, returns the number of slots to keep for upcoming calls.
     #[inline]
     pub(super) fn give_back(&mut self, slot: u32) -> Option<u32> {
         self.is_free[slot as usize] = true;
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn all_slots_are_usable_and_low_slots_are_reused_afterwards() {
+    fn allocates_every_slot_and_restarts_from_zero_once_all_are_freed() {
         let mut free = FreeSlots::default();
         assert!((0..MAX_SLOTS).all(|slot| free.take() == Some(slot)));
         assert_eq!(free.take(), None);

@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout};
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn calls_run_concurrently_and_end_with_their_handlers() {
+async fn calls_run_concurrently_and_end_when_their_handlers_return() {
     for world in World::both(|server| server) {
         let start = Instant::now();
         let calls =
@@ -87,7 +87,7 @@ async fn stream_waits_for_a_slow_reader_until_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_stream_opens_immediately_and_fails_on_shutdown() {
+async fn stream_opens_before_first_reply_and_fails_on_shutdown() {
     for world in World::both(|server| server) {
         let request = Request::new(futures_util::stream::iter(["wait".to_owned()]));
         let mut replies =
@@ -103,8 +103,8 @@ async fn silent_stream_opens_immediately_and_fails_on_shutdown() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_handlers_until_the_drain_timeout() {
     for (drain, succeeds) in [(20 * SECOND, true), (SECOND, false)] {
-        // No ping may coincide with the connection closing. On the in-memory network, writing its
-        // acknowledgement would fail before the replies are read.
+        // Choose a keepalive interval that sends no ping just as the connection closes. On the in-memory
+        // network, writing the ping's acknowledgement would fail before the replies are read.
         for world in World::both(|server| server.drain_timeout(drain).keepalive(4 * SECOND, SECOND)) {
             let shutdown = async {
                 sleep(SECOND).await;
