@@ -151,11 +151,11 @@ impl Planner<'_> {
             let problem = format!("`{setting}` skips the methods with {reason}: `{}`", names.join("`, `"));
             let help = match reason {
                 _ if !has_code => {
-                    format!("the service is left to ordinary gRPC, so set `grpc_service` to `{service}`")
+                    format!("the service is treated as plain gRPC, so set `grpc_service` to `{service}`")
                 }
                 Reason::Bidirectional => format!(
-                    "they are left to ordinary gRPC, so set `mixed_service` to `{service}` and `{setting}` to `.{service}` \
-                     (broader paths of any call type do not apply to a mixed service)"
+                    "they are treated as plain gRPC, so set `mixed_service` to `{service}` and `{setting}` \
+                     to `.{service}` (broader paths of any call type do not apply to a mixed service)"
                 ),
                 _ => format!("give `{setting}` more specific paths"),
             };
@@ -171,11 +171,11 @@ impl Planner<'_> {
 
         (!self.is_mixed && !names.is_empty()).then(|| {
             self.warning(
-                format!("streams without a call type are left to ordinary gRPC: `{}`", names.join("`, `")),
+                format!("streams without a call type are treated as plain gRPC: `{}`", names.join("`, `")),
                 format!(
-                    "set `mixed_service` to `{}` to leave all methods without one to it, or give a stream of replies \
-                     its call type: name it in the `rpc` or `quorumcall` setting, or add `option (gorums.rpc) = true;` \
-                     or `option (gorums.quorumcall) = true;`",
+                    "set `mixed_service` to `{}` to treat all methods without a call type as plain gRPC, or \
+                     give a server-streaming method a call type: name it in the `rpc` or `quorumcall` \
+                     setting, or add `option (gorums.rpc) = true;` or `option (gorums.quorumcall) = true;`",
                     self.service.full_name()
                 ),
             )
@@ -202,9 +202,10 @@ impl Planner<'_> {
 
         let service = self.service.full_name();
         Some(self.warning(
-            format!("it {reason} and has no option of gorums.proto, so it counts as an ordinary gRPC service"),
+            format!("it {reason} and uses no gorums.proto options, so it is treated as a plain gRPC service"),
             format!(
-                "set `grpc_service` to `{service}` if it is one, or else set `rpc` or `quorumcall` to `.{service}`, or {edit}"
+                "if that is intended, set `grpc_service` to `{service}`; otherwise, set `rpc` or \
+                 `quorumcall` to `.{service}`, or {edit}"
             ),
         ))
     }
@@ -214,7 +215,7 @@ impl Planner<'_> {
         let mixed = (self.is_mixed && self.has_options).then_some("mixed_service");
         let setting = mixed.or_else(|| self.first_setting(Scope::Service))?;
         Some(self.warning(
-            format!("both `grpc_service` and `{setting}` match it, so it gets no code of gorums"),
+            format!("both `grpc_service` and `{setting}` match it, so no gorums code is generated for it"),
             "change one of the two paths".to_owned(),
         ))
     }

@@ -83,7 +83,7 @@ pub fn configure() -> Builder {
 }
 
 /// The generator's settings, created by [`configure`].
-#[must_use = "a builder does nothing until it compiles something"]
+#[must_use = "a builder does nothing until one of its `compile` methods is called"]
 pub struct Builder {
     base: Option<Config>,
     out_dir: Option<PathBuf>,
@@ -192,7 +192,8 @@ impl Builder {
         config.service_generator(generated.appender(grpc_generator));
         generate::guarded(|| config.compile_fds(descriptors.to_set())).map_err(|error| {
             // prost already generated this code in a dry run, so only writing it can fail.
-            Error::new(ErrorKind::Output, format!("cannot write the code: {error}")).with_source(error)
+            Error::new(ErrorKind::Output, format!("cannot write the generated code: {error}"))
+                .with_source(error)
         })?;
 
         let losses = earlier.map(EarlierFiles::record_overwrite).unwrap_or_default();

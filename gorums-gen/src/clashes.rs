@@ -98,7 +98,7 @@ impl Version {
             "the settings add no quorum calls or multicasts"
         } else {
             self.warnings.clear();
-            "the service is left to ordinary gRPC"
+            "the service is treated as plain gRPC"
         };
 
         let place = clash.place.clone();
@@ -141,7 +141,7 @@ impl Draft {
             if let Some(clash) = first_clash {
                 let outcome = match &chosen {
                     Some(chosen) => format!("stays {}", chosen.call_type.with_article()),
-                    None => "is left to ordinary gRPC".to_owned(),
+                    None => "is treated as plain gRPC".to_owned(),
                 };
                 let outcome = format!("`{}` {outcome}", method.proto_name);
                 warnings.push(clash.explaining(&service.place, &outcome));

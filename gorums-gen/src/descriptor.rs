@@ -35,7 +35,7 @@ pub(crate) fn types(pool: &DescriptorPool, package: &str) -> BTreeMap<String, St
 
 /// Extends the advice to rename a service by suggesting `service_name`, which works without editing the file.
 pub(crate) fn rename_help(service: &Service, help: &str) -> String {
-    format!("{help}, or set `service_name` of `{}` to give it another name in Rust only", service.full_name())
+    format!("{help}, or set `service_name` for `{}` to rename it in Rust only", service.full_name())
 }
 
 /// Formats a service's location for diagnostics: `storage.proto:5:1: proto.Storage`.

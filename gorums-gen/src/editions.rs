@@ -82,7 +82,7 @@ impl Features {
             self.set(&feature, &value).ok_or_else(|| {
                 Error::new(
                     ErrorKind::Proto,
-                    format!("{name}: the feature `{feature} = {value}` is not supported"),
+                    format!("{name}: the `{feature} = {value}` feature is not supported"),
                 )
             })?;
         }
@@ -227,7 +227,7 @@ impl Lowering {
             return Err(self.error(
                 field,
                 "message_encoding = DELIMITED",
-                "is only read from descriptors that protoc wrote; use `compile_fds` or the plugin",
+                "is only supported in descriptors written by protoc; use `compile_fds` or the plugin",
             ));
         }
 
@@ -265,7 +265,7 @@ impl Lowering {
     fn error(&self, field: &DynamicMessage, feature: &str, problem: &str) -> Error {
         let file = &self.file;
         let name = text(field, "name");
-        Error::new(ErrorKind::Proto, format!("{file}: the feature `{feature}` of field `{name}` {problem}"))
+        Error::new(ErrorKind::Proto, format!("{file}: the `{feature}` feature of field `{name}` {problem}"))
     }
 }
 

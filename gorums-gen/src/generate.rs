@@ -162,8 +162,8 @@ impl Descriptors {
                 Error::new(
                     ErrorKind::Messages,
                     format!(
-                        "the code of package `{module}` is not Rust: {error}; check the attributes, \
-                         paths and names that go into it"
+                        "the code generated for package `{module}` is not valid Rust: {error}; check the \
+                         configured attributes, paths and names"
                     ),
                 )
                 .with_source(error)
@@ -223,7 +223,7 @@ fn check_syntax(file: &FileDescriptorProto) -> Result<(), Error> {
 
     let name = file.name();
     let syntax = file.syntax();
-    let reason = format!("{name}: the syntax `{syntax}` is not known; use proto3, proto2 or an edition");
+    let reason = format!("{name}: unknown syntax `{syntax}`; use proto3, proto2 or an edition");
     Err(Error::new(ErrorKind::Proto, reason))
 }
 
@@ -239,7 +239,10 @@ impl Generated {
         let format = |names: &Vec<String>| {
             let code: String = names.iter().map(|name| self.services[name].as_str()).collect();
             let file = syn::parse_file(&code).map_err(|error| {
-                Error::new(ErrorKind::Service, format!("the code of a service is not Rust: {error}"))
+                Error::new(
+                    ErrorKind::Service,
+                    format!("the code generated for a service is not valid Rust: {error}"),
+                )
             })?;
             Ok(prettyplease::unparse(&file))
         };
@@ -256,7 +259,7 @@ pub(crate) fn guarded<T>(prost: impl FnOnce() -> std::io::Result<T>) -> Result<T
             let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
             let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
             let text = text.unwrap_or_else(|| "no reason given".to_owned());
-            Err(Error::new(ErrorKind::Messages, format!("prost cannot generate this: {text}")))
+            Err(Error::new(ErrorKind::Messages, format!("prost failed to generate code: {text}")))
         }
     }
 }

@@ -126,7 +126,7 @@ const EDITION_2024: Option<i32> = Some(1001);
 
 fn generate(request: &[u8], warnings: &mut Vec<String>) -> Result<Vec<File>, Error> {
     let request = Request::decode(request).map_err(|error| {
-        Error::new(ErrorKind::Proto, format!("this is not a request from protoc: {error}"))
+        Error::new(ErrorKind::Proto, format!("the input is not a valid protoc request: {error}"))
     })?;
     let parameters = Parameters::parse(request.parameter.as_deref().unwrap_or_default())?;
     let descriptors = Descriptors::decode(request.proto_file.iter().cloned())?;
@@ -179,7 +179,10 @@ fn generate(request: &[u8], warnings: &mut Vec<String>) -> Result<Vec<File>, Err
     warnings.extend(include_file.and_then(|name| coverage.partial_tree(&name)));
     if !messages {
         warnings.extend(settings.message_paths.iter().map(|(setting, _, path)| {
-            format!("{setting}: `{path}` has no effect, because this run generates no messages; give it to the plugin that does")
+            format!(
+                "{setting}: `{path}` has no effect, because this run generates no messages; pass it to the \
+                 plugin that does"
+            )
         }));
     }
     Ok(files)

@@ -106,7 +106,7 @@ impl Context<'_> {
         if let Some(problem) = problem {
             let mistake = Mistake::of_service(&service, problem, rename_help(&service, "rename it"));
             if origin != Origin::Declared && chosen_name.is_none() {
-                let warning = mistake.explaining(&service.place, "the service is left to ordinary gRPC");
+                let warning = mistake.explaining(&service.place, "the service is treated as plain gRPC");
                 report.warnings.push(warning);
             } else {
                 report.mistakes.push(mistake);
@@ -144,7 +144,7 @@ impl Context<'_> {
             proto_name: prost.proto_name.clone(),
             written_name: prost.proto_name.clone(),
             rename_help: format!(
-                "rename it, or set `method_name` of `{full_name}` to give it another name in Rust only"
+                "rename it, or set `method_name` for `{full_name}` to rename it in Rust only"
             ),
             call_type,
             idempotent: options::is_idempotent(&prost.options)
@@ -165,7 +165,7 @@ impl Context<'_> {
         if let Some(problem) = problem {
             let mistake = Mistake::of_method(&method, problem, &method.rename_help);
             if candidates.is_some() && chosen_name.is_none() {
-                let outcome = format!("`{}` is left to ordinary gRPC", method.proto_name);
+                let outcome = format!("`{}` is treated as plain gRPC", method.proto_name);
                 let place = service_place(descriptor.parent_service());
                 report.warnings.push(mistake.explaining(&place, &outcome));
             } else {
@@ -211,13 +211,11 @@ fn call_type_help(method: &MethodDescriptor, edit: &str) -> String {
         options::overrides(method, CallType::Rpc) && options::overrides(method, CallType::QuorumCall);
 
     if is_fixed || method.is_client_streaming() {
-        format!(
-            "{edit}; if you cannot edit the file, set `grpc_service` to `{service}` to leave the service out"
-        )
+        format!("{edit}; if you cannot edit the file, set `grpc_service` to `{service}` to skip the service")
     } else {
         format!(
-            "{edit}; if you cannot edit the file, set `rpc` or `quorumcall` to `.{name}`; if the service is ordinary \
-             gRPC, set `grpc_service` to `{service}` instead"
+            "{edit}; if you cannot edit the file, set `rpc` or `quorumcall` to `.{name}`; if the service is \
+             plain gRPC, set `grpc_service` to `{service}` instead"
         )
     }
 }
@@ -249,7 +247,7 @@ fn ident(name: &str) -> (Ident, Option<String>) {
         Ok(ident) => (ident, None),
         Err(_) => (
             Ident::new("_unnamed", Span::call_site()),
-            Some(format!("its name in Rust would be `{name}`, which is not a name")),
+            Some(format!("its name in Rust would be `{name}`, which is not a valid identifier")),
         ),
     }
 }

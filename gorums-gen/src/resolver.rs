@@ -58,7 +58,7 @@ impl FileResolver for Fallback {
             }
             "gorums/gorums.proto" => Err(protox::Error::new(Error::new(
                 ErrorKind::Proto,
-                "the options of gorums must be imported as \"gorums.proto\"",
+                "the gorums options must be imported as \"gorums.proto\"",
             ))),
             _ => Err(protox::Error::file_not_found(name)),
         }

@@ -119,8 +119,8 @@ fn method_clashes(service: &Service, mistakes: &mut Vec<Mistake>) {
         if let Some(first) = by_wire_name.insert(&method.proto_name, method) {
             mistakes.push(Mistake::of_method(
                 method,
-                format!("`{}` is also the name of `{}` on the wire", method.proto_name, first.written_name),
-                "give one of them another name",
+                format!("`{}` is also the wire name of `{}`", method.proto_name, first.written_name),
+                "rename one of them",
             ));
         } else if let Some(first) = by_constant.get(&constant) {
             mistakes.push(same_name(first, method));

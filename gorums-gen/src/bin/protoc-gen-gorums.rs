@@ -20,25 +20,25 @@ Pass all files of a package in one run. With buf, set `strategy: all`.
 
 Options:
     --print-proto [FILE]        write gorums.proto, which defines the method options, to FILE or stdout
-    --print-go-features [FILE]  the same for google/protobuf/go_features.proto, which older versions of protoc lack
+    --print-go-features [FILE]  likewise for google/protobuf/go_features.proto, which older versions of protoc lack
     --version                   print the version
     --help                      print this help
 
-Parameters go into --gorums_opt, separated by commas (a comma within a value is written \\,).
-The form --gorums_out=PARAMETERS:DIR also works, but there no value can contain `::`.
+Pass parameters with --gorums_opt, separated by commas (a comma within a value is written \\,).
+The form --gorums_out=PARAMETERS:DIR also works, but its values cannot contain `::`.
     quorumcall=PATH             make these methods quorum calls, without editing the file; `quorumcall=.` converts all
     rpc=PATH, multicast=PATH, unicast=PATH
-                                the same for the other call types; the most specific path wins, and an option in
+                                likewise for the other call types; the most specific path wins, and an option in
                                 the file wins over any path
     idempotent=PATH             allow gorums to resend the requests of these methods
     messages=false              generate only the services, as <package>.gorums.rs
     insert_include              generate only the services, and include them in the files of protoc-gen-prost
     flat_output_dir=true|false, default_package_filename=FILE
-                                place and name the files as protoc-gen-prost does with these
-    client=false, server=false  leave out the clients or the servers
+                                place and name the files as these protoc-gen-prost options do
+    client=false, server=false  omit the clients or the servers
     mocks=true                  also generate mocks for unit tests, under #[cfg(test)]
     mocks_if=CONDITION          also generate mocks, under another condition, such as feature = \"mocks\"
-    out_dir=DIR                 write to a folder in the output folder
+    out_dir=DIR                 write to a subdirectory of the output directory
     include_file=FILE           also write a file that includes all others
     method_name=METHOD=NAME     give a method another name in Rust
     service_name=SERVICE=NAME   give a service and its items another name in Rust
@@ -47,16 +47,16 @@ The form --gorums_out=PARAMETERS:DIR also works, but there no value can contain 
     type_attribute=PATH=ATTRIBUTE, message_attribute=.., enum_attribute=.., field_attribute=..
     enable_type_names=true      implement prost::Name for the messages
     skip_debug=PATH             do not implement Debug for these messages
-    file_descriptor_set=true    add the constant FILE_DESCRIPTOR_SET to each package
-    grpc_service=PATH           leave out this ordinary gRPC service
+    file_descriptor_set=true    add a FILE_DESCRIPTOR_SET constant to each package
+    grpc_service=PATH           skip this plain gRPC service
     mixed_service=PATH          generate only the methods that an option or a path for this service converts
     codec=PATH=TYPE             encode these methods with another codec
     concurrent=PATH             let handlers of these methods run concurrently
-    parallel=PATH               let them run in parallel, each in a task of its own
+    parallel=PATH               let them run in parallel, each in its own task
     compile_well_known_types=true, disable_comments=PATH
     gorums_path=PATH, prost_path=PATH, prost_types_path=PATH
 
-A PATH with a leading dot matches all that is in it: `.`, `.shop`, `.shop.Store`.
+A PATH with a leading dot matches everything under it: `.`, `.shop`, `.shop.Store`.
 Without the dot, it matches the end of a full name: `Store.Get`. METHOD and SERVICE are full names: `shop.Store.Get`.
 ";
 
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = arguments.iter().map(AsRef::as_ref).collect();
 
     let result = match arguments.as_slice() {
-        [] if io::stdin().is_terminal() => Ok(usage("this is a plugin of protoc")),
+        [] if io::stdin().is_terminal() => Ok(usage("this program is a protoc plugin")),
         [] => run_plugin(),
         ["--print-proto"] => print(PROTO.as_bytes()),
         ["--print-go-features"] => print(GO_FEATURES.as_bytes()),
@@ -75,7 +75,7 @@ fn main() -> ExitCode {
         ["--print-go-features", file] if !file.starts_with('-') => write_file(&raw_arguments[1], GO_FEATURES),
         ["--version" | "-V"] => print(VERSION.as_bytes()),
         ["--help" | "-h"] => print(HELP.as_bytes()),
-        [argument, ..] => Ok(usage(&format!("`{argument}` is not an option"))),
+        [argument, ..] => Ok(usage(&format!("unknown option `{argument}`"))),
     };
 
     match result {

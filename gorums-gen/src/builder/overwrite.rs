@@ -35,7 +35,7 @@ impl EarlierFiles {
             let mut lost: Vec<_> = items(&before).difference(&items(&after)).copied().collect();
 
             let (source, advice) = if is_second_call {
-                ("an earlier call of gorums_gen", "pass all files of the package to one call")
+                ("an earlier gorums_gen call", "pass all files of the package to one call")
             } else if is_from_tonic(&before) {
                 // Other items may be left over from an earlier build, if the user has since removed them from
                 // the `.proto` file.
@@ -51,7 +51,8 @@ impl EarlierFiles {
 
             if !lost.is_empty() {
                 warnings.push(format!(
-                    "{}: this call has overwritten code from {source}: `{}`; {advice}, or give each call its own `out_dir`",
+                    "{}: this call overwrote code from {source}: `{}`; {advice}, or give each call its own \
+                     `out_dir`",
                     path.display(),
                     lost.join("`, `"),
                 ));

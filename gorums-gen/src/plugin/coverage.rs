@@ -56,8 +56,9 @@ impl Coverage<'_> {
         (!missing.is_empty()).then(|| {
             let missing = Vec::from_iter(missing).join("`, `");
             format!(
-                "include_file: `{include_file}` lacks imported packages that this run does not generate: `{missing}`; \
-                 {ADVICE}, or name the crate that has their code with `extern_path`"
+                "include_file: `{include_file}` is missing imported packages that this run does not \
+                 generate: `{missing}`; {ADVICE}, or use `extern_path` to name the crate that contains their \
+                 code"
             )
         })
     }
@@ -107,4 +108,4 @@ impl Coverage<'_> {
     }
 }
 
-const ADVICE: &str = "pass all files in one run (with buf, set `strategy: all` and leave out `--path`)";
+const ADVICE: &str = "pass all files in one run (with buf, set `strategy: all` and omit `--path`)";

@@ -125,7 +125,7 @@ fn pair(value: &str) -> Result<(&str, &str), String> {
 /// paths.
 fn file_name(value: &str) -> Result<String, String> {
     if value.contains('/') {
-        return Err("the value must be the name of a file; `out_dir` sets its folder".to_owned());
+        return Err("the value must be a file name; use `out_dir` to set its directory".to_owned());
     }
     relative(value).map(str::to_owned)
 }
@@ -138,7 +138,7 @@ fn relative(value: &str) -> Result<&str, String> {
     if stays_inside && is_portable {
         Ok(value)
     } else {
-        Err("the value must be a path in the output folder, without `.` and `..`".to_owned())
+        Err("the value must be a path inside the output directory, without `.` or `..`".to_owned())
     }
 }
 
@@ -202,11 +202,13 @@ mod tests {
         assert!(lines[2].starts_with(unknown), "{}", lines[2]);
         assert_eq!(
             lines[3],
-            "parameter `out_dir=../up`: the value must be a path in the output folder, without `.` and `..`"
+            "parameter `out_dir=../up`: the value must be a path inside the output directory, without `.` or \
+             `..`"
         );
         assert_eq!(
             lines[4],
-            "parameter `include_file=a/mod.rs`: the value must be the name of a file; `out_dir` sets its folder"
+            "parameter `include_file=a/mod.rs`: the value must be a file name; use `out_dir` to set its \
+             directory"
         );
         assert_eq!(lines.len(), 5);
     }

@@ -16,7 +16,7 @@ pub fn call_type(
         let names: Vec<_> = chosen.iter().map(|call_type| call_type.name()).collect();
         mistakes.push((
             format!("a method can only have one call type, but this one has {}", names.join(" and ")),
-            "keep one of these options",
+            "keep only one of these options",
         ));
     }
 

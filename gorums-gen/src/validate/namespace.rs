@@ -30,7 +30,7 @@ impl Namespace {
             |problem, help| Mistake::of_service(service, problem, (self.rename_help)(service, help));
 
         let type_parameter = (service.ident == "T").then(|| {
-            mistake("the generated code needs the name `T` for itself".to_owned(), "rename the service")
+            mistake("the name `T` is reserved by the generated code".to_owned(), "rename the service")
         });
         let items = self.names(service).into_iter().filter_map(|name| {
             let owner = self.owners.get(&name)?;
@@ -66,5 +66,5 @@ impl Namespace {
 }
 
 fn owner(service: &Service) -> String {
-    format!("an item of the service `{}`", service.full_name())
+    format!("an item generated for the `{}` service", service.full_name())
 }

@@ -77,7 +77,7 @@ fn warns_when_overwriting_tonic_services() {
     });
 
     let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
-    assert!(warning.starts_with("out/admin.rs: this call has overwritten code from tonic: `admin_server`; "));
+    assert!(warning.starts_with("out/admin.rs: this call overwrote code from tonic: `admin_server`; "));
     assert!(warning.contains("`grpc_generator`"), "{warning}");
 }
 
@@ -101,10 +101,8 @@ fn warns_when_second_call_for_same_package_loses_code() {
     });
     assert_eq!(
         warnings,
-        [
-            "out/shop.rs: this call has overwritten code from an earlier call of gorums_gen: `Item`; pass all files of the \
-          package to one call, or give each call its own `out_dir`"
-        ]
+        ["out/shop.rs: this call overwrote code from an earlier gorums_gen call: `Item`; pass all files \
+             of the package to one call, or give each call its own `out_dir`"]
     );
 }
 

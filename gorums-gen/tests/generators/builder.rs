@@ -222,7 +222,7 @@ fn missing_output_directory_is_an_error() {
     fs::remove_dir(project.out_dir()).unwrap();
     let error = project.compile(configure()).expect_err("the output directory is missing");
     assert_eq!(error.kind(), ErrorKind::Output);
-    assert!(error.to_string().starts_with("cannot write the code: "), "{error}");
+    assert!(error.to_string().starts_with("cannot write the generated code: "), "{error}");
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn compile_protos_requires_out_dir() {
     // `compile_protos` writes to `OUT_DIR`, which cargo sets only for build scripts.
     let project = Project::with_methods("");
     let error = gorums_gen::compile_protos(project.path().join("test.proto")).expect_err("no OUT_DIR");
-    assert_eq!(error.to_string(), "cannot write the code: OUT_DIR environment variable is not set");
+    assert_eq!(error.to_string(), "cannot write the generated code: OUT_DIR environment variable is not set");
 }
 
 /// Gorums for Go writes its `.proto` files in editions syntax.
@@ -344,7 +344,7 @@ fn rejects_unknown_field_presence() {
     let source = "edition = \"2023\"; message M { string a = 1 [features.field_presence = MAYBE]; }";
     assert_eq!(
         Project::new(&[("test.proto", source)]).mistakes(),
-        ["a: the feature `field_presence = MAYBE` is not supported"]
+        ["a: the `field_presence = MAYBE` feature is not supported"]
     );
 }
 
@@ -353,8 +353,8 @@ fn delimited_encoding_in_editions_requires_protoc() {
     let source = "edition = \"2023\"; message M { M m = 1 [features.message_encoding = DELIMITED]; }";
     assert_eq!(
         Project::new(&[("test.proto", source)]).mistakes(),
-        ["test.proto: the feature `message_encoding = DELIMITED` of field `m` is only read from \
-          descriptors that protoc wrote; use `compile_fds` or the plugin"]
+        ["test.proto: the `message_encoding = DELIMITED` feature of field `m` is only supported in \
+             descriptors written by protoc; use `compile_fds` or the plugin"]
     );
 }
 

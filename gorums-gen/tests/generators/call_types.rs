@@ -86,11 +86,12 @@ fn catch_all_path_converts_everything_except_bidirectional_streams() {
     assert_eq!(
         warnings,
         [
-            "test.proto:11:3: test.Chat: `quorumcall` skips the methods with streams in both directions: `Talk`; the service \
-             is left to ordinary gRPC, so set `grpc_service` to `test.Chat` to silence this warning",
-            "test.proto:5:1: test.Store: `quorumcall` skips the methods with streams in both directions: `Sync`; they are \
-             left to ordinary gRPC, so set `mixed_service` to `test.Store` and `quorumcall` to `.test.Store` \
-             (broader paths of any call type do not apply to a mixed service) to silence \
+            "test.proto:11:3: test.Chat: `quorumcall` skips the methods with streams in both directions: \
+             `Talk`; the service is treated as plain gRPC, so set `grpc_service` to `test.Chat` to silence \
+             this warning",
+            "test.proto:5:1: test.Store: `quorumcall` skips the methods with streams in both directions: \
+             `Sync`; they are treated as plain gRPC, so set `mixed_service` to `test.Store` and `quorumcall` \
+             to `.test.Store` (broader paths of any call type do not apply to a mixed service) to silence \
              this warning",
         ]
     );

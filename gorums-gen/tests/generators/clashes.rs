@@ -26,10 +26,10 @@ fn clashing_method_stays_rpc_or_is_skipped() {
 
     let close = "`Close` stays an rpc, because `close` would clash with the method `Configuration::close`; ";
     assert!(warning.contains(close), "{warning}");
-    assert!(warning.contains("`Clone` is left to ordinary gRPC, because "), "{warning}");
+    assert!(warning.contains("`Clone` is treated as plain gRPC, because "), "{warning}");
     for method in ["Close", "Clone", "Take", "read_qc", "__"] {
         assert!(
-            warning.contains(&format!("set `method_name` of `test.S.{method}` ")),
+            warning.contains(&format!("set `method_name` for `test.S.{method}` ")),
             "{method} in {warning}"
         );
     }
@@ -44,7 +44,7 @@ fn clashing_method_in_mixed_service_is_left_to_grpc() {
     let items = "service S { rpc Close(M) returns (M); rpc Get(M) returns (M); }";
     let (generated, warnings) = generate(items, "mixed_service=S,quorumcall=.test.S");
     assert_eq!(generated, "S.Get=QuorumCall");
-    assert!(warnings[0].contains("`Close` is left to ordinary gRPC"), "{warnings:?}");
+    assert!(warnings[0].contains("`Close` is treated as plain gRPC"), "{warnings:?}");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn clashing_service_keeps_rpcs_or_is_skipped() {
     ] {
         let (generated, warning) = convert(&items);
         assert_eq!(generated, expected, "{items}");
-        assert!(warning.contains(&format!("set `service_name` of `test.{clashing}` ")), "{warning}");
+        assert!(warning.contains(&format!("set `service_name` for `test.{clashing}` ")), "{warning}");
 
         let (renamed, warnings) =
             generate(&items, &format!("quorumcall=.,service_name=test.{clashing}=Other"));
@@ -103,7 +103,7 @@ fn rejects_invalid_name_in_rename_setting() {
     for (parameter, name) in [("method_name=test.S.A=fn", "fn"), ("service_name=test.S=a b", "a b")] {
         let error =
             request("service S { rpc A(M) returns (M); }", &format!("quorumcall=.,{parameter}")).error();
-        assert!(error.contains(&format!("`{name}`, which is not a name")), "{error}");
+        assert!(error.contains(&format!("`{name}`, which is not a valid identifier")), "{error}");
     }
 }
 

@@ -19,8 +19,9 @@ fn rejects_two_call_types() {
         mistake(
             "rpc A(M) returns (M) { option (gorums.multicast) = true; option (gorums.quorumcall) = true; }"
         ),
-        "test.proto:6:1: test.S.A: a method can only have one call type, but this one has multicast and quorum call; \
-         keep one of these options; if you cannot edit the file, set `grpc_service` to `test.S` to leave the service out"
+        "test.proto:6:1: test.S.A: a method can only have one call type, but this one has multicast and \
+         quorum call; keep only one of these options; if you cannot edit the file, set `grpc_service` to \
+         `test.S` to skip the service"
     );
 }
 
@@ -39,7 +40,7 @@ fn rejects_client_streaming_unicast() {
         mistake("\n  rpc A(stream M) returns (M) { option (gorums.unicast) = true; }"),
         "test.proto:7:3: test.S.A: a unicast cannot take a stream of requests; \
          use `option (gorums.rpc) = true;` instead, or remove `stream`; \
-         if you cannot edit the file, set `grpc_service` to `test.S` to leave the service out"
+         if you cannot edit the file, set `grpc_service` to `test.S` to skip the service"
     );
 }
 
@@ -63,16 +64,16 @@ fn multicast_may_be_declared_as_client_streaming() {
 fn rejects_server_streaming_without_suitable_call_type() {
     assert_eq!(
         mistake("rpc A(M) returns (stream M);"),
-        "test.proto:6:1: test.S.A: a method that replies with a stream needs a call type; \
-         add `option (gorums.rpc) = true;` to call one node, or `option (gorums.quorumcall) = true;` to call all; \
-         if you cannot edit the file, set `rpc` or `quorumcall` to `.test.S.A`; \
-         if the service is ordinary gRPC, set `grpc_service` to `test.S` instead"
+        "test.proto:6:1: test.S.A: a method that replies with a stream needs a call type; add \
+         `option (gorums.rpc) = true;` to call one node, or `option (gorums.quorumcall) = true;` to call \
+         all; if you cannot edit the file, set `rpc` or `quorumcall` to `.test.S.A`; if the service is plain \
+         gRPC, set `grpc_service` to `test.S` instead"
     );
     assert_eq!(
         mistake("rpc A(M) returns (stream M) { option (gorums.unicast) = true; }"),
         "test.proto:6:1: test.S.A: a unicast cannot reply with a stream; \
          add `option (gorums.quorumcall) = true;`, or remove `stream`; \
-         if you cannot edit the file, set `grpc_service` to `test.S` to leave the service out"
+         if you cannot edit the file, set `grpc_service` to `test.S` to skip the service"
     );
 }
 
@@ -81,12 +82,12 @@ fn rejects_clash_with_configuration_method() {
     assert_eq!(
         mistake("rpc Close(M) returns (M) { option (gorums.quorumcall) = true; }"),
         "test.proto:6:1: test.S.Close: `close` would clash with the method `Configuration::close`; \
-         rename it, or set `method_name` of `test.S.Close` to give it another name in Rust only"
+         rename it, or set `method_name` for `test.S.Close` to rename it in Rust only"
     );
     assert_eq!(
         mistake("rpc node_ids(M) returns (M) { option (gorums.quorumcall) = true; }"),
-        "test.proto:6:1: test.S.node_ids: `node_ids` would clash with the method \
-         `Configuration::node_ids`; rename it, or set `method_name` of `test.S.node_ids` to give it another name in Rust only"
+        "test.proto:6:1: test.S.node_ids: `node_ids` would clash with the method `Configuration::node_ids`; \
+         rename it, or set `method_name` for `test.S.node_ids` to rename it in Rust only"
     );
 }
 
@@ -95,7 +96,7 @@ fn rejects_clash_with_node_method() {
     assert_eq!(
         mistake("rpc Latency(M) returns (M);"),
         "test.proto:6:1: test.S.Latency: `latency` would clash with the method `Node::latency`; \
-         rename it, or set `method_name` of `test.S.Latency` to give it another name in Rust only"
+         rename it, or set `method_name` for `test.S.Latency` to rename it in Rust only"
     );
 }
 
@@ -104,7 +105,7 @@ fn rejects_clash_with_prelude_method() {
     assert_eq!(
         mistake("rpc Clone(M) returns (M);"),
         "test.proto:6:1: test.S.Clone: `clone` would clash with the method `Node::clone`; \
-         rename it, or set `method_name` of `test.S.Clone` to give it another name in Rust only"
+         rename it, or set `method_name` for `test.S.Clone` to rename it in Rust only"
     );
 }
 
@@ -180,8 +181,8 @@ fn rejects_keyword_as_method_name() {
         .expect_err("the setting is wrong");
     assert_eq!(
         error.to_string(),
-        "test.proto:6:1: test.S.A: its name in Rust would be `fn`, which is not a name; rename it, \
-         or set `method_name` of `test.S.A` to give it another name in Rust only"
+        "test.proto:6:1: test.S.A: its name in Rust would be `fn`, which is not a valid identifier; rename \
+         it, or set `method_name` for `test.S.A` to rename it in Rust only"
     );
 }
 
@@ -190,7 +191,7 @@ fn rejects_methods_with_same_rust_name() {
     assert_eq!(
         mistake("rpc ReadQC(M) returns (M);\nrpc read_qc(M) returns (M);"),
         "test.proto:7:1: test.S.read_qc: `ReadQC` and `read_qc` would both become `READ_QC` in Rust; \
-         rename it, or set `method_name` of `test.S.read_qc` to give it another name in Rust only"
+         rename it, or set `method_name` for `test.S.read_qc` to rename it in Rust only"
     );
 }
 
@@ -198,8 +199,8 @@ fn rejects_methods_with_same_rust_name() {
 fn rejects_method_with_empty_rust_name() {
     assert_eq!(
         mistake("rpc __(M) returns (M);"),
-        "test.proto:6:1: test.S.__: its name in Rust would be ``, which is not a name; rename it, \
-         or set `method_name` of `test.S.__` to give it another name in Rust only"
+        "test.proto:6:1: test.S.__: its name in Rust would be ``, which is not a valid identifier; rename \
+         it, or set `method_name` for `test.S.__` to rename it in Rust only"
     );
 }
 
@@ -207,8 +208,8 @@ fn rejects_method_with_empty_rust_name() {
 fn rejects_service_with_empty_rust_name() {
     assert_eq!(
         only(Project::with_items("service _ {}").mistakes()),
-        "test.proto:5:1: test._: its name in Rust would be ``, which is not a name; rename it, \
-         or set `service_name` of `test._` to give it another name in Rust only"
+        "test.proto:5:1: test._: its name in Rust would be ``, which is not a valid identifier; rename it, \
+         or set `service_name` for `test._` to rename it in Rust only"
     );
 }
 
@@ -226,7 +227,7 @@ fn rejects_message_that_clashes_with_generated_item() {
         format!(
             "test.proto:5:1: test.Storage: the generated item `{item}` would clash with the {kind} \
              `test.{item}`; rename one of the two, \
-             or set `service_name` of `test.Storage` to give it another name in Rust only"
+             or set `service_name` for `test.Storage` to rename it in Rust only"
         )
     };
 
@@ -249,9 +250,8 @@ fn rejects_message_that_clashes_with_mock() {
     let error = project.compile(configure().mocks(true)).expect_err("the names clash");
     assert_eq!(
         error.to_string(),
-        "test.proto:5:1: test.S: the generated item `SMock` would clash with the message `test.SMock`; rename one \
-         of the two, \
-         or set `service_name` of `test.S` to give it another name in Rust only"
+        "test.proto:5:1: test.S: the generated item `SMock` would clash with the message `test.SMock`; \
+         rename one of the two, or set `service_name` for `test.S` to rename it in Rust only"
     );
 }
 
@@ -265,7 +265,7 @@ fn rejects_message_that_clashes_with_service_trait() {
         only(project.mistakes()),
         "test.proto:1:53: p.storage: the generated item `Storage` would clash with the message \
          `p.Storage`; rename one of the two, \
-         or set `service_name` of `p.storage` to give it another name in Rust only"
+         or set `service_name` for `p.storage` to rename it in Rust only"
     );
 }
 
@@ -275,9 +275,9 @@ fn rejects_services_whose_generated_items_clash() {
 service StorageNode { rpc Read(M) returns (M) { option (gorums.quorumcall) = true; } }";
     assert_eq!(
         only(Project::with_items(items).mistakes()),
-        "test.proto:6:1: test.StorageNode: the generated item `StorageNodeClient` would clash with an \
-         item of the service `test.Storage`; rename one of the two, \
-         or set `service_name` of `test.StorageNode` to give it another name in Rust only"
+        "test.proto:6:1: test.StorageNode: the generated item `StorageNodeClient` would clash with an item \
+         generated for the `test.Storage` service; rename one of the two, or set `service_name` for \
+         `test.StorageNode` to rename it in Rust only"
     );
 }
 
@@ -285,8 +285,8 @@ service StorageNode { rpc Read(M) returns (M) { option (gorums.quorumcall) = tru
 fn rejects_service_named_like_type_parameter() {
     assert_eq!(
         only(Project::with_items("service T {}").mistakes()),
-        "test.proto:5:1: test.T: the generated code needs the name `T` for itself; rename the service, \
-         or set `service_name` of `test.T` to give it another name in Rust only"
+        "test.proto:5:1: test.T: the name `T` is reserved by the generated code; rename the service, \
+         or set `service_name` for `test.T` to rename it in Rust only"
     );
 }
 
@@ -297,7 +297,7 @@ fn service_name_setting_resolves_clashes_and_keeps_wire_name() {
         [("message RaftServer {}", "Raft"), (&format!("service Data {call}"), "DataNode"), ("", "T")]
     {
         let project = Project::with_items(&format!("message M {{}} {others} service {service} {call}"));
-        assert!(only(project.mistakes()).contains(&format!("set `service_name` of `test.{service}` ")));
+        assert!(only(project.mistakes()).contains(&format!("set `service_name` for `test.{service}` ")));
 
         project.compile(configure().service_name(format!("test.{service}"), "Other")).unwrap();
         let code = project.output("test.rs");
@@ -349,7 +349,7 @@ fn rejects_wrong_import_path_for_options() {
     let source = "syntax = \"proto3\"; import \"gorums/gorums.proto\";";
     assert_eq!(
         only(Project::new(&[("test.proto", source)]).mistakes()),
-        "the options of gorums must be imported as \"gorums.proto\""
+        "the gorums options must be imported as \"gorums.proto\""
     );
 }
 
@@ -359,7 +359,10 @@ fn rejects_attribute_that_is_not_valid_rust() {
         .compile(configure().type_attribute(".", "#[derive("))
         .expect_err("the attribute is wrong");
     assert_eq!(error.kind(), ErrorKind::Messages);
-    assert!(error.to_string().starts_with("the code of package `test` is not Rust: "), "{error}");
+    assert!(
+        error.to_string().starts_with("the code generated for package `test` is not valid Rust: "),
+        "{error}"
+    );
 }
 
 #[test]

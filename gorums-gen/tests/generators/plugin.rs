@@ -144,11 +144,10 @@ fn warns_when_service_is_assumed_to_be_plain_grpc() {
 
     assert_eq!(
         warnings(""),
-        [
-            "test.proto:2:1: test.Uploads: it takes a stream of requests and has no option of gorums.proto, so it \
-          counts as an ordinary gRPC service; set `grpc_service` to `test.Uploads` if it is one, or else set `rpc` or \
-          `quorumcall` to `.test.Uploads`, or add `option (gorums.rpc) = true;`"
-        ]
+        ["test.proto:2:1: test.Uploads: it takes a stream of requests and uses no gorums.proto options, \
+             so it is treated as a plain gRPC service; if that is intended, set `grpc_service` to \
+             `test.Uploads`; otherwise, set `rpc` or `quorumcall` to `.test.Uploads`, or add \
+             `option (gorums.rpc) = true;`"]
     );
     assert_eq!(warnings("grpc_service=test.Uploads"), [""; 0]);
 }
@@ -188,7 +187,7 @@ fn rejects_invalid_parameters() {
     assert_eq!(
         storage("messages=perhaps,out_dir=/etc").error(),
         "parameter `messages=perhaps`: the value must be `true` or `false`\n\
-         parameter `out_dir=/etc`: the value must be a path in the output folder, without `.` and `..`"
+         parameter `out_dir=/etc`: the value must be a path inside the output directory, without `.` or `..`"
     );
     assert_eq!(storage("gorums_path=a b`").error(), "gorums_path: `a b`` is not a valid Rust path");
 }
@@ -309,7 +308,7 @@ fn prost_panic_becomes_error() {
         proto_file: vec![descriptor.encode_to_vec()],
     };
 
-    assert!(request.error().starts_with("prost cannot generate this: "), "{}", request.error());
+    assert!(request.error().starts_with("prost failed to generate code: "), "{}", request.error());
 }
 
 #[test]
@@ -326,8 +325,7 @@ fn rejects_unknown_syntax() {
             proto_file: vec![descriptor.encode_to_vec()],
         };
 
-        let expected =
-            format!("test.proto: the syntax `{syntax}` is not known; use proto3, proto2 or an edition");
+        let expected = format!("test.proto: unknown syntax `{syntax}`; use proto3, proto2 or an edition");
         assert_eq!(request.error(), expected);
     }
 }
@@ -363,7 +361,7 @@ fn binary_handles_command_line_flags() {
     assert_eq!(wrong.status.code(), Some(2));
     assert_eq!(
         String::from_utf8(wrong.stderr).unwrap(),
-        "protoc-gen-gorums: `--colour` is not an option; see protoc-gen-gorums --help\n"
+        "protoc-gen-gorums: unknown option `--colour`; see protoc-gen-gorums --help\n"
     );
 }
 
@@ -444,7 +442,7 @@ fn warns_about_streams_left_to_grpc_unless_service_is_mixed() {
         plugin::run(&request.encode_to_vec()).warnings
     };
 
-    assert!(warnings("")[0].contains("left to ordinary gRPC: `B`; set `mixed_service` to `S`"));
+    assert!(warnings("")[0].contains("treated as plain gRPC: `B`; set `mixed_service` to `S`"));
     assert_eq!(warnings("mixed_service=S,codec=S.A=Own"), [""; 0]);
 }
 
@@ -460,10 +458,8 @@ service S { rpc A(M) returns (M) { option (gorums.rpc) = true; } }";
     for both in ["grpc_service=S,mixed_service=S", "grpc_service=.,mixed_service=."] {
         assert_eq!(
             warnings(both),
-            [
-                "test.proto:2:1: S: both `grpc_service` and `mixed_service` match it, so it gets no code of gorums; \
-              change one of the two paths"
-            ]
+            ["test.proto:2:1: S: both `grpc_service` and `mixed_service` match it, so no gorums code is \
+                 generated for it; change one of the two paths"]
         );
     }
 

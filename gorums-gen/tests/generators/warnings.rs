@@ -80,7 +80,7 @@ fn does_not_warn_about_names_in_other_packages() {
 fn warns_about_message_setting_when_no_messages_are_generated() {
     assert_eq!(
         warnings(SHOP, "insert_include,bytes=.,extern_path=.ids=::ids"),
-        ["bytes: `.` has no effect, because this run generates no messages; give it to the plugin that does"]
+        ["bytes: `.` has no effect, because this run generates no messages; pass it to the plugin that does"]
     );
 }
 
@@ -88,10 +88,8 @@ fn warns_about_message_setting_when_no_messages_are_generated() {
 fn warns_when_only_part_of_package_is_generated() {
     assert_eq!(
         warnings(&["shop.proto"], ""),
-        [
-            "item.proto: this run generates the package `acme.shop` without this file, so the output is incomplete; pass \
-          all files in one run (with buf, set `strategy: all` and leave out `--path`)"
-        ]
+        ["item.proto: this run generates the package `acme.shop` without this file, so the output is \
+             incomplete; pass all files in one run (with buf, set `strategy: all` and omit `--path`)"]
     );
 
     for complete in ["messages=false", "extern_path=.acme.shop.Item=::items::Item"] {
