@@ -31,7 +31,8 @@ use crate::util::ordered::{OrderedMap, SortKey};
 /// [`find_source`](crate::NodeError::find_source) to distinguish the latter from a timeout.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "the call went on without this slow node after {waited:?}: see `queue_limit`, and `patience` for uploads"
+    "the call continued without this slow node after {waited:?}: see `queue_limit`, and `patience` for \
+     uploads"
 )]
 #[non_exhaustive]
 pub struct LeftBehind {

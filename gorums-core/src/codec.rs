@@ -47,12 +47,14 @@ pub use self::postcard::{Postcard, postcard};
 
 /// A type that can be used as a service's message with the default codec.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be a message of this service, because it is not a protobuf message",
+    message = "`{Self}` cannot be used as a message in this service, because it is not a protobuf message",
     label = "not a protobuf message",
-    note = "on a struct of yours, write `#[derive(Clone, PartialEq, prost::Message)]`, and a `#[prost(..)]` on each field",
-    note = "put an `Option`, a `Vec`, an array, a tuple, a map or an enum into a field of such a struct",
-    note = "or send any of these as a serde type: write `#[gorums::service(codec = \"cbor\")]`, and turn on the feature `cbor`",
-    note = "in place of tonic's `Request<T>` or `Response<T>`, write `T`"
+    note = "for your own struct, add `#[derive(Clone, PartialEq, prost::Message)]`, and a `#[prost(..)]` \
+            attribute on each field",
+    note = "to send an `Option`, a `Vec`, an array, a tuple, a map or an enum, wrap it in such a struct",
+    note = "or send any of these as a serde type: use `#[gorums::service(codec = \"cbor\")]` and enable the \
+            `cbor` feature",
+    note = "instead of tonic's `Request<T>` or `Response<T>`, use `T`"
 )]
 pub trait ProstMessage: Message + Default + Clone + 'static {}
 

@@ -73,7 +73,7 @@ macro_rules! priority {
         impl<$($param),*> $name<$($param),*> {
             /// Sets the order key for this priority.
             #[deprecated(note = "use `order_key(1)` for `Priority::Control`")]
-            #[must_use = "this returns the changed value"]
+            #[must_use = "this returns the modified value"]
             pub fn priority(self, priority: Priority) -> Self {
                 self.order_key(priority as u8)
             }

@@ -98,11 +98,11 @@ impl<'de> serde::Deserialize<'de> for NodeId {
 
 /// The error returned when a node id is not a number from 1 to 2^32 - 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a node id is a number from 1 to 4294967295")]
+#[error("a node id must be a number from 1 to 4294967295")]
 pub struct InvalidNodeId;
 
 /// A node id argument: a [`NodeId`] or a plain number.
-#[diagnostic::on_unimplemented(note = "for the id in a text, write `text.parse::<NodeId>()`")]
+#[diagnostic::on_unimplemented(note = "to parse an id from a string, use `text.parse::<NodeId>()`")]
 pub trait AsNodeId: sealed::Sealed {
     /// The id as a number. 0 is not a valid id.
     fn number(&self) -> u32;

@@ -46,7 +46,7 @@ use crate::server::{ServerHandle, TcpIncoming};
 /// ```
 ///
 /// Dropping a `System` stops the server immediately and closes the configuration's connections in the background.
-#[must_use = "dropping it ends the system"]
+#[must_use = "dropping it shuts down the system"]
 pub struct System {
     parts: SystemParts,
     serving: AbortOnDropHandle<()>,

@@ -200,7 +200,7 @@ pub(crate) async fn connect(
         .handshake(io)
         .await?;
 
-    let pings = connection.ping_pong().expect("a new connection has its pings");
+    let pings = connection.ping_pong().expect("a new connection should have a ping handle");
     let mut keepalive = Keepalive::new(pings, activity, options, Some(policy));
     let traffic_of_order_keys = keepalive.other_traffic.insert(SharedTraffic::default()).clone();
 
@@ -280,7 +280,7 @@ pub(crate) async fn accept(
         .handshake(io)
         .await?;
 
-    let pings = connection.ping_pong().expect("a new connection has its pings");
+    let pings = connection.ping_pong().expect("a new connection should have a ping handle");
     let mut keepalive = Keepalive::new(pings, activity, options, None);
     if let Some((delivery, times)) = grpc_client {
         keepalive.set_peer(times, Some(delivery));

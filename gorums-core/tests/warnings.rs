@@ -77,9 +77,9 @@ async fn timeout_error_mentions_longer_timeout_that_was_ignored() {
     let text = |result: Result<(), QuorumError>| result.unwrap_err().to_string();
 
     let error = fail_over(&patient, CallOptions::new(), 8).await.unwrap_err().to_string();
-    assert!(error.contains("had 5s, because the timeout of 30s of the configuration"), "{error}");
+    assert!(error.contains("after 5s, because the timeout of 30s set on the configuration"), "{error}");
     let error = text(patient.each(|node| node.work(8)).majority().await);
-    assert!(error.contains("had 5s, because the timeout of 30s of `each`"), "{error}");
+    assert!(error.contains("after 5s, because the timeout of 30s set on `each`"), "{error}");
     let error = text(nodes.each(|node| node.work(8)).no_timeout().majority().await);
     assert!(error.contains("add `.no_timeout()`"), "{error}");
 

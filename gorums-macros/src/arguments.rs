@@ -41,7 +41,8 @@ impl Arguments {
                     set_once(&mut mock, &key, || Ok(condition))
                 }
                 ("mock", _) => {
-                    let help = "write `mock`, for tests of this crate, or `mock(..)` with a condition as in `#[cfg(..)]`";
+                    let help = "write `mock` for this crate's tests, or `mock(..)` with a condition as in \
+                                `#[cfg(..)]`";
                     Err(syn::Error::new_spanned(&key, help))
                 }
                 ("package" | "crate", _) => Err(no_value(&key)),
@@ -102,7 +103,7 @@ pub(crate) fn set_once<T>(
     value: impl FnOnce() -> syn::Result<T>,
 ) -> syn::Result<()> {
     if slot.is_some() {
-        return Err(syn::Error::new_spanned(key, format!("`{key}` is given twice; remove one")));
+        return Err(syn::Error::new_spanned(key, format!("`{key}` is specified twice; remove one")));
     }
     *slot = Some(value()?);
     Ok(())
@@ -154,13 +155,13 @@ fn no_value(key: &Ident) -> syn::Error {
 
 fn package_name(value: &LitStr) -> syn::Result<String> {
     let name = value.value();
-    let help = "a package consists of names separated by dots, such as \"acme.storage.v1\"";
+    let help = "expected a package name made of dot-separated identifiers, such as \"acme.storage.v1\"";
     let valid = name.split('.').all(is_proto_name);
     if valid { Ok(name) } else { Err(syn::Error::new_spanned(value, help)) }
 }
 
 fn crate_path(value: &LitStr) -> syn::Result<TokenStream> {
-    let help = "this is not a path, such as \"::some::path\"";
+    let help = "expected a path, such as \"::some::path\"";
     let path = value.parse_with(Path::parse_mod_style);
     path.map(Path::into_token_stream).map_err(|_| syn::Error::new_spanned(value, help))
 }
@@ -173,8 +174,8 @@ pub(crate) fn codec(value: &LitStr, postcard: bool) -> syn::Result<Codec> {
         "prost" => Ok(Codec::Prost),
         "postcard" if postcard => Ok(Codec::Postcard),
         "postcard" => error(
-            "messages that are plain serde types need the feature `postcard` of the crate `gorums`: add \
-             `features = [\"postcard\"]` to it in Cargo.toml"
+            "plain serde messages require the `postcard` feature of `gorums`: add \
+             `features = [\"postcard\"]` to the dependency in Cargo.toml"
                 .to_owned(),
         ),
         other => error(format!(

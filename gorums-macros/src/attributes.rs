@@ -49,7 +49,7 @@ fn is_async_trait(attribute: &Attribute) -> bool {
 }
 
 const NO_ASYNC_TRAIT: &str =
-    "remove `#[async_trait]`, here and from implementations; a service has `async fn`s anyway";
+    "remove `#[async_trait]` here and from implementations; services support `async fn` natively";
 
 /// Reads the attributes of a method.
 pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMethod {
@@ -190,7 +190,7 @@ impl Arguments {
                     Err(syn::Error::new_spanned(&key, help))
                 }
                 ("upload", Value::None) if call_type.is_one_way() => {
-                    let help = "an upload has a reply: `#[rpc(upload)]` or `#[quorumcall(upload)]`";
+                    let help = "an upload needs a reply: use `#[rpc(upload)]` or `#[quorumcall(upload)]`";
                     Err(syn::Error::new_spanned(&key, help))
                 }
                 ("upload", Value::None) => set_once(&mut arguments.upload, &key, || Ok(())),
@@ -214,6 +214,6 @@ impl Arguments {
 
 fn wire_name(value: &LitStr) -> syn::Result<String> {
     let name = value.value();
-    let help = "the name on the wire is one that protobuf allows, such as \"ReadQC\"";
+    let help = "the wire name must be a valid protobuf identifier, such as \"ReadQC\"";
     if is_proto_name(&name) { Ok(name) } else { Err(syn::Error::new_spanned(value, help)) }
 }

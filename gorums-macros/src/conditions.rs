@@ -53,7 +53,7 @@ fn assume(mut service: ItemTrait, condition: &str, holds: bool) -> syn::Result<I
                 match parts(&attribute).filter(|(other, _)| other.to_string() == condition) {
                     None => method.attrs.push(attribute),
                     Some((_, rest)) if is_cfg && !rest.is_empty() => {
-                        let help = "`cfg` takes one condition; combine them with `all(..)` or `any(..)`";
+                        let help = "`cfg` takes one condition; combine several with `all(..)` or `any(..)`";
                         return Err(syn::Error::new_spanned(rest, help));
                     }
                     Some((_, rest)) if holds => {

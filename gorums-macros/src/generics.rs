@@ -17,7 +17,7 @@ pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration 
         match parameter {
             GenericParam::Type(syn::TypeParam { attrs, ident, bounds, default, .. }) => {
                 if let Some(attribute) = attrs.first() {
-                    errors.at(attribute, "a type parameter of a service has no attributes; remove this");
+                    errors.at(attribute, "a service's type parameters cannot have attributes; remove this");
                 }
                 generics.parameters.push((ident.clone(), default.as_ref().map(ToTokens::to_token_stream)));
                 generics.predicates.extend((!bounds.is_empty()).then(|| quote!(#ident: #bounds)));
@@ -25,12 +25,12 @@ pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration 
             GenericParam::Lifetime(_) => {
                 errors.at(
                     parameter,
-                    "a service has no lifetimes, because messages own their data; remove this",
+                    "a service cannot have lifetime parameters, because messages own their data; remove this",
                 );
             }
             GenericParam::Const(_) => {
-                let help =
-                    "a service has only type parameters; make the type that needs this constant a parameter";
+                let help = "a service cannot have const parameters; use a type parameter for the type that \
+                            needs this constant";
                 errors.at(parameter, help);
             }
         }
@@ -46,7 +46,10 @@ pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration 
     }
 
     for predicate in generics.predicates.iter().filter(|predicate| mentions(predicate, "Self")) {
-        errors.at(predicate, "callers share the bounds of a service, and have no `Self`; name the type");
+        errors.at(
+            predicate,
+            "a service's bounds cannot use `Self`, because they also apply to callers; name the type instead",
+        );
     }
 
     declaration

@@ -87,8 +87,9 @@ fn expand(
 
 /// Generates a compile error to replace the mock, under the same `cfg` condition.
 fn needs_testing(condition: &TokenStream) -> TokenStream {
-    let help = "`mock` needs the feature `testing` of the crate `gorums`: add it to the [dev-dependencies] in Cargo.toml, as \
-                `gorums = { version = \"..\", features = [\"testing\"] }`";
+    let help = "`mock` requires the `testing` feature of `gorums`: add \
+                `gorums = { version = \"..\", features = [\"testing\"] }` to [dev-dependencies] in \
+                Cargo.toml";
     quote!(#[cfg(#condition)] ::core::compile_error!(#help);)
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
     let mut signatures = Vec::new();
     for item in &item.items {
         let TraitItem::Fn(function) = item else {
-            errors.at(item, "a service has only methods; move this out of the trait");
+            errors.at(item, "a service can only contain methods; move this out of the trait");
             continue;
         };
 
@@ -96,10 +96,10 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
 /// Rejects `unsafe` and `auto`, which are valid on a trait but not on a service.
 fn check_qualifiers(item: &ItemTrait, errors: &mut Errors) {
     if let Some(token) = &item.unsafety {
-        errors.at(token, "a service is not unsafe; remove this");
+        errors.at(token, "a service cannot be `unsafe`; remove this");
     }
     if let Some(token) = &item.auto_token {
-        errors.at(token, "a service is no auto trait; remove this");
+        errors.at(token, "a service cannot be an auto trait; remove this");
     }
 }
 
@@ -131,7 +131,7 @@ fn method(function: &TraitItemFn, attributes: &attributes::OfMethod, errors: &mu
 
     Method {
         place: format!("fn {written_name}"),
-        rename_help: format!("rename it; to keep its name on the wire, add `name = \"{proto_name}\"`"),
+        rename_help: format!("rename it; to keep its wire name, add `name = \"{proto_name}\"`"),
         written_name,
         proto_name,
         call_type: attributes.call_type,

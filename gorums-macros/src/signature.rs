@@ -41,8 +41,8 @@ impl Signature {
     pub(crate) fn parse(function: &TraitItemFn, call_type: CallType, errors: &mut Errors) -> Option<Self> {
         let syntax = &function.sig;
         if is_rewritten(syntax) {
-            let help =
-                "`#[async_trait]` has rewritten this method; remove it, a service has `async fn`s anyway";
+            let help = "`#[async_trait]` has rewritten this method; remove it, because services support \
+                        `async fn` natively";
             errors.at(&syntax.ident, help);
             return None;
         }
@@ -105,26 +105,27 @@ fn parameters(syntax: &Syntax) -> Vec<&PatType> {
 /// Rejects the qualifiers and generics that are valid on a function but not on a service method.
 fn check_qualifiers(syntax: &Syntax, errors: &mut Errors) {
     if syntax.asyncness.is_none() {
-        errors.at(syntax.fn_token, "a method of a service must be `async`; write `async fn`");
+        errors.at(syntax.fn_token, "a service method must be `async`; write `async fn`");
     }
     if let Some(token) = &syntax.constness {
-        errors.at(token, "a method of a service is not `const`; remove this");
+        errors.at(token, "a service method cannot be `const`; remove this");
     }
     if let Some(token) = &syntax.unsafety {
-        errors.at(token, "a method of a service is not `unsafe`; remove this");
+        errors.at(token, "a service method cannot be `unsafe`; remove this");
     }
     if let Some(abi) = &syntax.abi {
-        errors.at(abi, "a method of a service is not `extern`; remove this");
+        errors.at(abi, "a service method cannot be `extern`; remove this");
     }
     if !syntax.generics.params.is_empty() {
-        let help = "a method of a service is not generic; name the types of its messages, or move the type parameters to the trait";
+        let help = "a service method cannot be generic; use concrete message types, or move the type \
+                    parameters to the trait";
         errors.at(&syntax.generics, help);
     }
     if let Some(clause) = &syntax.generics.where_clause {
-        errors.at(clause, "a method of a service is not generic; remove this");
+        errors.at(clause, "a service method cannot be generic; remove this");
     }
     if let Some(variadic) = &syntax.variadic {
-        errors.at(variadic, "a method of a service has a fixed number of arguments; remove this");
+        errors.at(variadic, "a service method cannot be variadic; remove this");
     }
 }
 
@@ -157,7 +158,7 @@ fn context(input: &PatType, errors: &mut Errors) -> Type {
         Type::Reference(reference) if reference.mutability.is_none() && reference.lifetime.is_none()
     );
     if !is_shared {
-        errors.at(&input.ty, "a handler borrows its context; write `ctx: &ServerContext`");
+        errors.at(&input.ty, "the context must be taken by reference; write `ctx: &ServerContext`");
     }
     (*input.ty).clone()
 }
@@ -165,7 +166,10 @@ fn context(input: &PatType, errors: &mut Errors) -> Type {
 /// Checks the arguments that the caller passes, and returns their names and types.
 fn arguments(inputs: &[&PatType], has_context: bool, errors: &mut Errors) -> Option<Vec<(Ident, Type)>> {
     if let Some(surplus) = inputs.get(MAX_ARGUMENTS) {
-        errors.at(surplus, format!("a method has at most {MAX_ARGUMENTS} arguments; put some into a struct"));
+        errors.at(
+            surplus,
+            format!("a method can have at most {MAX_ARGUMENTS} arguments; group some of them into a struct"),
+        );
     }
 
     let is_alone = inputs.len() == 1;
@@ -195,13 +199,17 @@ fn misplaced(ty: &Type) -> Option<&'static str> {
     let is_generic =
         |name| is_named(ty, name) && last_segment(ty).is_some_and(|last| !last.arguments.is_none());
     if names_context(ty) {
-        Some("the context must be the first parameter; move it behind `&self`")
+        Some("the context must be the first parameter; move it directly after `&self`")
     } else if is_generic("Updates") {
         Some(
-            "`Updates` is the last parameter of a streaming method; use `#[rpc(stream)]` or `#[quorumcall(stream)]`",
+            "`Updates` is only allowed as the last parameter of a streaming method; use `#[rpc(stream)]` or \
+             `#[quorumcall(stream)]`",
         )
     } else if is_generic("Requests") {
-        Some("`Requests` is the only argument of an upload; use `#[rpc(upload)]` or `#[quorumcall(upload)]`")
+        Some(
+            "`Requests` is only allowed as the sole argument of an upload; use `#[rpc(upload)]` or \
+             `#[quorumcall(upload)]`",
+        )
     } else {
         None
     }
@@ -221,14 +229,14 @@ fn only_name(pattern: &Pat) -> Ident {
 /// Parses an upload's only argument, `requests: Requests<Request>`.
 fn upload_argument(syntax: &Syntax, inputs: &[&PatType], errors: &mut Errors) -> Option<Vec<(Ident, Type)>> {
     if inputs.is_empty() {
-        return missing(syntax, "the stream of requests", "requests: Requests<Chunk>", errors);
+        return missing(syntax, "the request stream", "requests: Requests<Chunk>", errors);
     }
 
     let position = inputs.iter().position(|input| is_named(&input.ty, "Requests")).unwrap_or(0);
     for (_, other) in inputs.iter().enumerate().filter(|(index, _)| *index != position) {
         errors.at(
             other,
-            "an upload has only its stream of requests; send this in the first of them, or as metadata",
+            "an upload can only take its request stream; send this in the first request, or as metadata",
         );
     }
 
@@ -244,16 +252,16 @@ fn upload_argument(syntax: &Syntax, inputs: &[&PatType], errors: &mut Errors) ->
 /// full type.
 fn updates(syntax: &Syntax, inputs: &mut Vec<&PatType>, errors: &mut Errors) -> Option<(Type, Type)> {
     let Some(position) = inputs.iter().rposition(|input| is_named(&input.ty, "Updates")) else {
-        return missing(syntax, "the sender of the replies", "updates: Updates<ReadResponse>", errors);
+        return missing(syntax, "the reply sender", "updates: Updates<ReadResponse>", errors);
     };
 
     let input = inputs.remove(position);
     if position < inputs.len() {
-        errors.at(input, "the sender of the replies must be the last parameter; move it there");
+        errors.at(input, "the reply sender must be the last parameter; move it there");
     }
 
     let Some(response) = item_of(&input.ty, "Updates") else {
-        errors.at(&input.ty, "the type of the replies is missing; write `updates: Updates<ReadResponse>`");
+        errors.at(&input.ty, "the reply type is missing; write `updates: Updates<ReadResponse>`");
         return None;
     };
     Some((check_message(&response, "reply", errors)?, (*input.ty).clone()))
@@ -280,9 +288,9 @@ fn check_pattern(input: &PatType, has_body: bool, errors: &mut Errors) {
     };
 
     if !plain && !has_body {
-        errors.at(&input.pat, "a parameter must have a plain name; write one here");
+        errors.at(&input.pat, "expected a plain parameter name, not a pattern");
     }
     if let Some(attribute) = input.attrs.first() {
-        errors.at(attribute, "a parameter of a service's method has no attributes; remove this");
+        errors.at(attribute, "the parameters of a service method cannot have attributes; remove this");
     }
 }

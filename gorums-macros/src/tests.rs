@@ -149,14 +149,14 @@ fn reports_all_parse_errors_together() {
     assert_eq!(
         errors(quote!(package = "", color = "red"), item),
         [
-            "a package consists of names separated by dots, such as \"acme.storage.v1\"",
+            "expected a package name made of dot-separated identifiers, such as \"acme.storage.v1\"",
             "unknown argument `color`; use `package`, `crate`, `codec` or `mock`",
-            "a service has no lifetimes, because messages own their data; remove this",
+            "a service cannot have lifetime parameters, because messages own their data; remove this",
             "unknown attribute; a service can have docs, lint levels, `#[cfg]` and `#[deprecated]`",
-            "a service has only methods; move this out of the trait",
-            "a method of a service must be `async`; write `async fn`",
+            "a service can only contain methods; move this out of the trait",
+            "a service method must be `async`; write `async fn`",
             "a method must take `&self`, because calls run concurrently",
-            "an rpc replies; return a `Result<(), Status>`, or use `#[unicast]` to send no reply",
+            "an rpc must send a reply; return a `Result<(), Status>`, or use `#[unicast]` to send no reply",
         ]
     );
 }
@@ -177,13 +177,13 @@ fn reports_all_name_clashes_together() {
     assert_eq!(
         errors(quote!(), item),
         [
-            "`latency` would clash with the method `Node::latency`; rename it; to keep its name \
-         on the wire, add `name = \"Latency\"`",
-            "`nodes` would clash with the method `Configuration::nodes`; rename it; to keep its name \
-         on the wire, add `name = \"ReadIt\"`",
-            "`read_it` and `readIt` would both become `READ_IT` in Rust; rename it; to keep its name \
-         on the wire, add `name = \"Other\"`",
-            "`ReadIt` is also the name of `read_it` on the wire; give one of them another name",
+            "`latency` would clash with the method `Node::latency`; rename it; to keep its wire name, add \
+             `name = \"Latency\"`",
+            "`nodes` would clash with the method `Configuration::nodes`; rename it; to keep its wire name, \
+             add `name = \"ReadIt\"`",
+            "`read_it` and `readIt` would both become `READ_IT` in Rust; rename it; to keep its wire name, \
+             add `name = \"Other\"`",
+            "`ReadIt` is also the wire name of `read_it`; rename one of them",
             "the generated item `StorageNodeClient` would clash with the message type \
          `StorageNodeClient`; rename one of the two",
         ]
@@ -207,7 +207,7 @@ fn rejects_invalid_upload_methods() {
         errors(quote!(), item),
         [
             "an upload takes a stream of requests; write `requests: Requests<Chunk>`",
-            "an upload has a reply: `#[rpc(upload)]` or `#[quorumcall(upload)]`",
+            "an upload needs a reply: use `#[rpc(upload)]` or `#[quorumcall(upload)]`",
             "a method cannot have streams in both directions; remove `stream` or `upload`",
         ]
     );
@@ -220,8 +220,8 @@ fn postcard_codec_requires_its_feature() {
 
     assert_eq!(
         error.to_string(),
-        "messages that are plain serde types need the feature `postcard` of the crate `gorums`: add \
-         `features = [\"postcard\"]` to it in Cargo.toml"
+        "plain serde messages require the `postcard` feature of `gorums`: add `features = [\"postcard\"]` to \
+         the dependency in Cargo.toml"
     );
 
     assert_eq!(arguments::codec(&value, true).unwrap(), gorums_gen::model::Codec::Postcard);
@@ -268,7 +268,7 @@ fn mock_without_testing_feature_becomes_gated_compile_error() {
     let error = with_mock.strip_prefix(&code(quote!())).expect("the rest of the code should be unchanged");
 
     assert!(error.contains("# [cfg (feature = \"mocks\")] :: core :: compile_error !"), "{error}");
-    assert!(error.contains("needs the feature `testing` of the crate `gorums`"), "{error}");
+    assert!(error.contains("requires the `testing` feature of `gorums`"), "{error}");
 }
 
 #[test]
@@ -298,6 +298,6 @@ fn rejects_cfg_with_two_conditions() {
 
     assert_eq!(
         errors(quote!(), item),
-        ["`cfg` takes one condition; combine them with `all(..)` or `any(..)`"]
+        ["`cfg` takes one condition; combine several with `all(..)` or `any(..)`"]
     );
 }

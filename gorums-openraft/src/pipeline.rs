@@ -132,7 +132,7 @@ impl<C: RaftTypeConfig> Sent<C> {
             // Do not report the conflict: openraft would conclude that the peer lost acknowledged entries,
             // and panic. If it really did lose them, the retry will reveal that.
             AppendEntriesResponse::Conflict if self.is_pipelined => {
-                error("an append may have overtaken the one before it")
+                error("an append may have overtaken the previous one")
             }
             AppendEntriesResponse::Conflict => match self.previous.clone() {
                 Some(previous) => Ok(Err(StreamAppendError::Conflict(previous))),

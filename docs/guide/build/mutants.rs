@@ -24,7 +24,7 @@ pub(crate) fn write(file: &Path) -> Result<(), Box<dyn Error>> {
             "client_that_needs_both_coordinators",
             &tiers,
             &[("clone()).connect_lazy()?", "clone()).connect().await?")],
-            "the program of client",
+            "the program on client",
         ),
         mutant("lease_without_margin", &invariant, &[(" + 2 * MAX_SKEW", "")], "two lease holders"),
         mutant("swapped_arguments", &golden, &[swap], changed),

@@ -20,10 +20,10 @@ const REWORDINGS: &[(&str, &str)] = &[
     (": raise `max_message_size` on both ends", ""),
     (": raise `max_message_size`", ""),
     ("have the same schema and `max_message_size`", "run the same program"),
-    (": let it await `ctx.cancelled()`, or set `drop_abandoned_handlers`", ""),
+    (": have it await `ctx.cancelled()`, or set `drop_abandoned_handlers`", ""),
     (": handlers that wait should call `ctx.release()`, or be `concurrent`", ""),
     (": if handlers may overlap, mark the method `concurrent` or call `ctx.release()`", ""),
-    (": raise that limit, or give long calls such as streams an order key of their own", ""),
+    (": raise that limit, or give long calls such as streams their own order key", ""),
 ];
 
 /// Rewrites the library's advice in `message` in terms of command-line flags.

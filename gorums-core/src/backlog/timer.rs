@@ -188,15 +188,15 @@ async fn run(owner: Weak<dyn Owner>, work: &'static str) {
                     node,
                     address,
                     work,
-                    "node does not keep up: calls that do not need it no longer wait for it"
+                    "node is not keeping up: calls that do not need it will no longer wait for it"
                 );
             } else if lag_change == Some(false) && missed.is_none() {
                 // A backlog without a miss count also empties when its work is dropped, so the node may still
                 // be hung.
-                tracing::info!(node, work, "calls wait for the node again");
+                tracing::info!(node, work, "calls are waiting for the node again");
             } else if lag_change == Some(false) {
                 let missed = missed.zip(missed_before.take()).map(|(now, before)| now - before);
-                tracing::info!(node, address, work, missed, "node keeps up again, but has missed requests");
+                tracing::info!(node, address, work, missed, "node has caught up, but missed some requests");
             }
 
             wake_all(&woken);

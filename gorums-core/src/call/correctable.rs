@@ -91,7 +91,7 @@ impl<Resp> Correctable<Resp> {
         match (&self.latest_reply, &self.levels.error) {
             (Some(latest), _) if self.levels.reached >= level => Ok(latest),
             (_, Some(error)) => Err(error.clone()),
-            _ => unreachable!("a call that does not reach a level ends with an error"),
+            _ => unreachable!("the call returns an error if it does not reach a level"),
         }
     }
 

@@ -60,7 +60,7 @@ impl Decision {
         results: &mut impl Results<T>,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        debug_assert!(self.verdict.is_some(), "the rule has not been given its nodes");
+        debug_assert!(self.verdict.is_some(), "the rule was polled before it was given its nodes");
 
         loop {
             match self.verdict {

@@ -129,7 +129,7 @@ impl PendingDetach {
             Detach::Accepted => {}
             Detach::Dropped => work.fail(node, Duration::ZERO),
             Detach::Blocked => {
-                tracing::debug!(node = %node.id(), "call waits for room in the node's backlog");
+                tracing::debug!(node = %node.id(), "call is waiting for room in the node's backlog");
 
                 let ignores_handler = match work {
                     UnsentWork::Request(unsent) => unsent.call_needs_node,

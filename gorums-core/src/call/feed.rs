@@ -131,7 +131,12 @@ impl Feed {
                 self.patience.unwrap_or_else(|| UPLOAD_PATIENCE + uploads.time_for_one_turn_each());
 
             if is_lagging || time_left.is_zero() || waited >= patience {
-                tracing::debug!(node = %node.id(), ?waited, is_lagging, "upload goes on without a slow node");
+                tracing::debug!(
+                    node = %node.id(),
+                    ?waited,
+                    is_lagging,
+                    "upload is continuing without a slow node"
+                );
                 uploads.forfeit_patience();
                 let cause = Arc::new(LeftBehind { waited });
                 fail_upload_at_node(node, id, Fault::sent(NodeErrorKind::DeadlineExceeded, Some(cause)));
@@ -216,7 +221,7 @@ impl Feed {
     /// Fails the upload at every node, because the user's stream has failed.
     fn abort(&mut self, id: MessageId, nodes: &[Node], error: Source) {
         self.chunk_source = None;
-        let status = Status::cancelled(format!("the stream of requests failed at the caller: {error}"));
+        let status = Status::cancelled(format!("the caller's request stream failed: {error}"));
         let fault = Fault::sent(NodeErrorKind::Status(status), Some(error));
         for node in nodes {
             fail_upload_at_node(node, id, fault.clone());

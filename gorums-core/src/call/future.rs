@@ -108,7 +108,9 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     #[doc(alias = "hinted handoff")]
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Replies<Resp>), QuorumError> {
         let value = poll_fn(|cx| self.poll_output(cx, Flight::poll_succeed_with_stragglers)).await?;
-        let Lazy::Started(mut replies) = self.call else { unreachable!("a call that has a result was sent") };
+        let Lazy::Started(mut replies) = self.call else {
+            unreachable!("a call with a result must have been started")
+        };
         replies.reader.put_back_failures(self.decision.errors);
         Ok((value, replies))
     }
@@ -239,7 +241,7 @@ impl<D, F> Lazy<D, F> {
         if let Self::Described(description) = self {
             *self = Self::Started(start(description));
         }
-        let Self::Started(started) = self else { unreachable!("it was just started") };
+        let Self::Started(started) = self else { unreachable!("the call was just started") };
         started
     }
 }

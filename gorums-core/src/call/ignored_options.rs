@@ -37,8 +37,8 @@ pub(super) fn warn_of_staged_call(targets: &Targets, options: &CallOptions, meth
             &WARNED,
             method,
             format_args!(
-                "a failover does not send the metadata that its configuration has from `with_options`, such as `{key}`: \
-                 pass the same options to the call, with `.options(..)`"
+                "a failover does not send metadata set on its configuration by `with_options`, such as \
+                 `{key}`: pass the same options to the call with `.options(..)`"
             ),
         );
     }
@@ -62,7 +62,8 @@ pub(super) fn warn_of_attempt_timeout(targets: &Targets, options: &CallOptions, 
     static WARNED: Once = Once::new();
     if own_retry(targets, options).is_some_and(|retry| retry.timeout_of_attempts().is_some()) {
         let text = format_args!(
-            "an uncancellable call ignores its `attempt_timeout`, which would cancel a request: use `timeout`"
+            "an uncancellable call ignores `attempt_timeout`, because it would cancel a request: use \
+             `timeout` instead"
         );
         warn_once(&WARNED, method, text);
     }
@@ -73,8 +74,8 @@ pub(super) fn warn_if_retry_lacks_rounds(retry: &Retry, method: &str) {
     static WARNED: Once = Once::new();
     if retry.has_retries_or_attempt_timeout() && !retry.has_rounds() {
         let text = format_args!(
-            "a staged call or a failover ignores its `retry`: add `.rounds()` to the `Retry`, so that the call asks \
-             its nodes again"
+            "staged calls and failovers ignore a `retry` without rounds: add `.rounds()` to the `Retry` so \
+             that the call retries its nodes"
         );
         warn_once(&WARNED, method, text);
     }
@@ -88,7 +89,8 @@ pub(super) fn reject_uncancellable_stages(method: &str, is_failover: bool) -> St
 
     let other = if is_failover { "failover" } else { "staged" };
     let text = format!(
-        "`uncancellable` cannot be combined with `{other}`, which asks only some nodes, so nothing was sent: remove one of the two"
+        "`uncancellable` cannot be combined with `{other}`, which contacts only some nodes, so nothing was \
+         sent: remove one of them"
     );
     warn_once(&WARNED, method, format_args!("{text}"));
     never_sent(Code::InvalidArgument, text)
@@ -144,7 +146,7 @@ pub(super) fn with_timeout_of_each<T: 'static>(
 #[cold]
 pub(super) fn note_timeout_of_each(flight: &Flight, error: &mut NodeError) {
     let timeout = TIMEOUT_OF_EACH.try_with(|timeout| *timeout).ok();
-    note_longer_timeout(flight, error, timeout, "`each` does not apply to its steps");
+    note_longer_timeout(flight, error, timeout, "`each` does not apply to the calls inside it");
 }
 
 /// If a failover hit its default timeout, notes in its error that the configuration's longer timeout did not
@@ -168,7 +170,8 @@ fn note_longer_timeout(flight: &Flight, error: &mut NodeError, ignored: Option<T
             Timeout::Never => ("`no_timeout`".to_owned(), "no_timeout()"),
         };
         error.set_note(format!(
-            "the call had {applied:?}, because the {ignored} of {why}: add `.{fix}` to the call"
+            "the call timed out after {applied:?}, because the {ignored} set on {why}: add `.{fix}` to the \
+             call"
         ));
     }
 }

@@ -103,7 +103,14 @@ impl CallTelemetry {
         }
 
         let node = error.node().get();
-        tracing::debug!(target: TRACING_TARGET, parent: &self.span, node, after = ?retry_delay, %error, "failed, asked again");
+        tracing::debug!(
+            target: TRACING_TARGET,
+            parent: &self.span,
+            node,
+            after = ?retry_delay,
+            %error,
+            "attempt failed, retrying"
+        );
     }
 
     /// Records the outcome of a one-way call that does not wait for the handover. `errors` are from the nodes

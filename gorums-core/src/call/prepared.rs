@@ -83,7 +83,11 @@ impl PreparedRequests {
         now: Instant,
     ) {
         if flight.with_entry(|entry| entry.release_held_request(target, now)) == Some(true) {
-            tracing::debug!(node = %flight.node(target).id(), method = flight.method, "call asks a node that it held back");
+            tracing::debug!(
+                node = %flight.node(target).id(),
+                method = flight.method,
+                "sending a held-back request to the node"
+            );
             self.offer(flight, target, if_down, now);
         }
     }

@@ -60,7 +60,7 @@ pub(super) fn with_reply<Resp>(
 ) -> Result<Resp, NodeError> {
     match (result, current.replace(None)) {
         (Ok(()), Some(reply)) => Ok(reply),
-        (Ok(()), None) => unreachable!("each success has a current reply"),
+        (Ok(()), None) => unreachable!("every successful node should have a current reply"),
         (Err(error), _) => Err(error),
     }
 }

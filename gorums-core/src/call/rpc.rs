@@ -96,7 +96,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
             && !Arc::ptr_eq(description.setup.targets.get(0).channel().pool(), nodes.pool())
         {
             let reason = "the failover nodes do not share their connections with this node: use the \
-                          configuration that this node is from, or one that was derived from it";
+                          configuration that this node belongs to, or one derived from it";
             let reject = move |_, node: &Node| {
                 Err(NodeError::from_status(node, never_sent(Code::InvalidArgument, reason.into())))
             };
@@ -146,7 +146,7 @@ impl<Req: fmt::Debug, Resp> fmt::Debug for Rpc<Req, Resp> {
 
 /// The future for an RPC that has been sent. Like an [`Rpc`], it resolves to the node's reply or an error. Dropping it
 /// cancels the call, unless it is uncancellable.
-#[must_use = "dropping it gives the call up"]
+#[must_use = "dropping it abandons the call"]
 pub struct RpcFuture<Resp> {
     replies: Replies<Resp>,
 }

@@ -55,7 +55,8 @@ struct Stripe<Req>(Result<Vec<Req>, BoxError>);
 impl<Req> UploadItem<Req> for Stripe<Req> {
     fn into_request(item: Self) -> Result<Req, BoxError> {
         item.0?;
-        Err("an item of `scatter` is not a single request: pass its stream directly to an upload".into())
+        Err("a `scatter` item cannot be sent as a single request: pass its stream directly to an upload"
+            .into())
     }
 
     fn __into_step(item: Self) -> Result<Step<Req>, BoxError> {

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 /// No type implements this trait, so a [`QuorumCall`](crate::QuorumCall) is not a future. If you await one
 /// without a terminal, the compiler prints the messages below.
 #[diagnostic::on_unimplemented(
-    message = "this call does not say how many nodes it waits for",
+    message = "this call does not specify how many nodes to wait for",
     label = "add `.majority()`, `.all()` or another terminal before `.await`",
     note = "to read a value, add `.newest()`; to continue without waiting, call `.send()`"
 )]

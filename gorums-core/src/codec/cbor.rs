@@ -61,8 +61,8 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Cbor {
         };
 
         arguments::resize(&bytes, sent, count).and_then(|resized| Self::decode(&resized)).map_err(|error| {
-            let rule = "a method can gain arguments only at its end, and each has to be an `Option`";
-            format!("it has {sent} arguments, and this node takes {count}; {rule}: {error}").into()
+            let rule = "new arguments must be added at the end, and each must be an `Option`";
+            format!("the request has {sent} arguments, but this node expects {count}; {rule}: {error}").into()
         })
     }
 

@@ -58,8 +58,8 @@ impl Findings {
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 enum Refusal {
     #[error(
-        "the field `{0}` is skipped, so the receiver would read other bytes in its place; remove \
-         `skip_serializing_if`, or use the codec `cbor`"
+        "the `{0}` field is skipped, so the receiver would misread the bytes that follow; remove \
+         `skip_serializing_if`, or use the `cbor` codec"
     )]
     SkippedField(&'static str),
     #[error("a `Some` that holds `None`, `()` or null would arrive as `None`; use an enum instead")]

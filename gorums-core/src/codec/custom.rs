@@ -34,7 +34,7 @@ use crate::codec::{Encoding, Format, MessageError};
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a codec for `{T}`",
     note = "derive the traits that the codec needs on the message, or implement `gorums::Codec<{T}>` for `{Self}`",
-    note = "in place of tonic's `Request<T>` or `Response<T>`, write `T`"
+    note = "instead of tonic's `Request<T>` or `Response<T>`, use `T`"
 )]
 pub trait Codec<T> {
     /// For a compressing codec, a function that returns the length to which [`decode`](Self::decode) would expand these

@@ -101,7 +101,8 @@ impl Limits<'_> {
     /// Charges one element to the budget, if `counts` is set.
     fn element(&self, counts: bool) -> Result<(), Reason> {
         let left = self.elements.get().checked_sub(usize::from(counts));
-        self.elements.set(left.ok_or_else(|| Reason("it has more elements than bytes".to_owned()))?);
+        self.elements
+            .set(left.ok_or_else(|| Reason("it declares more elements than it has bytes".to_owned()))?);
         Ok(())
     }
 }

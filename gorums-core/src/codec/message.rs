@@ -95,7 +95,9 @@ impl<T> AnyMessage for Typed<T> {
     }
 
     fn encode_unmeasured(&self) -> Result<Bytes, MessageError> {
-        let Encoding::Whole { encode, .. } = self.codec.encoding else { unreachable!("it can be measured") };
+        let Encoding::Whole { encode, .. } = self.codec.encoding else {
+            unreachable!("expected an unmeasured encoding")
+        };
         encode(&self.message)
     }
 

@@ -32,7 +32,7 @@ impl Payload {
             Opened::Bytes(bytes) => decode(bytes),
             Opened::Value(value) => match value.downcast::<Typed<T>>() {
                 Ok(typed) => Ok(typed.message),
-                Err(_) => unreachable!("it was asked for its type"),
+                Err(_) => unreachable!("the payload's type was already checked"),
             },
             Opened::Unencodable(error) => Err(error),
         }

@@ -60,11 +60,12 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Format<T> 
 
 /// A type that can be used as a service's message with the postcard codec.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be a message of this service, because serde cannot serialize and deserialize it",
+    message = "`{Self}` cannot be used as a message in this service, because serde cannot serialize and \
+               deserialize it",
     label = "not a message",
-    note = "write `#[derive(Clone, serde::Serialize, serde::Deserialize)]` on it; it must own its data, and be \
-            `Send` and `Sync`",
-    note = "in place of tonic's `Request<T>` or `Response<T>`, write `T`"
+    note = "add `#[derive(Clone, serde::Serialize, serde::Deserialize)]` to the type; it must own its data, \
+            and be `Send` and `Sync`",
+    note = "instead of tonic's `Request<T>` or `Response<T>`, use `T`"
 )]
 pub trait SerdeMessage: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {}
 

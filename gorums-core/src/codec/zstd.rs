@@ -28,8 +28,8 @@ pub struct Zstd<C, const LIMIT: usize = { 4 << 20 }>(PhantomData<C>);
 impl<C, const LIMIT: usize> Zstd<C, LIMIT> {
     fn check_len(len: usize) -> Result<usize, CodecError> {
         if len > LIMIT {
-            let help = "send less, or raise the limit in `Zstd<_, LIMIT>`";
-            return Err(format!("it has {len} bytes uncompressed, and the limit is {LIMIT}; {help}").into());
+            let help = "send less data, or raise the limit in `Zstd<_, LIMIT>`";
+            return Err(format!("it is {len} bytes uncompressed, but the limit is {LIMIT}; {help}").into());
         }
         Ok(len)
     }

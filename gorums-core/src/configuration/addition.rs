@@ -144,7 +144,7 @@ fn check_address(address: &str) -> Result<(), ConfigError> {
     let bad = |reason| Err(ConfigError::BadAddress { address: address.to_owned(), reason });
     // Avoid `str::contains`, which would compile in a large substring search routine.
     if address.as_bytes().windows(3).any(|bytes| bytes == b"://") {
-        return bad("it has a scheme: only `host:port` is wanted");
+        return bad("it must not include a scheme");
     }
 
     let Some((host, port)) = address.rsplit_once(':') else {
@@ -164,9 +164,9 @@ fn check_address(address: &str) -> Result<(), ConfigError> {
     }
 
     match address.parse::<http::uri::Authority>() {
-        Ok(authority) if authority.as_str().contains('@') => bad("it must not have a user"),
+        Ok(authority) if authority.as_str().contains('@') => bad("it must not include a user name"),
         Ok(_) => Ok(()),
-        Err(_) => bad("its host is not a name or an IP address"),
+        Err(_) => bad("its host is not a valid host name or IP address"),
     }
 }
 
@@ -188,10 +188,10 @@ mod tests {
             ("localhost:65536", "its port is not a number from 1 to 65535"),
             ("localhost:0", "port 0 cannot be dialled"),
             (":80", "it has no host"),
-            ("http://localhost:80", "it has a scheme: only `host:port` is wanted"),
+            ("http://localhost:80", "it must not include a scheme"),
             ("::1:80", "an IPv6 address needs brackets"),
-            ("a b:80", "its host is not a name or an IP address"),
-            ("me@host:80", "it must not have a user"),
+            ("a b:80", "its host is not a valid host name or IP address"),
+            ("me@host:80", "it must not include a user name"),
         ] {
             match check_address(bad) {
                 Err(ConfigError::BadAddress { address, reason: found }) => {

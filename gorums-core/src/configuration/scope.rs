@@ -15,7 +15,7 @@ use crate::quorum::tally::Quorum;
 ///
 /// Its functions take no `self`, so that they do not clash with service methods.
 #[diagnostic::on_unimplemented(
-    message = "this client trait has the calls on a `Configuration`, not on `{Self}`",
+    message = "this client trait is for calls on a `Configuration`, not on `{Self}`",
     label = "for calls on one node, import the service's other client trait, whose name ends in `NodeClient`"
 )]
 pub trait QuorumTarget<Q = Undecided>: sealed::Sealed {
@@ -91,12 +91,13 @@ impl QuorumTarget<Decided> for QuorumConfiguration {
 ///
 /// Its functions take no `self`, so that they do not clash with service methods.
 #[diagnostic::on_unimplemented(
-    message = "this client trait has the calls on a `Node`, not on `{Self}`",
+    message = "this client trait is for calls on a `Node`, not on `{Self}`",
     label = "this calls one node",
     note = "to call all nodes, mark the method `#[quorumcall]`, or for a .proto file, use `option (gorums.quorumcall) = true;` or \
             the `quorumcall` setting; for a one-way method, write `multicast`",
-    note = "if the method is already marked, import the service's other client trait, whose name has `Client` in place of `NodeClient`",
-    note = "to call one node, take it first: `configuration.node(1)`, or one of `configuration.nodes()`"
+    note = "if the method is already marked, import the service's other client trait, whose name ends in \
+            `Client` instead of `NodeClient`",
+    note = "to call one node, select it first with `configuration.node(1)` or `configuration.nodes()`"
 )]
 pub trait NodeTarget: sealed::Sealed {
     #[doc(hidden)]

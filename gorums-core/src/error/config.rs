@@ -32,7 +32,7 @@ pub enum ConfigError {
         address: String,
     },
     /// Two nodes have the same id.
-    #[error("node id {id} is given twice, for {first} and {second}: each node needs its own id")]
+    #[error("node id {id} is listed twice, for {first} and {second}: each node needs its own id")]
     DuplicateId {
         /// The id.
         id: NodeId,
@@ -53,7 +53,8 @@ pub enum ConfigError {
     },
     /// An address is not of the form `host:port`.
     #[error(
-        "bad address {address:?}: {reason}; write it as \"host:port\", such as \"10.0.0.1:8080\" or \"[::1]:80\""
+        "bad address {address:?}: {reason}; use the form \"host:port\", such as \"10.0.0.1:8080\" or \
+         \"[::1]:80\""
     )]
     BadAddress {
         /// The address.
@@ -67,7 +68,7 @@ pub enum ConfigError {
     )]
     SeparatePools,
     /// A server's peers and clients cannot be extended: they come and go with their connections.
-    #[error("you cannot add peers or clients of a server: they join when they connect")]
+    #[error("cannot add nodes to a server's peers or clients: they join when they connect")]
     Inbound,
     /// The function was not called from within a Tokio runtime.
     #[error(
@@ -84,7 +85,7 @@ pub enum ConfigError {
     )]
     UnknownNodes(Vec<u32>),
     /// [`Clients::new`](crate::Clients::new) was given no clients.
-    #[error("a quorum needs at least one client: pass pairs of an id and a client to `Clients::new`")]
+    #[error("a quorum needs at least one client: pass (id, client) pairs to `Clients::new`")]
     NoClients,
     /// A [`Committee`](crate::Committee) is invalid, or incompatible with this process.
     #[error("the committee cannot be used: {reason}")]
@@ -119,7 +120,8 @@ fn list(errors: &[NodeError]) -> String {
 pub enum ServerError {
     /// The id is not a valid member id.
     #[error(
-        "{id} is not a valid member id: ids are from 1 to 1048575, and the server itself is one of the members"
+        "{id} is not a valid member id: ids range from 1 to 1048575, and the server itself must be one of \
+         the members"
     )]
     BadId {
         /// The id.

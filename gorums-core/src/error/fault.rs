@@ -70,7 +70,7 @@ impl Fault {
     /// Returns a short description of the fault, without its node or source.
     pub(crate) fn description(&self) -> &dyn fmt::Display {
         match (self.is_abandoned(), self.sent) {
-            (true, false) => &"not asked, as the call had ended already",
+            (true, false) => &"not sent, because the call had already ended",
             (true, true) => &NodeErrorKind::Cancelled,
             _ if self.exceeded_limit() == Some(TimeLimit::Attempt) => {
                 &"no reply within the `attempt_timeout`"

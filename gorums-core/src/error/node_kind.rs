@@ -87,7 +87,7 @@ impl fmt::Display for NodeErrorKind {
         f.write_str(match self {
             Self::Function(_) => "the function failed",
             Self::Status(status) if ambiguity::is_unsent(status) => {
-                return write!(f, "refused at the caller: {}", OneLine(status.message()));
+                return write!(f, "rejected locally: {}", OneLine(status.message()));
             }
             Self::Status(status) if status.message().is_empty() => {
                 return write!(f, "the node answered {:?}", status.code());
@@ -95,18 +95,20 @@ impl fmt::Display for NodeErrorKind {
             Self::Status(status) => {
                 return write!(f, "the node answered {:?}: {}", status.code(), OneLine(status.message()));
             }
-            Self::Unavailable => "no connection, never sent (is the node up, and its address right?)",
+            Self::Unavailable => {
+                "no connection, never sent (is the node running, and is its address correct?)"
+            }
             Self::ConnectionLost => {
                 "the connection broke after the request was sent, so it may have taken effect"
             }
             Self::DeadlineExceeded => "no reply before the deadline",
-            Self::Cancelled => "not waited for, as the call had ended already",
+            Self::Cancelled => "the call ended without waiting for this node",
             Self::QueueFull => "its queue is full: await calls before you send more, or raise `queue_limit`",
-            Self::Lagging => "the node does not keep up, so the request was never sent",
+            Self::Lagging => "the node is not keeping up, so the request was never sent",
             Self::Overloaded => {
-                "overloaded: the call was sent to no node; try again later, or call less often"
+                "overloaded: the call was not sent to any node; try again later, or reduce the call rate"
             }
-            Self::Encode => "the request could not be encoded, never sent",
+            Self::Encode => "the request could not be encoded, so it was never sent",
             Self::Decode => {
                 "its reply could not be decoded (do both ends have the same schema and `max_message_size`?)"
             }

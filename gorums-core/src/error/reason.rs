@@ -65,14 +65,16 @@ impl Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoQuorum { failed, .. } if failed.is_empty() => f.write_str("these nodes have no quorum"),
+            Self::NoQuorum { failed, .. } if failed.is_empty() => {
+                f.write_str("these nodes cannot form a quorum")
+            }
             Self::NoQuorum { failed, .. } => {
                 let ids: Vec<_> = failed.iter().map(ToString::to_string).collect();
                 let plural = if ids.len() > 1 { "s" } else { "" };
                 write!(f, "there is no quorum without node{plural} {}", ids.join(", "))
             }
             Self::NoMatch { needed, possible, .. } => {
-                write!(f, "{needed} equal replies were needed, and at most {possible} are possible")
+                write!(f, "{needed} equal replies were needed, but at most {possible} are possible")
             }
             Self::NoAgreement { values, .. } => {
                 write!(f, "no value can get a quorum (distinct replies: {values})")

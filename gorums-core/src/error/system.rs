@@ -19,10 +19,12 @@ use crate::error::{ConfigError, ServerError, print};
 #[non_exhaustive]
 pub enum SystemError {
     /// The local node's id is missing.
-    #[error("the id of this member is missing: pass it to `.own(id)`")]
+    #[error("this member's id is missing: set it with `.own(id)`")]
     NoOwnId,
     /// The local node is not among the members.
-    #[error("own id {id} is not among the nodes {members:?}: add this member's own address to them")]
+    #[error(
+        "the local id {id} is not among the nodes {members:?}: add this member's own address to the list"
+    )]
     NotAMember {
         /// The local node's id.
         id: u32,
@@ -30,7 +32,7 @@ pub enum SystemError {
         members: Vec<u32>,
     },
     /// The configuration options specify nodes, but the system already supplies them.
-    #[error("add the nodes to the builder of the system, and not to that of its configuration")]
+    #[error("add the nodes to the system builder, not to its configuration builder")]
     NodesTwice,
     /// The members do not form a valid configuration.
     #[error(transparent)]

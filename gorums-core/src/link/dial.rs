@@ -178,7 +178,7 @@ impl Dialler {
         let mut served = stream.serve().await;
         self.publish_main_connection(MainConnection::Dialling);
         if served.is_ok() {
-            tracing::debug!(%node, key, epoch, "stream retires");
+            tracing::debug!(%node, key, epoch, "retiring stream");
             stream.connection_state.retire_signal.cancel();
             served = boxed(stream.retire()).await;
             // Keep the error if the main stream was short-lived, so that the back-off still applies to a

@@ -58,8 +58,8 @@ pub(crate) trait CurrentRequest: Send + Sync {
 /// the same node.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the handler of {method} waits for another request of its own caller, which cannot start before the handler \
-     returns: call `ctx.release()` first"
+    "the handler of {method} is waiting for another request from the same caller, which cannot start until \
+     the handler returns: call `ctx.release()` first"
 )]
 struct TurnHeld {
     method: &'static str,

@@ -62,7 +62,7 @@ impl Change {
         let has_joined = members.get(joins) == Some(address);
         let reject = |reason: String| Err(Status::invalid_argument(reason));
         if *joins == 0 && (*leaves == 0 || !address.is_empty()) {
-            return reject("node id 0 is not allowed: ids are numbers from 1 up".to_owned());
+            return reject("node id 0 is not allowed: ids start at 1".to_owned());
         }
 
         if *joins != 0 {

@@ -61,7 +61,8 @@ impl Member {
             }
             if view.epoch == u64::MAX {
                 return Err(Status::out_of_range(
-                    "the view has the highest possible epoch, so no change can follow it; start a new system",
+                    "the view has reached the maximum epoch, so it cannot be changed again; start a new \
+                     system",
                 ));
             }
 
@@ -90,11 +91,11 @@ impl Member {
             } else if wanted == view.members {
                 return Ok(view.clone());
             } else if has_begun {
-                return Err(Status::cancelled("the change was taken back by another one"));
+                return Err(Status::cancelled("the change was reverted by another change"));
             } else {
                 _joining = self.check(&current, &wanted, deadline).await?;
                 if caller.is_cancelled() {
-                    return Err(Status::cancelled("the caller went away before the change began"));
+                    return Err(Status::cancelled("the caller stopped waiting before the change began"));
                 }
                 view.towards(wanted.clone())
             };
@@ -130,7 +131,7 @@ impl Member {
             let own = current.view.clone();
             let call = call.map_reply(move |reply, node| match reply {
                 Ok(learned) if knows_ids && node.id() != learned.id => {
-                    let reason = format!("node {} answers at the address of node {}", learned.id, node.id());
+                    let reason = format!("node {} answered at the address of node {}", learned.id, node.id());
                     Err(NodeError::from_status(node, Status::unavailable(reason)))
                 }
                 Ok(learned) if own.relation(&learned.view) != Relation::Same => {
@@ -158,7 +159,7 @@ impl Member {
         reconnect(&current.nodes, &current.view.quorums(Quorum::Majority), deadline).await;
         transfer(self.members.for_transfer()).await.map_err(|error| {
             Status::aborted(format!(
-                "the transfer to the next members failed, and the change is still under way: {error}"
+                "the transfer to the next members failed, and the change is still in progress: {error}"
             ))
         })
     }
@@ -173,19 +174,18 @@ impl Member {
         wanted: &Nodes,
         deadline: Option<Instant>,
     ) -> Result<Configuration, Status> {
-        let invalid =
-            |reason: String| Status::invalid_argument(format!("these cannot be the members: {reason}"));
+        let invalid = |reason: String| Status::invalid_argument(format!("invalid member list: {reason}"));
         let nodes = ids(wanted);
         if let Some([read, write]) = &self.quorums {
             if ![read, write].iter().all(|system| system.is_quorum(&nodes, &|_| true)) {
-                return Err(invalid(format!("{:?} have no quorum", wanted.keys())));
+                return Err(invalid(format!("nodes {:?} cannot form a quorum", wanted.keys())));
             }
 
             let majority: Shared = Arc::new(Quorum::Majority);
             for (first, second, requirement) in [
-                (read, write, "each read quorum has to intersect each write quorum"),
-                (read, &majority, "each read quorum has to intersect each majority"),
-                (write, &majority, "each write quorum has to intersect each majority"),
+                (read, write, "every read quorum must intersect every write quorum"),
+                (read, &majority, "every read quorum must intersect every majority"),
+                (write, &majority, "every write quorum must intersect every majority"),
             ] {
                 let found = disjoint_quorums((first, &nodes), (second, &nodes));
                 if let Some(disjoint) = found.map_err(|error| invalid(error.to_string()))? {
@@ -200,8 +200,10 @@ impl Member {
         let moves_itself =
             wanted.get(&self.id).zip(current.view.members.get(&self.id)).is_some_and(|(new, old)| new != old);
         if moves_itself && wanted.len() > 1 && nodes.iter().any(|node| node.channel().is_local()) {
-            let reason =
-                format!("node {} cannot check its own new address: another member has to move it", self.id);
+            let reason = format!(
+                "node {} cannot verify its own new address: request the move from another member",
+                self.id
+            );
             return Err(Status::unavailable(reason));
         }
 
@@ -216,7 +218,8 @@ impl Member {
             let call = QuorumTarget::quorum_call(&nodes, &LEARN, View::default());
             call.decide(gather_from(Quorum::Majority)).await.map_err(|error| {
                 Status::failed_precondition(format!(
-                    "all calls would fail, because no majority of nodes {:?} answers: first start, remove or replace those that are down{}",
+                    "all calls would fail, because a majority of nodes {:?} is not reachable: first start, \
+                     remove or replace the nodes that are down{}",
                     wanted.keys(),
                     failures(&error)
                 ))
@@ -230,11 +233,12 @@ impl Member {
             let call = QuorumTarget::quorum_call(&joining, &LEARN, view.clone());
             for (id, known) in call.decide(gather_from(Quorum::All)).await? {
                 if id != known.id {
-                    return Err(invalid(format!("node {} answers at the address of node {id}", known.id)));
+                    return Err(invalid(format!("node {} answered at the address of node {id}", known.id)));
                 }
                 if known.view.epoch > current.view.epoch {
                     return Err(Status::failed_precondition(format!(
-                        "node {id} knows epoch {}, and the members only {}: they change now, or it was in another system",
+                        "node {id} is at epoch {}, but the members are only at epoch {}: either a change is \
+                         in progress, or the node belonged to another system",
                         known.view.epoch, current.view.epoch
                     )));
                 }
@@ -258,7 +262,8 @@ impl Member {
             _ => {
                 // This status code makes the caller try the other members.
                 return Err(Status::failed_precondition(
-                    "a faulty peer has used the highest possible ballot, so this node can propose no change; if most members say so, start a new system",
+                    "a faulty peer has used the highest possible ballot, so this node cannot propose \
+                     changes; if most members report this, start a new system",
                 ));
             }
         };

@@ -36,7 +36,7 @@ pub(super) fn encode(acceptor: &Acceptor) -> Vec<u8> {
 }
 
 pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
-    let reject = |reason: &str| io::Error::other(format!("what the membership has stored {reason}"));
+    let reject = |reason: &str| io::Error::other(format!("the stored membership state {reason}"));
 
     // Protobuf omits a version of 0, so `header(0)` encodes only the name.
     let is_named = state.starts_with(&header(0));
@@ -45,11 +45,12 @@ pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
         && version > VERSION
     {
         return Err(reject(&format!(
-            "has format {version}, and this release reads up to {VERSION}: run a newer release"
+            "has format version {version}, but this release only supports up to {VERSION}: run a newer \
+             release"
         )));
     }
     if !is_named && state.first().is_some_and(|first| *first != UNNAMED) {
-        return Err(reject("is the data of another program: give the member a storage of its own"));
+        return Err(reject("belongs to another program: give the member its own storage"));
     }
 
     // Decode from `Bytes`, as the wire code does, because prost compiles its decoders separately for each
@@ -60,7 +61,7 @@ pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
     // Protobuf cannot detect truncation at a field boundary, so compare against the re-encoded length.
     let whole = if is_named { encode(&acceptor) } else { acceptor.encode_to_vec() };
     if whole.len() > state.len() {
-        return Err(reject("is damaged: its end is missing"));
+        return Err(reject("is damaged: it is truncated"));
     }
     Ok(acceptor)
 }
@@ -73,7 +74,7 @@ mod tests {
     #[test]
     fn rejects_newer_foreign_and_truncated_state() {
         let error = |state: &[u8]| decode(state).unwrap_err().to_string();
-        assert!(error(&[header(3), vec![0xff; 3]].concat()).contains("has format 3"));
+        assert!(error(&[header(3), vec![0xff; 3]].concat()).contains("has format version 3"));
         assert!(error(b"redb\x1a\n").contains("another program"));
 
         let acceptor = Acceptor::new(View::first([(1, "a:1")]));

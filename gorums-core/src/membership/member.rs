@@ -132,7 +132,10 @@ impl Member {
         }
 
         if !members.bind(view).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))? {
-            let reason = format!("the storage is of {}, and the `Members` of another", view.lineage());
+            let reason = format!(
+                "the storage belongs to {}, but the `Members` belong to another cluster",
+                view.lineage()
+            );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         if is_new {
@@ -272,7 +275,7 @@ impl Member {
     ) -> Result<(Acceptor, bool), Status> {
         let disk = self.disk.clone();
         let update = move || {
-            let mut disk = disk.lock().map_err(|_| io::Error::other("it has panicked before"))?;
+            let mut disk = disk.lock().map_err(|_| io::Error::other("an earlier update panicked"))?;
 
             let mut acceptor = disk.acceptor.clone();
             let is_granted = change(&mut acceptor);
@@ -290,7 +293,7 @@ impl Member {
         } else {
             update()
         };
-        updated.map_err(|error| Status::unavailable(format!("the storage of the membership failed: {error}")))
+        updated.map_err(|error| Status::unavailable(format!("the membership storage failed: {error}")))
     }
 
     /// Adopts any new information in a view of this node's cluster. From then on, the node rejects requests
@@ -303,7 +306,9 @@ impl Member {
 
         let Some(view) = own.merged(&view) else { return Ok(()) };
         if view.members.is_empty() || view.epoch == u64::MAX {
-            return Err(Status::invalid_argument("a view needs members, and an epoch below the maximum"));
+            return Err(Status::invalid_argument(
+                "a view must have at least one member and an epoch below the maximum",
+            ));
         }
         if own.epoch == 0 && view.contains(self.id) {
             let id = self.id;
@@ -373,7 +378,7 @@ impl Member {
             let id = self.id;
             let epoch = vote.epoch;
             let overtaken =
-                || Status::failed_precondition("another node changes the members at the same time");
+                || Status::failed_precondition("another node is changing the membership concurrently");
 
             if let Some(next) = &vote.view {
                 let (own, _) = self.update(Box::new(|_| true)).await?;

@@ -75,20 +75,22 @@ const TYPE: &str = "type.googleapis.com/gorums.Membership.View";
 /// Returns the status that rejects a request from another epoch, with the node's `view` attached. The status
 /// code indicates that the request had no effect, and must not be resent unchanged.
 pub(super) fn refusal(view: &View) -> Status {
-    let text = format!("the node knows epoch {} of the membership, not that of the caller", view.epoch);
+    let text = format!("the node is at membership epoch {}, which differs from the caller's", view.epoch);
     with_detail(Code::FailedPrecondition, text, TYPE, view)
 }
 
 /// Returns the status that rejects a request from another cluster. The caller treats the intended node as
 /// down.
 pub(super) fn foreign(id: u32, own: &View, caller: Lineage) -> Status {
-    let text =
-        format!("this is node {id} of {}, but the caller is of {caller}: check the address", own.lineage());
+    let text = format!(
+        "this is node {id} of {}, but the caller belongs to {caller}: check the address",
+        own.lineage()
+    );
     with_detail(Code::Unavailable, text, TYPE, own)
 }
 
 pub(super) fn no_member(id: u32) -> String {
-    format!("node {id} is no member, but answers at the address of one")
+    format!("node {id} is not a member, but answered at a member's address")
 }
 
 /// Extracts the node's view from an error, if the node rejected the request because of its epoch or cluster.

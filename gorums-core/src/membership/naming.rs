@@ -98,7 +98,9 @@ impl Member {
                     self.learn(named.view.clone()).await?;
                     answers.push(named);
                 }
-                Ok(named) => failures.push(format!("node {} answers for node {}", named.id, reply.node)),
+                Ok(named) => {
+                    failures.push(format!("node {} answered instead of node {}", named.id, reply.node))
+                }
                 Err(error) => failures.push(error.to_string()),
             }
         }

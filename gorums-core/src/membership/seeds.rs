@@ -62,10 +62,11 @@ impl Offers {
         let views = || self.views.iter().map(|(_, view)| view);
         let count = |view: &View, relation| views().filter(|other| view.relation(other) == relation).count();
         if views().any(|view| count(view, Relation::Foreign) > 0) {
-            let nodes = self.views.iter().map(|(node, view)| format!("node {node} is of {}", view.lineage()));
+            let nodes =
+                self.views.iter().map(|(node, view)| format!("node {node} belongs to {}", view.lineage()));
             let nodes = nodes.collect::<Vec<_>>().join(", ");
             return Err(format!(
-                "the list of nodes mixes clusters: {nodes}; list the nodes of one cluster only"
+                "the list of nodes mixes clusters: {nodes}; list nodes from one cluster only"
             ));
         }
 
@@ -93,8 +94,8 @@ impl Offers {
         }
 
         Err(format!(
-            "the nodes may be of different clusters: those that answer are of {}, which has no member at {}; if that \
-             is the right cluster, list its members at their own addresses",
+            "the nodes may belong to different clusters: those that answered belong to {}, which has no \
+             member at {}; if that is the right cluster, list its members at their own addresses",
             view.lineage(),
             elsewhere.join(", ")
         ))

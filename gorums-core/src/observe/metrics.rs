@@ -78,9 +78,9 @@ fn warn_of_loss() {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
         tracing::warn!(
-            "metrics are published, and no recorder is installed: install one before you make configurations and \
-             servers. Its exporter has to use version 0.24 of the crate `metrics` with the feature `metrics` of gorums, \
-             or version 0.25 with the feature `metrics-0-25`"
+            "metrics are enabled, but no recorder is installed: install one before creating configurations \
+             and servers. Its exporter must use version 0.24 of the `metrics` crate with gorums' `metrics` \
+             feature, or version 0.25 with the `metrics-0-25` feature"
         );
     });
 }
@@ -89,49 +89,49 @@ fn warn_of_loss() {
 pub(crate) fn describe() {
     for (name, description) in [
         ("gorums_client_calls_total", "Calls that have ended, by method, type and outcome"),
-        ("gorums_client_retries_total", "Retries of calls, counted for each node"),
-        ("gorums_node_requests_offered_total", "Requests for the node, whatever happened to them"),
+        ("gorums_client_retries_total", "Call retries, counted per node"),
+        ("gorums_node_requests_offered_total", "Requests addressed to the node, regardless of outcome"),
         ("gorums_node_requests_sent_total", "Requests handed to the transport"),
         ("gorums_node_requests_dropped_total", "One-way messages dropped because the queue was full"),
         ("gorums_node_requests_failed_total", "Requests rejected, or withdrawn before they were sent"),
         (
             "gorums_node_requests_missed_total",
-            "Requests that the node did not confirm although their calls succeeded",
+            "Requests that the node did not acknowledge although their calls succeeded",
         ),
         ("gorums_node_late_replies_total", "Replies that arrived after their call had ended"),
-        ("gorums_node_connections_total", "Connections made"),
-        ("gorums_node_calls_refused_total", "Calls refused because of overload"),
-        ("gorums_server_requests_total", "Requests that were handled, by method and status code"),
-        ("gorums_server_bans_total", "Bans of peers"),
+        ("gorums_node_connections_total", "Connections established"),
+        ("gorums_node_calls_refused_total", "Calls rejected because of overload"),
+        ("gorums_server_requests_total", "Requests handled, by method and status code"),
+        ("gorums_server_bans_total", "Peer bans issued"),
         (
             "gorums_server_refused_connections_total",
             "Connections, streams and gRPC calls that were not admitted",
         ),
-        ("gorums_server_refused_requests_total", "Requests refused by the limits for peers"),
+        ("gorums_server_refused_requests_total", "Requests rejected by per-peer limits"),
     ] {
         for_each_version!(metrics => { metrics::describe_counter!(name, description) });
     }
 
     for (name, description) in [
         ("gorums_client_pending_calls", "Calls in flight"),
-        ("gorums_node_connected", "1 while there is a connection"),
-        ("gorums_node_lagging", "1 while the node does not keep up, and only calls that need it wait for it"),
-        ("gorums_node_pending_calls", "Calls that wait for a reply of the node"),
-        ("gorums_node_queue_requests", "Requests that wait to be sent"),
-        ("gorums_node_wait_seconds", "How long requests wait at the node while it is overloaded"),
-        ("gorums_server_connections", "Connections that were accepted and are open"),
-        ("gorums_server_banned_peers", "Peers that are banned now"),
-        ("gorums_server_streams", "Node streams"),
-        ("gorums_server_handlers", "Handlers that wait for something"),
-        ("gorums_server_detached", "Pieces of work that handlers have detached"),
-        ("gorums_server_callback_pending_calls", "Calls to peers and clients that have not ended"),
-        ("gorums_server_peers", "Members of the system that can be called back, this one included"),
-        ("gorums_server_clients", "Clients that can be called back"),
-        ("gorums_server_grpc_calls", "Calls of ordinary gRPC services that have not ended"),
+        ("gorums_node_connected", "1 while the node is connected"),
         (
-            "gorums_server_named_clients",
-            "Clients that have identified themselves, and have a stream or wait for one",
+            "gorums_node_lagging",
+            "1 while the node is lagging, during which only calls that need it wait for it",
         ),
+        ("gorums_node_pending_calls", "Calls waiting for a reply from the node"),
+        ("gorums_node_queue_requests", "Requests waiting to be sent"),
+        ("gorums_node_wait_seconds", "How long requests wait at the node while it is overloaded"),
+        ("gorums_server_connections", "Accepted connections that are still open"),
+        ("gorums_server_banned_peers", "Peers currently banned"),
+        ("gorums_server_streams", "Node streams"),
+        ("gorums_server_handlers", "Handlers that are currently awaiting something"),
+        ("gorums_server_detached", "Background tasks detached by handlers"),
+        ("gorums_server_callback_pending_calls", "In-flight calls to peers and clients"),
+        ("gorums_server_peers", "Members of the system that can be called back, including this one"),
+        ("gorums_server_clients", "Clients that can be called back"),
+        ("gorums_server_grpc_calls", "In-flight calls to plain gRPC services"),
+        ("gorums_server_named_clients", "Identified clients that have a stream or are waiting for one"),
     ] {
         for_each_version!(metrics => { metrics::describe_gauge!(name, description) });
     }
@@ -140,10 +140,18 @@ pub(crate) fn describe() {
         use metrics::Unit::{Bytes, Seconds};
         use metrics::{describe_gauge, describe_histogram};
 
-        describe_histogram!("gorums_client_call_duration_seconds", Seconds, "How long calls took, whatever their outcome");
-        describe_histogram!("gorums_node_latency_seconds", Seconds, "From the start of a call to the node's reply");
-        describe_gauge!("gorums_node_queue_bytes", Bytes, "Bytes that wait to be sent");
-        describe_gauge!("gorums_node_window_bytes", Bytes, "Bytes that the node lets a stream have in flight");
+        describe_histogram!(
+            "gorums_client_call_duration_seconds",
+            Seconds,
+            "Call duration, regardless of outcome"
+        );
+        describe_histogram!(
+            "gorums_node_latency_seconds",
+            Seconds,
+            "Time from the start of a call to the node's reply"
+        );
+        describe_gauge!("gorums_node_queue_bytes", Bytes, "Bytes waiting to be sent");
+        describe_gauge!("gorums_node_window_bytes", Bytes, "Bytes that the node allows in flight per stream");
         describe_gauge!("gorums_node_ping_seconds", Seconds, "Round-trip time of the last keepalive ping");
         describe_histogram!("gorums_server_handler_duration_seconds", Seconds, "How long handlers took");
     });

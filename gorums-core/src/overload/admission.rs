@@ -178,7 +178,7 @@ impl AdmissionGateState {
 
         let is_refused = draw < chance && !is_essential && !essential::overrules_refusal(method);
         if is_refused {
-            tracing::debug!(method, ?reported_wait, ?measured, ?time, "refused a call as overloaded");
+            tracing::debug!(method, ?reported_wait, ?measured, ?time, "rejected a call because of overload");
         }
         !is_refused
     }
@@ -227,7 +227,7 @@ impl Ticket {
         if is_allowed {
             state.calls_until_retry_budget_full += CALLS_PER_RETRY;
         } else {
-            tracing::debug!("no retry: the nodes are overloaded, and the budget is used up");
+            tracing::debug!("not retrying: the nodes are overloaded and the retry budget is exhausted");
         }
         is_allowed
     }

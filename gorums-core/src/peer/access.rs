@@ -111,8 +111,7 @@ impl Access {
     }
 
     pub(crate) fn disconnect(&self, peer: PeerId) {
-        let reason =
-            Status::unavailable(format!("{peer} was disconnected on purpose, and may connect again"));
+        let reason = Status::unavailable(format!("{peer} was disconnected deliberately, and may reconnect"));
         self.update(|accounts| accounts.revoke(peer, &reason));
     }
 
@@ -170,7 +169,7 @@ fn unlock_and_revoke(mut accounts: MutexGuard<'_, Accounts>) {
     let revoked = std::mem::take(&mut accounts.pending_revocations);
     drop(accounts);
     for (revocation, reason) in revoked {
-        tracing::debug!(reason = reason.message(), "cutting a stream off");
+        tracing::debug!(reason = reason.message(), "revoking a stream");
         revocation.revoke(reason);
     }
 }

@@ -62,7 +62,7 @@ impl FromStr for ClusterId {
 
 /// An error from parsing an invalid cluster id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a cluster id is 32 hexadecimal digits")]
+#[error("a cluster id must be 32 hexadecimal digits")]
 pub struct InvalidClusterId;
 
 /// An unguessable random number.
@@ -177,7 +177,7 @@ impl NodeName {
     pub(crate) fn check(self, found: ServerIdentity) -> Result<(), WrongServer> {
         if differ(self.node, found.name.node) || differ(self.cluster, found.name.cluster) {
             return Err(WrongServer(format!(
-                "expected {self}, but the address leads to {found}: correct the address, or stop that server"
+                "expected {self}, but the address points to {found}: correct the address, or stop that server"
             )));
         }
         Ok(())

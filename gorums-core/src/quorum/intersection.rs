@@ -24,7 +24,7 @@ fn numbers(nodes: &[NodeId]) -> Vec<u32> {
 
 /// The two configurations have more than 20 nodes in common, which is too many to check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{nodes} common nodes are too many to check: the limit is {MAX_COMMON_NODES}")]
+#[error("too many common nodes to check: {nodes}, but the limit is {MAX_COMMON_NODES}")]
 #[non_exhaustive]
 pub struct TooManyNodes {
     /// The number of nodes that the configurations have in common.

@@ -43,10 +43,10 @@ use crate::quorum::tally::Quorum;
 /// Implement it for any reply type, including types generated from a `.proto` file. Different values must have
 /// different versions. If several writers may choose the same number, pair it with the writer's id.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` does not tell which of two values is newer",
+    message = "cannot tell which of two `{Self}` values is newer",
     label = "has no version",
-    note = "implement `gorums::Versioned` for it, with `type Version = u64;` and \
-            `fn version(&self) -> u64 {{ self.number }}` for example"
+    note = "implement `gorums::Versioned` for it, for example with `type Version = u64;` and \
+            `fn version(&self) -> u64 {{ self.number }}`"
 )]
 pub trait Versioned {
     /// The version type. The highest version is the newest.

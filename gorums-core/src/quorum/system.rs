@@ -232,7 +232,7 @@ pub struct Grid {
 
 /// The nodes do not form a grid. A grid needs at least one row, non-empty rows of equal length, and no duplicate nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a grid needs rows of the same length, at least 1, without duplicate nodes")]
+#[error("a grid needs non-empty rows of equal length, with no duplicate nodes")]
 pub struct NoGrid;
 
 impl Grid {

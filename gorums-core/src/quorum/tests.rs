@@ -377,7 +377,7 @@ fn impossible_verdict_explains_its_reason() {
     let Verdict::Impossible(reason) = verdict else { panic!("{verdict:?}") };
     assert_eq!(
         reason.to_string(),
-        "there is no quorum without node 2, and 2 equal replies were needed, and at most 1 are possible"
+        "there is no quorum without node 2, and 2 equal replies were needed, but at most 1 are possible"
     );
 
     let verdict = threshold::<u8>(4).begin(&nodes(3));

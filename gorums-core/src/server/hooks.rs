@@ -124,9 +124,11 @@ impl Hooks {
             Ok(Ok(decision)) => decision,
             Ok(Err(panic)) => {
                 tracing::error!(reason = panic_text(&*panic), "connect hook panicked");
-                Err(Status::internal("the connect hook of the server panicked"))
+                Err(Status::internal("the server's connect hook panicked"))
             }
-            Err(_) => Err(Status::unavailable(format!("the connect hook of the server took over {limit:?}"))),
+            Err(_) => {
+                Err(Status::unavailable(format!("the server's connect hook took longer than {limit:?}")))
+            }
         }
     }
 }

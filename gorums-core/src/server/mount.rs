@@ -186,7 +186,7 @@ async fn open(
     body: Body,
     origin: Origin,
 ) -> Result<Response<Body>, Response<()>> {
-    const SHUTTING_DOWN: &str = "the node shuts down";
+    const SHUTTING_DOWN: &str = "the node is shutting down";
 
     if let Some(response) = opening::misdirected(&head, &origin.hop) {
         return Err(response);
@@ -289,10 +289,14 @@ impl ServerBuilder {
     pub(crate) fn check_mount(&self) -> Result<Handle, ServerError> {
         let refused = |reason| ServerError::Mount { reason };
         if !self.security.is_plain() && self.security.pins().is_none() {
-            return Err(refused("it has `tls`, but makes no connections itself; set up TLS on the host"));
+            return Err(refused(
+                "it has `tls` set, but does not accept connections itself; set up TLS on the host server",
+            ));
         }
         if !self.grpc.is_empty() {
-            return Err(refused("it has gRPC services, health or reflection; add these to the host"));
+            return Err(refused(
+                "it has gRPC services, health or reflection; add these to the host server instead",
+            ));
         }
 
         Handle::try_current().map_err(|_| refused("there is no Tokio runtime; call this from async code"))

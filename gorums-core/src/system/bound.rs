@@ -94,7 +94,7 @@ impl Drop for SystemParts {
 /// ```
 ///
 /// Dropping it releases the listener and closes the configuration.
-#[must_use = "it has to be served"]
+#[must_use = "a bound system does nothing until it is served"]
 pub struct BoundSystem {
     pub(crate) parts: SystemParts,
     pub(crate) bound: SyncWrapper<BoundServer<BoxStream<'static, io::Result<Incoming>>>>,

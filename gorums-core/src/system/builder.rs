@@ -201,7 +201,7 @@ impl SystemBuilder {
         if let (None, Some(key)) = (self.own, self.key.as_ref().map(PrivateKey::public_key)) {
             let id = self.committee.as_ref().and_then(|committee| committee.node_id(&key));
             let reason =
-                format!("no member has this process's key {key}; start with a `committee` that has it");
+                format!("no member has this process's key {key}; start with a `committee` that includes it");
             return Ok(id.ok_or(crate::ConfigError::bad_committee(reason))?.get());
         }
 
@@ -217,7 +217,8 @@ impl SystemBuilder {
             || !self.configuration.options.security.is_plain()
         {
             return Err(crate::ConfigError::bad_committee(
-                "a member with a `key` needs a `committee`, and no other `tls` on its server or configuration",
+                "a member with a `key` needs a `committee`, and must not also set `tls` on its server or \
+                 configuration",
             ));
         }
 

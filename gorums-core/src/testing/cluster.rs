@@ -187,8 +187,9 @@ impl Cluster {
         let server = Arc::new(server);
 
         for id in (1..=size).filter_map(NodeId::new) {
-            let proxy =
-                Proxy::to_nowhere().await.unwrap_or_else(|error| panic!("no port for a proxy: {error}"));
+            let proxy = Proxy::to_nowhere()
+                .await
+                .unwrap_or_else(|error| panic!("could not bind a port for the proxy: {error}"));
             let address = proxy.address().to_string();
             let faults = Faults::clone(&proxy);
             let proxy = Arc::new(proxy);
@@ -224,7 +225,8 @@ impl Cluster {
     ///
     /// Panics if the cluster has no nodes.
     pub fn configuration(&mut self) -> Configuration {
-        self.configure(|builder| builder).unwrap_or_else(|error| panic!("no configuration: {error}"))
+        self.configure(|builder| builder)
+            .unwrap_or_else(|error| panic!("could not create the configuration: {error}"))
     }
 
     /// Creates a configuration of all nodes with custom options. It connects to each node on first use.
@@ -266,7 +268,10 @@ impl Cluster {
     /// Panics if there is no such node, or if the cluster is not in memory.
     pub fn between(&self, first: impl AsNodeId, second: impl AsNodeId) -> Faults {
         let [first, second] = [self.index(first), self.index(second)].map(|at| &self.members[at].address);
-        let network = self.network.as_ref().unwrap_or_else(|| panic!("only nodes in memory have such links"));
+        let network = self
+            .network
+            .as_ref()
+            .unwrap_or_else(|| panic!("links between nodes are only available in an in-memory cluster"));
         network.between(first, second)
     }
 
@@ -289,7 +294,7 @@ impl Cluster {
         match &member.running {
             Some(Running::System(system)) => system,
             Some(Running::Server { .. }) => {
-                panic!("node {} is a server: see `Cluster::of_systems`", member.id)
+                panic!("node {} is a server, not a system: see `Cluster::of_systems`", member.id)
             }
             None => panic!("node {} is stopped", member.id),
         }
@@ -398,7 +403,7 @@ impl Cluster {
         report_leak(&mut leaks, wait_for_zero(ABORT_TIMEOUT, calls).await, "calls in flight");
         for pool in &pools {
             if tokio::time::timeout(CLEANUP_TIMEOUT, pool.close()).await.is_err() {
-                report_leak(&mut leaks, pool.task_count(), "tasks of a configuration");
+                report_leak(&mut leaks, pool.task_count(), "configuration tasks");
             }
         }
         drop(pools);
@@ -409,7 +414,7 @@ impl Cluster {
             let Some(handle) = running.as_ref().map(Running::handle) else { continue };
             faults.reset();
             let handlers = wait_for_zero(CLEANUP_TIMEOUT, || handle.stats().handlers).await;
-            report_leak(&mut leaks, handlers, &format!("handlers of node {id}"));
+            report_leak(&mut leaks, handlers, &format!("handlers on node {id}"));
         }
 
         let mut links = Vec::new();
@@ -429,10 +434,10 @@ impl Cluster {
 
         self.network = None;
         let tasks = wait_for_zero(CLEANUP_TIMEOUT, || alive_tasks().saturating_sub(self.tasks_before)).await;
-        report_leak(&mut leaks, tasks, "tasks of the runtime");
+        report_leak(&mut leaks, tasks, "runtime tasks");
 
         let panics = self.panics.unseen();
-        assert!(panics.is_empty(), "handlers have panicked (see `take_panics`):\n- {}", panics.join("\n- "));
+        assert!(panics.is_empty(), "handlers panicked (see `take_panics`):\n- {}", panics.join("\n- "));
         assert!(leaks.is_empty(), "the test has left behind:{leaks}");
     }
 }

@@ -110,7 +110,7 @@ impl TestContext {
         // Nothing listens on this network.
         let sender = Configuration::builder().connector(Network::new());
         let sender = sender.node(settings.peer.unwrap_or(1), "sender:1").connect_lazy();
-        let sender = sender.unwrap_or_else(|error| panic!("no context for tests: {error}"));
+        let sender = sender.unwrap_or_else(|error| panic!("could not create the test context: {error}"));
         let node = &sender.nodes()[0];
 
         let peer = Peer {

@@ -148,7 +148,7 @@ impl Network {
 }
 
 fn refused(address: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionRefused, format!("nobody listens on {address}"))
+    io::Error::new(io::ErrorKind::ConnectionRefused, format!("nothing is listening on {address}"))
 }
 
 impl std::fmt::Debug for Network {

@@ -100,7 +100,7 @@ impl<T: Io> AsyncRead for Watched<T> {
 }
 
 fn speaks_tls() -> io::Error {
-    let message = "the peer speaks TLS and this end does not: set `.tls(..)` at both ends, or at none";
+    let message = "the peer speaks TLS and this end does not: set `.tls(..)` on both ends, or on neither";
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 

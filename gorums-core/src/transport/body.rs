@@ -139,7 +139,9 @@ impl Body for ResponseBody {
             return match pipe.end {
                 None => Poll::Pending,
                 Some(End::Finished) => Poll::Ready(None),
-                Some(End::Reset) => Poll::Ready(Some(Err(Status::cancelled("the node stream was given up")))),
+                Some(End::Reset) => {
+                    Poll::Ready(Some(Err(Status::cancelled("the node stream was abandoned"))))
+                }
             };
         };
 

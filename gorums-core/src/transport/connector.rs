@@ -153,7 +153,7 @@ impl TcpDialler {
             if let Err(error) =
                 notice_dead_host(&stream, options.keepalive_interval, options.keepalive_timeout)
             {
-                tracing::debug!(address, %error, "no TCP keepalive");
+                tracing::debug!(address, %error, "could not enable TCP keepalive");
             }
             Ok(Box::new(stream) as BoxedIo)
         })
@@ -167,7 +167,7 @@ impl TcpDialler {
     /// Records that the last connection has failed. Unless it was confirmed, the next attempt prefers other addresses.
     pub(crate) fn record_failure(&mut self) {
         if let Some(address) = self.unconfirmed.take() {
-            tracing::debug!(%address, "other addresses of the node's name are tried first");
+            tracing::debug!(%address, "trying the node's other resolved addresses first");
             self.suspects.push(address);
         }
     }
@@ -195,7 +195,7 @@ async fn connect_to_any(
 ) -> io::Result<(SocketAddr, TcpStream)> {
     let mut addresses = addresses.iter().copied().peekable();
     let mut attempts = Vec::new();
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
 
     loop {
         if let Some(address) = addresses.next() {
@@ -246,7 +246,7 @@ fn refuse_self_connection(stream: TcpStream) -> io::Result<TcpStream> {
     SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
     Err(io::Error::new(
         io::ErrorKind::ConnectionRefused,
-        "nobody listens: the socket has connected to itself",
+        "nothing is listening: the socket connected to itself",
     ))
 }
 

@@ -227,7 +227,7 @@ impl Duplex {
 
         if head.status == http::StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
             let status = Status::out_of_range(
-                "the metadata of the configuration is larger than the server's `max_metadata_size`",
+                "the configuration's metadata is larger than the server's `max_metadata_size`",
             );
             return Poll::Ready(Err(TransportError::Status(StreamStatus::new(status, true))));
         }

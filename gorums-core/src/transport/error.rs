@@ -25,7 +25,9 @@ pub(crate) enum TransportError {
     Unconnected(Source),
     #[error("no connection within {0:?}")]
     ConnectTimeout(Duration),
-    #[error("no stream for this order key within {0:?}; does the server's `max_streams` allow so many keys?")]
+    #[error(
+        "no stream for this order key within {0:?}; does the server's `max_streams` allow this many keys?"
+    )]
     NoMoreStreams(Duration),
     #[error("the client did not complete the handshake within {0:?}")]
     HandshakeTimeout(Duration),
@@ -37,18 +39,18 @@ pub(crate) enum TransportError {
     #[error(transparent)]
     Http2(#[from] h2::Error),
     #[cfg(feature = "_mount")]
-    #[error("the server in which this one is mounted has ended the stream: {}", OneLine(.0))]
+    #[error("the host server ended the stream: {}", OneLine(.0))]
     Host(String),
     /// The stream's connection has failed.
     #[error("{0}")]
     Connection(Source),
     #[error("no node accepted the stream within {0:?}; if there is a proxy, is the node behind it up?")]
     NotAccepted(Duration),
-    #[error("the proxy has asked for a new connection, and the node behind it was silent for {0:?}")]
+    #[error("the proxy requested a new connection, and the node behind it did not respond for {0:?}")]
     NotRetired(Duration),
     #[error(transparent)]
     WrongServer(#[from] WrongServer),
-    #[error("the server has no node stream (HTTP status {0}); {hint}", hint = hint(*.0))]
+    #[error("the server does not serve the node stream (HTTP status {0}); {hint}", hint = hint(*.0))]
     NotGorums(http::StatusCode),
     #[error(transparent)]
     Status(StreamStatus),

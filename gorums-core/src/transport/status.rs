@@ -30,13 +30,13 @@ pub(crate) fn write_status_within(status: &Status, limit: usize, headers: &mut H
     let mut status = status.clone();
     let mut is_whole = true;
     if let Err(error) = super::headers::prepare(status.metadata_mut().as_mut()) {
-        let text = format!("{} [metadata left out: {error}]", status.message());
+        let text = format!("{} [metadata omitted: {error}]", status.message());
         status = Status::with_details(status.code(), text, status.details().to_vec().into());
         is_whole = false;
     }
 
     // Percent-encoding can expand each byte of the message to three.
-    let text = format!("{} [cut: the status is too large]", wire::shorten(status.message(), limit / 4));
+    let text = format!("{} [truncated: the status is too large]", wire::shorten(status.message(), limit / 4));
     let shorter = Status::with_metadata(status.code(), &text, status.metadata().clone());
 
     // Use the most complete version that fits.

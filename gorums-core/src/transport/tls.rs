@@ -43,7 +43,7 @@ type Identify = Arc<dyn Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync>;
 /// service that uses the same certificate.
 const ALPN: &[u8] = b"h2";
 const VERSIONS: &[&SupportedProtocolVersion] = &[&version::TLS13];
-const NEEDS_TLS13: &str = "the provider of rustls has to support TLS 1.3";
+const NEEDS_TLS13: &str = "the rustls crypto provider must support TLS 1.3";
 
 /// Returns the crypto provider for the `tls` feature, which is ring. If another crate in the application has
 /// enabled `tls-no-provider`, an installed provider takes precedence.

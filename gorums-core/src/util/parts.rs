@@ -60,7 +60,7 @@ struct WakeState {
 
 impl<const N: usize> Parts<N> {
     pub(crate) fn new() -> Self {
-        const { assert!(N <= 8, "no bits for more parts") }
+        const { assert!(N <= 8, "at most 8 parts are supported") }
 
         let shared = Arc::new(WakeState { due: AtomicUsize::new((1 << N) - 1), task: Mutex::default() });
         let waker = |part: usize| Arc::new(PartWaker { shared: shared.clone(), bit: 1 << part }).into();

@@ -45,7 +45,7 @@ mod model {
         _: MutexGuard<'_, T>,
         _: impl FnOnce(&mut T) -> &mut U,
     ) -> MappedMutexGuard<'_, U> {
-        unreachable!("loom cannot narrow a guard, and no model has enough calls to need that")
+        unreachable!("loom cannot map a guard, and no model makes enough calls to need it")
     }
 
     #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ mod model {
         }
 
         pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
-            self.0.lock().expect("no model panics while it holds a lock")
+            self.0.lock().expect("models should not panic while holding a lock")
         }
     }
 }

@@ -95,7 +95,7 @@ impl RpcStatus {
         let (mut sent, mut entries) = if fits {
             (Self::from_status(status), Cow::Borrowed(metadata))
         } else {
-            (Self::with_note(status, " [metadata left out: it is over 8 KiB, or not text]"), Cow::default())
+            (Self::with_note(status, " [metadata omitted: it is over 8 KiB, or not text]"), Cow::default())
         };
 
         if metadata.contains_key(AMBIGUOUS) {

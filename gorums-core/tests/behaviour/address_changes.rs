@@ -26,6 +26,6 @@ async fn member_cannot_move_itself_to_unreachable_address() {
 
     let error = members.change(Change::join(1, "typo:1"), Duration::from_secs(10)).await.unwrap_err();
 
-    assert!(error.to_string().contains("nobody listens on typo:1"), "{error}");
+    assert!(error.to_string().contains("nothing is listening on typo:1"), "{error}");
     assert_eq!(members.refresh().await.unwrap().epoch(), first.epoch());
 }

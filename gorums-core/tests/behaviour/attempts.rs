@@ -116,7 +116,7 @@ async fn node_without_method_is_skipped_by_failover_and_misses_messages() {
 async fn oversized_request_is_rejected_at_caller() {
     let (mut cluster, _) = faulty(Transport::Memory, 1).await;
     let error = cluster.configuration().nodes()[0].rpc(&ECHO, text(&"x".repeat(5 << 20))).await.unwrap_err();
-    assert!(error.kind().to_string().starts_with("refused at the caller: a request of"), "{error}");
+    assert!(error.kind().to_string().starts_with("rejected locally: a request of"), "{error}");
     assert_eq!(error.status().unwrap().code(), tonic::Code::OutOfRange);
     assert!(!error.is_ambiguous());
 }

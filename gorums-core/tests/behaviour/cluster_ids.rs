@@ -178,7 +178,7 @@ async fn single_reply_that_contradicts_seed_list_is_not_trusted() {
 
     let other_cluster = list([(1, "down:1".into()), (2, "down:2".into()), (4, address(4))]);
     let error = other_cluster.refresh().await.unwrap_err().to_string();
-    assert!(error.contains("may be of different clusters"), "{error}");
+    assert!(error.contains("may belong to different clusters"), "{error}");
     assert!(error.contains("down:1, down:2"), "{error}");
     assert_eq!(other_cluster.view().epoch(), 0);
 
@@ -202,6 +202,6 @@ async fn member_with_two_addresses_cannot_vote_twice() {
 
     let extended = members.configuration().extend([(9, "alias:1")]).unwrap();
     let error = extended.wait_connected().await.unwrap_err();
-    assert!(format!("{error:#}").contains("two addresses lead to the same server"), "{error:#}");
+    assert!(format!("{error:#}").contains("two addresses point to the same server"), "{error:#}");
     members.configuration().wait_connected().await.unwrap();
 }

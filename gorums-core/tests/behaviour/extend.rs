@@ -51,7 +51,7 @@ async fn rejects_duplicate_ids_and_addresses() {
     assert!(matches!(error, ConfigError::DuplicateAddress { .. }), "{error}");
 
     let error = all.extend([(3, "c:1"), (3, "d:1")]).unwrap_err();
-    let text = "node id 3 is given twice, for c:1 and d:1: each node needs its own id";
+    let text = "node id 3 is listed twice, for c:1 and d:1: each node needs its own id";
     assert_eq!(error.to_string(), text);
 
     // A node may reuse a removed node's address, but the old and new configurations can then no longer be

@@ -60,7 +60,7 @@ async fn two_addresses_for_one_server_do_not_form_a_majority() {
         let nodes = names.client().nodes(["a", "b", "down"]).connect_lazy().unwrap();
 
         let error = nodes.quorum_call(&ECHO, text("x")).order_key(key).majority().await.unwrap_err();
-        assert!(format!("{error:#}").contains("two addresses lead to the same server"), "{error:#}");
+        assert!(format!("{error:#}").contains("two addresses point to the same server"), "{error:#}");
         nodes.multicast(&NOTE, text("y")).order_key(key).majority().await.unwrap_err();
         sleep(10 * SECOND).await;
         assert_eq!(*service.seen.texts.lock().unwrap(), ["x", "y"]);

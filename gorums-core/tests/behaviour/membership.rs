@@ -228,7 +228,7 @@ async fn outdated_node_fetches_the_view_from_other_members() {
     let node = members.configuration().only([3]);
     node.wait_connected().await.unwrap();
     let refused = node.quorum_call(&ECHO, text("refused")).all().await.unwrap_err();
-    assert!(refused.to_string().contains("knows epoch 1"), "{refused}");
+    assert!(refused.to_string().contains("is at membership epoch 1"), "{refused}");
 
     sleep(SECOND).await;
     node.quorum_call(&ECHO, text("handled")).all().await.unwrap();
@@ -462,7 +462,7 @@ async fn reverted_change_does_not_restart() {
     let (joined, left) = tokio::join!(operators[0].change(join, 9 * SECOND), revert);
 
     let error = joined.unwrap_err().to_string();
-    assert!(error.contains("taken back"), "{error}");
+    assert!(error.contains("reverted"), "{error}");
     assert_eq!(left.unwrap(), operators[0].refresh().await.unwrap());
     assert_eq!(ids(&operators[0].view()), [1, 2, 3]);
 }
@@ -525,7 +525,7 @@ async fn change_fails_when_epochs_are_exhausted() {
     let members = world.members();
 
     let error = members.change(Change::leave(3), 10 * SECOND).await.unwrap_err();
-    assert!(error.to_string().contains("the highest possible epoch"), "{error}");
+    assert!(error.to_string().contains("the maximum epoch"), "{error}");
     assert!(!error.is_transient(), "{error}");
 
     let view = members.refresh().await.unwrap();
@@ -545,7 +545,7 @@ async fn rejects_change_that_breaks_quorum_intersection() {
 
     let view = members.change(Change::leave(3), SECOND).await.unwrap();
     let error = members.change(Change::leave(2), SECOND).await.unwrap_err().to_string();
-    assert!(error.contains("[1] have no quorum"), "{error}");
+    assert!(error.contains("[1] cannot form a quorum"), "{error}");
     assert_eq!(members.refresh().await.unwrap(), view);
 }
 
@@ -568,7 +568,7 @@ async fn unreachable_node_cannot_join() {
     let world = World::start();
     let members = world.members();
     for (address, reason) in
-        [("node4:1", "node 4 (node4:1): no connection"), ("node4", "nobody listens on node4")]
+        [("node4:1", "node 4 (node4:1): no connection"), ("node4", "nothing is listening on node4")]
     {
         let error = members.change(Change::join(4, address), SECOND).await.unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
@@ -622,7 +622,7 @@ async fn node_cannot_reply_for_the_member_that_had_its_address() {
     let call = members.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
     let error = call.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap_err().to_string();
     assert!(error.contains("expected node 2"), "{error}");
-    assert!(error.contains("leads to node 5"), "{error}");
+    assert!(error.contains("points to node 5"), "{error}");
 }
 
 /// A member's new address must lead to the same node, because the system depends on that node's data.
@@ -634,7 +634,7 @@ async fn member_cannot_move_to_the_address_of_another_node() {
 
     let error = members.change(Change::join(2, address(4)), SECOND).await.unwrap_err().to_string();
     assert!(error.contains("expected node 2"), "{error}");
-    assert!(error.contains("leads to node 4"), "{error}");
+    assert!(error.contains("points to node 4"), "{error}");
     assert_eq!(members.refresh().await.unwrap(), founders());
 }
 
@@ -652,7 +652,7 @@ async fn node_from_another_system_cannot_join() {
 
     let error = members.change(join, SECOND).await.unwrap_err().to_string();
     assert!(error.contains("expected node 4 of cluster"), "{error}");
-    assert!(error.contains("leads to node 4 of cluster"), "{error}");
+    assert!(error.contains("points to node 4 of cluster"), "{error}");
     assert_eq!(members.refresh().await.unwrap(), founders());
 }
 

@@ -45,7 +45,7 @@ async fn unconfigured_mock_returns_unimplemented() {
     let error = nodes.configuration().quorum_call(&ECHO, text("x")).all().await.unwrap_err();
     let status = error.nodes().iter().find_map(|error| error.status()).unwrap();
     assert_eq!(status.code(), Code::Unimplemented);
-    assert_eq!(status.message(), "the mock of test.Test.Echo was not told what to answer");
+    assert_eq!(status.message(), "the mock of test.Test.Echo has no response configured");
 
     let mut updates = nodes.configuration().streaming_call(&COUNT, text("x")).send();
     let error = updates.next().await.unwrap().result.unwrap_err();
@@ -152,7 +152,7 @@ async fn dropping_a_hold_fails_its_request() {
     let nodes = nodes(1);
     drop(nodes[0].echo.hold());
     let error = nodes.configuration().nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
-    assert_eq!(error.status().unwrap().message(), "the test has dropped what held this call");
+    assert_eq!(error.status().unwrap().message(), "the test dropped the handle that was holding this call");
 }
 
 #[tokio::test(start_paused = true)]
@@ -397,7 +397,7 @@ async fn wait_timeout_lists_the_received_requests() {
         let note = note.clone();
         async move { note.received(1).await }
     };
-    let nothing = text_of("1 requests") + "Note at node 2, and nothing has come at all";
+    let nothing = text_of("1 requests") + "Note at node 2, but no requests arrived";
     assert_eq!(panic_of(waits).await, nothing);
 
     for sent in 1..=4 {
@@ -406,8 +406,8 @@ async fn wait_timeout_lists_the_received_requests() {
     nodes.configuration().nodes()[1].unicast(&NOTE, number(7)).await.unwrap();
     note.received(1).await;
 
-    let listing = "and only these have come:
-- test.Test.Echo at node 1 got 4, lately [Text { text: \"\", number: 2 }, Text { text: \"\", number: 3 }, \
+    let listing = "but only these requests arrived:
+- test.Test.Echo at node 1 got 4, most recently [Text { text: \"\", number: 2 }, Text { text: \"\", number: 3 }, \
                 Text { text: \"\", number: 4 }]
 - test.Test.Note at node 2 got 1: [Text { text: \"\", number: 7 }]";
     let waits = async move { note.received(2).await };

@@ -99,7 +99,7 @@ async fn members_are_identified_by_certificates_that_the_host_verified() {
     let stranger = Configuration::builder().node(2, addresses[1]).tls(ca.client_named(&["app"]));
     let call = async |nodes: Configuration| within("a stranger", nodes.quorum_call(&WHO, ()).all()).await;
     let error = call(stranger.connect_lazy().unwrap()).await.unwrap_err();
-    assert!(format!("{error:#}").contains("for members of the system only"), "{error:#}");
+    assert!(format!("{error:#}").contains("restricted to members of the system"), "{error:#}");
 
     let dialler = Configuration::builder().tls(ca.client_named(&["app"]));
     let (impostor, _) = System::builder().own(1).nodes(addresses).configuration(dialler).mount().unwrap();
@@ -181,7 +181,7 @@ async fn stopped_server_rejects_streams_while_its_host_keeps_running() {
     mounted.handle().shutdown().await;
     let (client, _stop, _) = in_memory(host(mounted));
     let error = client.connect_lazy().unwrap().quorum_call(&ECHO, text("x")).all().await.unwrap_err();
-    assert!(format!("{error:#}").contains("shuts down"), "{error:#}");
+    assert!(format!("{error:#}").contains("is shutting down"), "{error:#}");
     assert!(!error.is_ambiguous(), "{error:#}");
 }
 

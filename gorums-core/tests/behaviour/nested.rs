@@ -295,7 +295,7 @@ async fn local_self_call_without_release_fails_with_a_hint() {
             assert!(started.elapsed() < SECOND, "the call should fail immediately");
             let error = error.lock().unwrap().clone();
             assert!(error.contains("call `ctx.release()` first"), "{error}");
-            assert!(error.contains("the handler of test.Test.Echo waits"), "{error}");
+            assert!(error.contains("the handler of test.Test.Echo is waiting"), "{error}");
             assert_eq!(service.depth.load(SeqCst), 1, "the nested request should be withdrawn");
             configuration.quorum_call(&ECHO, text("x")).all().await.unwrap();
         }

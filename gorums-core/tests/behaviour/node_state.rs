@@ -106,7 +106,7 @@ async fn finish_detects_a_call_in_flight() {
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "1 handlers of node 1")]
+#[should_panic(expected = "1 handlers on node 1")]
 async fn finish_detects_a_leaked_handler() {
     let mut cluster = one_node().await;
     let configuration = cluster.configuration();
@@ -116,7 +116,7 @@ async fn finish_detects_a_leaked_handler() {
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "1 tasks of the runtime")]
+#[should_panic(expected = "1 runtime tasks")]
 async fn finish_detects_a_leaked_task() {
     let cluster = one_node().await;
     spawn(std::future::pending::<()>());

@@ -30,7 +30,7 @@ async fn status_metadata_is_delivered_or_reported_as_omitted() {
 
         let status = error.status().unwrap();
         assert_eq!(status.metadata().get("leader").is_some_and(|found| *found == leader), leader.len() == 1);
-        assert_eq!(status.message().contains("metadata left out"), leader.len() > 1);
+        assert_eq!(status.message().contains("metadata omitted"), leader.len() > 1);
     }
 }
 

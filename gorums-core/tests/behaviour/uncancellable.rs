@@ -52,7 +52,7 @@ async fn requests_reach_live_nodes_however_call_fails() {
     for error in errors {
         assert!(error.is_ambiguous(), "{error}");
         assert!(error.nodes()[0].is_ambiguous(), "{error}");
-        assert!(!error.nodes()[0].to_string().contains("not asked"), "{error}");
+        assert!(!error.nodes()[0].to_string().contains("not sent, because"), "{error}");
     }
 
     // An ordinary call still fails unambiguously.

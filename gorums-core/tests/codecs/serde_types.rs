@@ -50,7 +50,7 @@ fn assert_needs_cbor<T: Serialize + DeserializeOwned + PartialEq + Debug>(value:
 #[test]
 fn postcard_rejects_skipped_fields_at_any_depth() {
     let sparse = Sparse::default;
-    let reason = "the field `lease` is skipped";
+    let reason = "the `lease` field is skipped";
 
     assert_needs_cbor(&sparse(), reason);
     assert_needs_cbor(&vec![Some((1, sparse()))], reason);
@@ -194,6 +194,6 @@ fn node_id_is_encoded_as_a_number() {
     assert_eq!(Postcard::encode(&ids).unwrap(), Postcard::encode(&numbers).unwrap());
 
     let error = via_cbor::<u32, NodeId>(&0).unwrap_err();
-    assert!(error.contains("a node id is a number from 1"), "{error}");
+    assert!(error.contains("a node id must be a number from 1"), "{error}");
     assert!(<Postcard as Codec<NodeId>>::decode(&[0]).is_err());
 }

@@ -66,7 +66,7 @@ async fn disconnect_drops_waiting_requests_and_cancels_handlers() {
         let errors = futures_util::future::join_all(blocked).await;
         let errors: Vec<_> = errors.into_iter().map(|result| result.unwrap().unwrap_err()).collect();
         assert!(errors.iter().all(gorums::NodeError::is_ambiguous), "the handlers had already started");
-        assert_contains(&errors[0], "node 2 was disconnected on purpose");
+        assert_contains(&errors[0], "node 2 was disconnected deliberately");
         assert_eq!(first.journal.take(), [0_u32; 0]);
         assert_eq!(first.system.server().stats().handlers, 0);
         assert_served(&second.to(1), &first.journal).await;

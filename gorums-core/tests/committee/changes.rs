@@ -72,7 +72,7 @@ async fn members_only_follows_committee_changes_without_keys() {
     let [leaver, joiner] = [3, 4].map(|id| claiming(id, world.dialler()));
 
     assert_served(&leaver, &journal).await;
-    assert_contains(joiner.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
+    assert_contains(joiner.nodes()[0].who(0).await.unwrap_err(), "restricted to members of the system");
     assert_contains(server.set_committee(&committee(&[1, 4])).unwrap_err(), "does not pin keys");
 
     server.set_committee(&Committee::without_keys([1, 4].map(|id| (id, address(id)))).unwrap()).unwrap();
@@ -103,12 +103,12 @@ async fn invalid_committee_is_rejected_and_changes_nothing() {
 
     for (next, reason) in [
         (single(1, 9), "it expects the key"),
-        (single(3, 1), "gives this server's key to node 3"),
+        (single(3, 1), "assigns this server's key to node 3"),
         (single(1 << 20, 3), "from 1 to 1048575"),
         (single(0, 3), "ids start at 1"),
         (Committee::without_keys([(1, "a:1")]), "it has no keys"),
         (Committee::without_keys([(1, "a:1"); 0]), "at least one member"),
-        (Committee::without_keys([(1, "a:1"), (1, "b:1")]), "given twice"),
+        (Committee::without_keys([(1, "a:1"), (1, "b:1")]), "listed twice"),
         (Committee::without_keys([(1, "a:1"), (2, "a:1")]), "the same address"),
         (Committee::new([(1, "a:1", public(1)), (2, "b:1", public(1))]), "the same key"),
     ] {
@@ -124,7 +124,7 @@ async fn invalid_committee_is_rejected_and_changes_nothing() {
 
     for (builder, reason) in [
         (System::builder().committee(&alone).key(key(9)), "no member has this process's key"),
-        (System::builder().committee(&alone).own(1), "give a member its `key`"),
+        (System::builder().committee(&alone).own(1), "set the member's `key`"),
         (System::builder().nodes(["a:1"]).own(1).key(key(1)), "needs a `committee`"),
     ] {
         assert_contains(builder.with_incoming(world.network.listen("a:1")).unwrap_err(), reason);

@@ -67,7 +67,7 @@ fn invalid_keys_are_rejected_with_helpful_errors() {
     assert_contains(PublicKey::from_file("missing.pub").unwrap_err(), "cannot read missing.pub");
 
     let keys = PinnedKeys::new([(1, public(1))]).unwrap();
-    for (node, seed, reason) in [(0, 3, "ids start at 1"), (2, 3, "given twice"), (3, 2, "the same key")] {
+    for (node, seed, reason) in [(0, 3, "ids start at 1"), (2, 3, "listed twice"), (3, 2, "the same key")] {
         assert_contains(keys.replace([(2, public(2)), (node, public(seed))]).unwrap_err(), reason);
         assert_eq!(keys.key(1), Some(public(1)));
     }

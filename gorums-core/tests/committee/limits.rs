@@ -41,7 +41,7 @@ async fn request_rate_limit_is_shared_by_all_routes() {
                     .await;
             let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
             for error in &errors {
-                assert_exhausted(error, "node 2 is over its limit of 50 requests a second");
+                assert_exhausted(error, "node 2 is over its limit of 50 requests per second");
             }
             assert_eq!(first.journal.take().len(), 300 - errors.len());
             300 - errors.len()
@@ -132,7 +132,7 @@ async fn queued_and_running_requests_of_one_peer_are_limited_to_half_the_memory(
             let rejected = join_all(calls.into_iter().filter(tokio::task::JoinHandle::is_finished)).await;
             assert!(rejected.len() >= 90 - 32);
             for result in rejected {
-                assert_exhausted(&result.unwrap().unwrap_err(), "share of the `max_peer_memory`");
+                assert_exhausted(&result.unwrap().unwrap_err(), "share of `max_peer_memory`");
             }
 
             drop((flooder, third));
@@ -147,7 +147,7 @@ async fn peer_that_exhausts_memory_is_disconnected() {
     let [first, flooder, third] = start(&World::default(), Server::builder().max_peer_memory(MIB)).await;
     let node = flooder.node(1);
     let bystander = first.back_to(3);
-    let reason = "node 2 was disconnected, because it held the most";
+    let reason = "node 2 was disconnected because it was using the most memory";
 
     // Exhaust the memory with an upload, then with a reply, and then with a single request.
     assert_contains(node.ignore(stream::repeat(Bytes::from(vec![0; 10_000]))).await.unwrap_err(), reason);
@@ -171,7 +171,7 @@ async fn peer_just_below_memory_limit_does_not_starve_others() {
     let call = tokio::spawn(third.node(1).hoard(vec![0; 50_000].into()).into_future());
     settle().await;
     assert!(!call.is_finished(), "{:?}", call.await);
-    assert_contains(upload.await.unwrap().unwrap_err(), "because it held the most");
+    assert_contains(upload.await.unwrap().unwrap_err(), "because it was using the most memory");
 }
 
 #[tokio::test(start_paused = true)]
@@ -219,7 +219,7 @@ async fn compressed_requests_count_at_their_uncompressed_size() {
         let errors = join_all(calls).await.into_iter().filter_map(Result::err);
         let rejected: Vec<_> = errors.filter(|error| !error.is_ambiguous()).collect();
         assert_eq!(rejected.len(), 13);
-        assert_exhausted(&rejected[0], "share of the `max_peer_memory`");
+        assert_exhausted(&rejected[0], "share of `max_peer_memory`");
 
         drop((flooder, third));
         sleep(10 * SECOND).await;

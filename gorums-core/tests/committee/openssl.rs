@@ -147,9 +147,9 @@ async fn unusable_certificate_error_suggests_working_fix() {
     const SELF_SIGNED: &str = "request -x509 -addext $SAN REMEDY | tee ca.pem >node.pem";
 
     for (script, cause, repair) in [
-        (&*SELF_SIGNED.replace("REMEDY", ""), "certificate of a CA", SELF_SIGNED),
-        ("authority -addext basicConstraints=CA:FALSE", "does not say CA:TRUE", CONVERT_CA),
-        ("authority -config /dev/null -addext keyUsage=keyCertSign", "does not say CA:TRUE", CONVERT_CA),
+        (&*SELF_SIGNED.replace("REMEDY", ""), "is a CA certificate", SELF_SIGNED),
+        ("authority -addext basicConstraints=CA:FALSE", "does not have CA:TRUE", CONVERT_CA),
+        ("authority -config /dev/null -addext keyUsage=keyCertSign", "does not have CA:TRUE", CONVERT_CA),
         ("openssl crl2pkcs7 -nocrl -certfile ca.pem >P7; mv P7 ca.pem", "PKCS #7", CONVERT_CA),
         ("openssl crl2pkcs7 -nocrl -certfile ca.pem -outform der >P7; mv P7 ca.pem", "PKCS #7", CONVERT_CA),
         ("openssl x509 -in ca.pem -addtrust serverAuth >T; mv T ca.pem", "trust settings", CONVERT_CA),

@@ -111,7 +111,7 @@ async fn pinned_keys_work_without_a_committee() {
     keys.replace([(1, public(1)), (7, public(7))]).unwrap();
     settle().await;
     for client in [member, known, stranger] {
-        assert_contains(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
+        assert_contains(client.nodes()[0].who(0).await.unwrap_err(), "restricted to members of the system");
     }
 }
 
@@ -160,7 +160,7 @@ async fn client_becomes_member_when_its_key_is_pinned() {
 
     let dialler = world.dialler().tls(ClientTls::pinned(&key(2), &pins(&[1])));
     let client = dialler.node(1, address(1)).connect_lazy().unwrap();
-    assert_contains(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
+    assert_contains(client.nodes()[0].who(0).await.unwrap_err(), "restricted to members of the system");
 
     keys.replace([(2, public(2))]).unwrap();
     settle().await;

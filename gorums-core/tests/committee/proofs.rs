@@ -144,7 +144,7 @@ async fn copied_certificate_is_rejected_without_its_private_key() {
         (&thief, ClientTls::pinned(&own, &keys), Some("BadSignature")),
         (&first, custom(&thief), Some("rejected this client's certificate")),
         (&first, misled, Some("expected node 1, but the server was verified as node 3")),
-        (&first, ClientTls::pinned_anonymous(&keys), Some("has shown no certificate")),
+        (&first, ClientTls::pinned_anonymous(&keys), Some("did not present a certificate")),
     ] {
         let world = World::default();
         let journal = Journal::default();

@@ -31,7 +31,7 @@ fn a_report_says_how_many_crashes_met_unsynced_data() {
     {
         let report = simulation.run(script);
         let text = report.to_string();
-        assert!(text.contains("1 of 2 crashes met unsynced data") && text.contains(rest), "{text}");
+        assert!(text.contains("1 of 2 crashes hit unsynced data") && text.contains(rest), "{text}");
         assert!(report.warnings().is_empty() && report.summary().ends_with("2 crashes"), "{text}");
     }
 }
@@ -79,7 +79,7 @@ fn a_loss_of_power_leaves_each_state_of_an_append_and_the_trace_names_it() {
                 (100, ..) => ("lost", "700 bytes at 100 is lost"),
                 (512, Some(7), _) => ("short", "is torn, with 1 of 2 sectors on the disk"),
                 (800, Some(7), Some(7)) => ("whole", "keeps 1 of 1 unsynced changes"),
-                (800, Some(0), Some(0)) => ("only zeros", "is lost, and zeros are in its place"),
+                (800, Some(0), Some(0)) => ("only zeros", "is lost and replaced by zeros"),
                 (800, Some(0), Some(7)) => ("zeros first", "is torn, with 1 of 2 sectors on the disk"),
                 (800, Some(7), Some(0)) => ("zeros last", "is torn, with 1 of 2 sectors on the disk"),
                 other => panic!("no disk leaves {other:?}"),
@@ -283,5 +283,5 @@ fn a_long_sweep_shows_its_progress_on_a_terminal_although_the_harness_captures_o
     let output =
         Command::new("script").args(["--quiet", "--command", &test, "/dev/null"]).env(CHILD, "1").output();
     let printed = String::from_utf8(output.unwrap().stdout).unwrap();
-    assert!(printed.contains(&format!("{NAME}: 0 of 1 seeds have passed after")), "{printed}");
+    assert!(printed.contains(&format!("{NAME}: 0 of 1 seeds passed after")), "{printed}");
 }

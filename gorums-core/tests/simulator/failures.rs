@@ -64,7 +64,7 @@ fn a_panic_in_a_handler_fails_the_run() {
         "{failure}"
     );
     assert!(
-        failure.trace().to_string().ends_with("panicked (not arrived by the end)\n"),
+        failure.trace().to_string().ends_with("panicked (still in flight at the end)\n"),
         "{}",
         failure.trace()
     );
@@ -103,7 +103,7 @@ fn a_panic_in_a_task_a_blocking_job_or_the_script_fails_the_run() {
 #[test]
 fn an_error_of_a_program_and_a_client_that_never_returns_fail_the_run() {
     let failed = failure(async |sim| drop(sim.client("alice", async |_| Err("no luck".into()))));
-    assert_eq!(failed.reason(), "the program of alice failed: no luck");
+    assert_eq!(failed.reason(), "the program on alice failed: no luck");
     let stuck = one_seed().time_limit(5 * SECOND).try_run(async |sim| {
         sim.client("bob", async |_| std::future::pending().await);
     });
@@ -115,13 +115,13 @@ fn a_state_that_no_seed_reaches_fails_the_sweep() {
     let simulation = Simulation::new().fixed_seeds(1..4).must_reach(["second", "never"]);
     let script = async |sim: Sim| sim::count("second", (sim.seed() == 2).into());
     let failure = simulation.try_run(script).unwrap_err();
-    assert!(failure.reason().starts_with("no seed has reached [\"never\"]"), "{failure}");
+    assert!(failure.reason().starts_with("no seed reached [\"never\"]"), "{failure}");
 }
 
 #[test]
 fn a_history_in_which_everything_fails_fails_the_sweep() {
     let failure = failure(async |sim| sim.history::<OneCopy>().invoke(Op::Read).failed("no such method"));
-    assert!(failure.reason().starts_with("all operations of all seeds have failed"), "{failure}");
+    assert!(failure.reason().starts_with("every operation failed in every seed"), "{failure}");
 }
 
 #[test]

@@ -97,7 +97,7 @@ fn a_stuck_service_is_reported_shrunk_and_replayed() {
         let node = &fault[fault.find("node").unwrap()..][.."node1".len()];
         assert!(failure.reason().lines().next().unwrap().contains(node));
     }
-    for part in ["client1 still tries Write", "last error: test.Register.Read", "recovery_time"] {
+    for part in ["client1 is still retrying Write", "last error: test.Register.Read", "recovery_time"] {
         assert!(failure.reason().contains(part), "{part}");
     }
     let variables = failure.command().unwrap().split(' ').take(2).filter_map(|word| word.split_once('='));
@@ -109,7 +109,7 @@ fn a_stuck_service_is_reported_shrunk_and_replayed() {
 #[test]
 fn the_report_says_when_no_outage_was_tested() {
     for (tolerated, kind, advice) in
-        [(0, FaultKind::Pause, "Workload::tolerates"), (1, FaultKind::Reset, "allows no outage")]
+        [(0, FaultKind::Pause, "Workload::tolerates"), (1, FaultKind::Reset, "does not allow outages")]
     {
         let report = one_seed().run(async move |sim| {
             add_nodes(&sim, 3);

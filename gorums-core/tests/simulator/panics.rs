@@ -96,7 +96,7 @@ async fn reported_panics(cluster: Cluster) -> usize {
     sleep(SECOND).await;
     let Err(failure) = AssertUnwindSafe(cluster.finish()).catch_unwind().await else { return 0 };
     let text = failure.downcast::<String>().unwrap();
-    assert!(text.starts_with("handlers have panicked"), "{text}");
+    assert!(text.starts_with("handlers panicked"), "{text}");
     text.matches("as planned").count()
 }
 

@@ -39,7 +39,7 @@ fn the_check_shows_where_two_runs_part() {
         sim::note(format_args!("run {}", RUNS.fetch_add(1, Relaxed)));
     };
     let failure = one_seed().check_repeats().try_run(script).unwrap_err();
-    let expected = "part at line 2 of their traces:\n  both:       0.000  the script: the same\n  \
+    let expected = "diverge at line 2 of their traces:\n  both:       0.000  the script: the same\n  \
                     first:      0.000  the script: run 0\n  second:     0.000  the script: run 1";
     assert!(failure.reason().contains(expected), "{failure}");
 }

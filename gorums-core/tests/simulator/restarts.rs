@@ -82,8 +82,9 @@ fn client_that_needs_all_nodes_is_reported_shrunk_and_replayed() {
     let [outage, restart] = failure.faults() else { panic!("expected two faults") };
     let node = &outage[outage.find("node").unwrap()..][.."node1".len()];
     let expected = format!(
-        "a restarted client made no progress within 20s during an outage of {node}. These operations are stuck:\n  \
-         client1 is stuck before `Client::run`; it has sent no request; it cannot connect to {node}:9000\n"
+        "a restarted client made no progress within 20s during an outage of {node}. These operations are \
+         stuck:\n  client1 is stuck before `Client::run`; it has not sent any requests; it cannot connect to \
+         {node}:9000\n"
     );
     assert!(failure.reason().starts_with(&expected));
     assert!(restart.ends_with("client1 is down"));
@@ -108,7 +109,7 @@ fn other_clients_cannot_make_progress_for_the_restarted_one() {
 
     let failure = result.unwrap_err();
     assert!(failure.reason().starts_with("a restarted client made no progress"), "{failure}");
-    assert!(failure.reason().contains("client1 still tries Write"), "{failure}");
+    assert!(failure.reason().contains("client1 is still retrying Write"), "{failure}");
 }
 
 #[test]

@@ -59,14 +59,17 @@ fn each_kind_of_operation_has_to_succeed_after_the_faults() {
     let refuse_if = |refuses: bool| if refuses { Err("refused".into()) } else { Ok(()) };
     assert_fails(
         behind(async move |op| refuse_if(matches!(op, Op::Read))),
-        "still tries Read; last error: refused",
+        "is still retrying Read; last error: refused",
     );
-    assert_fails(behind(async move |op| refuse_if(matches!(op, Op::Write(_)))), "client1 still tries Write");
+    assert_fails(
+        behind(async move |op| refuse_if(matches!(op, Op::Write(_)))),
+        "client1 is still retrying Write",
+    );
     assert_fails(behind(async move |_| refuse_if(sim::elapsed() > SECOND)), "has not recovered within 60s");
-    assert_fails(behind(async |_| std::future::pending().await), "client2 still waits for Read");
+    assert_fails(behind(async |_| std::future::pending().await), "client2 is still waiting for Read");
     assert_fails(
         behind(async move |_| refuse_if(sim::elapsed() < 3 * SECOND)),
-        "no operation has returned while",
+        "no operation returned while",
     );
 }
 
@@ -99,7 +102,7 @@ fn a_program_has_to_run_its_client() {
         idle_node(&sim, 1);
         sim.workload(workload(), async |_| Ok(())).await;
     });
-    assert_fails(result, "has to await `Client::run`");
+    assert_fails(result, "must await `Client::run`");
 }
 
 #[test]
@@ -109,14 +112,14 @@ fn a_script_without_a_workload_gets_warnings() {
         sim.nemesis(Nemesis::during(SECOND)).await;
     });
     let warnings = report.warnings().join("\n");
-    assert!(warnings.contains("no host to hit") && warnings.contains("history is empty"), "{warnings}");
+    assert!(warnings.contains("no hosts to target") && warnings.contains("history is empty"), "{warnings}");
     let report = one_seed().run(async |sim| {
         let history = sim.history::<OneCopy>();
         history.invoke(Op::Write(1)).failed("refused");
         sleep(SECOND).await;
         history.invoke(Op::Read).returned(0);
     });
-    assert!(report.warnings()[0].starts_with("no Write has ever returned"));
+    assert!(report.warnings()[0].starts_with("no Write ever returned"));
 }
 
 /// The script fails if node 1 restarts after the first second, which takes one fault and no client.

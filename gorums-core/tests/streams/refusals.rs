@@ -49,7 +49,7 @@ async fn rejected_one_way_messages_count_as_missed_with_rate_limited_warning() {
             sleep(60 * SECOND).await;
 
             assert_eq!(node.stats().missed, missed);
-            let warnings = log.take_lines("refused a one-way message");
+            let warnings = log.take_lines("rejected a one-way message");
             assert!(matches!(&warnings[..], [one] if one.contains(method.name())), "{warnings:?}");
         }
     }

@@ -34,7 +34,8 @@ pub(super) fn parse(
 
     if call_type.is_one_way() {
         if let Some(output) = output {
-            errors.at(output, format!("{name} has no reply, so its method returns nothing; remove this"));
+            errors
+                .at(output, format!("{name} has no reply, so its method cannot return a value; remove this"));
             return None;
         }
         return Some((Output::Nothing, parse_quote!(())));
@@ -53,8 +54,8 @@ pub(super) fn parse(
         return None;
     };
     if let Some(error) = others.iter().find(|other| unnamed(other.to_token_stream()).is_some()) {
-        let help =
-            "an error is sent to the caller; use `Status`, or a type of yours that implements `ServiceError`";
+        let help = "this error type cannot be sent to the caller; use `Status`, or your own type that \
+                    implements `ServiceError`";
         errors.at(error, help);
         return None;
     }
@@ -66,7 +67,7 @@ pub(super) fn parse(
         return Some((output, check_message(reply, "reply", errors)?));
     }
     if !is_unit(reply) {
-        errors.at(reply, "the replies go through `Updates`; return a `Result<(), Status>`");
+        errors.at(reply, "replies are sent through `Updates`; return a `Result<(), Status>`");
         return None;
     }
     Some((output, reply.clone()))
@@ -79,7 +80,7 @@ fn no_output_help(call_type: CallType) -> String {
         CallType::QuorumCall => ", or use `#[multicast]` to send no reply",
         _ => "",
     };
-    format!("{} replies; return a `Result<(), Status>`{one_way}", call_type.with_article())
+    format!("{} must send a reply; return a `Result<(), Status>`{one_way}", call_type.with_article())
 }
 
 /// Returns advice for a return type that is not a `Result`. The user most likely wrote just the reply type.
@@ -96,13 +97,10 @@ fn no_result_help(output: &Type, call_type: CallType) -> String {
         name.ends_with("Result") || !(last.arguments.is_none() || name == "Option" || name == "Vec")
     });
     let alias = if may_be_alias {
-        "; if this is an alias, its name has to end in `Result`, and its first parameter has to be the reply"
+        "; if this is an alias, its name must end in `Result`, and its first parameter must be the reply type"
     } else {
         ""
     };
 
-    format!(
-        "the method of {} returns a `Result`; write `Result<{reply}, Status>`{alias}",
-        call_type.with_article()
-    )
+    format!("{} must return a `Result`; write `Result<{reply}, Status>`{alias}", call_type.with_article())
 }

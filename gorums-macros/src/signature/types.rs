@@ -17,16 +17,18 @@ pub(super) fn check_message(ty: &Type, what: &str, errors: &mut Errors) -> Optio
         }
         Type::Path(_) | Type::Tuple(_) | Type::Array(_) => match unnamed(ty.to_token_stream()) {
             None => return Some(ty.clone()),
-            Some(Unnamed::SelfType) => errors.at(ty, format!("a {what} has no `Self`; name the type")),
+            Some(Unnamed::SelfType) => {
+                errors.at(ty, format!("a {what} type cannot use `Self`; name the type instead"))
+            }
             Some(Unnamed::Lifetime) => {
                 let help = "must own its data; use types without lifetimes, such as `String` for `&str`";
                 errors.at(ty, format!("a {what} {help}"));
             }
             Some(Unnamed::Opaque) => {
-                errors.at(ty, format!("a {what} is a message; name its type in full"));
+                errors.at(ty, format!("a {what} must have a concrete type; write it out in full"));
             }
         },
-        _ => errors.at(ty, format!("a {what} is a message; name its type")),
+        _ => errors.at(ty, format!("a {what} must have a concrete message type; use a named type")),
     }
     None
 }

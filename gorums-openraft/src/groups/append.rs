@@ -52,14 +52,18 @@ pub(super) async fn send<C: RaftTypeConfig>(
     let address = connection.node.address();
     match result {
         Some(Ok(response)) => Ok(response),
-        Some(Err(error)) if is_too_long(&error) => Err(shorten(connection, if fits { size } else { chunk }, &error)),
+        Some(Err(error)) if is_too_long(&error) => {
+            Err(shorten(connection, if fits { size } else { chunk }, &error))
+        }
         Some(Err(error)) if has_code(&error, Code::Unimplemented) => Err(Unreachable::from_string(format!(
-            "{error}; upgrade that node: release 0.1.2 takes only entries that postcard can read, within `max_message_size`"
+            "{error}; upgrade that node: release 0.1.2 only accepts entries that postcard can read and that \
+             fit within `max_message_size`"
         ))
         .into()),
         Some(Err(error)) => Err(rpc_error(&error)),
         None => {
-            let reason = format!("appends to node {} ({address}) made no progress for {:?}", to.node, call.timeout);
+            let reason =
+                format!("appends to node {} ({address}) made no progress for {:?}", to.node, call.timeout);
             Err(NetworkError::from_string(reason).into())
         }
     }

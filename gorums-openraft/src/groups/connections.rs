@@ -85,8 +85,9 @@ impl Connections {
 
         let expected_len = 1 + usize::from(placeholder.is_some());
         let node = configuration.node(id).filter(|_| configuration.len() == expected_len);
-        node.cloned()
-            .ok_or_else(|| Unreachable::from_string("the options of `with_connections` must not add nodes"))
+        node.cloned().ok_or_else(|| {
+            Unreachable::from_string("the options passed to `with_connections` must not add nodes")
+        })
     }
 
     /// Looks up the connection to `address`, and closes any idle connections.
@@ -137,7 +138,8 @@ impl Connection {
         if is_lowered {
             let address = self.node.address();
             tracing::info!(
-                "{size} bytes exceed `max_message_size` here or at {address}: sending shorter messages"
+                "a message of {size} bytes exceeds `max_message_size` here or at {address}: sending smaller \
+                 messages"
             );
         }
         is_lowered

@@ -31,7 +31,7 @@ const MAX_DEPTH: usize = 256;
 
 /// An error returned when a value cannot be sent to other nodes. See [`check_command`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{name}` cannot be sent, because no encoding can write it and read it back: {}", .reason.replace(char::is_control, " "))]
+#[error("`{name}` cannot be sent, because it does not round-trip through any encoding: {}", .reason.replace(char::is_control, " "))]
 pub struct Unsendable {
     name: &'static str,
     reason: String,
@@ -53,7 +53,7 @@ pub struct Unsendable {
 pub fn check_command<D: Serialize + DeserializeOwned>(command: &D) -> Result<(), Unsendable> {
     if Trial::ranked(command)?[0].difference.changes_type {
         let reason =
-            "it is read as another variant of an untagged enum; reorder the variants, or give them a tag";
+            "it deserializes as a different variant of an untagged enum; reorder the variants, or add a tag";
         return Err(Unsendable { name: type_name::<D>(), reason: reason.to_owned() });
     }
     Ok(())

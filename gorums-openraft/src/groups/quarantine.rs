@@ -45,7 +45,8 @@ impl<C: RaftTypeConfig> Quarantine<C> {
             let (packed, difference) =
                 Packed::new(entry).map_err(|error| self.record(request, entry.log_id(), error))?;
             if !difference.is_none() {
-                let cause = "no encoding reads it back unchanged; check the serde attributes of its type";
+                let cause =
+                    "it does not round-trip through any encoding; check the serde attributes on its type";
                 self.changed.record(self.group, entry.log_id(), cause);
             }
             Ok(packed)
@@ -91,8 +92,8 @@ impl<C: RaftTypeConfig> Quarantine<C> {
         let mut stuck = self.lock();
         if stuck.as_ref().is_none_or(|known| known.leader != leader) {
             tracing::error!(
-                "group {group} cannot replicate entry {id}: {error}. This leader falls silent, so that the next one drops the \
-                 entry. Call `check_command` before `client_write`"
+                "group {group} cannot replicate entry {id}: {error}. This leader will stop sending, so that \
+                 the next leader drops the entry. Call `check_command` before `client_write`"
             );
             *stuck = Some(StuckEntry { id, leader, error });
         }

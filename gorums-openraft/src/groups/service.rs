@@ -158,7 +158,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         if !is_well_formed(&request) {
             let group = to.group;
             return Err(Status::invalid_argument(format!(
-                "an append for group {group} has no elected leader, or entries that are not consecutive"
+                "an append for group {group} is not from an elected leader, or its entries are not \
+                 consecutive"
             )));
         }
 
@@ -177,12 +178,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
             first => first,
         };
         let Some(SnapshotPart::Header { to, vote, last_log_id, last_membership }) = header else {
-            return Err(Status::invalid_argument("a snapshot has to begin with its header"));
+            return Err(Status::invalid_argument("a snapshot must begin with its header"));
         };
 
         if !vote.is_committed() {
             return Err(Status::invalid_argument(format!(
-                "a snapshot for group {} has no elected leader",
+                "a snapshot for group {} is not from an elected leader",
                 to.group
             )));
         }

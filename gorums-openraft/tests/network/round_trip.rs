@@ -54,5 +54,5 @@ fn rejects_untagged_variant_shadowed_by_earlier_one() {
 
     check_command(&Change::Leave { id: 1 }).unwrap();
     let error = check_command(&vec![Change::Leave { id: 1 }, Change::Join { id: 1, weight: 2 }]).unwrap_err();
-    assert!(error.to_string().contains("another variant"), "{error}");
+    assert!(error.to_string().contains("a different variant"), "{error}");
 }

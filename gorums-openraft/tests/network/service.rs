@@ -30,8 +30,8 @@ async fn errors_are_descriptive_and_make_openraft_back_off() {
         (8, 2, member(2), append(0, 0), "this process has no group 8: add it with `Groups::insert`"),
         (7, 3, member(2), append(0, 0), "this is node 2 of group 7, not node 3"),
         (6, 2, member(2), append(0, 0), "group 6 has stopped"),
-        (7, 2, member(2), gap, "entries that are not consecutive"),
-        (7, 2, member(2), unelected, "has no elected leader"),
+        (7, 2, member(2), gap, "entries are not consecutive"),
+        (7, 2, member(2), unelected, "is not from an elected leader"),
         (7, 2, member(4), append(0, 0), "node4:1"),
         (7, 2, BasicNode::new(""), append(0, 0), "address"),
     ] {

@@ -128,9 +128,9 @@ fn member_cannot_leave_until_dead_member_is_replaced() {
     drop(third);
 
     let leave = cluster.run(&["leave", "2"]);
-    assert_failed(&leave, &format!("replace those that are down; node 3 ({}): ", cluster.addresses[2]));
+    assert_failed(&leave, &format!("replace the nodes that are down; node 3 ({}): ", cluster.addresses[2]));
     assert!(!leave.err.contains("succeeded"), "{leave:?}");
-    assert!(!leave.err.contains("not asked"), "{leave:?}");
+    assert!(!leave.err.contains("not sent, because"), "{leave:?}");
 
     assert_failed(&cluster.run(&["--read-quorum", "all", "scan"]), "too few for --read-quorum");
     cluster.ok(&["put", "k", "v"]);
@@ -178,7 +178,7 @@ fn change_without_majority_reports_only_nodes_that_are_down() {
         &format!("a change needs a majority of nodes [1, 2, 3]; node 2 ({}): ", cluster.addresses[1]),
     );
     assert!(!leave.err.contains("succeeded"), "{leave:?}");
-    assert!(!leave.err.contains("not asked"), "{leave:?}");
+    assert!(!leave.err.contains("not sent, because"), "{leave:?}");
 }
 
 #[test]

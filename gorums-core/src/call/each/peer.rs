@@ -112,7 +112,7 @@ impl Peer {
     /// Counts a missed call for this node: the call succeeded, but the function did not succeed on this node.
     pub(super) fn record_missed(&self, cause: &str) {
         self.counters().record_missed();
-        tracing::debug!(node = %self.id(), cause, "node missed a function of `each`");
+        tracing::debug!(node = %self.id(), cause, "node missed an `each` call");
     }
 }
 

@@ -24,8 +24,9 @@ pub enum Step<T> {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "an item of `scatter` has {chunks} chunks for {nodes} nodes: give it one chunk per node of the \
-     configuration, and choose each chunk by node id, because `Members::call` may pass only some of the members"
+    "a `scatter` item has {chunks} chunks for {nodes} nodes: provide one chunk per node in the \
+     configuration, and choose each chunk by node id, because `Members::call` may pass only some of the \
+     members"
 )]
 struct WrongChunkCount {
     chunks: usize,

@@ -183,7 +183,7 @@ impl Flight {
         };
 
         let removed = self.targets.pool().and_then(|pool| pool.pending().end(id, before_removal));
-        debug_assert!(removed.is_some(), "only its flight removes the entry of a call");
+        debug_assert!(removed.is_some(), "a call's entry should only be removed by its own flight");
         self.phase = Phase::Finished;
 
         match removed {
@@ -316,7 +316,9 @@ impl Flight {
 
     /// Records that a node has missed a successful or uncancellable call.
     fn count_missed(&self, target: Target, progress: Progress) {
-        self.node(target).channel().record_missed(&format_args!("its call ended while it was {progress:?}"));
+        self.node(target)
+            .channel()
+            .record_missed(&format_args!("the call ended while the request was {progress:?}"));
     }
 
     fn detach_request(&mut self, id: MessageId, target: Target, awaits: Awaits) {

@@ -118,7 +118,7 @@ impl Setup {
         let needed = self.needed_nodes(quorum, skipped);
         if needed == 0 {
             let result = self.check_quorum_queued(quorum, self.offer_unregistered(requests));
-            debug_assert!(result.is_ok(), "a call that needs no node cannot fail");
+            debug_assert!(result.is_ok(), "a call that requires no nodes cannot fail");
             return None;
         }
 

@@ -84,7 +84,7 @@ fn accepts_large_collections_of_small_values() {
 #[test]
 fn limits_length_of_zero_sized_sequences() {
     let max_len = postcard::to_allocvec(&u64::MAX).unwrap();
-    assert_eq!(decoded::<Vec<()>>(&max_len), Err("it has more elements than bytes".to_owned()));
+    assert_eq!(decoded::<Vec<()>>(&max_len), Err("it declares more elements than it has bytes".to_owned()));
     assert!(decoded::<BTreeSet<()>>(&max_len).is_err());
 
     assert_eq!(round_trip(&vec![(); 1000]).map(|units| units.len()), Ok(1000));

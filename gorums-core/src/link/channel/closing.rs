@@ -18,7 +18,8 @@ pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the Tokio runtime on which the configuration was made has shut down: make it on one that outlives its calls"
+    "the Tokio runtime that the configuration was created on has shut down: create it on a runtime that \
+     outlives its calls"
 )]
 struct RuntimeGone;
 

@@ -22,8 +22,8 @@ pub(super) struct ReportedLoad {
 /// The cause of a timeout if the node had reached its limit of concurrent handlers for this caller.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the node runs as many handlers for this caller as its `max_concurrent_requests` of {limit} allows: raise that \
-     limit, or give long calls such as streams an order key of their own"
+    "the node has reached its `max_concurrent_requests` of {limit} for this caller: raise that limit, or \
+     give long calls such as streams their own order key"
 )]
 struct HandlerLimitReached {
     limit: u64,

@@ -28,7 +28,7 @@ impl Channel {
         if !PendingTable::is_one_way(id) {
             return;
         }
-        self.record_missed(&"it refused a one-way message");
+        self.record_missed(&"it rejected a one-way message");
 
         let age = (now - self.created).as_millis() as u64;
         if age >= self.next_refusal_warning.load(Relaxed) {
@@ -37,7 +37,14 @@ impl Channel {
             let address = self.address();
             let code = status.code();
             let reason = status.message();
-            tracing::warn!(%node, %address, method, ?code, reason, "node refused a one-way message: `missed` counts them");
+            tracing::warn!(
+                %node,
+                %address,
+                method,
+                ?code,
+                reason,
+                "node rejected a one-way message; rejections are counted in `missed`"
+            );
         }
     }
 }

@@ -129,7 +129,7 @@ impl Channel {
 
     /// Delivers a streamed reply or the end of a reply stream. Returns false if no call is waiting for it.
     pub(crate) fn deliver(&self, id: MessageId, incoming: Incoming, now: Instant) -> bool {
-        debug_assert!(!matches!(incoming, Incoming::Failure(_)), "failures go through `deliver_fault`");
+        debug_assert!(!matches!(incoming, Incoming::Failure(_)), "failures must go through `deliver_fault`");
         let delivered = self.pool.pending().deliver(id, self.ordinal, || incoming, now);
         delivered.map_err(|late| self.record_late_reply(id, &late, now)).is_ok()
     }
@@ -225,7 +225,11 @@ impl Channel {
 
         let missed = self.endpoint.ledger().end_stream(self.ordinal, epoch);
         if !missed.is_empty() {
-            tracing::debug!(node = %self.id(), missed = missed.len(), "stream ended before the node confirmed its stragglers");
+            tracing::debug!(
+                node = %self.id(),
+                missed = missed.len(),
+                "stream ended before the node acknowledged its straggling requests"
+            );
         }
         for id in missed {
             self.uploads.remove(id);

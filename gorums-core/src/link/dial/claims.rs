@@ -311,10 +311,11 @@ fn conflict_error(
     let fault = if differ(server.cluster_id(), other_server.cluster_id()) {
         "the list of nodes mixes two clusters"
     } else {
-        "two addresses lead to the same server, which counts only once"
+        "two addresses point to the same server, which counts only once"
     };
     WrongServer(format!(
-        "{fault}: this address leads to {server}, and the address of node {id} ({address}) leads to {other_server}; correct the addresses"
+        "{fault}: this address points to {server}, and the address of node {id} ({address}) points to \
+         {other_server}; correct the addresses"
     ))
 }
 

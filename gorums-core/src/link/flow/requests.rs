@@ -41,7 +41,7 @@ impl RequestWindow {
     ) -> Option<u64> {
         debug_assert!(
             waiting_bytes <= self.unreturned_credit,
-            "{waiting_bytes} bytes wait, but only {} arrived",
+            "{waiting_bytes} bytes are waiting, but only {} arrived",
             self.unreturned_credit
         );
 

@@ -81,7 +81,9 @@ impl Transport for Loopback {
             let id = request.id;
             let size = request.len();
             if router.channel().mark_sent(&request, router.outbox().epoch()).is_some() {
-                let Body::Local(request) = request.body else { unreachable!("it is the own node's queue") };
+                let Body::Local(request) = request.body else {
+                    unreachable!("the local node's queue holds only local requests")
+                };
                 let deadline = request.deadline;
                 let content = RequestContent::Local(request);
                 router.route_request(Request { id, content, size, received_at: now, deadline }, cx);

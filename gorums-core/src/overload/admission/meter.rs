@@ -185,7 +185,7 @@ impl Meter {
         if corrected > NO_REFUSAL_WAIT_SHARE * self.timeout {
             overload.last_long_wait_at = now;
         } else if (now - overload.last_long_wait_at).as_secs_f64() > recovery_time {
-            tracing::debug!(wait, self.timeout, "an overload is over");
+            tracing::debug!(wait, self.timeout, "overload ended");
             self.overload = None;
             self.many_misses_since = None;
             self.latency_before_backlog = None;
@@ -249,7 +249,7 @@ impl Meter {
                 self.misses = self.recent_misses,
                 self.latency,
                 self.timeout,
-                "an overload begins"
+                "overload detected"
             );
             self.overload = Some(Overload {
                 began: ended,

@@ -213,7 +213,8 @@ impl Accounts {
             && !self.peers.entry(peer).or_default().rates.try_request(rate, now)
         {
             let reason = format!(
-                "{peer} is over its limit of {rate} requests a second; slow down, or raise the server's `peer_limits`"
+                "{peer} is over its limit of {rate} requests per second; slow down, or raise the server's \
+                 `peer_limits`"
             );
             return Err(self.refuse(peer, reason, now));
         }
@@ -226,7 +227,7 @@ impl Accounts {
             && !self.try_make_memory_room(peer, bytes, limit)
         {
             let reason = format!(
-                "{peer} would exceed its share of the `max_peer_memory` of {limit} bytes; send less at a time"
+                "{peer} would exceed its share of `max_peer_memory` ({limit} bytes); send less data at a time"
             );
             return Err(self.refuse(peer, reason, now));
         }
@@ -291,7 +292,8 @@ impl Accounts {
 
     fn disconnect_for_memory(&mut self, peer: PeerId, max_peer_memory: usize) {
         let reason = format!(
-            "{peer} was disconnected, because it held the most when the `max_peer_memory` of {max_peer_memory} bytes ran out"
+            "{peer} was disconnected because it was using the most memory when `max_peer_memory` \
+             ({max_peer_memory} bytes) was exhausted"
         );
         self.revoke(peer, &Status::resource_exhausted(reason));
     }
@@ -341,7 +343,7 @@ impl Account {
 
     fn remove_stream(&mut self, number: u64) {
         if let Some(stream) = self.streams.remove(&number) {
-            debug_assert!(stream.memory_bytes == 0, "a charge has outlived its permit");
+            debug_assert!(stream.memory_bytes == 0, "a removed stream still has memory charged to it");
             self.uncount(stream.connection);
         }
     }

@@ -34,7 +34,7 @@ impl Holders {
         group.bytes = group.bytes - old.bytes + new.bytes;
 
         let was_listed = group.connected.remove(&(old.bytes, peer));
-        debug_assert_eq!(was_listed, old.is_connected, "an account has changed unnoticed");
+        debug_assert_eq!(was_listed, old.is_connected, "an account changed without updating the index");
         if new.is_connected {
             group.connected.insert((new.bytes, peer));
         }

@@ -33,7 +33,8 @@ impl Metering {
         let refused = session.peer.refused.as_ref();
         let admitted = if refused.is_some_and(|refused| refused.take_earlier(id)) {
             Err(Status::resource_exhausted(
-                "before a reconnect, this request was over the server's `peer_limits` or `max_peer_memory`; slow down, or raise them",
+                "this request exceeded the server's `peer_limits` or `max_peer_memory` before the client \
+                 reconnected; slow down, or raise the limits",
             ))
         } else {
             self.permit.admit_request(size, now)
@@ -43,7 +44,7 @@ impl Metering {
             if let Some(refused) = refused {
                 refused.record(id);
             }
-            tracing::debug!(reason = status.message(), "refused a request");
+            tracing::debug!(reason = status.message(), "rejected a request");
         })
     }
 }

@@ -118,7 +118,8 @@ impl Sweeper {
             tracing::warn!(
                 %peer,
                 method,
-                "handler holds up its client long after its deadline: let it await `ctx.cancelled()`, or set `drop_abandoned_handlers`"
+                "handler is still blocking its client long after its deadline: have it await \
+                 `ctx.cancelled()`, or set `drop_abandoned_handlers`"
             );
         }
     }

@@ -40,8 +40,9 @@ impl Watches {
         while self.next_eviction(handler_limit).is_some_and(|due| now >= due) {
             if let Some(request) = self.0.pop_front().and_then(|(_, request)| request.upgrade()) {
                 request.end_stream_with(&Status::cancelled(format!(
-                    "the node ended this stream to make room within its `max_concurrent_requests` of {handler_limit}, because the \
-                     caller sends no cancellations: call again, or raise that limit"
+                    "the node ended this stream to stay within its `max_concurrent_requests` of \
+                     {handler_limit}, because the caller does not send cancellations: call again, or raise \
+                     that limit"
                 )));
             }
         }

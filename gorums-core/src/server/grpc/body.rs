@@ -90,9 +90,9 @@ impl Inbound {
 /// end of the client's messages.
 fn lost(error: &h2::Error) -> Status {
     if error.is_reset() {
-        Status::aborted(format!("the client has cancelled the call: {error}"))
+        Status::aborted(format!("the client cancelled the call: {error}"))
     } else {
-        Status::unavailable(format!("the connection is lost: {error}"))
+        Status::unavailable(format!("the connection was lost: {error}"))
     }
 }
 

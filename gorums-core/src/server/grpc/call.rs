@@ -56,7 +56,7 @@ pub(in crate::server) async fn run(
     match ended {
         Some(Ok(Ok(()) | Err(Gone))) => {}
         Some(Err(panic)) => {
-            tracing::error!(reason = panic_text(&*panic), "a handler of a gRPC service panicked");
+            tracing::error!(reason = panic_text(&*panic), "a gRPC service handler panicked");
             reply.fail(&Status::internal("the handler panicked"));
         }
         None => reply.fail_after_message(&deadline_passed()).await,

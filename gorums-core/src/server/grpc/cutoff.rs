@@ -26,7 +26,7 @@ pub(super) async fn until<T>(deadline: Option<Instant>, future: impl Future<Outp
 }
 
 pub(super) fn deadline_passed() -> Status {
-    Status::deadline_exceeded("the deadline has passed at the server")
+    Status::deadline_exceeded("the deadline expired on the server")
 }
 
 /// Returns the status for a call whose permit was revoked. The handler may have run, so the code must not

@@ -228,5 +228,5 @@ fn check_headers(headers: &HeaderMap, max_metadata_size: usize) -> Result<(), St
 }
 
 fn shutting_down() -> Status {
-    Status::unavailable("the node shuts down")
+    Status::unavailable("the node is shutting down")
 }

@@ -56,7 +56,8 @@ impl GrpcServices {
         if !services.is_empty() {
             tracing::warn!(
                 ?services,
-                "reflection does not show these services: pass their descriptors to `reflection`; for a service from a trait, write a .proto file that describes it"
+                "reflection does not list these services: pass their descriptors to `reflection`; for a \
+                 service defined by a trait, write a .proto file that describes it"
             );
         }
     }

@@ -106,7 +106,7 @@ impl Shared {
         }
 
         if let Some(id) = committee.node_ids().find(|id| member(id.get()).is_none()) {
-            return bad(&format!("it has the id {id}, but the ids of members are from 1 to 1048575"));
+            return bad(&format!("it contains id {id}, but member ids range from 1 to 1048575"));
         }
 
         committee.check_pins(self.security.pins())?;
@@ -114,11 +114,12 @@ impl Shared {
         if let Some((own, key)) = self.registry.own_id().zip(self.security.pinned_key()) {
             let conflict = match (committee.key(own), committee.node_id(key)) {
                 (Some(other), _) if other != key => format!("it expects the key {other} for node {own}"),
-                (_, Some(other)) if other != own => format!("it gives this server's key to node {other}"),
+                (_, Some(other)) if other != own => format!("it assigns this server's key to node {other}"),
                 _ => return Ok(()),
             };
             return bad(&format!(
-                "{conflict}, but this server is node {own} with the key {key}; start it anew to change either"
+                "{conflict}, but this server is node {own} with the key {key}; restart the server to change \
+                 either"
             ));
         }
         Ok(())

@@ -127,7 +127,7 @@ impl Interceptor for Droppable {
 /// Returns the error that is sent when a request's handler is dropped.
 fn dropped(request: &Active) -> Status {
     let reason =
-        format!("the handler of {} was dropped, because its caller no longer waits", request.method());
+        format!("the handler of {} was dropped, because its caller is no longer waiting", request.method());
     if request.is_expired() { Status::deadline_exceeded(reason) } else { Status::cancelled(reason) }
 }
 

@@ -131,7 +131,8 @@ impl Active {
                 method = self.info.method,
                 keys = %OneLine(wire::shorten(&keys, MAX_LOGGED_KEYS)),
                 suppressed,
-                "left out metadata that HTTP does not allow: use letters, digits and `-_.` in keys, and encode binary values as base64"
+                "omitted metadata that HTTP does not allow: use letters, digits and `-_.` in keys, and \
+                 encode binary values as base64"
             );
         }
     }

@@ -239,7 +239,8 @@ impl FlowHandle {
         tokio::select! {
             biased;
             changed = self.changed() => changed,
-            () = closing => Err(Status::cancelled("this node shuts down, and the caller does not read")),
+            () = closing => Err(Status::cancelled("this node is shutting down, and the caller is not reading \
+                replies")),
         }
     }
 

@@ -87,8 +87,8 @@ impl Limited {
 
     #[cold]
     fn give_up(&self, replier: &Replier) {
-        let reason = format!("the request was given up: {}", self.limit.delay);
-        tracing::debug!(reason, "dropped a request that waited for `max_concurrent_handlers`");
+        let reason = format!("the request was abandoned: {}", self.limit.delay);
+        tracing::debug!(reason, "dropped a request that was waiting on `max_concurrent_handlers`");
         replier.refuse_always(&never_started(reason));
     }
 }

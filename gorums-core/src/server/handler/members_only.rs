@@ -61,10 +61,10 @@ fn check_member(context: &ServerContext) -> Result<(), Status> {
 
     let refused = |why| {
         let method = context.method();
-        Err(Status::permission_denied(format!("{method} is for members of the system only, but {why}")))
+        Err(Status::permission_denied(format!("{method} is restricted to members of the system, but {why}")))
     };
     let Some(registry) = session.registry().filter(|registry| registry.own_id().is_some()) else {
-        let why = "this process is in none: make it a `System`, or give its server a `membership`";
+        let why = "this process is not part of one: make it a `System`, or give its server a `membership`";
         return refused(why.to_owned());
     };
 
@@ -78,9 +78,11 @@ fn check_member(context: &ServerContext) -> Result<(), Status> {
     }
 
     refused(match certificates {
-        Some(shown) => format!("the caller's certificate names none (gorums://node/<id>), only: {shown}"),
-        None => "the caller has not shown that it is one: a `System` does so by itself, and other callers need a certificate \
-                 with their node id"
+        Some(shown) => {
+            format!("the caller's certificate does not name a member (gorums://node/<id>), only: {shown}")
+        }
+        None => "the caller has not identified itself as a member: a `System` does so automatically, and \
+                 other callers need a certificate with their node id"
             .to_owned(),
     })
 }

@@ -154,7 +154,11 @@ impl Methods {
         });
         for method in self.limits.keys() {
             let offered: Vec<_> = self.table.iter().map(Handler::name).collect();
-            tracing::warn!(method, ?offered, "`max_concurrent_handlers` names a method that is not offered");
+            tracing::warn!(
+                method,
+                ?offered,
+                "`max_concurrent_handlers` names a method that is not registered"
+            );
         }
 
         // If metrics are the only interceptor, measure the handlers directly instead of building a chain.

@@ -46,7 +46,7 @@ async fn run(start: Arc<Start>, context: ServerContext, payload: Payload, replie
 
     let request = context.request().clone();
     if is_unwanted(&request) {
-        let reason = "the request was given up while it waited for a free thread of the node";
+        let reason = "the request was abandoned while waiting for a free thread on the node";
         return replier.refuse_always(&never_started(reason.to_owned()));
     }
     run_inner(&start, &request, (context, payload, replier)).await;

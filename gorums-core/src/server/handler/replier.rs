@@ -130,7 +130,7 @@ impl Replier {
     /// cancellation, so a handler waiting for one would otherwise hang.
     fn cancel_updates(&self) -> Status {
         self.request.cancellation().cancel();
-        Status::cancelled("the caller waits for no more replies")
+        Status::cancelled("the caller is no longer waiting for replies")
     }
 
     /// Sends a streaming reply. Returns its length, or `None` if the caller is no longer listening.
@@ -166,7 +166,7 @@ impl Replier {
     #[cold]
     fn unencodable(&self, error: &MessageError) -> Status {
         let method = self.method();
-        tracing::error!(method, %error, "a reply cannot be encoded");
+        tracing::error!(method, %error, "could not encode a reply");
         Status::internal(format!("could not encode the reply of {method}: {error}"))
     }
 
@@ -199,7 +199,7 @@ impl Replier {
     fn refuse_long_reply(&self, len: usize) {
         let limit = self.session().max_message_size;
         let reason = format!(
-            "the handler has run, and its reply of {len} bytes is longer than the limit of {limit}: raise \
+            "the handler ran, but its reply of {len} bytes is longer than the limit of {limit}: raise \
              `max_message_size` on both ends"
         );
 
@@ -218,7 +218,8 @@ impl Replier {
         self.request.has_ended_stream.store(false, Relaxed);
         tracing::warn!(
             method = self.method(),
-            "a reply was sent after its handler had returned, which ends the stream: await the task that sends, or for gRPC callers, set `plain_grpc_like_tonic`"
+            "a reply was sent after its handler returned and ended the stream: await the sending task, or \
+             for gRPC callers, set `plain_grpc_like_tonic`"
         );
     }
 
@@ -234,8 +235,11 @@ impl Replier {
     pub(crate) fn refuse(&self, status: &Status) {
         if status.code() == Code::Ok && !self.is_one_way() && !self.request.is_streaming() {
             // The caller would mistake this status for an empty reply.
-            let reason =
-                format!("{} failed with the code OK, which is no error: {}", self.method(), status.message());
+            let reason = format!(
+                "{} failed with status code OK, which is not an error code: {}",
+                self.method(),
+                status.message()
+            );
             return self.refuse(&Status::internal(reason));
         }
 

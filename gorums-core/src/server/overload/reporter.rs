@@ -158,7 +158,11 @@ impl Reporter {
         } else if report != self.sent {
             if handler_limit != self.sent.handler_limit {
                 let peer = session.channel.address();
-                tracing::debug!(%peer, is_reached = handler_limit > 0, "reported `max_concurrent_requests`");
+                tracing::debug!(
+                    %peer,
+                    is_reached = handler_limit > 0,
+                    "reported the `max_concurrent_requests` state to the client"
+                );
             }
             session.report(&report);
             self.sent = report;

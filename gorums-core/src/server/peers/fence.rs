@@ -126,7 +126,7 @@ impl Fences {
         let is_stale =
             newest.map_or_else(|| clients.departed.had_newer(&client, dial), |newest| newest > dial);
         if is_stale {
-            tracing::debug!(dial, "refused a stream, because its client has opened a newer one");
+            tracing::debug!(dial, "rejected a stream because its client has opened a newer one");
             return None;
         }
 

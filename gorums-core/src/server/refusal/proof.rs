@@ -37,8 +37,8 @@ fn by_certificate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Resul
     let claim = match claim {
         ClientClaim::Peer(id) if lacks_proof && is_member(id) => {
             return Err(Status::permission_denied(format!(
-                "the client claims to be node {id}, but has shown no certificate; if the server checks this claim in \
-                 another way, set `trust_claimed_ids` on it"
+                "the client claims to be node {id}, but did not present a certificate; if the server checks \
+                 this claim in another way, set `trust_claimed_ids` on it"
             )));
         }
         ClientClaim::Peer(_) if lacks_proof => ClientClaim::Plain,
@@ -61,7 +61,7 @@ fn by_key(server: &Shared, keys: &PinnedKeys, claim: ClientClaim, origin: &Origi
     if node.is_none() && !server.options.allows_anonymous_clients {
         let presented = key.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
         return Err(Status::permission_denied(format!(
-            "expected one of the pinned keys, but got {presented}; pin a key of this client, or set \
+            "expected one of the pinned keys, but got {presented}; pin this client's key, or set \
              `allow_anonymous_clients` on the server"
         )));
     }
@@ -91,7 +91,8 @@ fn check(
     }
 
     let advice = if certificates.has_spiffe_id() {
-        "; if that is the node's SPIFFE ID, map it with `ServerTls::identify`, or with `GrpcPeer::verified_as` in a mount"
+        "; if that is the node's SPIFFE ID, map it with `ServerTls::identify`, or with \
+         `GrpcPeer::verified_as` for a mounted server"
     } else {
         ""
     };

@@ -3,13 +3,13 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Delay {
     #[error(
-        "requests wait for their turn behind the handler of {method}: if handlers may overlap, mark the method `concurrent` or \
-         call `ctx.release()`"
+        "requests are waiting for their turn behind the handler of {method}: if handlers may overlap, mark \
+         the method `concurrent` or call `ctx.release()`"
     )]
     Turn { method: &'static str },
     #[error(
-        "requests wait because {method} has its `max_concurrent_handlers` of {limit}: raise that limit or, if these handlers \
-         make calls, give those an order key of their own"
+        "requests are waiting because {method} has reached its `max_concurrent_handlers` of {limit}: raise \
+         that limit or, if these handlers make calls, give those calls their own order key"
     )]
     Limit { method: &'static str, limit: usize },
 }

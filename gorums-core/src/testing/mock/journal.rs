@@ -79,8 +79,11 @@ impl Journal {
         let methods: Vec<_> = self.methods.lock().iter().filter_map(Weak::upgrade).collect();
         let summaries: Vec<_> = methods.iter().filter_map(|method| method.summary()).collect();
         if summaries.is_empty() {
-            return format!("waited {WAIT_TIMEOUT:?} for {what}, and nothing has come at all");
+            return format!("waited {WAIT_TIMEOUT:?} for {what}, but no requests arrived");
         }
-        format!("waited {WAIT_TIMEOUT:?} for {what}, and only these have come:\n{}", summaries.join("\n"))
+        format!(
+            "waited {WAIT_TIMEOUT:?} for {what}, but only these requests arrived:\n{}",
+            summaries.join("\n")
+        )
     }
 }

@@ -121,7 +121,7 @@ where
         tokio::select! {
             biased;
             answer = self.script.answer(context, request) => answer?,
-            () = context.cancelled() => Err(Status::cancelled("the caller has gone")),
+            () = context.cancelled() => Err(Status::cancelled("the caller is no longer waiting")),
         }
     }
 
@@ -212,9 +212,9 @@ impl<Req, Resp> Held<Req, Resp> {
     /// Panics if the node is gone, if this was called before, or if the request has not arrived within a minute. The
     /// panic message shows which requests arrived instead, and at which node.
     pub async fn request(&mut self) -> Req {
-        let what = format!("the held request of {}", self.name);
+        let what = format!("the held request to {}", self.name);
         let request = self.journal.wait_for(&what, &mut self.request).await;
-        request.unwrap_or_else(|_| panic!("the request will never come"))
+        request.unwrap_or_else(|_| panic!("the request can no longer arrive"))
     }
 }
 

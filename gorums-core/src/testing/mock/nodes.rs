@@ -104,7 +104,8 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         }
 
         let configuration = builder(&members, &network).connect_lazy();
-        let configuration = configuration.unwrap_or_else(|error| panic!("no fake nodes: {error}"));
+        let configuration =
+            configuration.unwrap_or_else(|error| panic!("could not start the fake nodes: {error}"));
         Self { mocks, members, network, configuration, pools: Mutex::default(), journal }
     }
 

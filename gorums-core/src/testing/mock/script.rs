@@ -80,7 +80,7 @@ impl<Req: Send, Out: Send> Recorded for Script<Req, Out> {
     fn summary(&self) -> Option<String> {
         let requests = &self.state.lock().requests;
         let last = &requests[requests.len().saturating_sub(MAX_SHOWN)..];
-        let separator = if requests.len() > MAX_SHOWN { ", lately" } else { ":" };
+        let separator = if requests.len() > MAX_SHOWN { ", most recently" } else { ":" };
         (!last.is_empty())
             .then(|| format!("- {} got {}{separator} {}", self.name, requests.len(), (self.print)(last)))
     }
@@ -122,7 +122,7 @@ impl<Req, Out> Script<Req, Out> {
 
     /// Waits until `calls` requests have arrived. Panics on timeout.
     pub(super) async fn received(&self, calls: usize) {
-        let what = format!("{calls} requests of {}", self.name);
+        let what = format!("{calls} requests to {}", self.name);
         let mut received = self.received.subscribe();
         // Waiting cannot fail, because `self` keeps the sender alive.
         let _ = self.journal.wait_for(&what, received.wait_for(|count| *count >= calls)).await;
@@ -156,7 +156,7 @@ impl<Req, Out> Script<Req, Out> {
                 answer_rx.await.map_err(|_| dropped())
             }
             (None, Standing::Unset) => {
-                Err(Status::unimplemented(format!("the mock of {} was not told what to answer", self.method)))
+                Err(Status::unimplemented(format!("the mock of {} has no response configured", self.method)))
             }
             (None, Standing::Hangs) => {
                 context.release();
@@ -180,7 +180,7 @@ fn increment(received: &watch::Sender<usize>) {
 }
 
 pub(super) fn dropped() -> Status {
-    Status::cancelled("the test has dropped what held this call")
+    Status::cancelled("the test dropped the handle that was holding this call")
 }
 
 /// Implements the request inspection methods, `Clone` and `Debug` for a mock type.

@@ -128,7 +128,7 @@ where
         tokio::select! {
             biased;
             ended = self.feed(context, request, updates) => ended,
-            () = context.cancelled() => Err(Status::cancelled("the caller has gone")),
+            () = context.cancelled() => Err(Status::cancelled("the caller is no longer waiting")),
         }
     }
 

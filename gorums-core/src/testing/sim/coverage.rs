@@ -96,14 +96,15 @@ impl Coverage {
 
         let rest = if are_realistic {
             format!(
-                ", {cached} left in the page cache); {crashes_before_jobs} came before a blocking job; {stalls} syncs stalled"
+                ", {cached} left in the page cache); {crashes_before_jobs} happened before a blocking job \
+                 ran; {stalls} syncs stalled"
             )
         } else {
             "); the page cache, blocking syncs and stalls are not tested without `Simulation::realistic_disks`".to_owned()
         };
         let crashes = self.crashes;
         format!(
-            "disks: {unsynced_crashes} of {crashes} crashes met unsynced data ({lost} times lost, {torn} torn{rest}"
+            "disks: {unsynced_crashes} of {crashes} crashes hit unsynced data ({lost} lost, {torn} torn{rest}"
         )
     }
 
@@ -128,9 +129,9 @@ impl Coverage {
             Some(slowest) => {
                 format!("outages: the service made progress in {count} outages, after at most {slowest:.1?}")
             }
-            None => {
-                untested("the nemesis allows no outage, or the tolerated number of nodes had already failed")
-            }
+            None => untested(
+                "the nemesis does not allow outages, or the tolerated number of nodes had already failed",
+            ),
         };
         [Some(progress), outages.describe_spared(), Some(outages.describe_restarts())]
             .into_iter()
@@ -176,16 +177,22 @@ impl Coverage {
     pub(super) fn gaps(&self) -> Vec<&'static str> {
         let mut gaps = Vec::new();
         if self.has_nemesis_without_hosts {
-            gaps.push("a nemesis had no host to hit: add the hosts before you await it");
+            gaps.push("a nemesis had no hosts to target: add the hosts before you await it");
         }
         if self.budgeted_crashes > 0 && self.recoveries == 0 {
-            gaps.push("no node has recovered from a crash, so the nemesis has spared the others: call `Host::recovered` in its program");
+            gaps.push(
+                "no node recovered from a crash, so the nemesis did not crash the others: call \
+                 `Host::recovered` in the node's program",
+            );
         }
         if self.has_history && self.operations.is_empty() {
-            gaps.push("the history is empty: let the clients record their operations");
+            gaps.push("the history is empty: have the clients record their operations");
         }
         if self.returned_under_faults == Some(0) {
-            gaps.push("no operation has returned while the nemesis ran: start the clients earlier, or give it more time");
+            gaps.push(
+                "no operation returned while the nemesis was running: start the clients earlier, or run the \
+                 nemesis for longer",
+            );
         }
         gaps
     }
@@ -194,7 +201,7 @@ impl Coverage {
     pub(super) fn warnings(&self) -> Vec<String> {
         let failing = self.operations.iter().filter(|(_, outcomes)| outcomes.returned == 0);
         let failing = failing
-            .map(|(kind, _)| format!("no {kind} has ever returned: read its errors with GORUMS_SEED=1"));
+            .map(|(kind, _)| format!("no {kind} ever returned: run with GORUMS_SEED=1 to see its errors"));
         self.gaps().into_iter().map(str::to_owned).chain(failing).chain(self.describe_undecided()).collect()
     }
 
@@ -253,7 +260,11 @@ impl DiskCoverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} faults ({} set off by events), {} crashes", self.faults, self.triggered, self.crashes)?;
+        write!(
+            f,
+            "{} faults ({} triggered by events), {} crashes",
+            self.faults, self.triggered, self.crashes
+        )?;
         for (index, (kind, Outcomes { started, returned })) in self.operations.iter().enumerate() {
             write!(f, "{} {returned} of {started} {kind}", if index == 0 { "; returned:" } else { "," })?;
         }

@@ -41,8 +41,7 @@ impl Failure {
 
         let rerun = runner.run(run.seed, run.reduction.clone());
         if rerun.trace.fingerprint() != run.trace.fingerprint() {
-            let remark =
-                format!("The seed does not repeat exactly. {}\n", divergence(&run.trace, &rerun.trace));
+            let remark = format!("The seed is not reproducible. {}\n", divergence(&run.trace, &rerun.trace));
             return Self::new(run, &remark);
         }
         if !shrinks || run.reduction != Reduction::default() {
@@ -54,13 +53,15 @@ impl Failure {
 
         let mut remark = match drawn - run.faults.len() {
             0 => String::new(),
-            others => format!("It also fails without the other {others} faults of the seed.\n"),
+            others => format!("It also fails without the seed's other {others} faults.\n"),
         };
         if has_given_up {
             let advice = "some of these faults may not matter, so read the last ones first";
             remark = format!("{remark}Shrinking gave up after {attempts} attempts: {advice}.\n");
             if run.coverage.disks.torn > 0 && !runner.has_realistic_disks {
-                remark.push_str("A crash has torn a file. Such failures shrink better with `Simulation::realistic_disks`.\n");
+                remark.push_str(
+                    "A crash tore a file. Such failures shrink better with `Simulation::realistic_disks`.\n",
+                );
             }
         }
 
@@ -69,7 +70,7 @@ impl Failure {
 
     /// Creates the failure for two runs of the same seed that produced different traces.
     pub(super) fn of_divergence(mut run: Run, rerun: &Run) -> Self {
-        let text = format!("the seed does not repeat exactly. {}", divergence(&run.trace, &rerun.trace));
+        let text = format!("the seed is not reproducible. {}", divergence(&run.trace, &rerun.trace));
         run.problem = Some(Problem::new("divergence", text));
         Self::new(run, "")
     }
@@ -93,7 +94,7 @@ impl Failure {
 
         let (files, diagram) = save(&run, test.as_deref());
         let mut printed = format!("seed {seed} failed after {:.3?}: {reason}\n\n", run.trace.now);
-        printed.push_str(if faults.is_empty() { "The nemesis caused no fault.\n" } else { "Faults:\n" });
+        printed.push_str(if faults.is_empty() { "The nemesis injected no faults.\n" } else { "Faults:\n" });
         for fault in &faults {
             // Writing to a string cannot fail.
             let _ = writeln!(printed, "  {fault}");
@@ -174,9 +175,10 @@ fn divergence(first: &Trace, second: &Trace) -> String {
     }
 
     format!(
-        "Two runs part at line {} of their traces:\n  both:   {context}\n  first:  {first}\n  second: {second}\n\
-         Look for a `select!` without `biased;`, a `watch` channel with several receivers, a `HashMap`, a thread, a real \
-         file that an earlier run has left, or the system's time or random numbers. RUSTFLAGS=\"--cfg tokio_unstable\" seeds the first two.",
+        "Two runs diverge at line {} of their traces:\n  both:   {context}\n  first:  {first}\n  second: \
+         {second}\nLook for a `select!` without `biased;`, a `watch` channel with several receivers, a \
+         `HashMap`, a thread, a real file left by an earlier run, or system time or randomness. \
+         RUSTFLAGS=\"--cfg tokio_unstable\" makes the first two deterministic.",
         common + 1
     )
 }
@@ -232,7 +234,7 @@ pub(super) fn save(run: &Run, test: Option<&str>) -> (String, Option<PathBuf>) {
     let diagram = directory.join(format!("{name}.html"));
     let trace = directory.join(format!("{name}.txt"));
 
-    let mut summary = run.problem.as_ref().map_or("The run has passed.", |problem| &problem.text).to_owned();
+    let mut summary = run.problem.as_ref().map_or("The run passed.", |problem| &problem.text).to_owned();
     if !run.faults.is_empty() {
         summary = format!("{summary}\n\nFaults:\n  {}", fault_lines(run).join("\n  "));
     }

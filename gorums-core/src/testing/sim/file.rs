@@ -241,7 +241,7 @@ fn end_of(offset: u64, len: usize) -> io::Result<usize> {
     usize::try_from(end).ok().filter(|end| *end <= MAX_LEN).ok_or_else(|| {
         io::Error::new(
             io::ErrorKind::FileTooLarge,
-            format!("byte {end} is beyond the 1 GiB of a simulated file"),
+            format!("byte {end} is beyond the 1 GiB size limit of a simulated file"),
         )
     })
 }

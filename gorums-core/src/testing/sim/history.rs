@@ -212,7 +212,7 @@ impl<M: Model> Display for Record<M> {
 impl_debug! { History<M: Model>, |history| operations = history.len() }
 
 /// An in-progress operation in a [`History`]. If it is dropped, its outcome is unknown.
-#[must_use = "say how the operation ends"]
+#[must_use = "record the operation's outcome"]
 pub struct Operation<M: Model> {
     history: History<M>,
     index: usize,

@@ -71,7 +71,9 @@ impl Host {
     pub fn id(&self) -> NodeId {
         match self.role {
             Role::Node(id) | Role::Twin(id) => id,
-            Role::Client | Role::Other => panic!("{self} has no id: only hosts of `Sim::node` have one"),
+            Role::Client | Role::Other => {
+                panic!("{self} has no id: only hosts created by `Sim::node` have one")
+            }
         }
     }
 
@@ -349,11 +351,11 @@ impl Host {
 
         let refused =
             |why: &str| io::Error::new(io::ErrorKind::ConnectionRefused, format!("{address}: {why}"));
-        let (name, port) = address.rsplit_once(':').ok_or_else(|| refused("write it as host:port"))?;
+        let (name, port) = address.rsplit_once(':').ok_or_else(|| refused("expected host:port"))?;
 
         let (peer, link) = loop {
             let peer = self.world.links.lock().resolve(self.id, name);
-            let peer = peer.ok_or_else(|| refused("the simulation has no such host in reach"))?;
+            let peer = peer.ok_or_else(|| refused("no such host is reachable in the simulation"))?;
             let link = self.world.links.lock().between(self.id, peer);
             let peer = Self::new(&self.world, peer);
             if link.pass() && !peer.with_state(|host| host.sockets.is_unpowered) {

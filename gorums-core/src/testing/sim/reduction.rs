@@ -75,7 +75,10 @@ impl FromStr for Reduction {
         let mut reduction = Self::default();
         for word in text.split(',').map(str::trim) {
             reduction.read_word(word).ok_or_else(|| {
-                format!("GORUMS_FAULTS has {word:?}: copy it from a failure, or write numbers, such as 2,5")
+                format!(
+                    "invalid entry {word:?} in GORUMS_FAULTS: copy the value from a failure report, or list \
+                     fault numbers, such as 2,5"
+                )
             })?;
         }
         Ok(reduction)

@@ -79,7 +79,7 @@ impl Runner {
             drop(done);
         };
         let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_SIZE);
-        thread.spawn(work).unwrap_or_else(|error| panic!("no thread for the simulation: {error}"));
+        thread.spawn(work).unwrap_or_else(|error| panic!("could not spawn the simulation thread: {error}"));
 
         let mut last_seen = None;
         while ended.recv_timeout(STALL_LIMIT) == Err(RecvTimeoutError::Timeout) {
@@ -132,7 +132,7 @@ fn stalled(world: &World) -> Problem {
     let advice = "look for a loop that never sleeps, or for a blocking job that waits for a task";
     Problem::new(
         Problem::TOO_SLOW,
-        format!("virtual time stands still, because {host} never waits; {advice}"),
+        format!("virtual time is not advancing, because {host} never waits; {advice}"),
     )
 }
 

@@ -196,7 +196,7 @@ impl Scheduler {
                 _ if !host.is_up() || host.starts() != starts => {}
                 Ok(()) => host.finish(),
                 Err(error) => {
-                    let text = format!("the program of {host} failed: {}", with_causes(&*error));
+                    let text = format!("the program on {host} failed: {}", with_causes(&*error));
                     host.world.fail(Problem::new(format!("{host} failed"), text));
                 }
             }

@@ -107,7 +107,10 @@ impl Sim {
     #[track_caller]
     fn add(&self, name: &str, role: Role, program: Program) -> Host {
         let is_taken = self.hosts().iter().any(|host| host.name() == name);
-        assert!(!is_taken, "the simulation already has a host called {name}: give each its own name or id");
+        assert!(
+            !is_taken,
+            "the simulation already has a host called {name}: give each host a unique name or id"
+        );
 
         let id = self.world.trace.lock().add_host(name);
         self.local.borrow_mut().programs.push(program);
@@ -251,7 +254,7 @@ pub(super) fn names(hosts: &[impl Display]) -> String {
 
 #[track_caller]
 fn node_id(id: impl AsNodeId) -> NodeId {
-    let Some(id) = NodeId::new(id.number()) else { panic!("0 is no node id: count the nodes from 1") };
+    let Some(id) = NodeId::new(id.number()) else { panic!("0 is not a valid node id: ids start at 1") };
     id
 }
 

@@ -55,7 +55,9 @@ pub(super) fn shrink(runner: &Runner, run: Run, test: Option<&str>) -> Shrunk {
     let describe = || {
         let attempts = progress.attempts.load(Relaxed);
         let faults = progress.faults.load(Relaxed);
-        format!("seed {seed} has failed; shrinking has made {attempts} attempts, and {faults} faults remain")
+        format!(
+            "seed {seed} failed; still shrinking after {attempts} attempts, with {faults} faults remaining"
+        )
     };
     show_during(test, describe, || Attempts::new(runner, run, &progress).search())
 }

@@ -47,7 +47,7 @@ impl Stepper {
         builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
         signals.install(&mut builder);
         blocking.install(&mut builder, on_thread_start);
-        let runtime = builder.build().expect("a runtime without I/O needs nothing from the system");
+        let runtime = builder.build().expect("building a runtime without I/O should not fail");
 
         let origin = {
             let _entered = runtime.enter();

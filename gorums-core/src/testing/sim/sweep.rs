@@ -94,7 +94,10 @@ impl Simulation {
     /// Panics if the range is empty.
     #[track_caller]
     pub fn latency(mut self, one_way: RangeInclusive<Duration>) -> Self {
-        assert!(!one_way.is_empty(), "the latency {one_way:?} is empty: write the shorter time first");
+        assert!(
+            !one_way.is_empty(),
+            "the latency range {one_way:?} is empty: put the shorter duration first"
+        );
         self.latency = one_way;
         self
     }
@@ -181,11 +184,11 @@ impl Simulation {
         let is_full_sweep = selection.seeds.clone().count() >= self.seeds.clone().count();
         let missed: Vec<_> = self.must_reach.iter().filter(|state| report.count(state) == 0).collect();
         if is_full_sweep && !missed.is_empty() {
-            return Err(Failure::of_sweep(format!("no seed has reached {missed:?}\n{report}")));
+            return Err(Failure::of_sweep(format!("no seed reached {missed:?}\n{report}")));
         }
         if is_full_sweep && report.count(OPERATIONS_STARTED) > 0 && report.count(OPERATIONS_RETURNED) == 0 {
             let advice = "run one seed with GORUMS_SEED=1, and read the errors in its trace";
-            return Err(Failure::of_sweep(format!("all operations of all seeds have failed: {advice}")));
+            return Err(Failure::of_sweep(format!("every operation failed in every seed: {advice}")));
         }
 
         let coverage = &report.coverage;
@@ -226,14 +229,14 @@ impl Simulation {
                     report.lock().add(&run);
                     if selection.is_single {
                         let (files, _) = save(&run, selection.test.as_deref());
-                        eprintln!("seed {seed} has passed\n{files}");
+                        eprintln!("seed {seed} passed\n{files}");
                     }
                 }
             }
         };
 
         let total = selection.seeds.end - selection.seeds.start;
-        let describe = || format!("{} of {total} seeds have passed", report.lock().seeds());
+        let describe = || format!("{} of {total} seeds passed", report.lock().seeds());
         show_during(selection.test.as_deref(), describe, || {
             std::thread::scope(|scope| {
                 for _ in selection.seeds.clone().take(cores()) {
@@ -265,7 +268,7 @@ impl Simulation {
             (None, None) => self.seeds.clone(),
         };
         if seeds.is_empty() {
-            return Err(format!("there is no seed in {seeds:?}: a simulation needs at least one"));
+            return Err(format!("the seed range {seeds:?} is empty: a simulation needs at least one seed"));
         }
 
         let faults = single.and(variable("GORUMS_FAULTS"));
@@ -285,8 +288,7 @@ struct Selection {
 
 fn parse_number(variable: &str, text: &str) -> Result<u64, String> {
     let number = text.trim().parse().ok().filter(|number| *number < u64::MAX);
-    number
-        .ok_or_else(|| format!("{variable} has {text:?} in place of a number: write digits only, such as 17"))
+    number.ok_or_else(|| format!("{variable} must be a number, but is {text:?}: use digits only, such as 17"))
 }
 
 fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
@@ -307,7 +309,8 @@ mod tests {
         assert_eq!(parse_seeds("3"), Ok(1..4));
         assert_eq!(parse_seeds(" 500 .. 900\n"), Ok(500..900));
         assert_eq!(parse_seeds("5..=9"), Ok(5..10));
-        assert!(parse_seeds("1,000").unwrap_err().contains("GORUMS_SEEDS has \"1,000\""));
+        let error = parse_seeds("1,000").unwrap_err();
+        assert!(error.contains("GORUMS_SEEDS must be a number, but is \"1,000\""), "{error}");
         assert!(parse_seeds(&u64::MAX.to_string()).is_err());
     }
 }

@@ -123,7 +123,7 @@ impl Message {
         match self.fate.get() {
             Some(Fate::Arrived(at)) => format!("arrived {:.3}", at.as_secs_f64()),
             Some(Fate::Lost) => "never arrived".to_owned(),
-            None => "not arrived by the end".to_owned(),
+            None => "still in flight at the end".to_owned(),
         }
     }
 

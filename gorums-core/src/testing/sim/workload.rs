@@ -234,15 +234,15 @@ impl Sim {
             !self.hosts().is_empty(),
             "the workload has nothing to test: add the nodes before you await it"
         );
-        assert!(count > 0, "the workload has no client: pass at least 1 to `Workload::clients`");
+        assert!(count > 0, "the workload has no clients: pass at least 1 to `Workload::clients`");
         assert!(
             kinds > 0,
-            "the workload has no operation: add some with `Workload::read` and `Workload::write`"
+            "the workload has no operations: add some with `Workload::read` and `Workload::write`"
         );
         workload.tolerance.assert_testable(self, &workload.nemesis);
 
         let is_first = self.world.state.lock().coverage.returned_under_faults.replace(0).is_none();
-        assert!(is_first, "a run can have only one workload: give the other one a simulation of its own");
+        assert!(is_first, "a run can have only one workload: run the other one in a separate simulation");
 
         self.trace_details();
         let shared = Rc::new(Shared {

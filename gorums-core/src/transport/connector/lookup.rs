@@ -65,7 +65,7 @@ impl Lookup {
             Err(_) => State::Idle,
         };
         answer.map_err(|error| {
-            io::Error::new(error.kind(), format!("the DNS look-up of {name} failed: {error}"))
+            io::Error::new(error.kind(), format!("the DNS lookup of {name} failed: {error}"))
         })
     }
 
@@ -73,12 +73,11 @@ impl Lookup {
     /// the timeout.
     pub(super) fn timed_out(&mut self, limit: Duration) -> Option<String> {
         match &mut self.state {
-            State::Running { name, since, .. } => Some(format!(
-                "the DNS look-up of {name} has had no answer for {:.1?}, and continues",
-                since.elapsed()
-            )),
+            State::Running { name, since, .. } => {
+                Some(format!("the DNS lookup of {name} is still pending after {:.1?}", since.elapsed()))
+            }
             State::Answered { addresses, waited } if *waited > limit / 4 => {
-                let reason = format!("the DNS look-up took {waited:.1?} of that");
+                let reason = format!("the DNS lookup took {waited:.1?} of that time");
                 self.state = State::Kept(std::mem::take(addresses));
                 Some(reason)
             }
@@ -127,7 +126,7 @@ mod tests {
             let port = loop {
                 match attempt(&mut lookup, 300).await {
                     Ok(port) => break port,
-                    Err(reason) => assert!(reason.unwrap().contains("DNS look-up")),
+                    Err(reason) => assert!(reason.unwrap().contains("DNS lookup")),
                 }
                 assert!(start.elapsed() < Duration::from_millis(millis) + LIMIT, "{millis} ms");
             };
@@ -140,8 +139,7 @@ mod tests {
     async fn timeout_error_reports_lookup_duration() {
         let mut lookup = answering_after(5000);
         for seconds in [2, 4] {
-            let reason =
-                format!("the DNS look-up of node:1 has had no answer for {seconds}.0s, and continues");
+            let reason = format!("the DNS lookup of node:1 is still pending after {seconds}.0s");
             assert_eq!(attempt(&mut lookup, 0).await, Err(Some(reason)));
         }
     }
@@ -166,7 +164,7 @@ mod tests {
         for _ in 0..2 {
             let error = lookup.resolve("node:1").await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::NotFound);
-            assert_eq!(error.to_string(), "the DNS look-up of node:1 failed: unknown");
+            assert_eq!(error.to_string(), "the DNS lookup of node:1 failed: unknown");
         }
     }
 }

@@ -121,7 +121,7 @@ impl<const MAX: usize> Parser<MAX> {
                 Frame::Data { stream, content: self.input.split_to(len) }
             }
             CREDIT => {
-                let bytes = content.try_into().map_err(|_| "a credit frame of the wrong length")?;
+                let bytes = content.try_into().map_err(|_| "a credit frame with an invalid length")?;
                 self.input.advance(HEAD + len);
                 Frame::Credit { stream, bytes: u32::from_be_bytes(bytes) }
             }

@@ -191,7 +191,7 @@ async fn protocol_violation_closes_connection() {
     for (bytes, reason) in [
         ([window, frame(DATA, 1, b"x")].concat(), "more data than"),
         (Head { len: FRAME + 1, kind: DATA, stream: 1 }.to_bytes().to_vec(), "too long"),
-        (frame(CREDIT, 1, b"x"), "wrong length"),
+        (frame(CREDIT, 1, b"x"), "invalid length"),
         ([1, 3, 5].map(|stream| frame(DATA, stream, b"x")).concat(), "more streams than"),
     ] {
         let (_, mut http2, mut peer) = connected_server().await;

@@ -30,8 +30,8 @@ pub enum TlsError {
     },
     /// The PEM has no certificate.
     #[error(
-        "{from} contains no certificate: it needs at least one block BEGIN CERTIFICATE; a CERTIFICATE REQUEST has to be \
-         signed by a CA first"
+        "{from} contains no certificate: it needs at least one BEGIN CERTIFICATE block; a CERTIFICATE \
+         REQUEST must be signed by a CA first"
     )]
     NoCertificate {
         /// The source of the PEM.
@@ -39,7 +39,7 @@ pub enum TlsError {
     },
     /// The PEM has no private key.
     #[error(
-        "{from} contains no private key: it needs a block BEGIN .. PRIVATE KEY that is not encrypted; to decrypt one, \
+        "{from} contains no private key: it needs an unencrypted BEGIN .. PRIVATE KEY block; to decrypt one, \
          run `openssl pkey -in OLD -out NEW`"
     )]
     NoKey {
@@ -64,8 +64,8 @@ pub enum TlsError {
     },
     /// The key does not match the certificate.
     #[error(
-        "the private key in {key} does not belong to the first certificate in {certificates}: the own certificate has to \
-         come first, before those of intermediate CAs"
+        "the private key in {key} does not belong to the first certificate in {certificates}: the leaf \
+         certificate must come first, before any intermediate CA certificates"
     )]
     KeyMismatch {
         /// The source of the certificates.
@@ -74,7 +74,7 @@ pub enum TlsError {
         key: String,
     },
     /// The server name is invalid.
-    #[error("{name:?} cannot be the name of a server: give a DNS name or an IP address, without a port")]
+    #[error("{name:?} is not a valid server name: use a DNS name or an IP address, without a port")]
     ServerName {
         /// The name.
         name: String,
@@ -86,9 +86,9 @@ pub enum TlsError {
     NoFiles,
     /// No supported public key was found.
     #[error(
-        "there is no usable public key in {from}: give a PUBLIC KEY or a CERTIFICATE in PEM or DER, for Ed25519, RSA, or \
-         uncompressed P-256 or P-384; for 32 raw bytes, use `PublicKey::ed25519`; for a private key, run \
-         `openssl pkey -pubout -in OLD -out NEW`; for a compressed key, run \
+        "there is no usable public key in {from}: expected a PUBLIC KEY or a CERTIFICATE in PEM or DER, for \
+         Ed25519, RSA, or uncompressed P-256 or P-384; for 32 raw bytes, use `PublicKey::ed25519`; for a \
+         private key, run `openssl pkey -pubout -in OLD -out NEW`; for a compressed key, run \
          `openssl ec -pubin -conv_form uncompressed -in OLD -out NEW`"
     )]
     NoPublicKey {
@@ -109,6 +109,6 @@ pub enum TlsError {
 }
 
 fn cannot_read(from: &str, source: &Arc<io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let hint = "does the file exist, and may this process read it?";
+    let hint = "does the file exist, and can this process read it?";
     print(f, format_args!("cannot read {from} ({hint})"), Some(source))
 }

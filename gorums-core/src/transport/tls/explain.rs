@@ -29,7 +29,7 @@ pub(super) fn failure(error: &io::Error, role: &Role) -> TransportError {
 /// Builds the error for a peer that completed the handshake without negotiating HTTP/2.
 pub(super) fn wrong_protocol(role: &Role) -> TransportError {
     let message =
-        format!("TLS: the {} has not agreed on HTTP/2 (ALPN \"h2\"); is it a gorums node?", role.peer);
+        format!("TLS: the {} did not negotiate HTTP/2 (ALPN \"h2\"); is it a gorums node?", role.peer);
     TransportError::Io(io::Error::new(io::ErrorKind::InvalidData, message))
 }
 
@@ -44,26 +44,26 @@ fn explain(error: &Error, role: &Role) -> String {
         Error::InvalidCertificate(CertificateError::Other(other)) => match other.0.downcast_ref() {
             Some(webpki::Error::EndEntityUsedAsCa) => {
                 format!(
-                    "the certificate of the {peer} is not from a CA that this {own} trusts: {}",
+                    "the {peer}'s certificate is not from a CA that this {own} trusts: {}",
                     remedy::ISSUER_IS_NO_CA
                 )
             }
             Some(error) => {
-                format!("the certificate of the {peer} is not valid: {}", remedy::for_webpki_error(error))
+                format!("the {peer}'s certificate is not valid: {}", remedy::for_webpki_error(error))
             }
             None => other.0.to_string(),
         },
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             format!(
-                "the certificate of the {peer} is not from a CA that this {own} trusts: does {trust} have the right CA? \
-                 If there is an intermediate CA, append it to the certificate file of the {peer}"
+                "the {peer}'s certificate is not from a CA that this {own} trusts: does {trust} have the \
+                 right CA? If there is an intermediate CA, append it to the {peer}'s certificate file"
             )
         }
         Error::InvalidCertificate(reason) => {
-            format!("the certificate of the {peer} is not valid: {}", remedy::for_certificate(reason))
+            format!("the {peer}'s certificate is not valid: {}", remedy::for_certificate(reason))
         }
         Error::NoCertificatesPresented => {
-            format!("the {peer} sent no certificate, but needs one: add an identity to its `ClientTls`")
+            format!("the {peer} sent no certificate, but one is required: add an identity to its `ClientTls`")
         }
         Error::InvalidMessage(_) => {
             format!("the {peer} does not use TLS: call `.tls(..)` on both ends, or on neither ({error})")
@@ -94,17 +94,19 @@ fn alert_received(alert: AlertDescription, role: &Role) -> String {
         | AlertDescription::AccessDenied
         | AlertDescription::DecryptError => {
             format!(
-                "the {peer} rejected this {own}'s certificate: is it for another name or node? Its issuer has to \
-                 say CA:TRUE, and the certificate itself must not. The {peer} reports the exact cause"
+                "the {peer} rejected this {own}'s certificate: is it for another name or node? Its issuer \
+                 must have CA:TRUE, and the certificate itself must not. The {peer} reports the exact cause"
             )
         }
         AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => {
-            format!("the {peer} and this {own} have no version or algorithm in common; TLS 1.3 is needed")
+            format!(
+                "the {peer} and this {own} have no TLS version or algorithm in common; TLS 1.3 is required"
+            )
         }
         AlertDescription::NoApplicationProtocol => {
             format!("the {peer} does not speak HTTP/2 (ALPN \"h2\") over TLS; is it a gorums node?")
         }
-        _ => format!("the {peer} has ended the TLS connection"),
+        _ => format!("the {peer} ended the TLS connection"),
     }
 }
 

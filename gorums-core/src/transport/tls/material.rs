@@ -132,7 +132,7 @@ impl Contents {
         if keys.any(|other| other.der.is_ok() && other.der != first.der) {
             tracing::warn!(
                 from = self.from,
-                "only the first of several keys is used; give each its own file"
+                "only the first of several keys is used; put each key in its own file"
             );
         }
         Ok(Some(der))

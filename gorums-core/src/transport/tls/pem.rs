@@ -120,7 +120,8 @@ impl Scanner {
     fn abandon_block(&mut self) {
         if let Some(OpenBlock { kind, first_line, .. }) = self.open.take() {
             let damage = format!(
-                "missing section end for the BEGIN in line {first_line}; copy the block again, up to its END line"
+                "missing section end for the BEGIN on line {first_line}; copy the block again, including its \
+                 END line"
             );
             self.blocks.push(Block { kind: Some(kind), der: Err(damage) });
             self.gap = Gap::Data;
@@ -142,7 +143,8 @@ impl Scanner {
         if text.starts_with(BEGIN) || (text.len() > DASHES.len() && BEGIN.starts_with(text)) {
             self.record_damage(None, "has an incomplete BEGIN marker; copy the block again");
         } else if text.contains(NAME_IN_DER) {
-            let damage = "has DER that is cut short or mixed with text; convert the original with `openssl x509 -in OLD -out NEW`";
+            let damage = "has DER data that is truncated or mixed with text; convert the original with \
+                          `openssl x509 -in OLD -out NEW`";
             self.record_damage(Some(Kind::Certificate), damage);
         }
 
@@ -155,8 +157,8 @@ impl Scanner {
             // The dashes may be damaged too, for example by a word processor.
             for after in text.split("END ").skip(1) {
                 let label = after.split(|c: char| !c.is_ascii_alphanumeric() && c != ' ').next();
-                let damage = "ends a block whose start is missing; its first line has to be `-----BEGIN ..-----`, with \
-                              five plain hyphens and no text before them";
+                let damage = "ends a block whose start is missing; its first line must be \
+                              `-----BEGIN ..-----`, with five plain hyphens and no text before them";
                 self.record_damage(label.map(kind_of_label), damage);
             }
         }
@@ -184,7 +186,9 @@ impl OpenBlock {
         let der = PrivatePkcs8KeyDer::from_pem_slice(normalized.as_bytes())
             .map(|decoded| decoded.secret_pkcs8_der().to_vec())
             .map_err(|_| {
-                format!("its base64 is damaged in the block from line {first_line}; copy the block again")
+                format!(
+                    "its base64 is damaged in the block starting on line {first_line}; copy the block again"
+                )
             });
         Block { kind: Some(kind), der }
     }

@@ -88,7 +88,7 @@ impl PinnedKeys {
 
         state.unpinned.retain(|(key, revocation)| {
             let Some(node) = keys.node_id(key) else { return revocation.is_shared() };
-            let reason = format!("the key {key} is now pinned for node {node}; connect again");
+            let reason = format!("the key {key} is now pinned for node {node}; reconnect");
             revoked.push((revocation.clone(), Status::unavailable(reason)));
             false
         });
@@ -143,7 +143,7 @@ impl KeyMap {
             let id = NodeId::new(id.number())
                 .ok_or_else(|| format!("the key {key} has the id 0, but ids start at 1"))?;
             if map.by_node.insert(id, key.clone()).is_some() {
-                return Err(format!("node {id} is given twice; give each node one key"));
+                return Err(format!("node {id} is listed twice; give each node one key"));
             }
             if let Some(first) = map.by_key.insert(key.clone(), id) {
                 return Err(format!(
@@ -174,7 +174,7 @@ impl KeyMap {
                 "expected the key {key} for node {node}, but got {actual}; check its key and its address"
             ),
             None => {
-                format!("no key is pinned for node {node}, which has shown {actual}; is it in the committee?")
+                format!("no key is pinned for node {node}, which presented {actual}; is it in the committee?")
             }
         }))
     }

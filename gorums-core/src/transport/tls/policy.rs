@@ -39,7 +39,8 @@ impl NamePolicy {
             "is this the address of another node?"
         };
         Err(format!(
-            "the certificate of the server does not name node {node} by gorums://node/{node}, but has: {peer}; {advice}"
+            "the server's certificate does not name node {node} as gorums://node/{node}; it only has: \
+             {peer}; {advice}"
         ))
     }
 }

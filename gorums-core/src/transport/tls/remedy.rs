@@ -9,18 +9,20 @@ use crate::transport::tls::der;
 
 pub(super) const INCOMPLETE: &str = "its data is incomplete or damaged (is a line missing?); copy it again";
 pub(super) const PKCS7: &str =
-    "it is in a PKCS #7 bundle; unpack that with `openssl pkcs7 -print_certs -in OLD -out NEW`";
+    "it is in a PKCS #7 bundle; extract it with `openssl pkcs7 -print_certs -in OLD -out NEW`";
 pub(super) const PKCS7_DER: &str =
-    "it is in a PKCS #7 bundle; unpack that with `openssl pkcs7 -inform der -print_certs -in OLD -out NEW`";
+    "it is in a PKCS #7 bundle; extract it with `openssl pkcs7 -inform der -print_certs -in OLD -out NEW`";
 pub(super) const PKCS12: &str =
-    "it is in a PKCS #12 archive; unpack that with `openssl pkcs12 -noenc -in OLD -out NEW`";
-pub(super) const TRUST_SETTINGS: &str = "it has trust settings of OpenSSL, which gorums cannot enforce; to trust it \
-    without them, put it in a file of its own and run `openssl x509 -in OLD -out NEW`";
-pub(super) const CERTIFIED_KEY: &str = "its public key is compressed, or of an unsupported kind; issue it again from a new request for your private key";
-pub(super) const KEY_USAGE: &str = "its extended key usage does not allow this role; issue it again with `extendedKeyUsage=serverAuth,clientAuth`";
-pub(super) const ISSUER_IS_NO_CA: &str = "the certificate of its issuer does not say CA:TRUE; if the issuer is meant to be \
-    a CA, issue its certificate again with the same key, for a root with `openssl x509 -in OLD -key KEY -days 3650 -out NEW \
-    -extfile <(echo basicConstraints=critical,CA:TRUE)`";
+    "it is in a PKCS #12 archive; extract it with `openssl pkcs12 -noenc -in OLD -out NEW`";
+pub(super) const TRUST_SETTINGS: &str = "it has OpenSSL trust settings, which gorums cannot enforce; to \
+    trust it without them, put it in its own file and run `openssl x509 -in OLD -out NEW`";
+pub(super) const CERTIFIED_KEY: &str = "its public key is compressed, or of an unsupported type; reissue it \
+                                        from a new signing request for your private key";
+pub(super) const KEY_USAGE: &str = "its extended key usage does not allow this role; reissue it with \
+                                    `extendedKeyUsage=serverAuth,clientAuth`";
+pub(super) const ISSUER_IS_NO_CA: &str = "its issuer's certificate does not have CA:TRUE; if the issuer is \
+    meant to be a CA, reissue its certificate with the same key; for a root CA, run `openssl x509 -in OLD \
+    -key KEY -days 3650 -out NEW -extfile <(echo basicConstraints=critical,CA:TRUE)`";
 
 /// The DER object identifiers of common algorithms and curves that ring does not support.
 const UNSUPPORTED: [(&str, &[u8]); 6] = [
@@ -51,13 +53,13 @@ pub(super) fn for_private_key(key: &[u8]) -> String {
     };
 
     if key.starts_with(b"openssh-key") {
-        replace("it is a key for OpenSSH")
+        replace("it is an OpenSSH key")
     } else if !der::is_complete(key) {
         INCOMPLETE.to_owned()
     } else if let Some((name, _)) = UNSUPPORTED.iter().find(|(_, id)| has(id)) {
         replace(&format!("{name} is not supported"))
     } else if has(PRIME_FIELD) {
-        convert("it has explicit parameters instead of the name of its curve")
+        convert("it has explicit parameters instead of a named curve")
     } else if has(P256) || has(P384) {
         convert("it is compressed, lacks its public key, or is damaged")
     } else if has(&alg_id::RSA_ENCRYPTION)
@@ -77,8 +79,8 @@ pub(super) fn for_certificate(error: &CertificateError) -> String {
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            return "its signature is not supported, such as one with SHA-1, or ECDSA with SHA-512; use a CA with an \
-                    Ed25519, P-256, P-384 or RSA key, and sign with `-sha256`"
+            return "its signature algorithm is not supported (for example SHA-1, or ECDSA with SHA-512); use \
+                    a CA with an Ed25519, P-256, P-384 or RSA key, and sign with `-sha256`"
                 .to_owned();
         }
         CertificateError::InvalidPurposeContext { .. } => KEY_USAGE,
@@ -88,15 +90,16 @@ pub(super) fn for_certificate(error: &CertificateError) -> String {
             "to recognize nodes by their SPIFFE IDs instead, set `ClientTls::identify` and `skip_hostname_check`"
         }
         CertificateError::NotValidForNameContext { .. } => {
-            "the common name does not count, so set `ClientTls::server_name` to a name that it has, or issue it again \
-             with `subjectAltName=IP:$ADDRESS` or `subjectAltName=DNS:$HOST`"
+            "the common name is ignored, so set `ClientTls::server_name` to one of the certificate's names, \
+             or reissue it with `subjectAltName=IP:$ADDRESS` or `subjectAltName=DNS:$HOST`"
         }
         CertificateError::BadSignature => {
-            "is it from another CA of the same name, or from one with an RSA key under 2048 bits? Then issue it again"
+            "is it from another CA with the same name, or from one with an RSA key under 2048 bits? If so, \
+             reissue it"
         }
         CertificateError::ExpiredContext { .. } => "renew it, or check the clock",
-        CertificateError::NotValidYetContext { .. } => "check the clocks of this host and of the CA",
-        CertificateError::BadEncoding => "it is damaged, or no X.509 certificate",
+        CertificateError::NotValidYetContext { .. } => "check the clocks on this host and the CA",
+        CertificateError::BadEncoding => "it is damaged, or is not an X.509 certificate",
         _ => return error.to_string(),
     };
     format!("{error}; {advice}")
@@ -106,20 +109,26 @@ pub(super) fn for_certificate(error: &CertificateError) -> String {
 pub(super) fn for_webpki_error(error: &Error) -> String {
     match error {
         Error::CaUsedAsEndEntity => {
-            "it is the certificate of a CA (CA:TRUE); use one that the CA has issued, or make a self-signed one with \
-             `-addext basicConstraints=critical,CA:FALSE`"
+            "it is a CA certificate (CA:TRUE); use one that the CA has issued, or create a self-signed one \
+             with `-addext basicConstraints=critical,CA:FALSE`"
         }
         Error::EndEntityUsedAsCa => ISSUER_IS_NO_CA,
         Error::UnsupportedCertVersion => {
-            "it has X.509 version 1, because it has no extensions; issue it again with an `-extfile` that says \
-             `subjectAltName=DNS:$HOST`"
+            "it is an X.509 version 1 certificate, because it has no extensions; reissue it with an \
+             `-extfile` that contains `subjectAltName=DNS:$HOST`"
         }
         Error::UnsupportedCriticalExtension => {
-            "it has an unknown critical extension; issue it again without marking that one as critical"
+            "it has an unknown critical extension; reissue it without marking that extension as critical"
         }
-        Error::ExtensionValueInvalid => "it has an invalid or repeated extension; issue it again with each extension once",
-        Error::PathLenConstraintViolated => "its chain is longer than the `pathlen` of a CA allows; have that CA issue it",
-        Error::NameConstraintViolation => "it has a name that the `nameConstraints` of its CA forbid; use another CA",
+        Error::ExtensionValueInvalid => {
+            "it has an invalid or repeated extension; reissue it with each extension listed only once"
+        }
+        Error::PathLenConstraintViolated => {
+            "its chain is longer than a CA's `pathlen` allows; have that CA issue it directly"
+        }
+        Error::NameConstraintViolation => {
+            "it has a name that its CA's `nameConstraints` forbid; use another CA"
+        }
         _ => return error.to_string(),
     }
     .to_owned()

@@ -26,7 +26,8 @@ impl Chain {
         let Some(lost) = self.lost(&leaf, old, &old_leaf) else { return Ok(()) };
         let replace = if self.usage == Usage::Server { "replace_pem" } else { "replace_identity_pem" };
         Err(bad(format!(
-            "unlike the certificate in use, it {lost}; if that is meant, restart, or pass it to `{replace}`"
+            "unlike the certificate in use, it {lost}; if that is intended, restart, or pass it to \
+             `{replace}`"
         )))
     }
 
@@ -78,13 +79,13 @@ impl Chain {
     fn lost(&self, leaf: &EndEntityCert<'_>, old: &Self, old_leaf: &EndEntityCert<'_>) -> Option<String> {
         let [names, old_names] = [self, old].map(|chain| shown(&chain.certificates));
         if old.issuers(leaf).next().is_some() && self.issuers(leaf).next().is_none() {
-            Some("comes without its intermediate CA (is the file complete?)".to_owned())
+            Some("is missing its intermediate CA (is the file complete?)".to_owned())
         } else if let [node, ..] = old_names.node_ids()
             && !old_names.node_ids().iter().any(|id| names.node_ids().contains(id))
         {
             Some(format!("does not name gorums://node/{node}"))
         } else if self.usage == Usage::Server && !share_a_host(leaf, old_leaf) {
-            Some(format!("is valid for none of {}", hosts(old_leaf).join(", ")))
+            Some(format!("is not valid for any of {}", hosts(old_leaf).join(", ")))
         } else {
             None
         }
@@ -126,12 +127,14 @@ fn explain(who: &str, error: &Error) -> String {
             format!("{who} is not valid yet; check the clock, or try again in {} s", apart(time, not_before))
         }
         Error::CaUsedAsEndEntity => {
-            format!("{who} is the certificate of a CA; use one that the CA has issued")
+            format!("{who} is a CA certificate; use one that the CA has issued")
         }
         Error::RequiredEkuNotFoundContext(_) => {
-            format!("{who} has the wrong extended key usage: servers need serverAuth, and clients clientAuth")
+            format!(
+                "{who} has the wrong extended key usage: servers need serverAuth, and clients need clientAuth"
+            )
         }
-        Error::InvalidSignatureForPublicKey => format!("{who} has not signed it; add the one that has"),
-        error => format!("{who} would be refused by peers: {}", remedy::for_webpki_error(error)),
+        Error::InvalidSignatureForPublicKey => format!("{who} did not sign it; add the CA that did"),
+        error => format!("{who} would be rejected by peers: {}", remedy::for_webpki_error(error)),
     }
 }

@@ -84,5 +84,5 @@ async fn metadata_warnings_are_rate_limited_across_connections() {
         }
     }
 
-    assert_eq!(log.take_lines("left out metadata").len(), 20);
+    assert_eq!(log.take_lines("omitted metadata").len(), 20);
 }

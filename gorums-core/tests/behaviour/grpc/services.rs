@@ -158,7 +158,7 @@ async fn server_enforces_the_deadline() {
     let answer = fixture.undisturbed(client.answer(response)).await;
     let status = Status::from_header_map(&answer.headers).unwrap();
     assert_eq!(status.code(), Code::DeadlineExceeded);
-    assert_eq!(status.message(), "the deadline has passed at the server");
+    assert_eq!(status.message(), "the deadline expired on the server");
     assert_eq!(start.elapsed().as_secs(), 3);
     assert_eq!(fixture.seen.running(), 0);
 

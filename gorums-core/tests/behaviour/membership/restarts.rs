@@ -196,7 +196,7 @@ async fn error_names_a_different_node_that_just_started_at_the_address() {
 
     let error = cluster.change(join(), SECOND).await.0.unwrap_err();
     assert!(error.contains("expected node 4"), "{error}");
-    assert!(error.contains("leads to node 5"), "{error}");
+    assert!(error.contains("points to node 5"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -138,7 +138,7 @@ async fn warns_once_if_no_recorder_is_installed() {
     let manifest = include_str!("../../../Cargo.toml");
     let version = manifest.split("metrics = { version = \"").nth(1).unwrap();
     let version = version.splitn(3, '.').take(2).collect::<Vec<_>>().join(".");
-    assert!(warnings[0].contains(&format!("version {version} of the crate `metrics`")), "{warnings:?}");
+    assert!(warnings[0].contains(&format!("version {version} of the `metrics` crate")), "{warnings:?}");
 
     drop(both);
     cluster.finish().await;

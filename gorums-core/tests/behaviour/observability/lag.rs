@@ -65,7 +65,7 @@ async fn assert_lag_is_reported(key: u8) {
         write().majority().await.unwrap();
     }
     assert_eq!(states.next().await, Some(NodeState::Lagging));
-    assert_eq!(log.take_lines("does not keep up").len(), 1);
+    assert_eq!(log.take_lines("is not keeping up").len(), 1);
 
     tokio::time::sleep(2 * SECOND).await;
     let found = read(&recorder.snapshotter());
@@ -77,7 +77,7 @@ async fn assert_lag_is_reported(key: u8) {
 
     cluster.faults(3).set_both(Traffic::Forward);
     assert_eq!(states.next().await, Some(NodeState::Connected));
-    let lines = log.take_lines("keeps up again");
+    let lines = log.take_lines("has caught up");
     assert!(matches!(&lines[..], [line] if line.contains("missed=3")), "{lines:?}");
 
     drop(configuration);

@@ -31,8 +31,8 @@ fn assert_encode_error(error: &NodeError, method: &str) {
 
     let text = format!("{error:#}");
     let expected = format!(
-        "the request could not be encoded, never sent: {method}: `behaviour::postcard::service::Wrong` as postcard: The \
-         length of a sequence must be known"
+        "the request could not be encoded, so it was never sent: {method}: \
+         `behaviour::postcard::service::Wrong` as postcard: The length of a sequence must be known"
     );
     assert!(text.ends_with(&expected), "{text}");
 }

@@ -80,7 +80,7 @@ async fn error_identifies_nodes_that_were_never_asked() {
     for node in never_asked {
         assert!(matches!(node.kind(), NodeErrorKind::Cancelled), "{node}");
         assert!(!node.is_ambiguous(), "{node}");
-        assert!(node.to_string().ends_with(": not asked, as the call had ended already"), "{node}");
+        assert!(node.to_string().ends_with(": not sent, because the call had already ended"), "{node}");
     }
 
     let kept: Vec<_> = nodes.configuration.without_errors(&error).node_ids().map(u32::from).collect();

@@ -265,7 +265,7 @@ async fn bind_reports_configuration_errors() {
     let error = bind_error(nodes().own(3)).await;
     assert_eq!(
         error.to_string(),
-        "own id 3 is not among the nodes [1, 2]: add this member's own address to them"
+        "the local id 3 is not among the nodes [1, 2]: add this member's own address to the list"
     );
 
     let twice = Configuration::builder().nodes(["127.0.0.1:4003"]);

@@ -40,7 +40,7 @@ async fn server_rejects_client_that_does_not_negotiate_http2() {
     let client = client.with_root_certificates(roots).with_no_client_auth();
 
     for (protocols, expected) in
-        [(vec![], "has not agreed on HTTP/2"), (vec![b"http/1.1".to_vec()], "protocol")]
+        [(vec![], "did not negotiate HTTP/2"), (vec![b"http/1.1".to_vec()], "protocol")]
     {
         let mut client = client.clone();
         client.alpn_protocols = protocols;
@@ -96,7 +96,7 @@ async fn client_rejects_server_that_does_not_negotiate_http2() {
     let configuration = configuration.connect_lazy().unwrap();
 
     let error = configuration.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap_err();
-    assert!(format!("{error:#}").contains("has not agreed on HTTP/2"), "{error}");
+    assert!(format!("{error:#}").contains("did not negotiate HTTP/2"), "{error}");
 
     configuration.abort().await;
     serving.abort();

@@ -58,7 +58,7 @@ async fn rejects_server_from_untrusted_ca() {
     let ca = Ca::new("ca");
     let other = Ca::new("other");
     let fixture = Fixture::with_tls(ca.server(&["node1"]), ca.client()).await;
-    let reported = "the certificate of the server is not from a CA that this client trusts";
+    let reported = "the server's certificate is not from a CA that this client trusts";
 
     fixture
         .assert_rejects(
@@ -80,7 +80,7 @@ async fn rejects_client_from_untrusted_ca() {
         .assert_rejects(
             &|builder| builder.tls(client.clone()),
             "the server does not trust the CA of this client's certificate",
-            "the certificate of the client is not from a CA that this server trusts",
+            "the client's certificate is not from a CA that this server trusts",
         )
         .await;
 }
@@ -96,7 +96,7 @@ async fn rejects_expired_server_certificate() {
     fixture
         .assert_rejects(
             &|builder| builder.tls(ca.client()),
-            "the certificate of the server is not valid: certificate expired",
+            "the server's certificate is not valid: certificate expired",
             "the client says that this server's certificate has expired",
         )
         .await;
@@ -112,7 +112,7 @@ async fn rejects_expired_client_certificate() {
         .assert_rejects(
             &|builder| builder.tls(client.clone()),
             "the server says that this client's certificate has expired",
-            "the certificate of the client is not valid: certificate expired",
+            "the client's certificate is not valid: certificate expired",
         )
         .await;
 }
@@ -143,7 +143,7 @@ async fn rejects_certificate_for_another_node() {
     fixture
         .assert_rejects(
             &|builder| builder.tls(ca.client()),
-            "does not name node 1 by gorums://node/1, but has: gorums://node/2, node1",
+            "does not name node 1 as gorums://node/1; it only has: gorums://node/2, node1",
             "the client rejected this server's certificate",
         )
         .await;
@@ -157,7 +157,7 @@ async fn require_node_id_rejects_certificate_without_node_id() {
     fixture
         .assert_rejects(
             &|builder| builder.tls(ca.client().require_node_id()),
-            "does not name node 1 by gorums://node/1, but has: node1",
+            "does not name node 1 as gorums://node/1; it only has: node1",
             "the client rejected this server's certificate",
         )
         .await;
@@ -172,7 +172,7 @@ async fn mutual_tls_rejects_client_without_certificate() {
         .assert_rejects(
             &|builder| builder.tls(ca.client()),
             "the server requires a certificate from this client",
-            "the client sent no certificate, but needs one",
+            "the client sent no certificate, but one is required",
         )
         .await;
 }

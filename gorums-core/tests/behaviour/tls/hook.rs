@@ -52,7 +52,7 @@ async fn panicking_hook_rejects_client() {
     let refused = fixture.configure(|builder| with_metadata(builder, "mood", "panic"));
 
     let error = fixture.undisturbed(failure(refused.node(1).unwrap())).await;
-    assert!(format!("{error:#}").contains("the connect hook of the server panicked"), "{error}");
+    assert!(format!("{error:#}").contains("the server's connect hook panicked"), "{error}");
 
     drop(refused);
     fixture.cluster.finish().await;
@@ -72,7 +72,7 @@ async fn slow_hook_succeeds_but_stuck_hook_times_out() {
     let start = Instant::now();
     let call = stuck.node(1).unwrap().rpc(&ECHO, text("x")).timeout(Duration::from_secs(60));
     let error = fixture.undisturbed(async { call.await.unwrap_err() }).await;
-    assert!(format!("{error:#}").contains("the connect hook of the server took over 5s"), "{error}");
+    assert!(format!("{error:#}").contains("the server's connect hook took longer than 5s"), "{error}");
     assert!(start.elapsed() < Duration::from_secs(6));
 
     drop((slow, stuck));

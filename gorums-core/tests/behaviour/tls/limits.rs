@@ -49,7 +49,7 @@ async fn rejects_oversized_request_metadata() {
 async fn rejects_oversized_connection_metadata() {
     let mut fixture = Fixture::new(|builder| builder.max_metadata_size(1000), |builder| builder).await;
 
-    let reported = "the metadata of the configuration is larger than the server's `max_metadata_size`";
+    let reported = "the configuration's metadata is larger than the server's `max_metadata_size`";
     let refused = fixture.configure(|builder| builder.metadata(metadata(1, 1000)));
     let error = fixture.undisturbed(failure(refused.node(1).unwrap())).await;
     assert!(format!("{error:#}").contains(reported), "{error}");

@@ -41,7 +41,7 @@ fn errors_name_problem_and_input() {
         ),
         (ClientTls::from_ca_pem("").unwrap_err(), "the PEM given as CA contains no certificate"),
         (ca.client().identity_pem(&one.certificate, &two.key).unwrap_err(), "does not belong"),
-        (ca.client().server_name("no name").unwrap_err(), "\"no name\" cannot be the name of a server"),
+        (ca.client().server_name("no name").unwrap_err(), "\"no name\" is not a valid server name"),
         (ServerTls::from_files("/nowhere/a.pem", "b.key").unwrap_err(), "cannot read /nowhere/a.pem"),
         (ClientTls::from_ca_file("/nowhere/ca.pem").unwrap_err(), "cannot read /nowhere/ca.pem"),
     ] {

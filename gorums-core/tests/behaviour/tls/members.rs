@@ -32,8 +32,7 @@ async fn members_only_requires_certificate_that_names_member() {
     let ca = Ca::new("ca");
     let test = Test::new(1);
     let mut fixture = fixture(&test, Some(ca.mutual(&["node1"])), Some(ca.client_named(&["app"]))).await;
-    let why = "is for members of the system only, but the caller's certificate names none (gorums://node/<id>), \
-               only: ";
+    let why = "is restricted to members of the system, but the caller's certificate does not name a member (gorums://node/<id>), only: ";
 
     let client = fixture.healthy().clone();
     assert_denied(&client.rpc(&ECHO, text("x")).await.unwrap_err(), &format!("test.Test.Echo {why}app"));
@@ -64,19 +63,19 @@ async fn members_only_rejects_non_members_without_tls() {
     let mut fixture = fixture(&test, None, None).await;
     assert_denied(
         &fixture.healthy().rpc(&ECHO, text("x")).await.unwrap_err(),
-        "the caller has not shown that it is one",
+        "the caller has not identified itself as a member",
     );
 
     let client = fixture.configure(|builder| builder.serve_callbacks(MembersOnly(Test::new(9))));
     assert_denied(
         &client.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap_err(),
-        "has not shown that it is one",
+        "has not identified itself as a member",
     );
 
     let clients =
         within("client", fixture.cluster.server(1).unwrap().wait_for_clients(|clients| clients.len() == 1));
     let back = clients.await.unwrap().nodes()[0].rpc(&ECHO, text("x")).await.unwrap_err();
-    assert_denied(&back, "this process is in none: make it a `System`");
+    assert_denied(&back, "this process is not part of one: make it a `System`");
 
     drop(client);
     fixture.cluster.finish().await;

@@ -142,11 +142,11 @@ async fn reload_rejects_unusable_replacement_for_working_certificate() {
     for (issued, reason) in [
         (root.issue_expired(&names), "it expired"),
         (with(|new| new.not_before = date_time_ymd(3000, 1, 1)), "not valid yet"),
-        (with(|new| new.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)), "of a CA"),
+        (with(|new| new.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)), "is a CA certificate"),
         (with(|new| new.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning]), "key usage"),
         (expired_ca.issue(&names).followed_by(&expired_ca), "intermediate CA expired"),
-        (root.intermediate(4000).issue(&names).followed_by(&ca), "has not signed it"),
-        (ca.issue(&names), "without its intermediate CA"),
+        (root.intermediate(4000).issue(&names).followed_by(&ca), "did not sign it"),
+        (ca.issue(&names), "missing its intermediate CA"),
         (root.issue(&["node1", "gorums://node/2"]), "does not name gorums://node/1"),
         (root.issue(&["node1"]), "does not name gorums://node/1"),
     ] {

@@ -75,7 +75,7 @@ async fn status_round_trips_or_reports_what_was_omitted() {
             let is_equal = arrived.details() == sent.details()
                 && match arrived.message().strip_prefix(sent.message()) {
                     Some("") => has_all(arrived.metadata(), sent.metadata()),
-                    Some(note) if !is_text => note.contains("metadata left out"),
+                    Some(note) if !is_text => note.contains("metadata omitted"),
                     note => note.is_some_and(|note| names_forbidden_key(note, sent.metadata())),
                 };
 

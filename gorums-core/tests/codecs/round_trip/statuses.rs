@@ -74,7 +74,7 @@ fn is_equal(sent: &Status, arrived: &Status) -> bool {
     (sent.code(), sent.details()) == (arrived.code(), arrived.details())
         && match arrived.message().strip_prefix(sent.message()) {
             Some("") => metadata == without_deadline(sent.metadata()),
-            note => !is_text && note.is_some_and(|note| note.contains("metadata left out")),
+            note => !is_text && note.is_some_and(|note| note.contains("metadata omitted")),
         }
 }
 

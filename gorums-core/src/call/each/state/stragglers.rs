@@ -44,7 +44,7 @@ impl RunState {
             return Some((permit, *since, runtime));
         }
 
-        node.peer.record_missed("it has no room for more stragglers");
+        node.peer.record_missed("its straggler limit was reached");
         None
     }
 

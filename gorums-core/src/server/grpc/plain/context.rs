@@ -258,9 +258,8 @@ fn add(
     part: &str,
     limit: usize,
 ) -> Result<(), Status> {
-    let refused =
-        |reason: &str| Status::internal(format!("could not add to the {part} of the response: {reason}"));
-    let unsent = unsent.ok_or_else(|| refused("they have been sent; add them earlier"))?;
+    let refused = |reason: &str| Status::internal(format!("could not add to the response {part}: {reason}"));
+    let unsent = unsent.ok_or_else(|| refused("they have already been sent; add them earlier"))?;
 
     let mut all = unsent.clone();
     all.extend(metadata.into_headers());
@@ -268,7 +267,9 @@ fn add(
     prepare_headers(&mut all).map_err(|error| refused(&error.to_string()))?;
 
     if wire::metadata_size(&all) > limit {
-        return Err(refused(&format!("they would exceed {limit} bytes; put long values into the reply")));
+        return Err(refused(&format!(
+            "they would exceed {limit} bytes; put long values in the reply instead"
+        )));
     }
 
     *unsent = all;

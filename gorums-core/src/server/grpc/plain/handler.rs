@@ -133,7 +133,7 @@ impl Drop for Started {
         if !self.has_returned || self.request.is_cut_short() {
             fail(Code::Unavailable, "the node shut down before the call was complete".to_owned());
         } else if info.call_type.is_one_way() && self.request.code() != Code::Ok {
-            fail(self.request.code(), format!("the handler of {} has failed", info.method));
+            fail(self.request.code(), format!("the handler of {} failed", info.method));
         } else {
             self.context.end(Ok(()));
         }

@@ -145,7 +145,9 @@ impl RequestReader {
         let limit = self.max_message_size;
 
         if flag > 1 {
-            Err(Status::internal(format!("a request has the compressed flag {flag}, which must be 0 or 1")))
+            Err(Status::internal(format!(
+                "a request has the invalid compressed flag {flag}; expected 0 or 1"
+            )))
         } else if len > limit {
             Err(Status::resource_exhausted(wire::FrameError::TooLong { len, limit }.to_string()))
         } else {
@@ -170,7 +172,11 @@ impl RequestReader {
     }
 
     fn check_end(&self) -> Result<(), Status> {
-        if self.buffer.is_empty() { Ok(()) } else { Err(Status::internal("the body ends within a request")) }
+        if self.buffer.is_empty() {
+            Ok(())
+        } else {
+            Err(Status::internal("the body ended in the middle of a request"))
+        }
     }
 
     fn charge_buffer(&mut self) {

@@ -170,7 +170,7 @@ impl Damage {
         let describe = |(change, kept): (&Change, &Vec<bool>)| match change {
             Change::Write(offset, bytes) => {
                 let fate = match kept.iter().filter(|kept| **kept).count() {
-                    0 if growth.contains(offset) => "is lost, and zeros are in its place".to_owned(),
+                    0 if growth.contains(offset) => "is lost and replaced by zeros".to_owned(),
                     0 => "is lost".to_owned(),
                     count => format!("is torn, with {count} of {} sectors on the disk", kept.len()),
                 };

@@ -45,8 +45,8 @@ pub(super) fn lines<M: Model>(operations: &[Record<M>], wrong: usize) -> String 
 
     if !suspects.is_empty() {
         lines.push(
-            "\nThe result is right if each operation marked with ! took effect, although it was recorded as failed. \
-             Should its error be ambiguous?"
+            "\nThe result would be valid if each operation marked with ! took effect, although it was \
+             recorded as failed. Should its error be ambiguous?"
                 .to_owned(),
         );
     }

@@ -56,7 +56,10 @@ impl Tolerance {
                 "{host} is a client: pass only servers to `Workload::tolerates_among`"
             );
             let assigned = *self.members.entry(ServerId::of(host)).or_insert(tier);
-            assert!(assigned == tier, "{host} is in two tiers: pass it to `Workload::tolerates_among` once");
+            assert!(
+                assigned == tier,
+                "{host} is in two tiers: pass it to `Workload::tolerates_among` only once"
+            );
         }
     }
 
@@ -67,7 +70,8 @@ impl Tolerance {
         let scope = if self.members.is_empty() { "" } else { " that are in no other tier" };
         assert!(
             tolerated == 0 || tolerated < nodes,
-            "no service tolerates {tolerated} failed nodes out of {nodes}{scope}: pass less to `Workload::tolerates`, or add nodes with `Sim::node`"
+            "no service can tolerate {tolerated} failed nodes out of {nodes}{scope}: pass a smaller number \
+             to `Workload::tolerates`, or add nodes with `Sim::node`"
         );
 
         assert!(

@@ -204,8 +204,8 @@ impl<M: Model> OutagePhase<'_, M> {
 
     fn describe_stall(&self, subject: &str, outage: &Outage<'_>, check: &ProgressCheck) -> String {
         format!(
-            "{subject} made no progress within {:?} during an outage of {}. These operations are stuck:{}\n\
-             A slower failover needs a longer `Workload::recovery_time`.",
+            "{subject} made no progress within {:?} during an outage of {}. These operations are \
+             stuck:{}\nIf failover is just slow, raise `Workload::recovery_time`.",
             self.shared.workload.recovery_time,
             names(&outage.faulty_hosts()),
             self.describe_stuck(check),

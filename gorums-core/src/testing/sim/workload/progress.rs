@@ -126,16 +126,18 @@ impl Progress {
             (None, Some(since)) if client.is_up() => {
                 format!("{client} is stuck before `Client::run`; {}", describe_setup(client, since))
             }
-            (None, _) => format!("{client} has begun no operation: its program has to await `Client::run`"),
+            (None, _) => {
+                format!("{client} has not started any operation: its program must await `Client::run`")
+            }
         }
     }
 }
 
 fn describe_operation(client: &Host, operation: &str, errors: &Errors) -> String {
     if errors.last.is_some() {
-        format!("{client} still tries {}; {errors}", OneLine(operation))
+        format!("{client} is still retrying {}; {errors}", OneLine(operation))
     } else {
-        format!("{client} still waits for {}", OneLine(operation))
+        format!("{client} is still waiting for {}", OneLine(operation))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::wire;
 /// or of a failing `connect`.
 pub(super) fn describe_setup(client: &Host, since: Duration) -> String {
     let call = describe_last_call(&client.world.trace.lock(), client, since);
-    let call = call.unwrap_or_else(|| "it has sent no request".to_owned());
+    let call = call.unwrap_or_else(|| "it has not sent any requests".to_owned());
 
     let unreachable: Vec<_> = client.with_state(|host| host.unreachable.iter().cloned().collect());
     if unreachable.is_empty() {
