@@ -36,7 +36,7 @@ pub(crate) fn types(pool: &DescriptorPool, package: &str) -> BTreeMap<String, St
 /// Extends the "rename the service" advice by suggesting the `service_name` setting, which works without
 /// editing the file.
 pub(crate) fn rename_help(service: &Service, help: &str) -> String {
-    format!("{help}, or set `service_name` of `{}` to give it another name in Rust only", service.full_name())
+    format!("{help}, or set `service_name` for `{}` to rename it in Rust only", service.full_name())
 }
 
 /// Formats a service's location for diagnostics: `storage.proto:5:1: proto.Storage`.

@@ -34,7 +34,7 @@ fn report_counts_crashes_with_unsynced_data() {
         let report = simulation.run(script);
 
         let text = report.to_string();
-        assert!(text.contains("1 of 2 crashes met unsynced data"), "{text}");
+        assert!(text.contains("1 of 2 crashes hit unsynced data"), "{text}");
         assert!(text.contains(detail), "{text}");
         assert!(report.warnings().is_empty(), "{text}");
         assert!(report.summary().ends_with("2 crashes"), "{text}");
@@ -89,7 +89,7 @@ fn power_loss_produces_and_traces_every_kind_of_torn_append() {
                 (100, ..) => ("lost", "700 bytes at 100 is lost"),
                 (512, Some(7), _) => ("short", "is torn, with 1 of 2 sectors on the disk"),
                 (800, Some(7), Some(7)) => ("whole", "keeps 1 of 1 unsynced changes"),
-                (800, Some(0), Some(0)) => ("only zeros", "is lost, and zeros are in its place"),
+                (800, Some(0), Some(0)) => ("only zeros", "is lost and replaced by zeros"),
                 (800, Some(0), Some(7)) => ("zeros first", "is torn, with 1 of 2 sectors on the disk"),
                 (800, Some(7), Some(0)) => ("zeros last", "is torn, with 1 of 2 sectors on the disk"),
                 other => panic!("a real disk could not end up in the state {other:?}"),
@@ -324,5 +324,5 @@ fn long_sweep_shows_progress_on_a_terminal_despite_output_capture() {
         Command::new("script").args(["--quiet", "--command", &test, "/dev/null"]).env(CHILD, "1").output();
 
     let stdout = String::from_utf8(output.unwrap().stdout).unwrap();
-    assert!(stdout.contains(&format!("{NAME}: 0 of 1 seeds have passed after")), "{stdout}");
+    assert!(stdout.contains(&format!("{NAME}: 0 of 1 seeds passed after")), "{stdout}");
 }

@@ -68,7 +68,7 @@ fn handler_panic_fails_the_run() {
     assert!(command.contains("-p gorums-core --test simulator"), "{failure}");
 
     let trace = failure.trace().to_string();
-    assert!(trace.ends_with("panicked (not arrived by the end)\n"), "{trace}");
+    assert!(trace.ends_with("panicked (still in flight at the end)\n"), "{trace}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,7 +107,7 @@ fn panic_in_task_blocking_job_or_script_fails_the_run() {
 #[test]
 fn program_error_or_stuck_client_fails_the_run() {
     let failed = failure_of(async |sim| drop(sim.client("alice", async |_| Err("no luck".into()))));
-    assert_eq!(failed.reason(), "the program of alice failed: no luck");
+    assert_eq!(failed.reason(), "the program on alice failed: no luck");
 
     let stuck = one_seed().time_limit(5 * SECOND).try_run(async |sim| {
         sim.client("bob", async |_| std::future::pending().await);
@@ -120,13 +120,13 @@ fn unreached_state_fails_the_sweep() {
     let simulation = Simulation::new().fixed_seeds(1..4).must_reach(["second", "never"]);
     let script = async |sim: Sim| sim::count("second", (sim.seed() == 2).into());
     let failure = simulation.try_run(script).unwrap_err();
-    assert!(failure.reason().starts_with("no seed has reached [\"never\"]"), "{failure}");
+    assert!(failure.reason().starts_with("no seed reached [\"never\"]"), "{failure}");
 }
 
 #[test]
 fn sweep_fails_if_every_operation_fails() {
     let failure = failure_of(async |sim| sim.history::<OneCopy>().invoke(Op::Read).failed("no such method"));
-    assert!(failure.reason().starts_with("all operations of all seeds have failed"), "{failure}");
+    assert!(failure.reason().starts_with("every operation failed in every seed"), "{failure}");
 }
 
 #[test]

@@ -67,19 +67,19 @@ fn each_kind_of_operation_must_succeed_after_the_faults() {
     run_gated(async |_| Ok(())).unwrap();
 
     let reads_fail = run_gated(async move |op| fail_if(matches!(op, Op::Read)));
-    assert_fails(reads_fail, "still tries Read; last error: refused");
+    assert_fails(reads_fail, "is still retrying Read; last error: refused");
 
     let writes_fail = run_gated(async move |op| fail_if(matches!(op, Op::Write(_))));
-    assert_fails(writes_fail, "client1 still tries Write");
+    assert_fails(writes_fail, "client1 is still retrying Write");
 
     let never_recovers = run_gated(async move |_| fail_if(sim::elapsed() > SECOND));
     assert_fails(never_recovers, "has not recovered within 60s");
 
     let hangs = run_gated(async |_| std::future::pending().await);
-    assert_fails(hangs, "client2 still waits for Read");
+    assert_fails(hangs, "client2 is still waiting for Read");
 
     let works_only_without_faults = run_gated(async move |_| fail_if(sim::elapsed() < 3 * SECOND));
-    assert_fails(works_only_without_faults, "no operation has returned while");
+    assert_fails(works_only_without_faults, "no operation returned while");
 }
 
 /// To save time, the simulator may fire timers up to 32 ms late on nodes that make no calls.
@@ -115,7 +115,7 @@ fn client_program_must_call_run() {
         idle_node(&sim, 1);
         sim.workload(workload(), async |_| Ok(())).await;
     });
-    assert_fails(result, "has to await `Client::run`");
+    assert_fails(result, "must await `Client::run`");
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn script_without_workload_gets_warnings() {
         sim.nemesis(Nemesis::during(SECOND)).await;
     });
     let warnings = report.warnings().join("\n");
-    assert!(warnings.contains("no host to hit"), "{warnings}");
+    assert!(warnings.contains("no hosts to target"), "{warnings}");
     assert!(warnings.contains("history is empty"), "{warnings}");
 
     let report = one_seed().run(async |sim| {
@@ -134,7 +134,7 @@ fn script_without_workload_gets_warnings() {
         sleep(SECOND).await;
         history.invoke(Op::Read).returned(0);
     });
-    assert!(report.warnings()[0].starts_with("no Write has ever returned"));
+    assert!(report.warnings()[0].starts_with("no Write ever returned"));
 }
 
 /// The script fails if node 1 restarts after the first second, so the failure needs one fault and no clients.

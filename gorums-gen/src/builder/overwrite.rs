@@ -35,7 +35,7 @@ impl EarlierFiles {
             let mut lost: Vec<_> = items(&before).difference(&items(&after)).copied().collect();
 
             let (source, advice) = if is_second_call {
-                ("an earlier call of gorums_gen", "pass all files of the package to one call")
+                ("an earlier gorums_gen call", "pass all files of the package to one call")
             } else if is_from_tonic(&before) {
                 // Report only lost tonic services. Any other missing item may be a leftover from an earlier
                 // build, which the user has since removed from the `.proto` file.
@@ -51,7 +51,8 @@ impl EarlierFiles {
 
             if !lost.is_empty() {
                 warnings.push(format!(
-                    "{}: this call has overwritten code from {source}: `{}`; {advice}, or give each call its own `out_dir`",
+                    "{}: this call overwrote code from {source}: `{}`; {advice}, or give each call its own \
+                     `out_dir`",
                     path.display(),
                     lost.join("`, `"),
                 ));
