@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use crate::error::ConfigError;
@@ -12,6 +13,11 @@ use crate::link::dial::claims::IdSource;
 use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::util::ordered::OrderedMap;
+
+const NO_PORT: &str = "it has no port";
+const NO_BRACKETS: &str = "an IPv6 address needs brackets";
+const BAD_HOST: &str = "its host is not a valid host name or IP address";
+const LIST: &str = "it looks like a list, but each address must be passed separately";
 
 /// A node to add to a configuration.
 pub(crate) struct NodeSpec {
@@ -141,33 +147,62 @@ pub(super) fn check_distinct<'a>(
 
 /// Checks that an address has the form `host:port`.
 fn check_address(address: &str) -> Result<(), ConfigError> {
-    let bad = |reason| Err(ConfigError::BadAddress { address: address.to_owned(), reason });
+    check_host_and_port(address).map_err(|reason| {
+        let reason = if is_list(address) { LIST } else { reason };
+        ConfigError::BadAddress { address: address.to_owned(), reason }
+    })
+}
+
+/// Returns the reason if `address` is not a single `host:port`.
+fn check_host_and_port(address: &str) -> Result<(), &'static str> {
     // Avoid `str::contains`, which would compile in a large substring search routine.
     if address.as_bytes().windows(3).any(|bytes| bytes == b"://") {
-        return bad("it must not include a scheme");
+        return Err("it must not include a scheme");
+    }
+
+    // In an IPv6 address without a port, the last colon is part of the host.
+    if is_ipv6(address) {
+        return Err(if is_bracketed(address) { NO_PORT } else { NO_BRACKETS });
     }
 
     let Some((host, port)) = address.rsplit_once(':') else {
-        return bad("it has no port");
+        return Err(NO_PORT);
     };
     match port.parse::<u16>() {
-        Ok(0) => return bad("port 0 cannot be dialled"),
+        Ok(0) => return Err("port 0 cannot be dialled"),
         Ok(_) => {}
-        Err(_) => return bad("its port is not a number from 1 to 65535"),
+        Err(_) => return Err("its port is not a number from 1 to 65535"),
     }
 
     if host.is_empty() {
-        return bad("it has no host");
+        return Err("it has no host");
     }
-    if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        return bad("an IPv6 address needs brackets");
+    if host.contains('@') {
+        return Err("it must not include a user name");
+    }
+    if host.contains(':') && !is_bracketed(host) {
+        return Err(if is_ipv6(host) { NO_BRACKETS } else { BAD_HOST });
     }
 
-    match address.parse::<http::uri::Authority>() {
-        Ok(authority) if authority.as_str().contains('@') => bad("it must not include a user name"),
-        Ok(_) => Ok(()),
-        Err(_) => bad("its host is not a valid host name or IP address"),
-    }
+    address.parse::<http::uri::Authority>().map(drop).map_err(|_| BAD_HOST)
+}
+
+/// Returns whether `text` contains several addresses, separated by commas, semicolons or whitespace.
+fn is_list(text: &str) -> bool {
+    let parts = text.split(|c: char| c == ',' || c == ';' || c.is_whitespace());
+    parts.filter(|part| part.contains(':')).count() > 1
+}
+
+/// Returns whether `text` is an IPv6 address, ignoring any brackets and a zone such as `%eth0`.
+fn is_ipv6(text: &str) -> bool {
+    let text = text.strip_prefix('[').unwrap_or(text);
+    let text = text.strip_suffix(']').unwrap_or(text);
+    let (ip, zone) = text.split_once('%').unwrap_or((text, ""));
+    ip.parse::<Ipv6Addr>().is_ok() && !zone.contains(':')
+}
+
+fn is_bracketed(text: &str) -> bool {
+    text.starts_with('[') && text.ends_with(']')
 }
 
 #[cfg(test)]
@@ -200,6 +235,55 @@ mod tests {
                 }
                 other => panic!("{bad:?}: {other:?}"),
             }
+        }
+    }
+
+    #[track_caller]
+    fn assert_rejected(address: &str, expected: &str) {
+        match check_address(address) {
+            Err(ConfigError::BadAddress { reason, .. }) => assert_eq!(reason, expected, "{address:?}"),
+            other => panic!("{address:?}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn list_of_addresses_is_reported_as_a_list() {
+        for addresses in [
+            ["127.0.0.1:8081", "127.0.0.1:8082"],
+            ["a:1", "b:2"],
+            ["[::1]:8081", "[::1]:8082"],
+            ["[::1]:8081", "b:2"],
+            ["::1:8081", "::1:8082"],
+            ["http://a:1", "http://b:2"],
+        ] {
+            for separator in [",", ", ", ";", " ", "\n"] {
+                assert_rejected(&addresses.join(separator), LIST);
+            }
+        }
+    }
+
+    #[test]
+    fn suggests_brackets_for_ipv6_addresses() {
+        for address in
+            ["::1", "2001:db8::abcd", "1:2:3:4:5:6:7:8:80", "fe80::1%eth0:80", "[::1:80", "::1]:80"]
+        {
+            assert_rejected(address, NO_BRACKETS);
+        }
+    }
+
+    #[test]
+    fn does_not_suggest_brackets_for_other_mistakes() {
+        assert_rejected("[::1]", NO_PORT);
+        assert_rejected("[::1]:80:90", BAD_HOST);
+        assert_rejected("localhost:80:90", BAD_HOST);
+        assert_rejected("localhost::80", BAD_HOST);
+        assert_rejected("me:secret@host:80", "it must not include a user name");
+    }
+
+    #[test]
+    fn accepts_unusual_hosts_that_are_valid_in_a_uri() {
+        for address in ["a,b:80", "a;b:80", "[fe80::1%2]:80"] {
+            assert!(check_address(address).is_ok(), "{address}");
         }
     }
 }
