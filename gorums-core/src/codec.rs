@@ -54,6 +54,7 @@ pub use self::postcard::{Postcard, postcard};
     note = "to send an `Option`, a `Vec`, an array, a tuple, a map or an enum, wrap it in such a struct",
     note = "or send any of these as a serde type: use `#[gorums::service(codec = \"cbor\")]` and enable the \
             `cbor` feature",
+    note = "protobuf has no `usize` or `isize`; use `u64` or `i64` instead",
     note = "instead of tonic's `Request<T>` or `Response<T>`, use `T`"
 )]
 pub trait ProstMessage: Message + Default + Clone + 'static {}

@@ -108,7 +108,8 @@ field_lists!([0 A LA, 1 B LB], 2 C LC, 3 D LD, 4 E LE, 5 F LF, 6 G LG, 7 H LH, 8
     message = "`{Self}` cannot be one of several arguments, because it is not a protobuf field",
     label = "not a protobuf field",
     note = "use a prost message, a scalar such as `u64` or `String`, or an `Option` or a `Vec` of one of these",
-    note = "or choose a codec for serde types: `#[gorums::service(codec = \"cbor\")]`"
+    note = "or choose a codec for serde types: `#[gorums::service(codec = \"cbor\")]`",
+    note = "protobuf has no `usize` or `isize`; use `u64` or `i64` instead"
 )]
 pub trait Field<Label>: Clone + Default + Send + Sync + 'static {
     fn write(&self, tag: u32, buf: &mut impl BufMut);
