@@ -40,7 +40,7 @@ pub(super) fn decompress(
         #[cfg(feature = "gzip")]
         Some(algorithm) if algorithm == GZIP => gunzip(message, limit),
         Some(algorithm) => Err(Status::unimplemented(format!(
-            "the compression algorithm {algorithm:?} is not supported; this server accepts {ACCEPTED}"
+            "the compression {algorithm:?} is not supported; this server accepts {ACCEPTED}"
         ))),
         None => Err(Status::internal(
             "a request has the compressed flag set, but the call has no grpc-encoding header",
