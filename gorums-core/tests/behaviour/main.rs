@@ -41,7 +41,6 @@ mod from_drpc;
 mod from_gorums;
 mod go_peer;
 mod grpc;
-mod held_replies;
 mod identity;
 mod interceptors;
 mod lagging;
@@ -77,5 +76,3 @@ mod unix;
 mod unsendable_replies;
 mod waiting_handlers;
 mod wire;
-
-test_support::raise_open_file_limit_at_startup!();

@@ -12,5 +12,3 @@ mod serde_types;
 mod tonic_calls;
 #[cfg(feature = "zstd")]
 mod zstd;
-
-test_support::raise_open_file_limit_at_startup!();

@@ -19,8 +19,6 @@ mod world;
 
 use test_support::{MIB, MS, SECOND};
 
-test_support::raise_open_file_limit_at_startup!();
-
 #[track_caller]
 fn assert_contains(error: impl std::fmt::Display, text: &str) {
     let message = format!("{error:#}");

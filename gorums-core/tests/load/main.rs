@@ -18,5 +18,3 @@ mod shapes;
 mod slow_minority;
 mod slow_node;
 mod world;
-
-test_support::raise_open_file_limit_at_startup!();

@@ -13,5 +13,3 @@ mod scatter;
 mod stalls;
 mod uploads;
 mod world;
-
-test_support::raise_open_file_limit_at_startup!();

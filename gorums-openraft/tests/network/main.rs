@@ -22,5 +22,3 @@ mod stable;
 mod store;
 
 use test_support::{MS, SECOND};
-
-test_support::raise_open_file_limit_at_startup!();

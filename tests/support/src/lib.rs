@@ -22,7 +22,6 @@ mod wait;
 #[cfg(feature = "tls")]
 pub use self::ca::{Ca, Issued, node_uri};
 pub use self::log::{Log, allow_scoped_subscribers};
-pub use self::open_files::raise_open_file_limit;
 pub use self::process::Process;
 pub use self::seeds::seeds;
 pub use self::servers::{Servers, cluster_of, connect, for_tonic, servers, spawn, spawn_at, spawn_tcp};

@@ -1,25 +1,10 @@
-//! Raises the limit on open files.
-//!
-//! The macOS default of 256 is too low for `cargo test` on a machine with many cores: each running
-//! `#[tokio::test]` holds four file descriptors, even if it never opens a socket.
-
-/// Raises the limit on open files when a test binary starts. Put this in the binary's `main.rs`.
-///
-/// The test harness has no setup hook, but it starts tests in order of name. This macro therefore defines a
-/// test whose name sorts first. A filter may skip that test, so the helpers that open many sockets or pipes
-/// raise the limit, too.
-#[macro_export]
-macro_rules! raise_open_file_limit_at_startup {
-    () => {
-        #[test]
-        fn _raise_open_file_limit() {
-            $crate::raise_open_file_limit();
-        }
-    };
-}
+//! The limit on open files.
 
 /// Raises this process's soft limit on open files, as far as its hard limit allows.
-pub fn raise_open_file_limit() {
+///
+/// Under cargo, `.cargo/raise-open-files` has already done so. This covers a test binary that is started
+/// directly, for example by a debugger.
+pub(crate) fn raise_open_file_limit() {
     #[cfg(unix)]
     unix::raise_limit();
 }

@@ -4,8 +4,6 @@ use std::io::{self, BufRead, BufReader};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 
-use crate::open_files::raise_open_file_limit;
-
 /// A child process that is killed on drop, even if it was stopped with SIGSTOP.
 #[derive(Debug)]
 pub struct Process {
@@ -16,8 +14,6 @@ pub struct Process {
 impl Process {
     /// Starts a command.
     pub fn spawn(command: &mut Command) -> Self {
-        raise_open_file_limit();
-
         Self { child: command.spawn().unwrap() }
     }
 

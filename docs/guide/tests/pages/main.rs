@@ -11,5 +11,3 @@ mod nested_calls;
 mod outages;
 mod scatter;
 pub mod wal;
-
-test_support::raise_open_file_limit_at_startup!();

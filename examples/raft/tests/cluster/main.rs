@@ -25,5 +25,3 @@ mod restored;
 mod silent_peer;
 mod store;
 mod wiped;
-
-test_support::raise_open_file_limit_at_startup!();

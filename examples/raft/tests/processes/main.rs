@@ -11,5 +11,3 @@ mod disk_failures;
 mod local;
 mod operations;
 mod tls;
-
-test_support::raise_open_file_limit_at_startup!();

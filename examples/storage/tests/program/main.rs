@@ -38,5 +38,3 @@ mod sustained;
 mod syncs;
 mod tls;
 mod world;
-
-test_support::raise_open_file_limit_at_startup!();

@@ -9,5 +9,3 @@ mod identity;
 mod releases;
 mod restored;
 mod simulation;
-
-test_support::raise_open_file_limit_at_startup!();

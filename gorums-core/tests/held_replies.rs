@@ -3,6 +3,10 @@
 //!
 //! The handlers in these tests block their threads until earlier replies have reached the client, so a reply
 //! that waits behind them never arrives.
+//!
+//! Handlers let the writer go first for at most 50 ms of real time. These tests therefore have their own
+//! binary, where dozens of concurrent tests cannot starve the writer's thread for that long.
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
@@ -10,10 +14,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums_core::{Configuration, Server, Status, Updates};
+use test_support::{soon, spawn};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-
-use crate::common::{soon, spawn};
 
 const CALLS: usize = 48;
 /// More calls than fit in a Tokio worker's local run queue.
