@@ -1,7 +1,8 @@
 //! The calls that generated methods return, their options, and their replies.
 //!
-//! A generated client method only describes a call. Set its [options](CallOptions), choose what it waits for with a *terminal* such as
-//! [`majority()`](QuorumCall::majority), and await it. The type of the call depends on the method's attribute:
+//! A generated client method only describes a call. Set its [options](CallOptions), choose what it waits for
+//! with a *terminal* such as [`majority()`](QuorumCall::majority), and await it. The type of the call depends
+//! on the method's attribute:
 //!
 //! | attribute | on a [`Configuration`](crate::Configuration) | on a [`Node`](crate::Node) |
 //! |---|---|---|
@@ -14,8 +15,9 @@
 //! | `#[rpc(upload)]` | | [`Upload`] |
 //! | `#[unicast]` | | [`Unicast`] |
 //!
-//! To combine replies, use a rule from the [`quorum`](crate::quorum) module, or write a [`QuorumFunction`]. To read them as they arrive, use
-//! [`Replies`]. If each node needs several steps, [`Each`] runs an async function per node and waits for a quorum.
+//! To combine replies, use a rule from the [`quorum`](crate::quorum) module, or write a [`QuorumFunction`].
+//! To read them as they arrive, use [`Replies`]. If each node needs several steps, [`Each`] runs an async
+//! function per node and waits for a quorum.
 
 #[doc(no_inline)]
 pub use crate::{CallOptions, MetadataMap, Multicast, QuorumCall, Replies, Retry, Rpc, Versioned};

@@ -1,9 +1,11 @@
 //! Errors from calls, configurations and servers.
 //!
-//! A call to one node fails with a [`NodeError`]. A call to several nodes fails with a [`QuorumError`], which contains the per-node errors.
-//! Their [`ErrorClass`] tells you whether to retry, and [`NodeError::is_ambiguous`] whether the request may have taken effect.
+//! A call to one node fails with a [`NodeError`]. A call to several nodes fails with a [`QuorumError`], which
+//! contains the per-node errors. Their [`ErrorClass`] tells you whether to retry, and
+//! [`NodeError::is_ambiguous`] whether the request may have taken effect.
 //!
-//! A handler fails with a [`Status`], as in gRPC, or with your own [`ServiceError`], which the caller receives as a typed error.
+//! A handler fails with a [`Status`], as in gRPC, or with your own [`ServiceError`], which the caller
+//! receives as a typed error.
 //!
 //! Builders fail with a [`ConfigError`], a [`ServerError`] or a [`SystemError`].
 

@@ -45,11 +45,11 @@ pub use gorums_macros::service;
 #[doc(hidden)]
 pub use gorums_core::codegen;
 
-/// Includes the code that `gorums-gen` generated from a `.proto` file in `build.rs`: the messages and services of one
-/// protobuf package.
+/// Includes the code that `gorums-gen` generated from a `.proto` file in `build.rs`: the messages and
+/// services of one protobuf package.
 ///
-/// `mod storage { gorums::include_proto!("storage.v1"); }` includes the `storage.v1` package. A file without a
-/// package is included by its file name: `"storage"` for `storage.proto`.
+/// `mod storage { gorums::include_proto!("storage.v1"); }` includes the `storage.v1` package. A file without
+/// a package is included by its file name: `"storage"` for `storage.proto`.
 ///
 /// The argument is the name of the generated file, so write the package in snake case: `"my_co.kv_store"` for
 /// `MyCo.KvStore`. Rust keywords need `r#`: `"game.r#match"` for `game.match`.

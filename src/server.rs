@@ -1,6 +1,7 @@
 //! Servers, their handlers, and systems of servers that call one another.
 //!
-//! Add your services to [`Server::builder`], [`bind`](ServerBuilder::bind) an address, and [`serve`](BoundServer::serve):
+//! Add your services to [`Server::builder`], [`bind`](ServerBuilder::bind) an address, and
+//! [`serve`](BoundServer::serve):
 //!
 //! ```no_run
 //! # async fn run(service: impl gorums::Service) -> Result<(), gorums::ServerError> {
@@ -10,11 +11,13 @@
 //! # }
 //! ```
 //!
-//! A handler gets request details from a [`ServerContext`]. It sends a stream of replies through [`Updates`], and reads an upload
-//! from [`Requests`]. By default, the next request with the same sender and order key waits until the handler returns or releases its [`Turn`].
+//! A handler gets request details from a [`ServerContext`]. It sends a stream of replies through [`Updates`],
+//! and reads an upload from [`Requests`]. By default, the next request with the same sender and order key
+//! waits until the handler returns or releases its [`Turn`].
 //!
-//! A [`System`] is a server together with a configuration of all members. A [`Committee`] can replace the member list.
-//! [`MembersOnly`] restricts a service to members, and [`PeerLimits`] bounds each peer's resource use.
+//! A [`System`] is a server together with a configuration of all members. A [`Committee`] can replace the
+//! member list. [`MembersOnly`] restricts a service to members, and [`PeerLimits`] bounds each peer's
+//! resource use.
 
 #[doc(no_inline)]
 pub use crate::{Server, ServerBuilder, ServerContext, ServerHandle, System, SystemBuilder};

@@ -1,7 +1,9 @@
 //! Connection encryption and peer authentication.
 //!
-//! Most of this module requires the `tls` or `tls-no-provider` feature. Call `tls` with a `ServerTls` on a [`ServerBuilder`](crate::ServerBuilder), and with a `ClientTls` on
-//! a [`ConfigurationBuilder`](crate::ConfigurationBuilder). This example uses mutual TLS, so the server also verifies its clients:
+//! Most of this module requires the `tls` or `tls-no-provider` feature. Call `tls` with a `ServerTls` on a
+//! [`ServerBuilder`](crate::ServerBuilder), and with a `ClientTls` on a
+//! [`ConfigurationBuilder`](crate::ConfigurationBuilder). This example uses mutual TLS, so the server also
+//! verifies its clients:
 //!
 //! ```no_run
 //! # #[cfg(feature = "tls")]

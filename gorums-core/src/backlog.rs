@@ -36,8 +36,8 @@ use crate::util::ordered::{OrderedMap, SortKey};
 )]
 #[non_exhaustive]
 pub struct LeftBehind {
-    /// How long the call waited for the node. For a running upload, this is the time since its quorum last received a
-    /// chunk.
+    /// How long the call waited for the node. For a running upload, this is the time since its quorum last
+    /// received a chunk.
     pub waited: Duration,
 }
 

@@ -138,7 +138,8 @@ impl ServerBuilder {
     }
 }
 
-/// Extracts a builder's services and interceptors, for `local_node` and `serve_callbacks`. Other options are ignored.
+/// Extracts a builder's services and interceptors, for `local_node` and `serve_callbacks`. Other options are
+/// ignored.
 impl From<ServerBuilder> for Methods {
     fn from(server: ServerBuilder) -> Self {
         server.methods

@@ -49,11 +49,12 @@ use crate::util::ordered::OrderedSet;
 /// # Ok(()) }
 /// ```
 ///
-/// [`all`](ConfigurationExt::all), [`majority`](ConfigurationExt::majority), [`first`](ConfigurationExt::first) and
-/// [`threshold`](ConfigurationExt::threshold) choose how many nodes a call waits for: `nodes.all().write(7).await`.
+/// [`all`](ConfigurationExt::all), [`majority`](ConfigurationExt::majority),
+/// [`first`](ConfigurationExt::first) and [`threshold`](ConfigurationExt::threshold) choose how many nodes a
+/// call waits for: `nodes.all().write(7).await`.
 ///
-/// Configurations are cheap to clone, and those derived from one another share their connections. The connection to a
-/// node closes when the last configuration or [`Node`] that uses it is dropped.
+/// Configurations are cheap to clone, and those derived from one another share their connections. The
+/// connection to a node closes when the last configuration or [`Node`] that uses it is dropped.
 ///
 /// Two configurations are equal if they have the same nodes, in any order.
 pub struct Configuration {
@@ -149,8 +150,8 @@ impl Configuration {
 
     /// Returns a configuration with the same nodes and connections, but different default call options.
     ///
-    /// Per-call options override these defaults. Anything not set in `options` keeps its current value. Configurations
-    /// derived from the new one inherit its options.
+    /// Per-call options override these defaults. Anything not set in `options` keeps its current value.
+    /// Configurations derived from the new one inherit its options.
     ///
     /// These options do not apply to calls on an individual node. For those, set options on the
     /// [builder](ConfigurationBuilder::call_options).
@@ -175,13 +176,14 @@ impl Configuration {
         self.pool().pending().calls_in_flight()
     }
 
-    /// Closes the connections of this configuration and all related ones, including any that it was derived from.
+    /// Closes the connections of this configuration and all related ones, including any that it was derived
+    /// from.
     ///
-    /// New calls fail. In-flight calls have until the [drain timeout](ConfigurationBuilder::drain_timeout) to finish,
-    /// after which they fail with [`NodeErrorKind::Closed`](crate::NodeErrorKind::Closed). The future resolves when
-    /// every task has exited. Dropping the last configuration and node does the same in the background. The connector,
-    /// the local node's services and any callback services are dropped when the last task exits, even if you keep the
-    /// configuration.
+    /// New calls fail. In-flight calls have until the [drain timeout](ConfigurationBuilder::drain_timeout) to
+    /// finish, after which they fail with [`NodeErrorKind::Closed`](crate::NodeErrorKind::Closed). The future
+    /// resolves when every task has exited. Dropping the last configuration and node does the same in the
+    /// background. The connector, the local node's services and any callback services are dropped when the
+    /// last task exits, even if you keep the configuration.
     ///
     /// This does not close a server's peers and clients; they close with the server.
     ///

@@ -8,8 +8,8 @@ use crate::util::ordered::sort_key;
 
 /// The id of a node, unique among the nodes known to a process. Never 0.
 ///
-/// A server assigns client ids starting at 2^20. With the `cbor` or `postcard` feature, serde serializes an id as a
-/// `u32`.
+/// A server assigns client ids starting at 2^20. With the `cbor` or `postcard` feature, serde serializes an
+/// id as a `u32`.
 ///
 /// ```
 /// use gorums::NodeId;

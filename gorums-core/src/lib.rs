@@ -1,7 +1,7 @@
 //! The gorums runtime: nodes, configurations, quorum calls, and servers.
 //!
-//! Applications should depend on the `gorums` crate, which re-exports the public API of this crate and the macro.
-//! Generated code uses only the [`codegen`] module.
+//! Applications should depend on the `gorums` crate, which re-exports the public API of this crate and the
+//! macro. Generated code uses only the [`codegen`] module.
 //!
 //! The project's `ARCHITECTURE.md` explains how the parts fit together.
 

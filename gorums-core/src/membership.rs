@@ -1,8 +1,8 @@
 //! Change a system's membership while calls continue.
 //!
-//! A [`View`] lists the members of a system. Each view has a number, its *epoch*, and every request made through
-//! [`Members`] carries the caller's epoch. A node rejects requests from a different epoch. The side with the older view
-//! then receives the newer one, so callers learn about changes automatically.
+//! A [`View`] lists the members of a system. Each view has a number, its *epoch*, and every request made
+//! through [`Members`] carries the caller's epoch. A node rejects requests from a different epoch. The side
+//! with the older view then receives the newer one, so callers learn about changes automatically.
 //!
 //! ```
 //! # #[derive(Clone)] pub struct Value { pub text: String, pub version: u64 }
@@ -23,31 +23,33 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Each node runs a [`Member`] service alongside the application's services. It stores the view, rejects requests from
-//! other epochs, and carries out changes.
+//! Each node runs a [`Member`] service alongside the application's services. It stores the view, rejects
+//! requests from other epochs, and carries out changes.
 //!
 //! # How a change works
 //!
-//! 1. A majority of the members agrees on a view that also contains the next members. From then on, every quorum needs a
-//!    majority of the members and a majority of the next members.
-//! 2. A majority of the members rejects requests from the older epoch, and finishes those already in progress.
+//! 1. A majority of the members agrees on a view that also contains the next members. From then on, every
+//!    quorum needs a majority of the members and a majority of the next members.
+//! 2. A majority of the members rejects requests from the older epoch, and finishes those already in
+//!    progress.
 //! 3. The application [transfers](Member::transfer) its data to the next members.
 //! 4. A majority of the members agrees on a view that contains only the next members.
 //!
-//! If the node coordinating the change crashes or hits an error, the view stays as it is, and calls continue. To finish
-//! the change, request it again. To undo it, request the reverse change. Any other change finishes the pending one
-//! first.
+//! If the node coordinating the change crashes or hits an error, the view stays as it is, and calls continue.
+//! To finish the change, request it again. To undo it, request the reverse change. Any other change finishes
+//! the pending one first.
 //!
 //! # Clusters
 //!
-//! The members agree on a random [id](View::cluster_id) for their cluster. A node in another cluster does not handle
-//! their requests, and its replies and views are ignored.
+//! The members agree on a random [id](View::cluster_id) for their cluster. A node in another cluster does not
+//! handle their requests, and its replies and views are ignored.
 //!
 //! # Access control
 //!
-//! By default, anyone who can call a node can change the membership. To restrict this, reject all methods of the
-//! `gorums.Membership` service except `View` in an [`Interceptor`](crate::Interceptor), or reject whole connections
-//! with [`on_connect`](crate::ServerBuilder::on_connect). The members themselves must be able to call all methods.
+//! By default, anyone who can call a node can change the membership. To restrict this, reject all methods of
+//! the `gorums.Membership` service except `View` in an [`Interceptor`](crate::Interceptor), or reject whole
+//! connections with [`on_connect`](crate::ServerBuilder::on_connect). The members themselves must be able to
+//! call all methods.
 
 mod call;
 mod change;

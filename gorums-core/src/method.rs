@@ -73,7 +73,8 @@ where
     Req: Message + Default + Clone + 'static,
     Resp: Message + Default + Clone + 'static,
 {
-    /// Describes a method that uses protobuf messages. `name` is the full name, such as `storage.Storage.ReadQC`.
+    /// Describes a method that uses protobuf messages. `name` is the full name, such as
+    /// `storage.Storage.ReadQC`.
     pub const fn prost(name: &'static str, call_type: CallType) -> Self {
         Self::with_codecs(name, call_type, Format::PROST, Format::PROST)
     }
@@ -89,16 +90,17 @@ where
     /// [postcard](https://postcard.jamesmunns.com/wire-format). `name` is the full name, such as
     /// `storage.Storage.ReadQC`.
     ///
-    /// If a request cannot be encoded, the call fails with [`NodeErrorKind::Encode`](crate::NodeErrorKind::Encode). If
-    /// a reply cannot be encoded, the call fails with status `INTERNAL`. Messages with too many or too few bytes fail
-    /// to decode.
+    /// If a request cannot be encoded, the call fails with
+    /// [`NodeErrorKind::Encode`](crate::NodeErrorKind::Encode). If a reply cannot be encoded, the call fails
+    /// with status `INTERNAL`. Messages with too many or too few bytes fail to decode.
     pub const fn postcard(name: &'static str, call_type: CallType) -> Self {
         Self::with_codecs(name, call_type, Format::POSTCARD, Format::POSTCARD)
     }
 }
 
 impl<Req, Resp> Method<Req, Resp> {
-    /// Describes a method that uses the [`Codec`] `C`. `name` is the full name, such as `storage.Storage.ReadQC`.
+    /// Describes a method that uses the [`Codec`] `C`. `name` is the full name, such as
+    /// `storage.Storage.ReadQC`.
     pub const fn with_codec<C: Codec<Req> + Codec<Resp>>(name: &'static str, call_type: CallType) -> Self
     where
         Req: Clone + Send + Sync,
@@ -127,16 +129,16 @@ impl<Req, Resp> Method<Req, Resp> {
         }
     }
 
-    /// Marks the method as idempotent: handling a request twice has the same effect as handling it once, so gorums may
-    /// resend it after a lost connection.
+    /// Marks the method as idempotent: handling a request twice has the same effect as handling it once, so
+    /// gorums may resend it after a lost connection.
     #[must_use]
     pub const fn idempotent(mut self) -> Self {
         self.facts.idempotent = true;
         self
     }
 
-    /// Lets this method's handlers run concurrently: they start in order, but none waits for the previous one to
-    /// return.
+    /// Lets this method's handlers run concurrently: they start in order, but none waits for the previous one
+    /// to return.
     ///
     /// Use it if order does not matter once a handler has started, and handlers wait for a disk, a timer or
     /// another node.
@@ -146,8 +148,9 @@ impl<Req, Resp> Method<Req, Resp> {
         self
     }
 
-    /// Lets this method's handlers run in parallel. A request waits for its turn, and then its interceptors and handler
-    /// run entirely in a separate task, so later requests may overtake it. Implies [`concurrent`](Self::concurrent).
+    /// Lets this method's handlers run in parallel. A request waits for its turn, and then its interceptors
+    /// and handler run entirely in a separate task, so later requests may overtake it. Implies
+    /// [`concurrent`](Self::concurrent).
     ///
     /// Use it if order does not matter, and handlers compute or block before they first yield.
     #[must_use]
@@ -198,7 +201,8 @@ pub struct UploadMethod<Req: 'static, Resp: 'static> {
 }
 
 impl<Req, Resp> UploadMethod<Req, Resp> {
-    /// Describes a method that uses the [`Codec`] `C`. `name` is the full name, such as `storage.Storage.Restore`.
+    /// Describes a method that uses the [`Codec`] `C`. `name` is the full name, such as
+    /// `storage.Storage.Restore`.
     pub const fn with_codec<C: Codec<Req> + Codec<Resp>>(name: &'static str, call_type: CallType) -> Self
     where
         Req: Clone + Send + Sync,
@@ -218,7 +222,8 @@ impl<Req, Resp> UploadMethod<Req, Resp> {
         Self { opening: Method::with_codecs(name, call_type, Format::OPENING, response), request }
     }
 
-    /// Lets the next request start as soon as this method's handler starts, rather than when it begins to read.
+    /// Lets the next request start as soon as this method's handler starts, rather than when it begins to
+    /// read.
     #[must_use]
     pub const fn concurrent(mut self) -> Self {
         self.opening.facts.concurrent = true;

@@ -1,8 +1,8 @@
 //! Quorum rules, which decide when a call has enough replies and how to combine them.
 //!
-//! A [`QuorumRule`] receives a call's replies one at a time, and reports as early as possible that it has enough, or
-//! never will. Run it with the `call.decide(rule)` terminal. Rules do not depend on a network or clock, so you can test
-//! your own in isolation.
+//! A [`QuorumRule`] receives a call's replies one at a time, and reports as early as possible that it has
+//! enough, or never will. Run it with the `call.decide(rule)` terminal. Rules do not depend on a network or
+//! clock, so you can test your own in isolation.
 //!
 //! | rule | waits for | output |
 //! |---|---|---|
@@ -13,8 +13,8 @@
 //! | [`per_set(sets)`](per_set()) | a rule for each replica set | a result for each set |
 //! | [`newest(timestamp)`](newest), [`newest_of`] | successful replies from a quorum | the [`Newest`] of them |
 //!
-//! If you only want the newest value, you do not need a rule: implement [`Versioned`](crate::Versioned) and call
-//! [`newest()`](crate::QuorumCall::newest).
+//! If you only want the newest value, you do not need a rule: implement [`Versioned`](crate::Versioned) and
+//! call [`newest()`](crate::QuorumCall::newest).
 //!
 //! ```
 //! # #[derive(Clone, PartialEq)] pub struct Value { version: u64, writer: u32 }
@@ -38,8 +38,8 @@
 //! ```
 //!
 //! A [`QuorumSystem`] defines which sets of nodes are quorums: a number of nodes ([`Quorum`](crate::Quorum)),
-//! [`Byzantine`], [`Weighted`], replicas spread across [`Zones`], the rows and columns of a [`Grid`], or [`Quorums`]
-//! that you list explicitly. [`ReadWrite`] and [`disjoint_quorums`] check that quorums intersect.
+//! [`Byzantine`], [`Weighted`], replicas spread across [`Zones`], the rows and columns of a [`Grid`], or
+//! [`Quorums`] that you list explicitly. [`ReadWrite`] and [`disjoint_quorums`] check that quorums intersect.
 //!
 //! You can combine systems with [`QuorumSystem::and`] and [`QuorumSystem::or`], and rules with
 //! [`QuorumRule::and`], [`QuorumRule::or`] and [`QuorumRule::map`].

@@ -24,9 +24,10 @@ use crate::server::{ServerHandle, TcpIncoming};
 ///
 /// There are two sets of nodes to call. Both include this member, which is called in-process:
 ///
-/// - [`configuration`](Self::configuration) contains all members. Calls use connections that this member opens.
-/// - [`peers`](Self::peers) contains the members currently connected to this one. Calls use the connections that they
-///   opened.
+/// - [`configuration`](Self::configuration) contains all members. Calls use connections that this member
+///   opens.
+/// - [`peers`](Self::peers) contains the members currently connected to this one. Calls use the connections
+///   that they opened.
 ///
 /// ```
 /// # use gorums::{Methods, Service, System};
@@ -45,7 +46,8 @@ use crate::server::{ServerHandle, TcpIncoming};
 /// # Ok(()) }
 /// ```
 ///
-/// Dropping a `System` stops the server immediately and closes the configuration's connections in the background.
+/// Dropping a `System` stops the server immediately and closes the configuration's connections in the
+/// background.
 #[must_use = "dropping it shuts down the system"]
 pub struct System {
     parts: SystemParts,
@@ -108,15 +110,15 @@ impl System {
     /// Returns all members, connected or not, in the order given. Calls go over connections that this member
     /// opens; calls to the member itself stay within the process.
     ///
-    /// After a [committee change](Self::set_committee), this returns the new members. Existing clones keep the old
-    /// ones.
+    /// After a [committee change](Self::set_committee), this returns the new members. Existing clones keep
+    /// the old ones.
     pub fn configuration(&self) -> &Configuration {
         self.parts.configuration.get()
     }
 
-    /// Replaces the members, including their addresses and keys. See [`ServerHandle::set_committee`], which services
-    /// can call, for details and errors. This method additionally frees the older configurations returned by
-    /// [`configuration`](Self::configuration).
+    /// Replaces the members, including their addresses and keys. See [`ServerHandle::set_committee`], which
+    /// services can call, for details and errors. This method additionally frees the older configurations
+    /// returned by [`configuration`](Self::configuration).
     pub fn set_committee(&mut self, committee: &Committee) -> Result<(), ConfigError> {
         self.parts.configuration.release();
         self.parts.server.set_committee(committee)
@@ -151,8 +153,8 @@ impl System {
         self.parts.server.client_changes()
     }
 
-    /// Waits until `enough` returns true for the peers, as in `|peers| peers.len() == 3`, and returns them. Returns
-    /// `None` if the system is stopped first.
+    /// Waits until `enough` returns true for the peers, as in `|peers| peers.len() == 3`, and returns them.
+    /// Returns `None` if the system is stopped first.
     ///
     /// # Cancel safety
     ///
@@ -161,8 +163,8 @@ impl System {
         self.parts.server.wait_for_peers(enough).await
     }
 
-    /// Waits until `enough` returns true for the clients, and returns them. Returns `None` if the system is stopped
-    /// first.
+    /// Waits until `enough` returns true for the clients, and returns them. Returns `None` if the system is
+    /// stopped first.
     ///
     /// # Cancel safety
     ///
@@ -178,23 +180,23 @@ impl System {
     ///
     /// 1. The server stops accepting connections. Its handlers may finish and reply within its [drain
     ///    timeout](crate::ServerBuilder::drain_timeout).
-    /// 2. Requests received on the configuration's connections are drained. These are this member's calls to itself,
-    ///    and other members' calls on their [`peers`](Self::peers). This step does not wait for later requests. It is
-    ///    limited by the configuration's [drain timeout](crate::ConfigurationBuilder::drain_timeout), and never exceeds
-    ///    10 s.
+    /// 2. Requests received on the configuration's connections are drained. These are this member's calls to
+    ///    itself, and other members' calls on their [`peers`](Self::peers). This step does not wait for later
+    ///    requests. It is limited by the configuration's [drain
+    ///    timeout](crate::ConfigurationBuilder::drain_timeout), and never exceeds 10 s.
     /// 3. The configuration is closed. Calls that are still in flight get the whole drain timeout.
     /// 4. The futures passed to [`on_stop`](BoundSystem::on_stop) are awaited, in order.
     /// 5. The services are dropped.
     ///
-    /// In the first two steps, handlers can still make calls on the configuration. Do not await this in a handler: it would wait for
-    /// itself until the drain timeout, and then be dropped.
+    /// In the first two steps, handlers can still make calls on the configuration. Do not await this in a
+    /// handler: it would wait for itself until the drain timeout, and then be dropped.
     ///
     /// When this returns, the listener is released, and all of the system's tasks have ended.
     ///
     /// # Errors
     ///
-    /// Returns the server's error, if any, or else the first error from an `on_stop` future. Everything is stopped
-    /// regardless.
+    /// Returns the server's error, if any, or else the first error from an `on_stop` future. Everything is
+    /// stopped regardless.
     ///
     /// # Cancel safety
     ///

@@ -1,13 +1,13 @@
 //! Tools for testing gorums protocols with injected faults. Requires the `testing` feature.
 //!
-//! - [`sim`]: simulations that run in virtual time, across many seeds. Nodes and clients run on hosts that crash, pause
-//!   and lose connectivity. A failure comes with a command that reproduces it, and a diagram.
+//! - [`sim`]: simulations that run in virtual time, across many seeds. Nodes and clients run on hosts that
+//!   crash, pause and lose connectivity. A failure comes with a command that reproduces it, and a diagram.
 //! - [`Cluster`]: servers with a faulty link in front of each, or members of a system with a faulty link
 //!   between any two of them.
 //! - [`MockNodes`]: fake nodes for unit tests. The test decides what they reply, and in what order.
 //! - [`TestContext`]: a context for calling a handler directly in a unit test.
-//! - [`Proxy`]: a TCP proxy in front of a node. It can hold back traffic (as packet loss would), delay it, stop
-//!   reading, or reset connections.
+//! - [`Proxy`]: a TCP proxy in front of a node. It can hold back traffic (as packet loss would), delay it,
+//!   stop reading, or reset connections.
 //! - [`Network`]: an in-memory network with the same faults, for tests with a paused clock.
 //!
 //! With the `turmoil` feature, nodes can also run on turmoil's simulated network.

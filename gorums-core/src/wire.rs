@@ -1,9 +1,10 @@
 //! The wire format of messages on a node stream.
 //!
-//! A node stream is a bidirectional gRPC stream (`/stream.Gorums/NodeStream`). Each gRPC message is one [`Envelope`]
-//! after the standard five-byte prefix: a 0 (uncompressed) and the big-endian length. The format matches Gorums for Go,
-//! with two extensions that are invisible to it. A request's remaining time is sent in the `grpc-timeout` metadata
-//! entry, and a stream may use any feature that both ends advertise in the [`FEATURES`] header.
+//! A node stream is a bidirectional gRPC stream (`/stream.Gorums/NodeStream`). Each gRPC message is one
+//! [`Envelope`] after the standard five-byte prefix: a 0 (uncompressed) and the big-endian length. The format
+//! matches Gorums for Go, with two extensions that are invisible to it. A request's remaining time is sent in
+//! the `grpc-timeout` metadata entry, and a stream may use any feature that both ends advertise in the
+//! [`FEATURES`] header.
 
 mod envelope;
 mod error_info;
@@ -29,9 +30,9 @@ pub(crate) use self::timeout::parse as parse_timeout;
 /// The path of the gRPC method that carries a node stream.
 pub const NODE_STREAM: &str = "/stream.Gorums/NodeStream";
 
-/// The request and response header that lists optional features, separated by commas. A response with both this header
-/// and a status rejects the stream: no request on it was handled. A status without this header may also end a stream on
-/// which requests were handled.
+/// The request and response header that lists optional features, separated by commas. A response with both
+/// this header and a status rejects the stream: no request on it was handled. A status without this header
+/// may also end a stream on which requests were handled.
 pub const FEATURES: &str = "gorums-features";
 
 /// The `cancel` feature: an abandoned request is followed by a [`CANCEL`] message with the same id.
@@ -40,53 +41,57 @@ pub const FEATURE_CANCEL: &str = "cancel";
 /// The `end` feature: a streaming call's replies end with a message whose status is OK.
 pub const FEATURE_END: &str = "end";
 
-/// The `credit` feature: each streaming call has its own flow control. This end grants credit as it reads replies, and
-/// its handlers wait for credit.
+/// The `credit` feature: each streaming call has its own flow control. This end grants credit as it reads
+/// replies, and its handlers wait for credit.
 pub const FEATURE_CREDIT: &str = "credit";
 
-/// The `backlog` feature: requests use separate flow-control credit, so those waiting for their turn do not block other
-/// messages. Each end starts with 4 MiB. A request costs its length, including the prefix, and the last one may
-/// overdraw the credit. The receiver releases the transport window immediately, and returns the credit once the request
-/// stops waiting. It also reports why requests are waiting, with [`LOAD`].
+/// The `backlog` feature: requests use separate flow-control credit, so those waiting for their turn do not
+/// block other messages. Each end starts with 4 MiB. A request costs its length, including the prefix, and
+/// the last one may overdraw the credit. The receiver releases the transport window immediately, and returns
+/// the credit once the request stops waiting. It also reports why requests are waiting, with [`LOAD`].
 pub const FEATURE_BACKLOG: &str = "backlog";
 
 /// The method name for the message that grants credit for requests, as a varint. Its sequence number is 0.
 pub const BACKLOG_CREDIT: &str = "gorums.BacklogCredit";
 
-/// The method name for the message that reports how long requests wait at its sender, and why. See `wire/load.rs` for
-/// the fields. The message has sequence number 0.
+/// The method name for the message that reports how long requests wait at its sender, and why. See
+/// `wire/load.rs` for the fields. The message has sequence number 0.
 pub const LOAD: &str = "gorums.Load";
 
-/// The response header in which an overloaded server sends an initial [`LOAD`] in base64, so that a client learns of
-/// the overload before its first call.
+/// The response header in which an overloaded server sends an initial [`LOAD`] in base64, so that a client
+/// learns of the overload before its first call.
 pub const LOAD_HEADER: &str = "gorums-load-bin";
 
 /// The `short` feature: this end matches replies to calls by id alone, so replies need not repeat the method.
 pub const FEATURE_SHORT: &str = "short";
 
-/// The `window` feature: this end grants a 4 MiB stream window, so that its peer can reserve part of it for replies.
-/// The default HTTP/2 window is too small for this. [`FEATURE_BACKLOG`] makes it unnecessary.
+/// The `window` feature: this end grants a 4 MiB stream window, so that its peer can reserve part of it for
+/// replies. The default HTTP/2 window is too small for this. [`FEATURE_BACKLOG`] makes it unnecessary.
 pub const FEATURE_WINDOW: &str = "window";
 
-/// The header that identifies a client across connections and numbers its connection attempts: `<name>-<number>`, with
-/// increasing numbers. A server that supports this header does not serve an older stream alongside a newer one.
+/// The header that identifies a client across connections and numbers its connection attempts:
+/// `<name>-<number>`, with increasing numbers. A server that supports this header does not serve an older
+/// stream alongside a newer one.
 pub const CLIENT: &str = "gorums-client";
 
-/// The header with which a client announces that it accepts callbacks. The value is its id, or 0 if it has none.
+/// The header with which a client announces that it accepts callbacks. The value is its id, or 0 if it has
+/// none.
 pub const NODE_ID: &str = "gorums-node-id";
 
-/// The `retire` feature: this end answers a [`RETIRE`] message with one of its own, and understands [`GO_AWAY`].
+/// The `retire` feature: this end answers a [`RETIRE`] message with one of its own, and understands
+/// [`GO_AWAY`].
 pub const FEATURE_RETIRE: &str = "retire";
 
-/// The method name for the message that follows a sender's last request on a stream. Its sequence number is 0.
+/// The method name for the message that follows a sender's last request on a stream. Its sequence number
+/// is 0.
 pub const RETIRE: &str = "gorums.Retire";
 
-/// The method name for the message that asks the peer to retire the stream during shutdown. Unlike a GOAWAY frame, it
-/// passes through proxies. Its sequence number is 0.
+/// The method name for the message that asks the peer to retire the stream during shutdown. Unlike a GOAWAY
+/// frame, it passes through proxies. Its sequence number is 0.
 pub const GO_AWAY: &str = "gorums.GoAway";
 
-/// A method that no server implements, requested with id 0. The error reply confirms that a node has accepted the
-/// stream.
+/// A method that no server implements, requested with id 0. The error reply confirms that a node has accepted
+/// the stream.
 pub const PROBE: &str = "gorums.Probe";
 
 /// The header that a server sets to `1` when it accepts a stream.
@@ -95,8 +100,8 @@ pub const ACCEPTED: &str = "gorums-accepted";
 /// The Gorums for Go equivalent of [`CLIENT`]: `<name>.<number>`.
 pub const STREAM: &str = "gorums-stream";
 
-/// The header that lists the numbers of a client's older streams that are still draining, separated by commas. The
-/// server keeps them open and runs their requests first.
+/// The header that lists the numbers of a client's older streams that are still draining, separated by
+/// commas. The server keeps them open and runs their requests first.
 pub const DRAINING: &str = "gorums-draining";
 
 /// The response header containing 32 hex digits that change each time the server starts.
@@ -108,8 +113,8 @@ pub const SERVER_ID: &str = "gorums-server-id";
 /// The header with the server's cluster id: the expected id in a request, and the actual id in a response.
 pub const CLUSTER_ID: &str = "gorums-cluster-id";
 
-/// The header sent with [`ORDER_KEY`] to identify the client. It repeats the name from the main stream's [`CLIENT`]
-/// header.
+/// The header sent with [`ORDER_KEY`] to identify the client. It repeats the name from the main stream's
+/// [`CLIENT`] header.
 pub const MAIN_STREAM: &str = "gorums-main-stream";
 
 /// The header with which a client opens an additional stream for requests with the given order key.

@@ -127,7 +127,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Reports the settings that cannot apply: as an error if the path names the method, and otherwise as a warning.
+    /// Reports the settings that cannot apply: as an error if the path names the method, and otherwise as a
+    /// warning.
     fn report_skips(&self, has_code: bool, plan: &mut Plan) {
         let mut skipped: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (choice, method) in &self.methods {

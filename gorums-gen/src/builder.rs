@@ -23,8 +23,8 @@ use crate::settings::Settings;
 
 /// Generates code for a `.proto` file and the files that it imports, with the default settings.
 ///
-/// The file's directory is the include path. The output goes to cargo's `OUT_DIR`, where `gorums::include_proto!` finds
-/// it.
+/// The file's directory is the include path. The output goes to cargo's `OUT_DIR`, where
+/// `gorums::include_proto!` finds it.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), gorums_gen::Error> {
@@ -105,20 +105,21 @@ type Setter = Box<dyn FnOnce(&mut Config)>;
 impl Builder {
     /// Generates code for `.proto` files and the files that they import.
     ///
-    /// This does not require `protoc`. The files must be in one of the `includes` directories, which are also searched
-    /// for imports. An empty list means the current directory. `gorums.proto` and Google's well-known files are always
-    /// available.
+    /// This does not require `protoc`. The files must be in one of the `includes` directories, which are also
+    /// searched for imports. An empty list means the current directory. `gorums.proto` and Google's
+    /// well-known files are always available.
     ///
-    /// Each package's output file is overwritten, even for imported packages, so pass all of a package's files in one
-    /// call. For the same reason, if you use tonic's generator, run it through
+    /// Each package's output file is overwritten, even for imported packages, so pass all of a package's
+    /// files in one call. For the same reason, if you use tonic's generator, run it through
     /// [`grpc_generator`](Self::grpc_generator).
     ///
-    /// Two kinds of editions files require `protoc`, whose output you pass to [`compile_fds`](Self::compile_fds): those
-    /// with `DELIMITED` messages, and those with both `IMPLICIT` fields and an enum that does not start at 0. Whether
-    /// repeated enums are packed may differ from what the file says; every protobuf implementation reads both forms.
+    /// Two kinds of editions files require `protoc`, whose output you pass to
+    /// [`compile_fds`](Self::compile_fds): those with `DELIMITED` messages, and those with both `IMPLICIT`
+    /// fields and an enum that does not start at 0. Whether repeated enums are packed may differ from what
+    /// the file says; every protobuf implementation reads both forms.
     ///
-    /// Three rare constructs also require `protoc`: reserved names that are not identifiers, surrogate pairs in `\u`
-    /// escapes, and `MessageSet` numbers above the field number limit.
+    /// Three rare constructs also require `protoc`: reserved names that are not identifiers, surrogate pairs
+    /// in `\u` escapes, and `MessageSet` numbers above the field number limit.
     pub fn compile_protos(
         self,
         protos: &[impl AsRef<Path>],
@@ -151,7 +152,8 @@ impl Builder {
     /// Generates code for an encoded `FileDescriptorSet`, which must contain all imports, as written by
     /// `protoc --include_imports --include_source_info --descriptor_set_out=..`.
     ///
-    /// Pass the bytes unchanged: decoding them to a `prost_types::FileDescriptorSet` would lose the call types.
+    /// Pass the bytes unchanged: decoding them to a `prost_types::FileDescriptorSet` would lose the call
+    /// types.
     pub fn compile_fds(self, descriptor_set: &[u8]) -> Result<(), Error> {
         self.compile(descriptor_set, &[])
     }

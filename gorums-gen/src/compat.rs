@@ -8,7 +8,8 @@ use std::path::Path;
 use crate::error::{Error, ErrorKind};
 
 thread_local! {
-    /// Whether an earlier step of this build script may have written code to `_.rs`, which must not be overwritten.
+    /// Whether an earlier step of this build script may have written code to `_.rs`, which must not be
+    /// overwritten.
     static IS_TAKEN: Cell<bool> = const { Cell::new(false) };
 }
 

@@ -5,9 +5,9 @@
 //! protoc --gorums_out=src/generated -I proto storage.proto
 //! ```
 //!
-//! Pass options as in `--gorums_opt=bytes=.,client=false`. Separate them with commas; write `\,` for a comma within a
-//! value. They may also precede the output directory, as in `--gorums_out=bytes=.:src/generated`, but then no value can
-//! contain `::`.
+//! Pass options as in `--gorums_opt=bytes=.,client=false`. Separate them with commas; write `\,` for a comma
+//! within a value. They may also precede the output directory, as in `--gorums_out=bytes=.:src/generated`,
+//! but then no value can contain `::`.
 //!
 //! | option | what it does |
 //! |---|---|
@@ -37,17 +37,18 @@
 //! | `parallel=PATH` | lets handlers of these methods run in parallel, each in its own task |
 //! | `gorums_path=..`, `prost_path=..`, `prost_types_path=..` | overrides the paths to these crates |
 //!
-//! The options correspond to the setters of [`Builder`](crate::Builder), whose documentation explains the path syntax.
+//! The options correspond to the setters of [`Builder`](crate::Builder), whose documentation explains the
+//! path syntax.
 //!
-//! Files are named as in a build script: `<package>.rs`, or after the `.proto` file if it has no package. Each ends
-//! with the `module` insertion point, which other plugins can use.
+//! Files are named as in a build script: `<package>.rs`, or after the `.proto` file if it has no package.
+//! Each ends with the `module` insertion point, which other plugins can use.
 //!
-//! Generate each package in one run, because a second one would overwrite its file. Use `strategy: all` with `buf`,
-//! which otherwise runs once per directory. The plugin warns if the imports show that a run is missing part of a
-//! package, or a package that `include_file` needs.
+//! Generate each package in one run, because a second one would overwrite its file. Use `strategy: all` with
+//! `buf`, which otherwise runs once per directory. The plugin warns if the imports show that a run is missing
+//! part of a package, or a package that `include_file` needs.
 //!
-//! It also warns about a path that matches nothing in the packages that it generates. Options may name other packages,
-//! because `buf` passes the same options to every run.
+//! It also warns about a path that matches nothing in the packages that it generates. Options may name other
+//! packages, because `buf` passes the same options to every run.
 
 mod coverage;
 mod descriptor_set;

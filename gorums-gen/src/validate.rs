@@ -66,8 +66,8 @@ impl fmt::Display for Mistake {
     }
 }
 
-/// Checks the services in one module against each other and against `types`, which maps the Rust names of the module's
-/// messages and enums to their names in diagnostics.
+/// Checks the services in one module against each other and against `types`, which maps the Rust names of the
+/// module's messages and enums to their names in diagnostics.
 pub fn package(services: &[Service], types: &BTreeMap<String, String>, options: Options) -> Vec<Mistake> {
     package_with_help(services, types, options, |_, help| help.to_owned())
 }

@@ -1,5 +1,5 @@
-//! The plugin's work grows linearly with its input. Allocations stand in for time, because their number does not depend on
-//! the machine. They are counted for the whole process, so this program has only one test.
+//! The plugin's work grows linearly with its input. Allocations stand in for time, because their number does
+//! not depend on the machine. They are counted for the whole process, so this program has only one test.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 use std::alloc::System;

@@ -1,7 +1,7 @@
 //! The `gorums` attribute macro, re-exported as `gorums::service`.
 //!
-//! It parses a trait into the `gorums-gen` model. The checks, the emitter and the generated code are the same as for a
-//! `.proto` file.
+//! It parses a trait into the `gorums-gen` model. The checks, the emitter and the generated code are the same
+//! as for a `.proto` file.
 
 mod arguments;
 mod attributes;

@@ -68,8 +68,8 @@ pub(crate) fn placeholder(method: &mut Method, outline: &Outline, unknown: &Toke
     signature
 }
 
-/// Removes the methods whose names would cause errors elsewhere: duplicates, and those that would make a call such as
-/// `configuration.clone()` ambiguous.
+/// Removes the methods whose names would cause errors elsewhere: duplicates, and those that would make a call
+/// such as `configuration.clone()` ambiguous.
 pub(crate) fn remove_ambiguous_methods(service: &mut Service) {
     let mut constants = HashSet::new();
     let mut wire_names = HashSet::new();

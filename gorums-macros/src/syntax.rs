@@ -9,7 +9,8 @@ use syn::{Attribute, ItemTrait, TraitItem, TraitItemFn};
 
 use crate::errors::Errors;
 
-/// Returns the trait with the methods that could be parsed, or `None` if the syntax error is outside its braces.
+/// Returns the trait with the methods that could be parsed, or `None` if the syntax error is outside its
+/// braces.
 pub(crate) fn parse_trait(tokens: TokenStream, errors: &mut Errors) -> Option<ItemTrait> {
     errors.keep(syn::parse2(tokens.clone())).or_else(|| {
         let mut header: Vec<_> = tokens.into_iter().collect();

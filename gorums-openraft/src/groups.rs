@@ -32,14 +32,14 @@ pub use self::transport::GroupTransport;
 pub use self::wire::GroupId;
 use crate::network::Network;
 
-/// The Raft groups of one process. They share one connection to each peer, and one gorums service. Clones share the
-/// same groups.
+/// The Raft groups of one process. They share one connection to each peer, and one gorums service. Clones
+/// share the same groups.
 ///
 /// Create each `Raft` with a [`network`](Self::network) and [`insert`](Self::insert) it, then add the
 /// [`service`](Self::service) to your server.
 ///
-/// A group whose disk stalls occupies up to eight handlers on a lane, and a server runs up to 1,024 per stream by
-/// default. If over a hundred groups may stall concurrently, raise
+/// A group whose disk stalls occupies up to eight handlers on a lane, and a server runs up to 1,024 per
+/// stream by default. If over a hundred groups may stall concurrently, raise
 /// [`max_concurrent_requests`](gorums::ServerBuilder::max_concurrent_requests) to eight per group.
 pub struct Groups<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> {
     address: Arc<Address<C>>,
@@ -55,8 +55,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         Self::with_connections(address, |builder| builder)
     }
 
-    /// Like `new`, but sets connection options, such as TLS. Admission control is always off, because it could
-    /// reject heartbeats. A peer that is down is dialled at least twice per second, unless you set `backoff`.
+    /// Like `new`, but sets connection options, such as TLS. Admission control is always off, because it
+    /// could reject heartbeats. A peer that is down is dialled at least twice per second, unless you set
+    /// `backoff`.
     ///
     /// If a peer's certificate names a node, as in `gorums://node/2`, that number must be the peer's Raft id.
     pub fn with_connections(
@@ -113,13 +114,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         self.replicas.get(group).map(|replica| replica.raft.clone())
     }
 
-    /// Removes a group and rejects its messages from then on. Returns its `Raft`, which runs until you shut it down.
+    /// Removes a group and rejects its messages from then on. Returns its `Raft`, which runs until you shut
+    /// it down.
     pub fn remove(&self, group: GroupId) -> Option<Raft<C, SM>> {
         self.replicas.remove(group).map(|replica| replica.raft.clone())
     }
 
-    /// Returns the service that peers call. Pass it to [`add_service`](gorums::ServerBuilder::add_service). It also serves
-    /// groups inserted later, and trusts every caller that the server admits.
+    /// Returns the service that peers call. Pass it to [`add_service`](gorums::ServerBuilder::add_service).
+    /// It also serves groups inserted later, and trusts every caller that the server admits.
     pub fn service(&self) -> impl Service + Send + use<C, SM> {
         RaftService(self.replicas.clone())
     }

@@ -13,8 +13,9 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The network for one Raft group. Pass it to `Raft::new`.
 ///
-/// It assigns each message a [`Lane`] and a timeout, pipelines appends, and cancels snapshots that openraft abandons.
-/// Up to eight appends or 2 MiB are in flight to each peer. Appends of more than 1 MiB are split at entry boundaries.
+/// It assigns each message a [`Lane`] and a timeout, pipelines appends, and cancels snapshots that openraft
+/// abandons. Up to eight appends or 2 MiB are in flight to each peer. Appends of more than 1 MiB are split at
+/// entry boundaries.
 pub struct Network<C: RaftTypeConfig, T> {
     connect: Box<Connect<C, T>>,
     append_timeout: Duration,
@@ -25,19 +26,19 @@ type Connect<C, T> = dyn Fn(&<C as RaftTypeConfig>::NodeId, &<C as RaftTypeConfi
     + Sync;
 
 impl<C: RaftTypeConfig, T: Transport<C>> Network<C, T> {
-    /// Creates a network over a custom transport. `connect` is called often for the same peer, so it should reuse
-    /// connections. If it fails, all calls on that client return its error.
+    /// Creates a network over a custom transport. `connect` is called often for the same peer, so it should
+    /// reuse connections. If it fails, all calls on that client return its error.
     pub fn new(
         connect: impl Fn(&C::NodeId, &C::Node) -> Result<T, Unreachable<C>> + Send + Sync + 'static,
     ) -> Self {
         Self { connect: Box::new(connect), append_timeout: APPEND_TIMEOUT }
     }
 
-    /// Sets how long an append may take; 10 s by default. This replaces openraft's limit of one heartbeat interval,
-    /// because an append waits for the network and the peer's disk.
+    /// Sets how long an append may take; 10 s by default. This replaces openraft's limit of one heartbeat
+    /// interval, because an append waits for the network and the peer's disk.
     ///
-    /// With `Groups`, this is a stall timeout. It resets whenever the peer answers an earlier append from any group,
-    /// and a large append is allowed one timeout per 256 KiB.
+    /// With `Groups`, this is a stall timeout. It resets whenever the peer answers an earlier append from any
+    /// group, and a large append is allowed one timeout per 256 KiB.
     #[must_use]
     pub fn append_timeout(mut self, timeout: Duration) -> Self {
         self.append_timeout = timeout;

@@ -15,10 +15,10 @@ use crate::version::AppendReply;
 
 /// Sends openraft's messages to one peer through your own gorums service.
 ///
-/// Implement it to choose the wire format, and pass it to [`Network::new`](crate::Network::new). Each method converts
-/// its request, makes the call with [`Call::options`], and converts errors with [`rpc_error`]. The append handler must
-/// use [`in_turn`](crate::in_turn). Turn [admission control](gorums::ConfigurationBuilder::admission_control) off, or
-/// it may reject heartbeats.
+/// Implement it to choose the wire format, and pass it to [`Network::new`](crate::Network::new). Each method
+/// converts its request, makes the call with [`Call::options`], and converts errors with [`rpc_error`]. The
+/// append handler must use [`in_turn`](crate::in_turn). Turn [admission
+/// control](gorums::ConfigurationBuilder::admission_control) off, or it may reject heartbeats.
 ///
 /// # Cancel safety
 ///
@@ -35,7 +35,8 @@ pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
         usize::MAX
     }
 
-    /// Sends entries, or a heartbeat. Start the call before you await anything else, so that appends keep their order.
+    /// Sends entries, or a heartbeat. Start the call before you await anything else, so that appends keep
+    /// their order.
     ///
     /// The reply has the type that `Raft::append_entries` returns.
     fn append(
@@ -65,8 +66,8 @@ pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
         call: Call,
     ) -> impl Future<Output = Result<TransferLeaderResponse<C>, RPCError<C>>> + Send;
 
-    /// Sends a snapshot, and waits until the peer has installed it or reported a higher vote. The timeout in `call` is
-    /// sized for one chunk, not the whole snapshot.
+    /// Sends a snapshot, and waits until the peer has installed it or reported a higher vote. The timeout in
+    /// `call` is sized for one chunk, not the whole snapshot.
     fn snapshot(
         &self,
         vote: VoteOf<C>,
@@ -111,8 +112,8 @@ impl Lane {
     }
 }
 
-/// Converts a call error for openraft, which retries immediately after a transient error other than `Unavailable`, and
-/// otherwise backs off.
+/// Converts a call error for openraft, which retries immediately after a transient error other than
+/// `Unavailable`, and otherwise backs off.
 pub fn rpc_error<C: RaftTypeConfig>(error: &NodeError) -> RPCError<C> {
     if error.class() == ErrorClass::Transient && !matches!(error.kind(), NodeErrorKind::Unavailable) {
         NetworkError::new(error).into()

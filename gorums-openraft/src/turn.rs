@@ -6,10 +6,11 @@ use std::pin::pin;
 use gorums::ServerContext;
 use tokio::task::coop::unconstrained;
 
-/// Starts `work` during a request's turn, and [releases](ServerContext::release) the turn as soon as `work` yields.
+/// Starts `work` during a request's turn, and [releases](ServerContext::release) the turn as soon as `work`
+/// yields.
 ///
-/// For example, `in_turn(ctx, raft.append_entries(request))` passes appends to openraft in order, without waiting for
-/// each one to reach disk.
+/// For example, `in_turn(ctx, raft.append_entries(request))` passes appends to openraft in order, without
+/// waiting for each one to reach disk.
 ///
 /// # Cancel safety
 ///

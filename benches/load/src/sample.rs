@@ -30,7 +30,8 @@ pub(crate) struct Sample {
     /// The ratio of the lowest request count of any node to the highest.
     #[serde(default)]
     pub(crate) least_share: f64,
-    /// Seconds from the end of a spike to the start of the last call that failed or was slow; 0 without a spike.
+    /// Seconds from the end of a spike to the start of the last call that failed or was slow; 0 without a
+    /// spike.
     #[serde(default)]
     pub(crate) recovery_s: f64,
     /// Per-second samples, which are recorded only in the black-hole scenario.

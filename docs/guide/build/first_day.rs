@@ -55,7 +55,8 @@ pub(crate) fn blocks<const N: usize>(page: &str, language: &str) -> Result<[Stri
     chosen.collect::<Vec<_>>().try_into().map_err(wrong_count)
 }
 
-/// Returns one side of a diff, by dropping the lines that start with `omitted` and stripping the first column.
+/// Returns one side of a diff, by dropping the lines that start with `omitted` and stripping the first
+/// column.
 fn diff_side(diff: &str, omitted: char) -> String {
     diff.split_inclusive('\n').filter(|line| !line.starts_with(omitted)).map(|line| &line[1..]).collect()
 }

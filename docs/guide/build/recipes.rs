@@ -11,8 +11,8 @@ use std::path::Path;
 
 const TESTS: &str = "tests/pages/outages";
 
-/// Writes the expanded tests to `directory`, along with `untested.txt`, which lists the blocks that may make calls but
-/// are not used by any test.
+/// Writes the expanded tests to `directory`, along with `untested.txt`, which lists the blocks that may make
+/// calls but are not used by any test.
 pub(crate) fn write(directory: &Path) -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={TESTS}");
     fs::create_dir_all(directory)?;

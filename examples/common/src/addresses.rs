@@ -45,9 +45,11 @@ fn undialable<'a>(members: &[(u32, &'a str)]) -> Vec<(u32, &'a str)> {
     members.iter().copied().filter(|(_, address)| is_undialable(address)).collect()
 }
 
-/// Logs a warning if a node is bound to a loopback address only because the host name in its `address` resolves to one.
+/// Logs a warning if a node is bound to a loopback address only because the host name in its `address`
+/// resolves to one.
 ///
-/// Debian and Ubuntu map a machine's own name to 127.0.1.1. Call this only for a node that was started without `--listen`.
+/// Debian and Ubuntu map a machine's own name to 127.0.1.1. Call this only for a node that was started
+/// without `--listen`.
 pub fn warn_of_hidden_loopback(address: &str, bound: SocketAddr) {
     if hides_loopback(address, bound) {
         tracing::warn!(

@@ -89,7 +89,8 @@ pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> 
     disk.set_len(0)
 }
 
-/// Checks that there is enough free space for a node, and syncs the directory so that new files survive a crash.
+/// Checks that there is enough free space for a node, and syncs the directory so that new files survive a
+/// crash.
 ///
 /// # Errors
 ///

@@ -74,7 +74,8 @@ impl Load {
         let start = Instant::now();
         let succeeded = Arc::new(AtomicU64::new(0));
 
-        // With a fixed rate, each caller makes a single call, and its latency is measured from when it was due.
+        // With a fixed rate, each caller makes a single call, and its latency is measured from when it was
+        // due.
         let caller = |mut count: u64, mut call_start: Instant| {
             let get = get.clone();
             let put = put.clone();
@@ -131,8 +132,8 @@ impl Load {
                 }
                 Some(joined) = running.join_next(), if due(spawned).is_none() => totals.add(joined),
                 () = sleep_until(start + due(spawned).unwrap_or_default()), if due(spawned).is_some() => {
-                    // Collect finished callers in bulk. Waking up for each one would take CPU time away from the
-                    // nodes being measured.
+                    // Collect finished callers in bulk. Waking up for each one would take CPU time away from
+                    // the nodes being measured.
                     while let Some(joined) = running.try_join_next() {
                         totals.add(joined);
                     }

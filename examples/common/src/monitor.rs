@@ -130,8 +130,8 @@ impl Monitor {
         self.0.syncs.problem(std::time::Instant::now())
     }
 
-    /// Describes each of the disk's current problems. Scripts read these texts from `status --json`, so do not
-    /// reword them.
+    /// Describes each of the disk's current problems. Scripts read these texts from `status --json`, so do
+    /// not reword them.
     pub fn problems(&self) -> Vec<String> {
         let space = self.free().filter(|_| self.is_low()).map(|free| {
             if free <= RESERVE {

@@ -47,7 +47,8 @@ fn read_options(command: Command, prefix: &str) -> ArgMatches {
     let nodes = env::var(format!("{prefix}_NODES")).ok();
     let command = with_nodes(command, nodes.as_deref());
 
-    // This first pass only looks for `--config`. It ignores errors, because required options may be in the file.
+    // This first pass only looks for `--config`. It ignores errors, because required options may be in the
+    // file.
     let matches = command.clone().ignore_errors(true).get_matches_from(&line);
     let command = match matches.get_one::<PathBuf>("config") {
         None => command,

@@ -16,8 +16,8 @@ use crate::proto::{self, Outcome, command, operation};
 pub type Id = u32;
 
 openraft::declare_raft_types!(
-    /// This crate's openraft types. Election timeouts are drawn from a seeded generator, so that simulations are
-    /// reproducible.
+    /// This crate's openraft types. Election timeouts are drawn from a seeded generator, so that simulations
+    /// are reproducible.
     pub Types:
         D = proto::Command,
         R = Applied,

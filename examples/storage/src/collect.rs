@@ -9,12 +9,13 @@
 //! write that follows. A node rejects a write if its own generation is higher by two or more. The nodes
 //! remove tombstones in five steps, and start over if any step fails:
 //!
-//! 1. All nodes confirm that they have the tombstone. From then on, clients read it before they write. Any client that
-//!    read the old value has a generation of at most G, the highest generation of any node at this point.
+//! 1. All nodes confirm that they have the tombstone. From then on, clients read it before they write. Any
+//!    client that read the old value has a generation of at most G, the highest generation of any node at
+//!    this point.
 //! 2. All nodes raise their generation to G + 1. A pause then lets in-flight writes finish.
 //! 3. All nodes raise their generation to G + 2, and so reject all writes of the old value.
-//! 4. All nodes confirm the tombstone again. A node that joined after step 1 may have the old value instead of the
-//!    tombstone.
+//! 4. All nodes confirm the tombstone again. A node that joined after step 1 may have the old value instead
+//!    of the tombstone.
 //! 5. All nodes remove the tombstone.
 //!
 //! Versions are ordered by generation first, so the key's next version is greater than the removed

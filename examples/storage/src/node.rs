@@ -208,7 +208,8 @@ impl Node {
 struct Services {
     replica: Replica,
     member: Member,
-    /// Whether the members are allowed to agree on a cluster id. See [`cluster_id_upgrade`](crate::cluster_id_upgrade).
+    /// Whether the members are allowed to agree on a cluster id. See
+    /// [`cluster_id_upgrade`](crate::cluster_id_upgrade).
     may_name: watch::Receiver<bool>,
 }
 

@@ -272,8 +272,8 @@ impl Storage for Replica {
             return Err(io::Error::other("the store's other initial members are not known yet"));
         }
 
-        // `members` already has the new view. If this node is no longer in it, the node misses all writes from now on, and must
-        // copy all keys again before it can rejoin.
+        // `members` already has the new view. If this node is no longer in it, the node misses all writes
+        // from now on, and must copy all keys again before it can rejoin.
         let is_out = !self.is_in(&self.members().view());
         let began_alone = self.disk().read(|disk| tables::number(disk, ALONE)).map_err(io_error)? > 0;
         if began_alone && self.is_listed(2) {

@@ -128,7 +128,8 @@ impl Store {
         }
     }
 
-    /// Sets how many members have to answer a [`get`](Self::get) or [`scan`](Self::scan); a majority by default.
+    /// Sets how many members have to answer a [`get`](Self::get) or [`scan`](Self::scan); a majority by
+    /// default.
     ///
     /// With a smaller quorum, reads succeed while most nodes are down, but are **not linearizable**: they may
     /// return an older value than an earlier read did. They still see every acknowledged write if the read
@@ -139,7 +140,8 @@ impl Store {
         Self { read_quorum, ..self }
     }
 
-    /// Sets how many members have to store a [`put`](Self::put) or [`delete`](Self::delete) before it succeeds.
+    /// Sets how many members have to store a [`put`](Self::put) or [`delete`](Self::delete) before it
+    /// succeeds.
     ///
     /// The default is a majority, which is also the minimum, because other clients and membership changes
     /// rely on it. If the quorum exceeds the number of members, every write fails, but may take effect.
@@ -202,11 +204,11 @@ impl Store {
         self.change(key, None, &newest.value).await
     }
 
-    /// Returns a page of keys that start with `prefix`, beginning at `start`. For the first page, pass an empty `start`; for
-    /// the next one, pass [`Page::next`].
+    /// Returns a page of keys that start with `prefix`, beginning at `start`. For the first page, pass an
+    /// empty `start`; for the next one, pass [`Page::next`].
     ///
-    /// A scan reads each key like [`get`](Self::get), but is not a snapshot: it contains every write that finished before the
-    /// scan started, and may contain only some of the writes that happen during the scan.
+    /// A scan reads each key like [`get`](Self::get), but is not a snapshot: it contains every write that
+    /// finished before the scan started, and may contain only some of the writes that happen during the scan.
     ///
     /// # Errors
     ///
@@ -299,7 +301,8 @@ impl Store {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, repairs continue, and the connections may stay open until the store is dropped.
+    /// If the future is dropped, repairs continue, and the connections may stay open until the store is
+    /// dropped.
     pub async fn close(&self) {
         self.closing.cancel();
         self.repairs.close();

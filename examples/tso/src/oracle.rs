@@ -34,7 +34,8 @@ const WARNING_EVERY: u64 = 20;
 /// The longest time between two readings of the clock, which may jump at any moment.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long to wait before retrying when the store rejects this node, but Raft still reports it as the leader.
+/// How long to wait before retrying when the store rejects this node, but Raft still reports it as the
+/// leader.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// A bug that can be injected on purpose, to check that the stress test detects it.

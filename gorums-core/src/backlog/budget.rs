@@ -36,8 +36,8 @@ const BASE_BUDGET: Duration = Duration::from_millis(150);
 /// The number of round trips to add to the budget. A distant node's flow-control windows need that long to
 /// grow.
 const BUDGET_ROUND_TRIPS: u32 = 6;
-/// Nodes consume their backlog in batches. The budget tolerates the pause between two batches of size `limit /
-/// BATCHES_PER_LIMIT`.
+/// Nodes consume their backlog in batches. The budget tolerates the pause between two batches of size
+/// `limit / BATCHES_PER_LIMIT`.
 const BATCHES_PER_LIMIT: usize = 4;
 /// A node is assumed to buffer up to `limit / NODE_BUFFER_DIVISOR` of work. `WaitBudget::savings` is capped
 /// at the time that callers need to produce that much work.
@@ -45,8 +45,8 @@ const NODE_BUFFER_DIVISOR: usize = 2;
 /// A backlog counts as long if it exceeds `limit / LONG_BACKLOG_DIVISOR`. Smaller backlogs are common even on
 /// healthy nodes.
 const LONG_BACKLOG_DIVISOR: usize = 8;
-/// While the backlog is short, the budget refills by `elapsed / REFILL_DIVISOR`. Refilling slowly limits how long
-/// callers wait for a node that repeatedly lags and recovers.
+/// While the backlog is short, the budget refills by `elapsed / REFILL_DIVISOR`. Refilling slowly limits how
+/// long callers wait for a node that repeatedly lags and recovers.
 const REFILL_DIVISOR: u32 = 8;
 /// The shortest time for which a node stays marked as lagging, so that its state does not flap.
 const MIN_LAG_DURATION: Duration = Duration::from_millis(500);
@@ -101,8 +101,8 @@ pub(crate) struct WaitBudget {
     savings: Duration,
     load: Load,
     updated_at: Option<Instant>,
-    /// When the full backlog began to block calls. It is `None` if no call has been blocked since the backlog was last
-    /// short.
+    /// When the full backlog began to block calls. It is `None` if no call has been blocked since the backlog
+    /// was last short.
     throttled_since: Option<Instant>,
     caller_pace: OfferedLoad,
     /// The size of the most recently added work.
@@ -117,7 +117,8 @@ pub(crate) struct WaitBudget {
 #[derive(Debug)]
 struct Lag {
     since: Instant,
-    /// The work that the node must still consume to catch up. It starts as the size of the backlog when the lag began.
+    /// The work that the node must still consume to catch up. It starts as the size of the backlog when the
+    /// lag began.
     work_to_catch_up: usize,
 }
 

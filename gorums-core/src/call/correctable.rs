@@ -1,7 +1,7 @@
 //! A result that improves as more replies arrive.
 //!
-//! Based on "Incremental Consistency Guarantees for Replicated Objects" (Guerraoui, Pavlovic, Seredinschi, OSDI 2016),
-//! as in Go Gorums: the level is the number of replies so far.
+//! Based on "Incremental Consistency Guarantees for Replicated Objects" (Guerraoui, Pavlovic, Seredinschi,
+//! OSDI 2016), as in Go Gorums: the level is the number of replies so far.
 
 use std::cell::Cell;
 use std::fmt::Debug;
@@ -34,8 +34,8 @@ use crate::util::cooperation::cooperate;
 ///
 /// In a streaming call, each update raises the level by one, even if its node has replied before.
 ///
-/// Nothing runs in the background: each method processes the replies that have arrived when you call it. Dropping the
-/// `Correctable` cancels the call, unless it is uncancellable.
+/// Nothing runs in the background: each method processes the replies that have arrived when you call it.
+/// Dropping the `Correctable` cancels the call, unless it is uncancellable.
 #[must_use = "dropping it cancels the call"]
 pub struct Correctable<Resp> {
     /// The source of further replies; `None` once the call has failed.
@@ -78,7 +78,8 @@ impl<Resp> Correctable<Resp> {
     ///
     /// # Errors
     ///
-    /// Fails if the deadline passes first, or if `level` becomes unreachable or exceeds the call's final level.
+    /// Fails if the deadline passes first, or if `level` becomes unreachable or exceeds the call's final
+    /// level.
     ///
     /// # Cancel safety
     ///

@@ -29,7 +29,8 @@ pub(super) trait Results<T> {
     /// call in a loop could starve them.
     fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
-    /// Called when the rule has decided and its grace period is running. Returns whether more results can still arrive.
+    /// Called when the rule has decided and its grace period is running. Returns whether more results can
+    /// still arrive.
     fn may_get_more_results_in_grace(&mut self) -> bool;
 }
 

@@ -34,8 +34,8 @@ impl<Req, Resp> Description<Req, Resp> {
         chain.add(intercepts_replies, Box::new(interceptor));
     }
 
-    /// Marks the call as sent eagerly by `send()`. It may never be awaited, so a full queue fails its request instead
-    /// of making it wait.
+    /// Marks the call as sent eagerly by `send()`. It may never be awaited, so a full queue fails its request
+    /// instead of making it wait.
     pub(crate) fn with_eager_send(&mut self) -> &mut Self {
         self.setup.is_sent_eagerly = true;
         self

@@ -40,15 +40,16 @@ type Function<'a, T, E> = Box<dyn FnMut(usize) -> BoxFuture<'static, Result<T, E
 /// A quorum call that runs an async function for each node, created by
 /// [`ConfigurationExt::each`](crate::ConfigurationExt::each) or [`Clients::each`].
 ///
-/// Nothing runs until you await a terminal such as [`majority`](Self::majority). The functions then run concurrently in
-/// the caller's task. If the call succeeds, unfinished functions (the *stragglers*) continue in separate tasks until
-/// the deadline. If it fails or is dropped, they are dropped too.
+/// Nothing runs until you await a terminal such as [`majority`](Self::majority). The functions then run
+/// concurrently in the caller's task. If the call succeeds, unfinished functions (the *stragglers*) continue
+/// in separate tasks until the deadline. If it fails or is dropped, they are dropped too.
 ///
-/// Under overload, a call on a configuration is [rejected](NodeErrorKind::Overloaded) as a whole, before any function
-/// runs. Calls made inside the functions are never rejected, unless they are moved to another task.
+/// Under overload, a call on a configuration is [rejected](NodeErrorKind::Overloaded) as a whole, before any
+/// function runs. Calls made inside the functions are never rejected, unless they are moved to another task.
 ///
-/// The function may fail with any error type; use [`NodeError::find_source`] to retrieve it. The error is always
-/// [ambiguous](NodeError::is_ambiguous), because an earlier step of the function may have taken effect.
+/// The function may fail with any error type; use [`NodeError::find_source`] to retrieve it. The error is
+/// always [ambiguous](NodeError::is_ambiguous), because an earlier step of the function may have taken
+/// effect.
 #[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
 pub struct Each<'a, T, E> {
     peers: Peers,
@@ -91,7 +92,8 @@ impl<'a, T, E> Each<'a, T, E> {
     }
 
     /// Sets the timeout for the call and its stragglers. Defaults to the configuration's timeout, or 5 s for
-    /// [`Clients`]. Calls made inside the function keep their own timeouts, so raise those too if you set a long one.
+    /// [`Clients`]. Calls made inside the function keep their own timeouts, so raise those too if you set a
+    /// long one.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = Some(timeout);
         self
@@ -103,17 +105,19 @@ impl<'a, T, E> Each<'a, T, E> {
         self
     }
 
-    /// Retries the function on a node after a transient error. **This declares that the function is safe to repeat.**
+    /// Retries the function on a node after a transient error. **This declares that the function is safe to
+    /// repeat.**
     ///
-    /// Retries end when the call succeeds, unless you keep reading its [stragglers](EachFuture::with_stragglers).
+    /// Retries end when the call succeeds, unless you keep reading its
+    /// [stragglers](EachFuture::with_stragglers).
     pub fn retry(mut self, retry: Retry) -> Self {
         self.options.retry = Some(retry);
         self
     }
 
-    /// Runs the function on a quorum first, and on other nodes only if the first ones fail or are slow. As with
-    /// [`QuorumCall::staged`](crate::QuorumCall::staged), a `Retry` applies only if it uses [rounds](Retry::rounds).
-    /// Stragglers are dropped.
+    /// Runs the function on a quorum first, and on other nodes only if the first ones fail or are slow. As
+    /// with [`QuorumCall::staged`](crate::QuorumCall::staged), a `Retry` applies only if it uses
+    /// [rounds](Retry::rounds). Stragglers are dropped.
     pub fn staged(mut self, stage: Stage) -> Self {
         self.options.stage = Some(stage);
         self
@@ -121,20 +125,20 @@ impl<'a, T, E> Each<'a, T, E> {
 
     /// Sets which of the function's errors are transient.
     ///
-    /// By default, an error takes the class of the first [`NodeError`], [`QuorumError`] or [`Status`] in its source
-    /// chain, including itself. Any other error is permanent. A tonic call's status is also transient if the call lost
-    /// its connection or the client-side timeout expired.
+    /// By default, an error takes the class of the first [`NodeError`], [`QuorumError`] or [`Status`] in its
+    /// source chain, including itself. Any other error is permanent. A tonic call's status is also transient
+    /// if the call lost its connection or the client-side timeout expired.
     pub fn classify(mut self, classify: fn(&E) -> ErrorClass) -> Self {
         self.classify_error = Some(classify);
         self
     }
 
-    /// Limits the number of stragglers per node, across all calls; 1,024 by default. Lower it if each holds a lot of
-    /// memory.
+    /// Limits the number of stragglers per node, across all calls; 1,024 by default. Lower it if each holds a
+    /// lot of memory.
     ///
-    /// At the limit, calls wait for capacity as long as the node is nearly keeping up. Otherwise the node is treated as
-    /// lagging, although its state does not show this: until it catches up, its new stragglers are dropped and it
-    /// [misses](crate::NodeStats::missed) those calls.
+    /// At the limit, calls wait for capacity as long as the node is nearly keeping up. Otherwise the node is
+    /// treated as lagging, although its state does not show this: until it catches up, its new stragglers are
+    /// dropped and it [misses](crate::NodeStats::missed) those calls.
     pub fn max_stragglers(mut self, limit: usize) -> Self {
         self.options.max_stragglers = limit;
         self

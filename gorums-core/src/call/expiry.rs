@@ -24,8 +24,8 @@ pub(super) struct Expiry {
     calling_handler: Outlined<Box<CallingHandler>>,
 }
 
-/// The handler that made a call. Cancelling that handler cancels the call. While it waits for the call, it does not
-/// count towards `max_concurrent_requests`.
+/// The handler that made a call. Cancelling that handler cancels the call. While it waits for the call, it
+/// does not count towards `max_concurrent_requests`.
 struct CallingHandler {
     /// Resolves when the handler's request is cancelled. `None` if the call ignores that cancellation.
     caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,

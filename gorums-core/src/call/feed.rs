@@ -32,8 +32,8 @@ use crate::util::alarm::Alarm;
 pub(super) struct Feed {
     /// The source of the upload's chunks; `None` once it has ended or failed.
     chunk_source: Option<Chunks>,
-    /// How long the user [lets](crate::QuorumUpload::patience) a stalled node block the quorum before the upload
-    /// drops it. If set, the node's wait budget is ignored.
+    /// How long the user [lets](crate::QuorumUpload::patience) a stalled node block the quorum before the
+    /// upload drops it. If set, the node's wait budget is ignored.
     patience: Option<Duration>,
     /// The indices of the nodes that have replied successfully.
     replied_nodes: Order,
@@ -164,8 +164,8 @@ impl Feed {
                 || backlogs.iter().any(|(node, backlog)| node.id() == id && *backlog == 0)
         };
 
-        // Fallback for a rule that cannot say which nodes form a quorum: if the user has set `patience`, one ready node
-        // counts as a waiting quorum.
+        // Fallback for a rule that cannot say which nodes form a quorum: if the user has set `patience`, one
+        // ready node counts as a waiting quorum.
         let by_patience = |ids: &[NodeId]| self.patience.is_some() && ids.iter().any(|id| is_ready(*id));
         flight.targets.with_ids(|ids| rule(ids, &is_ready).unwrap_or_else(|| by_patience(ids)))
     }

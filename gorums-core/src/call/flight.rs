@@ -97,8 +97,8 @@ pub(super) struct Refusal {
 /// The final state of each request in a call that has ended.
 pub(super) struct FinalRecords {
     records: Records,
-    /// Whether nodes without a successful reply must be counted as having missed the call, if it is later declared a
-    /// success.
+    /// Whether nodes without a successful reply must be counted as having missed the call, if it is later
+    /// declared a success.
     counts_missed_on_success: bool,
 }
 

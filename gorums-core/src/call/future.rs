@@ -19,8 +19,8 @@ use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule, Verdict};
 
-/// The future for a quorum call. It resolves to the output of the call's [rule](QuorumRule), which is the first reply
-/// for `majority()` and the other counting terminals.
+/// The future for a quorum call. It resolves to the output of the call's [rule](QuorumRule), which is the
+/// first reply for `majority()` and the other counting terminals.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -37,17 +37,18 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule, Verdict};
 ///
 /// # Errors
 ///
-/// - [`Incomplete`](crate::QuorumErrorKind::Incomplete) as soon as the rule can no longer decide, or when every
-///   node has answered and the rule still needs more. The error includes any [reason](QuorumError::reason) the rule
-///   gives, except `TooFewLeft`.
+/// - [`Incomplete`](crate::QuorumErrorKind::Incomplete) as soon as the rule can no longer decide, or when
+///   every node has answered and the rule still needs more. The error includes any
+///   [reason](QuorumError::reason) the rule gives, except `TooFewLeft`.
 /// - [`DeadlineExceeded`](crate::QuorumErrorKind::DeadlineExceeded) at the deadline.
-/// - [`Cancelled`](crate::QuorumErrorKind::Cancelled) if a handler made the call, and the handler's request was
-///   cancelled.
+/// - [`Cancelled`](crate::QuorumErrorKind::Cancelled) if a handler made the call, and the handler's request
+///   was cancelled.
 ///
 /// # Cancel safety
 ///
 /// Dropping the future cancels the call on all nodes: unsent requests are withdrawn, and nodes that support
-/// cancellation are notified. To prevent that, make the call [`uncancellable`](crate::QuorumCall::uncancellable).
+/// cancellation are notified. To prevent that, make the call
+/// [`uncancellable`](crate::QuorumCall::uncancellable).
 #[must_use = "futures do nothing unless awaited"]
 pub struct QuorumFuture<Req: 'static, Resp: 'static, R = FirstReply<Resp>> {
     call: Lazy<Description<Req, Resp>, Replies<Resp>>,
@@ -67,8 +68,8 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         Self { call, rule: Some(rule), decision: Decision::with_errors(errors) }
     }
 
-    /// After the rule has decided, waits up to `grace` longer for replies from other nodes. Late replies can only add
-    /// to the result.
+    /// After the rule has decided, waits up to `grace` longer for replies from other nodes. Late replies can
+    /// only add to the result.
     ///
     /// The wait ends early if every node has replied or failed, or the call's deadline passes.
     pub fn grace(mut self, grace: Duration) -> Self {
@@ -76,11 +77,11 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         self
     }
 
-    /// Waits until the rule has decided, and returns the result along with the [`Replies`] from the *stragglers*: the
-    /// nodes that have failed or not yet replied. Each straggler yields one item.
+    /// Waits until the rule has decided, and returns the result along with the [`Replies`] from the
+    /// *stragglers*: the nodes that have failed or not yet replied. Each straggler yields one item.
     ///
-    /// Use this to save a write for the nodes that missed it (*hinted handoff*). Dropping these replies cancels
-    /// nothing: the request still goes to every node.
+    /// Use this to save a write for the nodes that missed it (*hinted handoff*). Dropping these replies
+    /// cancels nothing: the request still goes to every node.
     ///
     /// ```
     /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
@@ -99,8 +100,8 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     ///
     /// # Errors
     ///
-    /// Fails if the call itself fails. A [lagging](crate::NodeState::Lagging) straggler fails immediately with
-    /// [`NodeErrorKind::Lagging`](crate::NodeErrorKind::Lagging).
+    /// Fails if the call itself fails. A [lagging](crate::NodeState::Lagging) straggler fails immediately
+    /// with [`NodeErrorKind::Lagging`](crate::NodeErrorKind::Lagging).
     ///
     /// # Cancel safety
     ///
@@ -127,7 +128,8 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         let current = Cell::new(None);
         let rule = &mut UntypedRule { rule, current: &current };
 
-        // Without a grace period, wake the caller only when the quorum is decided. With one, wake it for every reply.
+        // Without a grace period, wake the caller only when the quorum is decided. With one, wake it for
+        // every reply.
         let how = Start::Decided { rule, wakes_once: decision.grace_period.is_zero() };
         let Replies { reader, decoder } = self.call.get_or_start(|description| description.start(how));
         let decoder = &mut Decoding(decoder, &current);
@@ -177,12 +179,12 @@ impl<Resp, R: QuorumRule<Resp>> QuorumRule<()> for UntypedRule<'_, Resp, R> {
 }
 
 impl<Req, Resp: Versioned + Clone> QuorumFuture<Req, Resp, NewestReply<Resp>> {
-    /// Returns the newest value once a majority holds it. After that, no majority read returns an older value: the
-    /// register is *atomic*. Without the write-back, if a writer failed halfway, one reader may see its value and the
-    /// next reader may miss it.
+    /// Returns the newest value once a majority holds it. After that, no majority read returns an older
+    /// value: the register is *atomic*. Without the write-back, if a writer failed halfway, one reader may
+    /// see its value and the next reader may miss it.
     ///
-    /// If the replies do not already show that a majority holds the value, this calls `write`, which must write it to a
-    /// majority.
+    /// If the replies do not already show that a majority holds the value, this calls `write`, which must
+    /// write it to a majority.
     ///
     /// ```
     /// # #[derive(Clone)] struct Value { version: u64 }
@@ -198,8 +200,8 @@ impl<Req, Resp: Versioned + Clone> QuorumFuture<Req, Resp, NewestReply<Resp>> {
     ///
     /// # Errors
     ///
-    /// Fails if the read or `write` fails. A value that could not be written back is not returned, because a later read
-    /// may not find it.
+    /// Fails if the read or `write` fails. A value that could not be written back is not returned, because a
+    /// later read may not find it.
     ///
     /// # Cancel safety
     ///

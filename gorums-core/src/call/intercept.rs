@@ -43,23 +43,23 @@ use crate::link::node::Node;
 /// }
 /// ```
 ///
-/// Add it to a call with `intercept`, before the call is sent. For closures, use `map_request`, `map_metadata`,
-/// `map_reply`, `inspect_replies` and `filter_replies`. Interceptors run in the order they were added, for both
-/// requests and replies.
+/// Add it to a call with `intercept`, before the call is sent. For closures, use `map_request`,
+/// `map_metadata`, `map_reply`, `inspect_replies` and `filter_replies`. Interceptors run in the order they
+/// were added, for both requests and replies.
 ///
-/// Only the output of the last interceptor reaches the call: terminals such as `majority()` count it, quorum functions
-/// see it, and you read it after `send()`.
+/// Only the output of the last interceptor reaches the call: terminals such as `majority()` count it, quorum
+/// functions see it, and you read it after `send()`.
 pub trait CallInterceptor<Req, Resp>: Send + 'static {
-    /// Called with each node's request, in configuration order, when the call starts. Not called for nodes that an
-    /// earlier interceptor skipped.
+    /// Called with each node's request, in configuration order, when the call starts. Not called for nodes
+    /// that an earlier interceptor skipped.
     fn request(&mut self, request: &mut NodeRequest<'_, Req>) {
         let _ = request;
     }
 
     /// Called for each reply or node error as the caller consumes it. Return `None` to discard it.
     ///
-    /// Also called for nodes that were skipped, and at the deadline for nodes that have not replied. Not called for
-    /// replies that arrive after the call was decided.
+    /// Also called for nodes that were skipped, and at the deadline for nodes that have not replied. Not
+    /// called for replies that arrive after the call was decided.
     fn reply(&mut self, node: &Node, reply: Result<Resp, NodeError>) -> Option<Result<Resp, NodeError>> {
         let _ = node;
         Some(reply)
@@ -109,8 +109,8 @@ impl_debug! {
 
 /// A call's interceptors, in the order they were added.
 pub(crate) struct Chain<Req: 'static, Resp: 'static> {
-    /// The interceptors. Only the owner of the call uses them, so `SyncWrapper` can make the chain `Sync` without a
-    /// lock.
+    /// The interceptors. Only the owner of the call uses them, so `SyncWrapper` can make the chain `Sync`
+    /// without a lock.
     interceptors: SyncWrapper<Vec<Box<dyn CallInterceptor<Req, Resp>>>>,
     /// Whether any interceptor in the chain may inspect or change replies.
     intercepts_replies: bool,
@@ -231,8 +231,8 @@ macro_rules! request_interceptors {
         /// Gives each node its own request. `None` skips the node: nothing is sent to it, and its error is
         /// [`NodeErrorKind::Skipped`](crate::NodeErrorKind::Skipped), which does not count as a success.
         ///
-        /// The closure runs once per node when the call starts, and receives the request as modified by earlier
-        /// mappings. Each node's request is encoded separately.
+        /// The closure runs once per node when the call starts, and receives the request as modified by
+        /// earlier mappings. Each node's request is encoded separately.
         #[doc(alias("scatter", "per-node"))]
         pub fn map_request<F>(self, mut map: F) -> Self
         where
@@ -244,10 +244,11 @@ macro_rules! request_interceptors {
             })
         }
 
-        /// Gives each node its own metadata. The closure receives the call's metadata, as modified by earlier mappings.
+        /// Gives each node its own metadata. The closure receives the call's metadata, as modified by earlier
+        /// mappings.
         ///
-        /// You can set the call's [`metadata`](Self::metadata) before or after this method, since it is read when the
-        /// call starts.
+        /// You can set the call's [`metadata`](Self::metadata) before or after this method, since it is read
+        /// when the call starts.
         pub fn map_metadata<F>(self, mut map: F) -> Self
         where
             F: FnMut(&mut ::tonic::metadata::MetadataMap, &Node) + Send + 'static,
@@ -280,8 +281,9 @@ macro_rules! call_interceptors {
             self.configure_call(|description| description.add_interceptor(true, interceptor))
         }
 
-        /// Transforms each reply or node error. You can turn a reply into an error or vice versa; only the closure's
-        /// return value counts. Create errors with [`NodeError::from_status`](crate::NodeError::from_status).
+        /// Transforms each reply or node error. You can turn a reply into an error or vice versa; only the
+        /// closure's return value counts. Create errors with
+        /// [`NodeError::from_status`](crate::NodeError::from_status).
         pub fn map_reply<F>(self, mut map: F) -> Self
         where
             F: FnMut(Result<Resp, NodeError>, &Node) -> Result<Resp, NodeError> + Send + 'static,
@@ -289,8 +291,8 @@ macro_rules! call_interceptors {
             self.intercept(ReplyInterceptorFn(move |node: &Node, reply| Some(map(reply, node))))
         }
 
-        /// Calls the closure with each reply or node error, in the order the call consumes them. Errors that trigger a
-        /// [retry](crate::Retry) are not included.
+        /// Calls the closure with each reply or node error, in the order the call consumes them. Errors that
+        /// trigger a [retry](crate::Retry) are not included.
         pub fn inspect_replies<F>(self, mut inspect: F) -> Self
         where
             F: FnMut(&Result<Resp, NodeError>, &Node) + Send + 'static,
@@ -301,10 +303,12 @@ macro_rules! call_interceptors {
             }))
         }
 
-        /// Discards replies and errors for which the closure returns `false`. They are neither counted nor returned.
+        /// Discards replies and errors for which the closure returns `false`. They are neither counted nor
+        /// returned.
         ///
         /// If the call fails, its error still lists these nodes. A discarded reply is reported as
-        /// [`NodeErrorKind::Filtered`](crate::NodeErrorKind::Filtered), and a discarded error is reported unchanged.
+        /// [`NodeErrorKind::Filtered`](crate::NodeErrorKind::Filtered), and a discarded error is reported
+        /// unchanged.
         pub fn filter_replies<F>(self, mut keep: F) -> Self
         where
             F: FnMut(&Result<Resp, NodeError>, &Node) -> bool + Send + 'static,

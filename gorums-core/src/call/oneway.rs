@@ -52,7 +52,8 @@ macro_rules! oneway_options {
 /// # Ok(()) }
 /// ```
 ///
-/// Awaiting the call waits until the message has been handed to the transport. This does not guarantee delivery.
+/// Awaiting the call waits until the message has been handed to the transport. This does not guarantee
+/// delivery.
 ///
 /// Where a future is expected, add [`into_future()`](IntoFuture::into_future):
 ///
@@ -81,8 +82,8 @@ impl<Req> Unicast<Req> {
     ///
     /// # Errors
     ///
-    /// Fails if the message cannot be queued because, for example, the queue is full or the node is down or closed. A
-    /// later connection failure is not reported.
+    /// Fails if the message cannot be queued because, for example, the queue is full or the node is down or
+    /// closed. A later connection failure is not reported.
     pub fn send(mut self) -> Result<(), NodeError> {
         let description = self.description.with_eager_send();
         description
@@ -90,19 +91,21 @@ impl<Req> Unicast<Req> {
             .map_err(|error| single_node_error(error, description.setup.targets.get(0)))
     }
 
-    /// Waits until there is room in the queue, and queues the message. Use it to send many messages as fast as
-    /// the node accepts them.
+    /// Waits until there is room in the queue, and queues the message. Use it to send many messages as fast
+    /// as the node accepts them.
     ///
-    /// [Awaiting](Self::into_future) the call waits longer, until the message has been handed to the transport.
+    /// [Awaiting](Self::into_future) the call waits longer, until the message has been handed to the
+    /// transport.
     ///
     /// # Errors
     ///
-    /// Same as for [`send`](Self::send), plus [`NodeErrorKind::DeadlineExceeded`] if the queue has no room before the
-    /// deadline.
+    /// Same as for [`send`](Self::send), plus [`NodeErrorKind::DeadlineExceeded`] if the queue has no room
+    /// before the deadline.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws the message if it is still waiting for room. Otherwise, it is already queued.
+    /// Dropping the future withdraws the message if it is still waiting for room. Otherwise, it is already
+    /// queued.
     pub async fn queued(mut self) -> Result<(), NodeError> {
         self.description
             .enqueue_when_room(Quorum::All)
@@ -140,16 +143,16 @@ impl_debug! { Unicast<Req: Debug>, |call| description = call.description }
 /// # Ok(()) }
 /// ```
 ///
-/// The message always goes to all nodes. A terminal such as [`majority`](Self::majority) only sets how many of them the
-/// call waits for. The wait ends once the message is handed to the transport for those nodes, which does not guarantee
-/// delivery. Without a terminal, the call requires all nodes, or the quorum
-/// [chosen on the configuration](crate::QuorumConfiguration): `nodes.majority().spread(5).await`.
+/// The message always goes to all nodes. A terminal such as [`majority`](Self::majority) only sets how many
+/// of them the call waits for. The wait ends once the message is handed to the transport for those nodes,
+/// which does not guarantee delivery. Without a terminal, the call requires all nodes, or the quorum [chosen
+/// on the configuration](crate::QuorumConfiguration): `nodes.majority().spread(5).await`.
 ///
 /// Nodes that the call does not wait for still get the message, unless they [lag](crate::NodeState::Lagging).
 /// If the message cannot be sent to a node, the others still get it.
 ///
-/// If a mapping skips nodes, [`all`](Self::all) waits for the remaining ones, and succeeds if there are none. The other
-/// terminals still require the same number of nodes. A call on an empty configuration fails.
+/// If a mapping skips nodes, [`all`](Self::all) waits for the remaining ones, and succeeds if there are none.
+/// The other terminals still require the same number of nodes. A call on an empty configuration fails.
 ///
 /// The terminals return ordinary futures:
 ///
@@ -221,15 +224,15 @@ impl<Req> Multicast<Req> {
         self.description.with_eager_send().send(self.default_quorum)
     }
 
-    /// Waits until every node's queue has room, and queues the message. Use it to send many messages as fast as the
-    /// nodes accept them.
+    /// Waits until every node's queue has room, and queues the message. Use it to send many messages as fast
+    /// as the nodes accept them.
     ///
     /// The [`all`](Self::all) terminal waits longer, until the message has been handed to the transport.
     ///
     /// # Errors
     ///
-    /// Same as for [`send`](Self::send). If a node's queue has no room before the deadline, the error lists the node
-    /// with [`NodeErrorKind::DeadlineExceeded`].
+    /// Same as for [`send`](Self::send). If a node's queue has no room before the deadline, the error lists
+    /// the node with [`NodeErrorKind::DeadlineExceeded`].
     ///
     /// # Cancel safety
     ///

@@ -74,7 +74,8 @@ impl PreparedRequests {
         self.request_for(target).is_ok()
     }
 
-    /// Queues a request that was held back for a later stage or a retry. Does nothing if it is no longer held back.
+    /// Queues a request that was held back for a later stage or a retry. Does nothing if it is no longer held
+    /// back.
     pub(super) fn offer_held_request(
         &self,
         flight: &mut Flight,

@@ -35,16 +35,18 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// # Ok(()) }
 /// ```
 ///
-/// A call on a [`QuorumConfiguration`](crate::QuorumConfiguration) needs no terminal: `nodes.all().write(7).await`.
+/// A call on a [`QuorumConfiguration`](crate::QuorumConfiguration) needs no terminal:
+/// `nodes.all().write(7).await`.
 ///
-/// To read a value, use [`newest`](Self::newest): the counting terminals return the first reply, which may be stale.
+/// To read a value, use [`newest`](Self::newest): the counting terminals return the first reply, which may be
+/// stale.
 ///
-/// Nothing is sent until you await a terminal such as [`majority`](Self::majority) or call [`send`](Self::send). Once
-/// the quorum is reached, the call stops waiting for the other nodes. They still receive and handle the request, unless
-/// they are lagging or its deadline passes first.
+/// Nothing is sent until you await a terminal such as [`majority`](Self::majority) or call
+/// [`send`](Self::send). Once the quorum is reached, the call stops waiting for the other nodes. They still
+/// receive and handle the request, unless they are lagging or its deadline passes first.
 ///
-/// A failed call is cancelled, so a call that cannot reach its quorum might not be sent to any node. If the remaining
-/// nodes must receive the request anyway, make the call [`uncancellable`](Self::uncancellable).
+/// A failed call is cancelled, so a call that cannot reach its quorum might not be sent to any node. If the
+/// remaining nodes must receive the request anyway, make the call [`uncancellable`](Self::uncancellable).
 ///
 /// The terminals return a [`QuorumFuture`], which you can use wherever a future is expected:
 ///
@@ -83,11 +85,11 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
 
     terminals!(Req);
 
-    /// Waits for successful replies from more than half of the nodes, and returns the newest by [version](Versioned).
-    /// If a quorum was chosen on the configuration, it waits for that quorum instead.
+    /// Waits for successful replies from more than half of the nodes, and returns the newest by
+    /// [version](Versioned). If a quorum was chosen on the configuration, it waits for that quorum instead.
     ///
-    /// A majority read never misses a value written to a majority, because any two majorities intersect. To make sure
-    /// that later readers find the value too, add [`write_back`].
+    /// A majority read never misses a value written to a majority, because any two majorities intersect. To
+    /// make sure that later readers find the value too, add [`write_back`].
     ///
     /// ```
     /// # struct Value { version: u64 }
@@ -151,29 +153,32 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// # Ok(()) }
     /// ```
     ///
-    /// This sends fewer requests and avoids slow nodes, at the cost of extra latency when a normally fast node is slow.
-    /// Use it for reads and other idempotent work that does not need to reach all nodes.
+    /// This sends fewer requests and avoids slow nodes, at the cost of extra latency when a normally fast
+    /// node is slow. Use it for reads and other idempotent work that does not need to reach all nodes.
     ///
-    /// The call needs the same quorum as an unstaged call, counted over the whole configuration. It fails for the same
-    /// reasons, with an error that lists every node.
+    /// The call needs the same quorum as an unstaged call, counted over the whole configuration. It fails for
+    /// the same reasons, with an error that lists every node.
     ///
-    /// - The first [`Stage`] contacts a minimal quorum of the fastest nodes. As long as enough of them answer in time,
-    ///   the other nodes never see the request, and no connection is made to them.
-    /// - When a node fails, the fastest nodes that can replace it are contacted immediately. If all contacted nodes
-    ///   have answered and a quorum function still needs more replies, the rest are contacted immediately.
-    /// - After the delay, all other nodes are contacted. They must still answer by the call's original deadline.
+    /// - The first [`Stage`] contacts a minimal quorum of the fastest nodes. As long as enough of them answer
+    ///   in time, the other nodes never see the request, and no connection is made to them.
+    /// - When a node fails, the fastest nodes that can replace it are contacted immediately. If all contacted
+    ///   nodes have answered and a quorum function still needs more replies, the rest are contacted
+    ///   immediately.
+    /// - After the delay, all other nodes are contacted. They must still answer by the call's original
+    ///   deadline.
     ///
     /// A staged call differs from other calls in these ways:
     ///
-    /// - *Order*: each node gets the request when its stage begins, which may be after calls that were started
-    ///   later. Later stages are sent only while the call is polled.
-    /// - *Delivery*: when the quorum is reached, unsent requests are withdrawn. Nodes that have already received the
-    ///   request handle it, and their late replies still count towards their latency.
-    /// - *Retries*: after a failure, the call tries the next node. Failed nodes are retried only if the `Retry` uses
-    ///   [rounds](crate::Retry::rounds).
+    /// - *Order*: each node gets the request when its stage begins, which may be after calls that were
+    ///   started later. Later stages are sent only while the call is polled.
+    /// - *Delivery*: when the quorum is reached, unsent requests are withdrawn. Nodes that have already
+    ///   received the request handle it, and their late replies still count towards their latency.
+    /// - *Retries*: after a failure, the call tries the next node. Failed nodes are retried only if the
+    ///   `Retry` uses [rounds](crate::Retry::rounds).
     ///
-    /// If the call fails, its error lists the nodes that were never contacted as [`NodeErrorKind::Cancelled`]. These
-    /// errors are not ambiguous, and their message says that the node was not asked.
+    /// If the call fails, its error lists the nodes that were never contacted as
+    /// [`NodeErrorKind::Cancelled`]. These errors are not ambiguous, and their message says that the node was
+    /// not asked.
     ///
     /// [`NodeErrorKind::Cancelled`]: crate::NodeErrorKind::Cancelled
     #[doc(alias("hedged", "hedge", "speculative", "thrifty"))]
@@ -183,13 +188,14 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
 
     /// Sends the request now, so that you can read the replies or apply a terminal later.
     ///
-    /// If you stop reading at a quorum, call [`Replies::detach`]: dropping the replies cancels the call on the slower nodes.
+    /// If you stop reading at a quorum, call [`Replies::detach`]: dropping the replies cancels the call on
+    /// the slower nodes.
     ///
     /// Calls with the same order key from one task reach each node in the order they were sent.
     ///
-    /// A request stays in memory until it has been sent to every node. Such requests may use up to 16 times the
-    /// [queue limit](crate::ConfigurationBuilder::queue_limit) per node, or 256 MiB by default. Beyond that, calls fail
-    /// on that node with [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull).
+    /// A request stays in memory until it has been sent to every node. Such requests may use up to 16 times
+    /// the [queue limit](crate::ConfigurationBuilder::queue_limit) per node, or 256 MiB by default. Beyond
+    /// that, calls fail on that node with [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull).
     ///
     /// ```
     /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
@@ -211,8 +217,8 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
 }
 
 impl<Req, Resp> QuorumCall<Req, Resp, Decided> {
-    /// Waits for the quorum chosen on the configuration, and returns the first reply along with the other nodes'
-    /// replies. See [`QuorumFuture::with_stragglers`] for details, errors and cancel safety.
+    /// Waits for the quorum chosen on the configuration, and returns the first reply along with the other
+    /// nodes' replies. See [`QuorumFuture::with_stragglers`] for details, errors and cancel safety.
     ///
     /// ```
     /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, (), gorums::Decided> { panic!() } }

@@ -35,7 +35,8 @@ pub(super) trait AnyDecoder {
     /// Decodes `payload` and makes it the current reply.
     fn decode(&mut self, payload: Payload) -> Result<(), MessageError>;
 
-    /// Passes the current reply or an error through the call's [interceptors](crate::call::intercept::ReplyChain::receive).
+    /// Passes the current reply or an error through the call's
+    /// [interceptors](crate::call::intercept::ReplyChain::receive).
     fn intercept(&mut self, answer: Answer<'_>) -> Option<Result<(), NodeError>>;
 
     /// Stores the current reply for later, and returns a number that identifies it.
@@ -74,8 +75,8 @@ pub(super) struct Reader {
     /// method such as `majority()` consumed and then put back. For a success, the value is the number that
     /// `set_aside` returned for the reply.
     buffered_results: VecDeque<NodeResult<usize>>,
-    /// The nodes whose first result was a success that the caller has already read. They count towards the quorum if
-    /// the caller later uses a terminal, such as `majority()`.
+    /// The nodes whose first result was a success that the caller has already read. They count towards the
+    /// quorum if the caller later uses a terminal, such as `majority()`.
     succeeded_nodes: Vec<NodeId>,
     /// Each node's latest error among the results that have been read.
     pub(super) failures: Vec<NodeError>,
@@ -277,8 +278,8 @@ impl Reader {
         self.has_call_ended || self.flight.is_streaming()
     }
 
-    /// Decodes a reply, runs the interceptors on it, and counts the result. Returns `None` if the result is withheld
-    /// from the caller.
+    /// Decodes a reply, runs the interceptors on it, and counts the result. Returns `None` if the result is
+    /// withheld from the caller.
     #[inline(always)]
     fn decode_and_intercept(
         &mut self,
@@ -306,8 +307,8 @@ impl Reader {
         Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error.of(self.flight.method)))).into_node_error(node)
     }
 
-    /// Passes a reply or error through the interceptors, and counts the result. Returns `None` if an interceptor has
-    /// filtered out a streamed reply, or the request will be retried.
+    /// Passes a reply or error through the interceptors, and counts the result. Returns `None` if an
+    /// interceptor has filtered out a streamed reply, or the request will be retried.
     #[inline(always)]
     fn intercept_and_count(
         &mut self,

@@ -44,20 +44,19 @@ type PollResult =
 /// # }
 /// ```
 ///
-/// A quorum call yields one item per node. A streaming call yields any number of replies, and then an error for each
-/// node that failed. At the deadline, each node that has not answered yields
+/// A quorum call yields one item per node. A streaming call yields any number of replies, and then an error
+/// for each node that failed. At the deadline, each node that has not answered yields
 /// [`NodeErrorKind::DeadlineExceeded`](crate::NodeErrorKind::DeadlineExceeded), and the stream ends.
 ///
-/// While reading a quorum call's replies, you can apply a terminal such as
-/// [`majority`](Self::majority) at any time. It counts the replies you have already read, and returns the first unread
-/// one.
+/// While reading a quorum call's replies, you can apply a terminal such as [`majority`](Self::majority) at
+/// any time. It counts the replies you have already read, and returns the first unread one.
 ///
 /// # Cancel safety
 ///
-/// You can drop the future returned by `next` and call `next` again. Dropping the stream cancels the call on the nodes
-/// that have not answered: unsent requests are withdrawn, and nodes that support cancellation are notified. **After a
-/// write, [`detach`](Self::detach) it instead**, or slow nodes silently miss the write. The replies to an
-/// [`uncancellable`](crate::QuorumCall::uncancellable) call can be dropped at any time.
+/// You can drop the future returned by `next` and call `next` again. Dropping the stream cancels the call on
+/// the nodes that have not answered: unsent requests are withdrawn, and nodes that support cancellation are
+/// notified. **After a write, [`detach`](Self::detach) it instead**, or slow nodes silently miss the write.
+/// The replies to an [`uncancellable`](crate::QuorumCall::uncancellable) call can be dropped at any time.
 #[must_use = "dropping the replies cancels the call"]
 pub struct Replies<Resp> {
     pub(super) reader: Reader,
@@ -70,8 +69,8 @@ impl<Resp> Replies<Resp> {
         self.reader.flight.node_count()
     }
 
-    /// Waits for the next reply; returns `None` when none remain. Equivalent to `StreamExt::next` from futures. See
-    /// [`Replies`] for an example.
+    /// Waits for the next reply; returns `None` when none remain. Equivalent to `StreamExt::next` from
+    /// futures. See [`Replies`] for an example.
     ///
     /// # Cancel safety
     ///
@@ -80,9 +79,9 @@ impl<Resp> Replies<Resp> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Completes the call successfully, as if a terminal had reached its quorum. The request is still delivered to
-    /// nodes that have not answered, or else counted as [missed](crate::NodeStats::missed). This method waits only
-    /// while a slower node's queue is full.
+    /// Completes the call successfully, as if a terminal had reached its quorum. The request is still
+    /// delivered to nodes that have not answered, or else counted as [missed](crate::NodeStats::missed). This
+    /// method waits only while a slower node's queue is full.
     ///
     /// A call rejected due to overload returns no error here, and counts as missed on its nodes.
     ///
@@ -128,7 +127,8 @@ impl<Resp> Replies<Resp> {
     pub async fn first_n(mut self, count: usize) -> Vec<(NodeId, Resp)> {
         let mut successes = Vec::with_capacity(count.min(self.size()));
         while successes.len() < count {
-            // Avoid `next()`, which could record the outcome `Ended` before `detach` records the call as a success.
+            // Avoid `next()`, which could record the outcome `Ended` before `detach` records the call as a
+            // success.
             let Some(reply) = poll_fn(|cx| self.poll_with(Reader::poll_result, NO_RULE, cx)).await else {
                 return successes;
             };
@@ -176,8 +176,8 @@ impl<Resp> Replies<Resp> {
         self.decide(NewestReply::new(Quorum::Majority))
     }
 
-    /// Waits until a quorum rule has decided. Use a rule from the [`quorum`](crate::quorum) module, or your own. The
-    /// rule sees only unread replies.
+    /// Waits until a quorum rule has decided. Use a rule from the [`quorum`](crate::quorum) module, or your
+    /// own. The rule sees only unread replies.
     pub fn decide<R: QuorumRule<Resp>>(mut self, rule: R) -> QuorumFuture<(), Resp, R> {
         let failures = mem::take(&mut self.reader.failures);
         QuorumFuture::new(Lazy::Started(self), rule, failures)
@@ -188,8 +188,8 @@ impl<Resp> Replies<Resp> {
         Correctable::new(self, level)
     }
 
-    /// Waits for `quorum`. Replies that the caller has already read count towards it, but the returned value has to
-    /// come from an unread reply.
+    /// Waits for `quorum`. Replies that the caller has already read count towards it, but the returned value
+    /// has to come from an unread reply.
     fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
         let read = self.reader.nodes_read();
         self.decide(FirstReply::new(quorum, read))

@@ -57,8 +57,8 @@ use crate::observe::CallOutcome;
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the call: an unsent request is withdrawn, and a node that supports cancellation
-/// is notified. To prevent that, make the call [`uncancellable`](Self::uncancellable).
+/// Dropping the future cancels the call: an unsent request is withdrawn, and a node that supports
+/// cancellation is notified. To prevent that, make the call [`uncancellable`](Self::uncancellable).
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Rpc<Req: 'static, Resp: 'static> {
     call: Lazy<Description<Req, Resp>, RpcFuture<Resp>>,
@@ -80,8 +80,9 @@ impl<Req, Resp> Rpc<Req, Resp> {
     single_reply_options!();
     call_interceptors!();
 
-    /// Sends the request now. Calls with the same order key from one task reach the node in the order they were sent.
-    /// Requests queued for a node are subject to a [limit](crate::ConfigurationBuilder::queue_limit).
+    /// Sends the request now. Calls with the same order key from one task reach the node in the order they
+    /// were sent. Requests queued for a node are subject to a
+    /// [limit](crate::ConfigurationBuilder::queue_limit).
     pub fn send(self) -> RpcFuture<Resp> {
         match self.call {
             Lazy::Described(mut description) => RpcFuture::new(description.with_eager_send()),
@@ -144,8 +145,8 @@ impl<Req: fmt::Debug, Resp> fmt::Debug for Rpc<Req, Resp> {
     }
 }
 
-/// The future for an RPC that has been sent. Like an [`Rpc`], it resolves to the node's reply or an error. Dropping it
-/// cancels the call, unless it is uncancellable.
+/// The future for an RPC that has been sent. Like an [`Rpc`], it resolves to the node's reply or an error.
+/// Dropping it cancels the call, unless it is uncancellable.
 #[must_use = "dropping it abandons the call"]
 pub struct RpcFuture<Resp> {
     replies: Replies<Resp>,

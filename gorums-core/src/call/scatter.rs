@@ -12,8 +12,8 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// Uploads different chunks to each node, such as the shards of an erasure-coded object.
 ///
 /// Each item of `stripes` is a `Vec` with one chunk per node, in the order of the configuration's
-/// [`nodes`](crate::Configuration::nodes). The `Vec` may be wrapped in a `Result`. Pass the returned stream to any
-/// upload method; its handlers see ordinary [`Requests`](crate::Requests).
+/// [`nodes`](crate::Configuration::nodes). The `Vec` may be wrapped in a `Result`. Pass the returned stream
+/// to any upload method; its handlers see ordinary [`Requests`](crate::Requests).
 ///
 /// ```
 /// # trait Disk { fn put(&self, _: impl gorums::RequestStream<Vec<u8>>) -> gorums::QuorumUpload<()> { panic!() } }
@@ -28,9 +28,10 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// # Ok(()) }
 /// ```
 ///
-/// Flow control, [patience](crate::QuorumUpload::patience) (the stall timeout) and [`missed`](crate::NodeStats::missed)
-/// work as in any [`QuorumUpload`](crate::QuorumUpload). Buffered chunks are not shared between nodes, so memory limits
-/// apply per node. Keep a stripe's chunks about the same size: a node that receives much larger ones appears slow.
+/// Flow control, [patience](crate::QuorumUpload::patience) (the stall timeout) and
+/// [`missed`](crate::NodeStats::missed) work as in any [`QuorumUpload`](crate::QuorumUpload). Buffered chunks
+/// are not shared between nodes, so memory limits apply per node. Keep a stripe's chunks about the same size:
+/// a node that receives much larger ones appears slow.
 ///
 /// # Choosing shards by node id
 ///

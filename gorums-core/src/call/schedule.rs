@@ -18,8 +18,8 @@ pub(super) enum Schedule {
 }
 
 impl Schedule {
-    /// Returns the next reply, skipping failures that will be retried. If no reply is ready, sends the stages, retries
-    /// or chunks that are due.
+    /// Returns the next reply, skipping failures that will be retried. If no reply is ready, sends the
+    /// stages, retries or chunks that are due.
     #[inline(never)]
     pub(super) fn poll_reply_or_send_due(
         &mut self,

@@ -25,8 +25,8 @@ use crate::id::NodeId;
 use crate::quorum::tally::Quorum;
 use crate::util::ordered::sort_by_key;
 
-/// Controls which nodes a [staged](crate::QuorumCall::staged) (hedged) call contacts first, and when it contacts the
-/// others.
+/// Controls which nodes a [staged](crate::QuorumCall::staged) (hedged) call contacts first, and when it
+/// contacts the others.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -44,9 +44,9 @@ use crate::util::ordered::sort_by_key;
 ///
 /// By default, the first stage is a minimal quorum for the call's rule, with no redundant nodes.
 ///
-/// Use [`balanced`](Self::balanced) to spread calls over the nodes for throughput. The rest of this page describes
-/// [`after`](Self::after) and [`adaptive`](Self::adaptive), which minimize latency at light load. Unless you set the
-/// [order](Self::in_order), they rank nodes by [`Node::latency`](crate::Node::latency):
+/// Use [`balanced`](Self::balanced) to spread calls over the nodes for throughput. The rest of this page
+/// describes [`after`](Self::after) and [`adaptive`](Self::adaptive), which minimize latency at light load.
+/// Unless you set the [order](Self::in_order), they rank nodes by [`Node::latency`](crate::Node::latency):
 ///
 /// 1. unmeasured nodes, so that each one gets tried and measured
 /// 2. measured nodes, fastest first
@@ -55,14 +55,15 @@ use crate::util::ordered::sort_by_key;
 ///
 /// Ties are broken by configuration order.
 ///
-/// The other nodes are contacted after a delay, which is capped at half the call's timeout so that they have time to
-/// answer. Each node is contacted once, unless the call has a `Retry` with [rounds](crate::Retry::rounds).
+/// The other nodes are contacted after a delay, which is capped at half the call's timeout so that they have
+/// time to answer. Each node is contacted once, unless the call has a `Retry` with
+/// [rounds](crate::Retry::rounds).
 ///
 /// # Latency probes
 ///
 /// To detect that an unused node has become faster, a call occasionally acts as a *latency probe*: it
-/// contacts the other nodes without a delay, but still waits only for a quorum. This happens once four calls have
-/// skipped a node, and at most every 10 s. An [`in_order`](Self::in_order) stage never probes.
+/// contacts the other nodes without a delay, but still waits only for a quorum. This happens once four calls
+/// have skipped a node, and at most every 10 s. An [`in_order`](Self::in_order) stage never probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(alias("hedged", "hedge"))]
 pub struct Stage {
@@ -109,36 +110,37 @@ impl Stage {
     /// # Ok(()) }
     /// ```
     ///
-    /// Equal nodes take turns. A node gets fewer turns if it is slower, has more requests pending, or has just
-    /// failed. A node whose network round trip takes longer than a call to the fastest nodes is left out until
-    /// those become busy. Up to 2% of calls still go to such nodes, and measurements expire after about 10 s, so a
-    /// node that recovers gets its share again.
+    /// Equal nodes take turns. A node gets fewer turns if it is slower, has more requests pending, or has
+    /// just failed. A node whose network round trip takes longer than a call to the fastest nodes is left out
+    /// until those become busy. Up to 2% of calls still go to such nodes, and measurements expire after about
+    /// 10 s, so a node that recovers gets its share again.
     ///
     /// Each method is measured separately, from its balanced calls only. Related configurations share the
-    /// measurements. With [`each`](crate::Each), the name of the function's type takes the place of the method,
-    /// so closures that are defined in the same function may be measured together. The first call connects to all
-    /// nodes.
+    /// measurements. With [`each`](crate::Each), the name of the function's type takes the place of the
+    /// method, so closures that are defined in the same function may be measured together. The first call
+    /// connects to all nodes.
     ///
     /// # Hedges
     ///
-    /// A node that fails is replaced immediately. If a call takes three times as long as usual, it asks one more
-    /// node, and it may do so again each time its age doubles. These hedges have a budget of one per 20 replies,
-    /// plus one per minute.
+    /// A node that fails is replaced immediately. If a call takes three times as long as usual, it asks one
+    /// more node, and it may do so again each time its age doubles. These hedges have a budget of one per 20
+    /// replies, plus one per minute.
     ///
-    /// Regardless of the budget, a call asks all remaining nodes after half of its timeout. With a long timeout or
-    /// none, it does so after 2.5 s or ten times the recent latency, whichever is longer. So that an overload does
-    /// not multiply the load, this last hedge postpones the nodes whose recent replies were too slow for the time
-    /// that is left. It asks them once they speed up, or, within the budget, once they are idle and the call has
-    /// outlasted those replies.
+    /// Regardless of the budget, a call asks all remaining nodes after half of its timeout. With a long
+    /// timeout or none, it does so after 2.5 s or ten times the recent latency, whichever is longer. So that
+    /// an overload does not multiply the load, this last hedge postpones the nodes whose recent replies were
+    /// too slow for the time that is left. It asks them once they speed up, or, within the budget, once they
+    /// are idle and the call has outlasted those replies.
     ///
     /// # Limitations
     ///
     /// - Choose a timeout of at least four times the method's longest normal latency. Otherwise, a hedge may
     ///   come too late, and calls can time out behind the hedges of earlier ones.
     /// - A reply is timed when its call is polled, so a call that is left unpolled makes its node seem slow.
-    /// - Distances are known only once the nodes are connected, and never for [`Clients`](crate::Clients). Until
-    ///   then, each distant node is tried whenever its measurement has expired.
-    /// - If a method takes longer than the round trip to a distant node, that node gets a share even at light load.
+    /// - Distances are known only once the nodes are connected, and never for [`Clients`](crate::Clients).
+    ///   Until then, each distant node is tried whenever its measurement has expired.
+    /// - If a method takes longer than the round trip to a distant node, that node gets a share even at light
+    ///   load.
     /// - With [`in_order`](Self::in_order), calls are not spread, and only the hedging rules apply.
     pub fn balanced() -> Self {
         Self { delay: Delay::Balanced, size: None, in_order: false }
@@ -146,29 +148,30 @@ impl Stage {
 
     /// Contacts the fastest nodes first, and the other nodes after `delay`.
     ///
-    /// This minimizes latency at light load. All calls prefer the same nodes, so once the load exceeds one node's
-    /// capacity, calls queue there and then run on every node. Use [`balanced`](Self::balanced) for such loads.
+    /// This minimizes latency at light load. All calls prefer the same nodes, so once the load exceeds one
+    /// node's capacity, calls queue there and then run on every node. Use [`balanced`](Self::balanced) for
+    /// such loads.
     pub fn after(delay: Duration) -> Self {
         Self { delay: Delay::After(delay), size: None, in_order: false }
     }
 
-    /// Contacts the other nodes after three times the highest latency in the first stage, clamped to between 1 ms and
-    /// 1 s.
+    /// Contacts the other nodes after three times the highest latency in the first stage, clamped to between
+    /// 1 ms and 1 s.
     ///
-    /// With exponentially distributed latencies, 5% of replies would take longer than this. "The Tail at Scale" hedges
-    /// the same fraction of requests. If no node in the first stage has been measured, all nodes are contacted
-    /// immediately.
+    /// With exponentially distributed latencies, 5% of replies would take longer than this. "The Tail at
+    /// Scale" hedges the same fraction of requests. If no node in the first stage has been measured, all
+    /// nodes are contacted immediately.
     ///
-    /// This minimizes latency at light load. All calls prefer the same nodes, so once the load exceeds one node's
-    /// capacity, calls queue there and then run on every node, and many can time out. A node's latency is averaged
-    /// over all methods, so quick methods also make slow ones hedge too early. Use [`balanced`](Self::balanced) in
-    /// both cases.
+    /// This minimizes latency at light load. All calls prefer the same nodes, so once the load exceeds one
+    /// node's capacity, calls queue there and then run on every node, and many can time out. A node's latency
+    /// is averaged over all methods, so quick methods also make slow ones hedge too early. Use
+    /// [`balanced`](Self::balanced) in both cases.
     pub fn adaptive() -> Self {
         Self::adaptive_within(3, Duration::from_millis(1)..=Duration::from_secs(1))
     }
 
-    /// Like [`adaptive`](Self::adaptive), but with a custom latency multiplier and delay bounds. If the lower bound
-    /// exceeds the upper bound, the upper bound applies.
+    /// Like [`adaptive`](Self::adaptive), but with a custom latency multiplier and delay bounds. If the lower
+    /// bound exceeds the upper bound, the upper bound applies.
     pub fn adaptive_within(multiple: u32, bounds: RangeInclusive<Duration>) -> Self {
         let (min, max) = bounds.into_inner();
         Self { delay: Delay::Latency(multiple, min, max), size: None, in_order: false }
@@ -186,15 +189,15 @@ impl Stage {
 
     /// Sets the number of nodes in the first stage. Defaults to the quorum size, which is also the minimum.
     ///
-    /// Quorum functions do not declare how many replies they need, so their default is a majority and their minimum is
-    /// one.
+    /// Quorum functions do not declare how many replies they need, so their default is a majority and their
+    /// minimum is one.
     #[must_use]
     pub fn size(self, nodes: usize) -> Self {
         Self { size: Some(nodes), ..self }
     }
 
-    /// Ranks nodes in configuration order, as set by [`sorted_by`](crate::Configuration::sorted_by), rather than by
-    /// latency. Nodes known to be unreachable or lagging still come last.
+    /// Ranks nodes in configuration order, as set by [`sorted_by`](crate::Configuration::sorted_by), rather
+    /// than by latency. Nodes known to be unreachable or lagging still come last.
     #[must_use]
     pub fn in_order(self) -> Self {
         Self { in_order: true, ..self }
@@ -262,15 +265,16 @@ impl Stage {
         selection
     }
 
-    /// Returns how many of the `node_count` nodes are in the first stage. `quorum` is `None` if the rule is not a simple
-    /// threshold.
+    /// Returns how many of the `node_count` nodes are in the first stage. `quorum` is `None` if the rule is
+    /// not a simple threshold.
     fn first_stage_size(self, quorum: Option<Quorum>, node_count: usize) -> usize {
         let min_size = quorum.unwrap_or(Quorum::First).needed(node_count);
         let default_size = quorum.unwrap_or(Quorum::Majority).needed(node_count);
         self.size.unwrap_or(default_size).max(min_size).min(node_count)
     }
 
-    /// Computes when the remaining nodes are asked, from the average latencies of the nodes in the first stage.
+    /// Computes when the remaining nodes are asked, from the average latencies of the nodes in the first
+    /// stage.
     fn hedge(self, first_stage_latencies: impl Iterator<Item = Option<Duration>>) -> Hedge {
         match self.delay {
             Delay::After(delay) => Hedge::AllAfter(delay),

@@ -45,23 +45,24 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
     common_options!();
     call_interceptors!();
 
-    /// Lets the nodes send without waiting for the caller. Sets how many unread replies are kept, and what happens
-    /// beyond that limit.
+    /// Lets the nodes send without waiting for the caller. Sets how many unread replies are kept, and what
+    /// happens beyond that limit.
     ///
-    /// By default, a handler waits when it is 4 to 16 MiB ahead of the caller. On nodes without this flow control, such
-    /// as Go nodes, the call fails with an [overrun](crate::NodeErrorKind::Overrun) at 16 MiB of unread replies.
+    /// By default, a handler waits when it is 4 to 16 MiB ahead of the caller. On nodes without this flow
+    /// control, such as Go nodes, the call fails with an [overrun](crate::NodeErrorKind::Overrun) at 16 MiB
+    /// of unread replies.
     pub fn mailbox(self, replies: usize, overflow: MailboxOverflow) -> Self {
         self.configure_call(|description| description.setup.options.mailbox = Some((replies, overflow)))
     }
 
-    /// Sends the request now. Read the replies as a stream, or use a terminal such as `majority()`, which counts the
-    /// first reply from each node.
+    /// Sends the request now. Read the replies as a stream, or use a terminal such as `majority()`, which
+    /// counts the first reply from each node.
     pub fn send(mut self) -> Replies<Resp> {
         self.description.with_eager_send().start(Start::Streaming)
     }
 
-    /// Sends the request now, and returns a result that improves with each reply, up to `level` replies. If you read
-    /// too slowly, only the newest reply from each node is kept.
+    /// Sends the request now, and returns a result that improves with each reply, up to `level` replies. If
+    /// you read too slowly, only the newest reply from each node is kept.
     pub fn correctable(self, level: usize) -> Correctable<Resp> {
         self.send().correctable(level)
     }

@@ -11,8 +11,8 @@ use std::marker::PhantomData;
 )]
 pub trait HasTerminal {}
 
-/// A call without a terminal. This has to be a separate type: for the call itself, the compiler would only say that it
-/// is not a future.
+/// A call without a terminal. This has to be a separate type: for the call itself, the compiler would only
+/// say that it is not a future.
 pub struct WithoutTerminal<Req, Resp>(PhantomData<(Req, Resp)>);
 
 /// Generates the terminals, such as `majority()`. The call type needs `wait_for_quorum` and `decide` methods.
@@ -69,7 +69,8 @@ macro_rules! terminals {
             self.wait_for_quorum(Quorum::Threshold(replies))
         }
 
-        /// Waits until a quorum function has decided. The function is called after each reply, with all replies so far.
+        /// Waits until a quorum function has decided. The function is called after each reply, with all
+        /// replies so far.
         ///
         /// ```
         /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }

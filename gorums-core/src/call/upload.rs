@@ -35,8 +35,8 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 
 /// An upload's requests: any [`Stream`] of `Req`, or of `Result<Req, E>`.
 ///
-/// An error aborts the upload: handlers see an error instead of the end of the stream, and the call fails with a
-/// `CANCELLED` status.
+/// An error aborts the upload: handlers see an error instead of the end of the stream, and the call fails
+/// with a `CANCELLED` status.
 ///
 /// Every node gets every request. To give each node its own, use [`scatter`](crate::scatter).
 pub trait RequestStream<Req>: Stream<Item: UploadItem<Req>> + Send + 'static {}
@@ -73,7 +73,8 @@ impl<Req, E: Into<Box<dyn Error + Send + Sync>>> UploadItem<Req> for Result<Req,
 
 /// A stream of requests to one node. Await it for the reply.
 ///
-/// The stream is read as fast as the handler consumes its [`Requests`](crate::Requests). It is never retried or resent.
+/// The stream is read as fast as the handler consumes its [`Requests`](crate::Requests). It is never retried
+/// or resent.
 ///
 /// # Cancel safety
 ///
@@ -115,10 +116,11 @@ impl<Resp> Future for Upload<Resp> {
 
 /// A stream of requests to all nodes in a configuration, each of which replies once.
 ///
-/// A terminal such as [`majority`](Self::majority) starts the handlers. Requests are sent while you await it, at the
-/// rate of the slowest node that is not [lagging](crate::NodeState::Lagging). They are never retried or resent. After
-/// the quorum has replied, slower nodes still receive the chunks already read, up to the
-/// [queue limit](crate::ConfigurationBuilder::queue_limit) or the size of a single upload, whichever is larger.
+/// A terminal such as [`majority`](Self::majority) starts the handlers. Requests are sent while you await it,
+/// at the rate of the slowest node that is not [lagging](crate::NodeState::Lagging). They are never retried
+/// or resent. After the quorum has replied, slower nodes still receive the chunks already read, up to the
+/// [queue limit](crate::ConfigurationBuilder::queue_limit) or the size of a single upload, whichever is
+/// larger.
 #[must_use = "an upload starts at a terminal such as `majority()`, and sends its chunks only while it is awaited"]
 pub struct QuorumUpload<Resp: 'static, Q = Undecided> {
     /// The call that opens the upload and receives its replies.
@@ -151,24 +153,26 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
 
     common_options!();
 
-    /// Sets the stall timeout: how long a quorum waits for a node that is 8 MiB and five chunks behind and has stopped
-    /// reading. The upload then aborts on that node and continues on the others. If the node reads anything in that
-    /// time, the upload slows down to match it.
+    /// Sets the stall timeout: how long a quorum waits for a node that is 8 MiB and five chunks behind and
+    /// has stopped reading. The upload then aborts on that node and continues on the others. If the node
+    /// reads anything in that time, the upload slows down to match it.
     ///
-    /// By default, a node that has kept up may stall, or run at less than half the others' rate, for 2 s. Once dropped,
-    /// it must keep up with an upload to regain this allowance. If the stream has an exact
-    /// [`size_hint`](Stream::size_hint), the upload stops waiting when it would otherwise miss its deadline. Other
-    /// uploads are delayed by at most a third of their timeout, unless you set this option.
+    /// By default, a node that has kept up may stall, or run at less than half the others' rate, for 2 s.
+    /// Once dropped, it must keep up with an upload to regain this allowance. If the stream has an exact
+    /// [`size_hint`](Stream::size_hint), the upload stops waiting when it would otherwise miss its deadline.
+    /// Other uploads are delayed by at most a third of their timeout, unless you set this option.
     ///
-    /// With [`replies`](Self::replies), or a rule that [cannot identify](QuorumRule::would_decide) its quorums, a node
-    /// is dropped only if you set this option. It is then dropped as soon as any other node has waited that long.
+    /// With [`replies`](Self::replies), or a rule that [cannot identify](QuorumRule::would_decide) its
+    /// quorums, a node is dropped only if you set this option. It is then dropped as soon as any other node
+    /// has waited that long.
     pub fn patience(self, patience: Duration) -> Self {
         Self { patience: Some(patience), ..self }
     }
 
     terminals!(());
 
-    /// Waits for successful replies from a majority, or from the configuration's quorum, and returns the newest.
+    /// Waits for successful replies from a majority, or from the configuration's quorum, and returns the
+    /// newest.
     pub fn newest(self) -> QuorumFuture<(), Resp, NewestReply<Resp>>
     where
         Resp: Versioned,
@@ -178,12 +182,14 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
         self.decide(NewestReply::new(quorum))
     }
 
-    /// Waits until a quorum rule has decided. Use a rule from the [`quorum`](crate::quorum) module, or your own.
+    /// Waits until a quorum rule has decided. Use a rule from the [`quorum`](crate::quorum) module, or your
+    /// own.
     pub fn decide<R: QuorumRule<Resp>>(self, rule: R) -> QuorumFuture<(), Resp, R> {
         self.replies().decide(rule)
     }
 
-    /// Starts the upload and returns each node's reply or error. Requests are sent only while you await a reply.
+    /// Starts the upload and returns each node's reply or error. Requests are sent only while you await a
+    /// reply.
     pub fn replies(mut self) -> Replies<Resp> {
         self.start()
     }
@@ -200,8 +206,8 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
 }
 
 impl<Resp> QuorumUpload<Resp, Decided> {
-    /// Waits for the quorum chosen on the configuration, and returns the first reply along with the other nodes'
-    /// replies. See [`QuorumFuture::with_stragglers`] for details, errors and cancel safety.
+    /// Waits for the quorum chosen on the configuration, and returns the first reply along with the other
+    /// nodes' replies. See [`QuorumFuture::with_stragglers`] for details, errors and cancel safety.
     pub async fn with_stragglers(self) -> Result<(Resp, Replies<Resp>), QuorumError> {
         self.into_future().with_stragglers().await
     }

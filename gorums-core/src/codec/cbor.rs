@@ -15,13 +15,15 @@ use crate::codec::untyped::Untyped;
 
 /// A [`Codec`] that encodes serde types as CBOR, including field and variant names.
 ///
-/// New versions of a type can therefore add, remove and reorder fields and variants, and attributes such as `flatten`,
-/// `untagged` and `skip_serializing_if` work. Types with a text form, such as addresses, are sent as text, as in JSON.
+/// New versions of a type can therefore add, remove and reorder fields and variants, and attributes such as
+/// `flatten`, `untagged` and `skip_serializing_if` work. Types with a text form, such as addresses, are sent
+/// as text, as in JSON.
 ///
 /// CBOR has only one null. `Some(None)` and `Some(())` would arrive as `None`, so encoding them fails.
 ///
-/// Decoding fails if bytes are left over, which suggests a different version of the type, or if values are nested more
-/// than 128 levels deep. A linked list of `Option<Box<_>>` takes two levels per element, so use a `Vec` instead.
+/// Decoding fails if bytes are left over, which suggests a different version of the type, or if values are
+/// nested more than 128 levels deep. A linked list of `Option<Box<_>>` takes two levels per element, so use a
+/// `Vec` instead.
 #[derive(Clone, Copy, Debug)]
 pub struct Cbor;
 

@@ -37,25 +37,27 @@ use crate::codec::{Encoding, Format, MessageError};
     note = "instead of tonic's `Request<T>` or `Response<T>`, use `T`"
 )]
 pub trait Codec<T> {
-    /// For a compressing codec, a function that returns the length to which [`decode`](Self::decode) would expand these
-    /// bytes. A server counts that length towards [`max_peer_memory`](crate::ServerBuilder::max_peer_memory) before it
-    /// decodes a request.
+    /// For a compressing codec, a function that returns the length to which [`decode`](Self::decode) would
+    /// expand these bytes. A server counts that length towards
+    /// [`max_peer_memory`](crate::ServerBuilder::max_peer_memory) before it decodes a request.
     const DECOMPRESSED_LEN: Option<fn(&[u8]) -> usize> = None;
 
-    /// Whether the encoded bytes are plain protobuf. Only then can plain gRPC clients call the methods that use this
-    /// codec.
+    /// Whether the encoded bytes are plain protobuf. Only then can plain gRPC clients call the methods that
+    /// use this codec.
     const IS_PROTOBUF: bool = false;
 
-    /// Encodes a message. A request shared by several nodes is encoded only once. An error fails only its own call.
+    /// Encodes a message. A request shared by several nodes is encoded only once. An error fails only its own
+    /// call.
     fn encode(message: &T) -> Result<Vec<u8>, CodecError>;
 
-    /// Decodes one whole message. The bytes come from a peer, so do not trust the lengths or the nesting in them.
+    /// Decodes one whole message. The bytes come from a peer, so do not trust the lengths or the nesting in
+    /// them.
     fn decode(bytes: &[u8]) -> Result<T, CodecError>;
 
     /// Returns the length of the encoded message in bytes. An estimate is enough.
     ///
-    /// A message from a node to itself is not encoded, but this length still counts towards `max_message_size` and the
-    /// queue limits.
+    /// A message from a node to itself is not encoded, but this length still counts towards
+    /// `max_message_size` and the queue limits.
     fn encoded_len(message: &T) -> Result<usize, CodecError>;
 
     /// Decodes a message from the buffer in which it arrived. Override this if messages can share that buffer
@@ -75,7 +77,8 @@ pub trait Codec<T> {
 /// An error returned by a [`Codec`]. gorums adds the names of the method, the message type and the codec.
 pub type CodecError = Box<dyn Error + Send + Sync>;
 
-/// The default [`Codec`], which encodes protobuf with [prost](https://docs.rs/prost). You can wrap it in another codec.
+/// The default [`Codec`], which encodes protobuf with [prost](https://docs.rs/prost). You can wrap it in
+/// another codec.
 #[derive(Clone, Copy, Debug)]
 pub struct Prost;
 

@@ -15,8 +15,8 @@ use crate::codec::{Encoding, Format, MessageError, limited};
 
 /// A compact [`Codec`] for serde types, based on [postcard](https://postcard.jamesmunns.com/wire-format).
 ///
-/// It sends no names or type information, so both ends must use the same type; a different version may be silently
-/// misread. Encoding fails if `skip_serializing_if` omits a named field.
+/// It sends no names or type information, so both ends must use the same type; a different version may be
+/// silently misread. Encoding fails if `skip_serializing_if` omits a named field.
 ///
 /// Decoding fails if bytes are left over, or if values are nested more than 128 levels deep. A linked list of
 /// `Option<Box<_>>` takes two levels per element, so use a `Vec` instead.

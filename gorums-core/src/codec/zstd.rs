@@ -9,10 +9,11 @@ use zstd::zstd_safe::get_frame_content_size;
 
 use crate::codec::custom::{Codec, CodecError};
 
-/// A [`Codec`] that compresses the output of codec `C` with [zstd](https://docs.rs/zstd), at its default level.
+/// A [`Codec`] that compresses the output of codec `C` with [zstd](https://docs.rs/zstd), at its default
+/// level.
 ///
-/// `LIMIT` is the maximum size of an uncompressed message in bytes, 4 MiB by default. Senders and receivers both reject
-/// larger messages, so a few bytes from a peer cannot expand to exhaust memory.
+/// `LIMIT` is the maximum size of an uncompressed message in bytes, 4 MiB by default. Senders and receivers
+/// both reject larger messages, so a few bytes from a peer cannot expand to exhaust memory.
 ///
 /// ```
 /// use gorums::{Codec, Prost, Zstd};

@@ -23,7 +23,8 @@ impl Configuration {
         Ok(self.with_nodes(add_nodes(directory, nodes, specs)?))
     }
 
-    /// Returns the nodes whose ids are in `ids` if `keep_matches` is true, and the other nodes if it is false.
+    /// Returns the nodes whose ids are in `ids` if `keep_matches` is true, and the other nodes if it is
+    /// false.
     fn filter_by_id(&self, ids: &OrderedSet<u32>, keep_matches: bool) -> Self {
         let nodes = self.iter().filter(|node| ids.contains_key(&node.id().get()) == keep_matches);
         self.with_nodes(nodes.cloned().collect())
@@ -57,8 +58,9 @@ impl Configuration {
 
     /// Returns the nodes that are in `self` but not in `other`.
     ///
-    /// Nodes are compared by id. Configurations from different builders share no nodes, so if `other` comes from
-    /// another builder, nothing is removed. To remove its ids anyway, write `self.without(other.node_ids())`.
+    /// Nodes are compared by id. Configurations from different builders share no nodes, so if `other` comes
+    /// from another builder, nothing is removed. To remove its ids anyway, write
+    /// `self.without(other.node_ids())`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         self.without(other.node_ids().filter(|_| Arc::ptr_eq(self.pool(), other.pool())))
@@ -94,7 +96,8 @@ impl Configuration {
         self.without_kinds(error, |kind| !matches!(kind, Cancelled | Skipped | Filtered))
     }
 
-    /// Returns a configuration without the nodes in `error` whose error kind matches the `leave_out` predicate.
+    /// Returns a configuration without the nodes in `error` whose error kind matches the `leave_out`
+    /// predicate.
     #[must_use]
     pub fn without_kinds(&self, error: &QuorumError, leave_out: impl Fn(&NodeErrorKind) -> bool) -> Self {
         let failed = error.nodes().iter().filter(|error| leave_out(error.kind()));
@@ -105,9 +108,9 @@ impl Configuration {
     ///
     /// - A node with a new id is appended. gorums connects to it on first use.
     /// - An existing node with the same address is unchanged, so you can pass the complete member list.
-    /// - A node with a new address keeps its position and gets a new connection. Older configurations keep the old
-    ///   connection until they are dropped; their calls finish on it and are never resent over the new one. Calls are
-    ///   not ordered across the two connections.
+    /// - A node with a new address keeps its position and gets a new connection. Older configurations keep
+    ///   the old connection until they are dropped; their calls finish on it and are never resent over the
+    ///   new one. Calls are not ordered across the two connections.
     /// - A [local node](crate::ConfigurationBuilder::local_node) stays local, regardless of its address.
     ///
     /// ```
@@ -124,8 +127,8 @@ impl Configuration {
     ///
     /// # Errors
     ///
-    /// A [`ConfigError`] if an id is given twice, if two nodes in the new configuration have the same address, or if an
-    /// id or address is invalid.
+    /// A [`ConfigError`] if an id is given twice, if two nodes in the new configuration have the same
+    /// address, or if an id or address is invalid.
     pub fn extend<I, A>(&self, nodes: impl IntoIterator<Item = (I, A)>) -> Result<Self, ConfigError>
     where
         I: AsNodeId,
@@ -181,8 +184,8 @@ impl Configuration {
     /// # }
     /// ```
     ///
-    /// The sort is stable. Each node's key is computed once, so the order is correct even if latencies change during
-    /// the sort.
+    /// The sort is stable. Each node's key is computed once, so the order is correct even if latencies change
+    /// during the sort.
     ///
     /// To make staged calls follow this order, use [`Stage::in_order`](crate::Stage::in_order).
     #[must_use]
@@ -204,8 +207,8 @@ impl ConfigurationExt {
     ///
     /// # Errors
     ///
-    /// [`ConfigError::UnknownNodes`] if an id is not in the configuration. [`only`](Configuration::only) ignores such
-    /// ids, which shrinks the majority.
+    /// [`ConfigError::UnknownNodes`] if an id is not in the configuration. [`only`](Configuration::only)
+    /// ignores such ids, which shrinks the majority.
     pub fn select<I: AsNodeId>(
         &self,
         ids: impl IntoIterator<Item = I>,

@@ -54,8 +54,8 @@ impl ConfigurationBuilder {
         }
     }
 
-    /// Adds nodes by `host:port` address. Ids are assigned sequentially (1, 2, 3, ...), continuing from the highest so
-    /// far. They are only list positions, and may differ from the servers' own ids.
+    /// Adds nodes by `host:port` address. Ids are assigned sequentially (1, 2, 3, ...), continuing from the
+    /// highest so far. They are only list positions, and may differ from the servers' own ids.
     ///
     /// ```
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -68,8 +68,9 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Adds a node with the given id (1 or higher) and address. If a different cluster member answers at that address,
-    /// it handles no requests, and calls to the node fail with [`Unavailable`](crate::NodeErrorKind::Unavailable).
+    /// Adds a node with the given id (1 or higher) and address. If a different cluster member answers at that
+    /// address, it handles no requests, and calls to the node fail with
+    /// [`Unavailable`](crate::NodeErrorKind::Unavailable).
     #[expect(clippy::needless_pass_by_value, reason = "strings and socket addresses are given as they are")]
     pub fn node(self, id: impl AsNodeId, address: impl ToString) -> Self {
         self.add(NodeSpec::new(id.number(), address.to_string()))
@@ -89,11 +90,11 @@ impl ConfigurationBuilder {
         nodes.into_iter().fold(self, |builder, (id, address)| builder.node(id, address))
     }
 
-    /// Adds the members of a committee. If it has keys, the connections use TLS, and each server must prove that it
-    /// holds its key.
+    /// Adds the members of a committee. If it has keys, the connections use TLS, and each server must prove
+    /// that it holds its key.
     ///
-    /// The client itself is anonymous, unless you pass `ClientTls::pinned` to `tls`. The committee's keys then replace
-    /// the pinned ones.
+    /// The client itself is anonymous, unless you pass `ClientTls::pinned` to `tls`. The committee's keys
+    /// then replace the pinned ones.
     pub fn committee(mut self, committee: &Committee) -> Self {
         #[cfg(feature = "_tls")]
         if committee.has_keys() && self.options.security.is_plain() {
@@ -116,8 +117,8 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Accepts only servers that belong to this cluster or have no cluster id. Other servers handle no requests, and
-    /// calls to them fail with [`Unavailable`](crate::NodeErrorKind::Unavailable).
+    /// Accepts only servers that belong to this cluster or have no cluster id. Other servers handle no
+    /// requests, and calls to them fail with [`Unavailable`](crate::NodeErrorKind::Unavailable).
     pub fn cluster_id(mut self, id: ClusterId) -> Self {
         self.cluster = Some(id);
         self
@@ -129,26 +130,28 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Limits the memory per node, in bytes, for queued requests that no caller awaits; 16 MiB by default. A single
-    /// such request is always accepted, regardless of size.
+    /// Limits the memory per node, in bytes, for queued requests that no caller awaits; 16 MiB by default. A
+    /// single such request is always accepted, regardless of size.
     ///
     /// The limit covers unawaited one-way messages, and requests to slower nodes from calls that have already
-    /// succeeded. Requests from calls in progress are always accepted, except that `send()` is capped at 16 times the
-    /// limit. gorums keeps one copy of each such call's request, plus one per node for messages of up to 4 KiB.
+    /// succeeded. Requests from calls in progress are always accepted, except that `send()` is capped at 16
+    /// times the limit. gorums keeps one copy of each such call's request, plus one per node for messages of
+    /// up to 4 KiB.
     ///
     /// When the limit is reached,
     ///
-    /// - calls that have reached their quorum wait for room, which slows callers to the rate of the nodes that keep up;
-    /// - a node that runs at less than half the offered load becomes [`Lagging`](crate::NodeState::Lagging): calls that
-    ///   do not need it continue without it, and it misses their requests;
+    /// - calls that have reached their quorum wait for room, which slows callers to the rate of the nodes
+    ///   that keep up;
+    /// - a node that runs at less than half the offered load becomes [`Lagging`](crate::NodeState::Lagging):
+    ///   calls that do not need it continue without it, and it misses their requests;
     /// - one-way messages wait or are dropped, depending on their [`Overflow`](crate::Overflow).
     pub fn queue_limit(mut self, bytes: usize) -> Self {
         self.options.queue_limit = bytes;
         self
     }
 
-    /// Sets whether calls stop waiting for a slow node sooner; off by default. Callers pause less, but replicas miss
-    /// more writes, so enable this only if you repair your replicas.
+    /// Sets whether calls stop waiting for a slow node sooner; off by default. Callers pause less, but
+    /// replicas miss more writes, so enable this only if you repair your replicas.
     ///
     /// | | by default | with short pauses |
     /// |---|---|---|
@@ -160,15 +163,16 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Sets whether to reject calls with [`Overloaded`](crate::NodeErrorKind::Overloaded) when queueing at the nodes
-    /// would make them miss their deadlines; on by default. Disable this only if you limit in-flight calls yourself.
+    /// Sets whether to reject calls with [`Overloaded`](crate::NodeErrorKind::Overloaded) when queueing at
+    /// the nodes would make them miss their deadlines; on by default. Disable this only if you limit
+    /// in-flight calls yourself.
     pub fn admission_control(mut self, enabled: bool) -> Self {
         self.options.admission_control = enabled;
         self
     }
 
-    /// Sets the delay before reconnecting to a node. By default, the maximum delay grows from 100 ms to 5 s, but is
-    /// capped at 1 s while calls need the node. Calls never shorten a custom back-off.
+    /// Sets the delay before reconnecting to a node. By default, the maximum delay grows from 100 ms to 5 s,
+    /// but is capped at 1 s while calls need the node. Calls never shorten a custom back-off.
     pub fn backoff(mut self, backoff: Backoff) -> Self {
         self.options.backoff = Some(backoff);
         self
@@ -180,27 +184,28 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Pings each node every `interval`, unless its connection is busy, and closes a connection that then shows no sign
-    /// of life within `timeout`. A ping response, any other incoming data, and progress in sending all count. The
-    /// defaults are 10 s and 3 s.
+    /// Pings each node every `interval`, unless its connection is busy, and closes a connection that then
+    /// shows no sign of life within `timeout`. A ping response, any other incoming data, and progress in
+    /// sending all count. The defaults are 10 s and 3 s.
     ///
-    /// Go servers close idle connections that ping too often, so idle Go servers are pinged less frequently. The
-    /// operating system's TCP keepalive uses the same settings, rounded to seconds, so a dead host is detected just as
-    /// quickly.
+    /// Go servers close idle connections that ping too often, so idle Go servers are pinged less frequently.
+    /// The operating system's TCP keepalive uses the same settings, rounded to seconds, so a dead host is
+    /// detected just as quickly.
     pub fn keepalive(mut self, interval: Duration, timeout: Duration) -> Self {
         self.options.transport.keepalive_interval = interval;
         self.options.transport.keepalive_timeout = timeout;
         self
     }
 
-    /// Sets the maximum message size in bytes; 4 MiB by default. A larger request fails with `OUT_OF_RANGE` without
-    /// being sent, and a larger reply fails with [`Decode`](crate::NodeErrorKind::Decode).
+    /// Sets the maximum message size in bytes; 4 MiB by default. A larger request fails with `OUT_OF_RANGE`
+    /// without being sent, and a larger reply fails with [`Decode`](crate::NodeErrorKind::Decode).
     pub fn max_message_size(mut self, bytes: usize) -> Self {
         self.options.transport.max_message_size = bytes;
         self
     }
 
-    /// Sets how long closing waits for queued requests to be written and in-flight calls to finish; 1 s by default.
+    /// Sets how long closing waits for queued requests to be written and in-flight calls to finish; 1 s by
+    /// default.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.options.drain_timeout = timeout;
         self
@@ -211,12 +216,14 @@ impl ConfigurationBuilder {
         self.metadata_from(watch::channel(metadata).1)
     }
 
-    /// Reads the [metadata](Self::metadata) from a channel, so you can renew tokens. Each new stream sends the
-    /// latest value. Accepted streams are unaffected, and their handlers still see the original value. A node that has
-    /// rejected a stream is redialled as soon as the value changes, and calls wait for that attempt.
+    /// Reads the [metadata](Self::metadata) from a channel, so you can renew tokens. Each new stream sends
+    /// the latest value. Accepted streams are unaffected, and their handlers still see the original value. A
+    /// node that has rejected a stream is redialled as soon as the value changes, and calls wait for that
+    /// attempt.
     ///
-    /// A token bucket limits these dials to a burst of 16, and then to one per second. While the bucket is empty, calls fail with
-    /// the node's last [status](crate::NodeError::stream_status), and their error says that the latest token has not been tried yet.
+    /// A token bucket limits these dials to a burst of 16, and then to one per second. While the bucket is
+    /// empty, calls fail with the node's last [status](crate::NodeError::stream_status), and their error says
+    /// that the latest token has not been tried yet.
     ///
     /// An `Unavailable` status, which is also returned when a connect hook times out, says nothing about the
     /// token's validity. If a node has returned it for a renewed token in the last second, calls do not wait
@@ -228,8 +235,8 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Sets default options for all calls, including RPCs: deadline, retries, order key, and what happens when a node
-    /// is down or its queue is full. If you call this again, the newer options take precedence.
+    /// Sets default options for all calls, including RPCs: deadline, retries, order key, and what happens
+    /// when a node is down or its queue is full. If you call this again, the newer options take precedence.
     pub fn call_options(mut self, options: CallOptions) -> Self {
         let options = match self.options.call_options.as_deref() {
             Some(defaults) => options.with_defaults(defaults),
@@ -239,8 +246,8 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Adds each call's span context to its metadata. A tracing system then sees the handlers in other processes as
-    /// children of the call.
+    /// Adds each call's span context to its metadata. A tracing system then sees the handlers in other
+    /// processes as children of the call.
     pub fn propagator(mut self, propagator: impl Propagator) -> Self {
         self.options.propagator = Some(Arc::new(propagator));
         self
@@ -248,9 +255,9 @@ impl ConfigurationBuilder {
 
     /// Publishes metrics through the [`metrics`] facade, with `name` as the `configuration` label.
     ///
-    /// Call metrics are recorded immediately. Gauges and per-node counters are published every `interval`, when the
-    /// configuration closes, and when a node is dropped. Metric names are stable, and are listed under "Observability"
-    /// in the guide.
+    /// Call metrics are recorded immediately. Gauges and per-node counters are published every `interval`,
+    /// when the configuration closes, and when a node is dropped. Metric names are stable, and are listed
+    /// under "Observability" in the guide.
     ///
     /// Install the recorder before creating the configuration.
     #[cfg(feature = "_metrics")]
@@ -259,22 +266,23 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Connects through `connector` instead of over TCP. The connector then determines the address format and whether
-    /// the operating system detects dead hosts.
+    /// Connects through `connector` instead of over TCP. The connector then determines the address format and
+    /// whether the operating system detects dead hosts.
     pub fn connector(mut self, connector: impl Connector) -> Self {
         self.settings.connector = Some(Arc::new(connector));
         self
     }
 
-    /// Encrypts connections and verifies the servers. If `tls` includes an identity, the client presents it to them.
+    /// Encrypts connections and verifies the servers. If `tls` includes an identity, the client presents it
+    /// to them.
     #[cfg(feature = "_tls")]
     pub fn tls(mut self, tls: crate::ClientTls) -> Self {
         self.options.security = crate::transport::ClientSecurity::Tls(tls);
         self
     }
 
-    /// Seeds the random delays between reconnects, to make tests reproducible. By default, each configuration uses a
-    /// random seed.
+    /// Seeds the random delays between reconnects, to make tests reproducible. By default, each configuration
+    /// uses a random seed.
     #[cfg(feature = "testing")]
     pub fn jitter_seed(mut self, seed: u64) -> Self {
         self.options.jitter_seed = Some(seed);
@@ -338,8 +346,8 @@ impl ConfigurationBuilder {
     ///
     /// # Errors
     ///
-    /// Same as for [`connect_lazy`](Self::connect_lazy), plus [`ConfigError::Connect`] if a node cannot be reached. To
-    /// start while some nodes are down, use `connect_lazy`.
+    /// Same as for [`connect_lazy`](Self::connect_lazy), plus [`ConfigError::Connect`] if a node cannot be
+    /// reached. To start while some nodes are down, use `connect_lazy`.
     ///
     /// # Cancel safety
     ///

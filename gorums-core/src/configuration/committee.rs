@@ -22,13 +22,13 @@ const MAX_ADDRESS_LEN: usize = 260;
 #[cfg(not(feature = "_tls"))]
 type KeyMap = std::convert::Infallible;
 
-/// The ids, addresses and public keys of a system's members during one period, such as an epoch's validators. A
-/// committee is immutable and cheap to clone.
+/// The ids, addresses and public keys of a system's members during one period, such as an epoch's validators.
+/// A committee is immutable and cheap to clone.
 ///
 /// Pass the first committee to a [member](crate::SystemBuilder::committee) or a
 /// [client](crate::ConfigurationBuilder::committee), and later ones to
-/// [`System::set_committee`](crate::System::set_committee) or [`ConfigurationExt::switch_committee`]. To have gorums
-/// agree on the members for you, use [`membership`](crate::membership) instead.
+/// [`System::set_committee`](crate::System::set_committee) or [`ConfigurationExt::switch_committee`]. To have
+/// gorums agree on the members for you, use [`membership`](crate::membership) instead.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Committee {
     ids: Arc<[NodeId]>,
@@ -39,12 +39,13 @@ pub struct Committee {
 }
 
 impl Committee {
-    /// Creates a committee from each member's id, address and public key. A member keeps its id from one committee
-    /// to the next.
+    /// Creates a committee from each member's id, address and public key. A member keeps its id from one
+    /// committee to the next.
     ///
     /// # Errors
     ///
-    /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id, address or key.
+    /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id, address
+    /// or key.
     #[cfg(feature = "_tls")]
     pub fn new<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A, PublicKey)>,
@@ -52,12 +53,12 @@ impl Committee {
         Self::with_keys(members, false)
     }
 
-    /// Like [`new`](Self::new), but accepts any address. Use it when members register their own addresses, so that no
-    /// member can block an epoch.
+    /// Like [`new`](Self::new), but accepts any address. Use it when members register their own addresses, so
+    /// that no member can block an epoch.
     ///
-    /// A member is considered down if its address is malformed or the server there presents a different key. It stays
-    /// in the configuration, so quorum sizes do not change, and it can still call the others. Addresses are truncated
-    /// to 260 characters, and control characters are replaced.
+    /// A member is considered down if its address is malformed or the server there presents a different key.
+    /// It stays in the configuration, so quorum sizes do not change, and it can still call the others.
+    /// Addresses are truncated to 260 characters, and control characters are replaced.
     ///
     /// [`Configuration::union`] and [`Configuration::extend`] still reject two nodes with the same address.
     ///
@@ -87,11 +88,13 @@ impl Committee {
         Ok(Self { keys: Some(Arc::new(keys)), ..committee })
     }
 
-    /// Creates a committee from ids and addresses, for members that use CA-issued certificates or a trusted network.
+    /// Creates a committee from ids and addresses, for members that use CA-issued certificates or a trusted
+    /// network.
     ///
     /// # Errors
     ///
-    /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id or address.
+    /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id or
+    /// address.
     pub fn without_keys<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A)>,
     ) -> Result<Self, ConfigError> {
@@ -212,13 +215,15 @@ impl_debug! { Committee, |committee| members = committee.specs().collect::<Vec<_
 impl ConfigurationExt {
     /// Switches a client to another committee, and returns a configuration of its members.
     ///
-    /// Members whose address and key are unchanged keep their connections, and call order is preserved. All nodes
-    /// outside the committee are disconnected. They remain in older configurations, but calls to them fail.
+    /// Members whose address and key are unchanged keep their connections, and call order is preserved. All
+    /// nodes outside the committee are disconnected. They remain in older configurations, but calls to them
+    /// fail.
     ///
     /// # Errors
     ///
-    /// A [`ConfigError`] if an address is invalid, if the committee has keys but the configuration does not (or vice
-    /// versa), or if the configuration belongs to a [`System`](crate::System). On error, nothing changes.
+    /// A [`ConfigError`] if an address is invalid, if the committee has keys but the configuration does not
+    /// (or vice versa), or if the configuration belongs to a [`System`](crate::System). On error, nothing
+    /// changes.
     pub fn switch_committee(&self, committee: &Committee) -> Result<Configuration, ConfigError> {
         let old = self.to_configuration();
         let options = old.pool().options();

@@ -53,8 +53,8 @@ async fn wait_one(node: &Node) -> Option<NodeError> {
 }
 
 impl ConfigurationExt {
-    /// Returns a stream that yields a node's id after each new connection to it. Earlier one-way messages to that node
-    /// may have been lost, so use this signal to resend them or notify your protocol.
+    /// Returns a stream that yields a node's id after each new connection to it. Earlier one-way messages to
+    /// that node may have been lost, so use this signal to resend them or notify your protocol.
     ///
     /// ```
     /// # fn send_state_to(_: gorums::NodeId) {}
@@ -69,14 +69,14 @@ impl ConfigurationExt {
     /// ```
     ///
     /// - The first connection to a node counts, even if it was made before this call.
-    /// - Each [order key](crate::CallOptions::order_key) has its own request stream, which can fail independently. A
-    ///   new stream counts as a connection.
-    /// - For a slow reader, several connections to a node are coalesced into one item. Unlike with [`Node::states`],
-    ///   the last one is never missed.
+    /// - Each [order key](crate::CallOptions::order_key) has its own request stream, which can fail
+    ///   independently. A new stream counts as a connection.
+    /// - For a slow reader, several connections to a node are coalesced into one item. Unlike with
+    ///   [`Node::states`], the last one is never missed.
     /// - The local node of a [`System`](crate::System) is never yielded.
     ///
-    /// Nothing is yielded when gorums drops a message on a live connection because of a full queue or an expired
-    /// deadline.
+    /// Nothing is yielded when gorums drops a message on a live connection because of a full queue or an
+    /// expired deadline.
     ///
     /// The stream neither opens connections nor keeps them open. It ends when all nodes are closed.
     ///

@@ -10,8 +10,8 @@ use crate::link::calls::options::{CallOptions, Timeout};
 use crate::link::node::Node;
 
 impl ConfigurationExt {
-    /// Creates a quorum call that runs an async function for each node, for example to perform several steps or to
-    /// validate a reply.
+    /// Creates a quorum call that runs an async function for each node, for example to perform several steps
+    /// or to validate a reply.
     ///
     /// ```
     /// # async fn prepare(_: &gorums::Node) -> Result<u64, gorums::NodeError> { Ok(1) }
@@ -25,8 +25,8 @@ impl ConfigurationExt {
     /// # Ok(()) }
     /// ```
     ///
-    /// A timeout set through [`with_options`](crate::Configuration::with_options) applies to the whole call. The order
-    /// key and metadata apply to the calls that the function makes on its node.
+    /// A timeout set through [`with_options`](crate::Configuration::with_options) applies to the whole call.
+    /// The order key and metadata apply to the calls that the function makes on its node.
     pub fn each<'a, T, E, F>(&self, mut function: impl FnMut(Node) -> F + Send + 'a) -> Each<'a, T, E>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,

@@ -22,8 +22,9 @@ impl ConfigurationExt {
         self.members.directory()?.claims.cluster()
     }
 
-    /// Sets the [cluster](crate::ConfigurationBuilder::cluster_id) of this configuration and all related ones. Use it
-    /// if you learn the id at runtime. Open streams are rechecked. Does nothing for a server's peers and clients.
+    /// Sets the [cluster](crate::ConfigurationBuilder::cluster_id) of this configuration and all related
+    /// ones. Use it if you learn the id at runtime. Open streams are rechecked. Does nothing for a server's
+    /// peers and clients.
     pub fn set_cluster_id(&self, id: ClusterId) {
         if let Some(directory) = self.members.directory() {
             directory.set_cluster(id);

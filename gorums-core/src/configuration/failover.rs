@@ -15,39 +15,44 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// # Ok(()) }
     /// ```
     ///
-    /// The other nodes are tried fastest first, in the order described for [`Stage`](crate::Stage). The deadline covers
-    /// the whole call. A failover sends no [latency probes](crate::Stage#latency-probes), so a node that was slow keeps its low
-    /// rank until other calls measure it again. Nodes that failed to answer a failover are tried after the others,
-    /// oldest failure first. A node regains its rank when it replies to a failover or reconnects. Replies to other
-    /// calls also restore it, unless a staged call has probed these nodes.
+    /// The other nodes are tried fastest first, in the order described for [`Stage`](crate::Stage). The
+    /// deadline covers the whole call. A failover sends no [latency probes](crate::Stage#latency-probes), so
+    /// a node that was slow keeps its low rank until other calls measure it again. Nodes that failed to
+    /// answer a failover are tried after the others, oldest failure first. A node regains its rank when it
+    /// replies to a failover or reconnects. Replies to other calls also restore it, unless a staged call has
+    /// probed these nodes.
     ///
-    /// A reply counts as an answer. So does a [`Permanent`](crate::ErrorClass::Permanent) status such as `NOT_FOUND`,
-    /// because other nodes would return it too. After any other failure, the call immediately tries the next node, so
-    /// it finds the leader if followers return `FAILED_PRECONDITION`. It also skips nodes that lack the method
-    /// (`UNIMPLEMENTED`), for example during a rolling upgrade. If followers report who the leader is, use
-    /// [`failover_with`](Self::failover_with).
+    /// A reply counts as an answer. So does a [`Permanent`](crate::ErrorClass::Permanent) status such as
+    /// `NOT_FOUND`, because other nodes would return it too. After any other failure, the call immediately
+    /// tries the next node, so it finds the leader if followers return `FAILED_PRECONDITION`. It also skips
+    /// nodes that lack the method (`UNIMPLEMENTED`), for example during a rolling upgrade. If followers
+    /// report who the leader is, use [`failover_with`](Self::failover_with).
     ///
     /// **A request that may have taken effect** is only sent to another node if its method is declared
     /// idempotent:
     ///
-    /// - Idempotent: the call also moves on if a node is unresponsive, so several nodes may handle the request. Each
-    ///   node gets an equal share of the remaining time. Once one answers, the call is cancelled on the others.
-    /// - Not idempotent: the call waits for an unresponsive node until the deadline passes or the connection breaks.
-    ///   The error is then [ambiguous](crate::NodeError::is_ambiguous), and the call tries no further nodes.
+    /// - Idempotent: the call also moves on if a node is unresponsive, so several nodes may handle the
+    ///   request. Each node gets an equal share of the remaining time. Once one answers, the call is
+    ///   cancelled on the others.
+    /// - Not idempotent: the call waits for an unresponsive node until the deadline passes or the connection
+    ///   breaks. The error is then [ambiguous](crate::NodeError::is_ambiguous), and the call tries no further
+    ///   nodes.
     ///
-    /// If no node answers, the call returns the last error, which [includes the errors](NodeError::earlier_errors) from
-    /// the other nodes. It is ambiguous if the request may have taken effect on any node.
+    /// If no node answers, the call returns the last error, which [includes the
+    /// errors](NodeError::earlier_errors) from the other nodes. It is ambiguous if the request may have taken
+    /// effect on any node.
     ///
     /// The call tries each node once. To survive an election or a restart, give it a `Retry` with
     /// [rounds](crate::Retry::rounds). Any other `Retry` is ignored.
     ///
-    /// The call skips nodes that are down, unless it uses [`wait_for_ready`](Self::wait_for_ready) without rounds. In
-    /// that case, it waits for such a node and treats it as unresponsive, so a non-idempotent call could get stuck on a
-    /// dead node. If the first node has been down for longer than the call's timeout, such a call tries the live nodes
-    /// first, and waits only if none of them answers.
+    /// The call skips nodes that are down, unless it uses [`wait_for_ready`](Self::wait_for_ready) without
+    /// rounds. In that case, it waits for such a node and treats it as unresponsive, so a non-idempotent call
+    /// could get stuck on a dead node. If the first node has been down for longer than the call's timeout,
+    /// such a call tries the live nodes first, and waits only if none of them answers.
     ///
-    /// The call uses the RPC's options, not those set on `nodes` through [`with_options`](Configuration::with_options).
-    /// To apply those too, pass them to [`options`](Self::options).
+    /// The call uses the RPC's options, not those set on `nodes` through
+    /// [`with_options`](Configuration::with_options). To apply those too, pass them to
+    /// [`options`](Self::options).
     ///
     /// `nodes` must be this node's configuration, or one derived from it. Otherwise, the call fails with an
     /// `INVALID_ARGUMENT` status, and nothing is sent.
@@ -55,8 +60,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
         self.fail_over_to(nodes.members())
     }
 
-    /// Like [`failover`](Self::failover), but `hint` can choose the next node to try, such as the leader named in a
-    /// follower's error. Returns the node that replied, along with its reply.
+    /// Like [`failover`](Self::failover), but `hint` can choose the next node to try, such as the leader
+    /// named in a follower's error. Returns the node that replied, along with its reply.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -79,10 +84,10 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// }
     /// ```
     ///
-    /// The [rounds](crate::Retry::rounds) let this call survive an election. If the leader stops responding, the call
-    /// fails after one second with an ambiguous error, because `append` is not idempotent and the leader may have
-    /// handled it. The next call then discovers the new leader through another node. An idempotent call would move on
-    /// to that node automatically.
+    /// The [rounds](crate::Retry::rounds) let this call survive an election. If the leader stops responding,
+    /// the call fails after one second with an ambiguous error, because `append` is not idempotent and the
+    /// leader may have handled it. The next call then discovers the new leader through another node. An
+    /// idempotent call would move on to that node automatically.
     ///
     /// `hint` receives the error from each node that fails before the deadline:
     ///
@@ -94,12 +99,13 @@ impl<Req, Resp> Rpc<Req, Resp> {
     ///
     /// Each node is therefore tried at most once per round, even if the hints form a loop.
     ///
-    /// A hint does not change the rules for **a request that may have taken effect**: it is sent to another node only
-    /// if its method is idempotent, and the call's error is [ambiguous](NodeError::is_ambiguous). A
+    /// A hint does not change the rules for **a request that may have taken effect**: it is sent to another
+    /// node only if its method is idempotent, and the call's error is [ambiguous](NodeError::is_ambiguous). A
     /// [`ServiceError`](crate::ServiceError) is ambiguous by default, so override
     /// [`is_ambiguous`](crate::ServiceError::is_ambiguous) for a "not the leader" error.
     ///
-    /// Set options and interceptors before calling this method. The call is sent when the future is first polled.
+    /// Set options and interceptors before calling this method. The call is sent when the future is first
+    /// polled.
     ///
     /// # Cancel safety
     ///

@@ -10,8 +10,8 @@ pub fn id(node: &Node) -> NodeId {
     node.id()
 }
 
-/// A key for [`Configuration::sorted_by`](crate::Configuration::sorted_by) that puts the fastest nodes first. Nodes
-/// that have never replied come last.
+/// A key for [`Configuration::sorted_by`](crate::Configuration::sorted_by) that puts the fastest nodes first.
+/// Nodes that have never replied come last.
 pub fn latency(node: &Node) -> Duration {
     node.latency().unwrap_or(Duration::MAX)
 }

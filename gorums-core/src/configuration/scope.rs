@@ -10,8 +10,8 @@ use crate::link::node::members::Targets;
 use crate::method::{Method, UploadMethod};
 use crate::quorum::tally::Quorum;
 
-/// The supertrait of generated traits such as `StorageClient`, whose methods are called on a [`Configuration`], or on a
-/// [`QuorumConfiguration`] if `Q` is [`Decided`].
+/// The supertrait of generated traits such as `StorageClient`, whose methods are called on a
+/// [`Configuration`], or on a [`QuorumConfiguration`] if `Q` is [`Decided`].
 ///
 /// Its functions take no `self`, so that they do not clash with service methods.
 #[diagnostic::on_unimplemented(
@@ -87,8 +87,8 @@ impl QuorumTarget<Decided> for QuorumConfiguration {
 
 /// The supertrait of generated traits such as `StorageNodeClient`, whose methods are called on a [`Node`].
 ///
-/// If a quorum call or multicast shares its name with a `Node` method, such as `state`, call it on one node through the
-/// generated trait: `StorageNodeClient::state(&node, request)`.
+/// If a quorum call or multicast shares its name with a `Node` method, such as `state`, call it on one node
+/// through the generated trait: `StorageNodeClient::state(&node, request)`.
 ///
 /// Its functions take no `self`, so that they do not clash with service methods.
 #[diagnostic::on_unimplemented(

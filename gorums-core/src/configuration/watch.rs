@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use crate::configuration::Configuration;
 
 impl Configuration {
-    /// Derives a configuration from this one, immediately and then every `interval`. Yields the first result, and then
-    /// each one whose nodes or node order differ from the last one yielded.
+    /// Derives a configuration from this one, immediately and then every `interval`. Yields the first result,
+    /// and then each one whose nodes or node order differ from the last one yielded.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -30,17 +30,18 @@ impl Configuration {
     ///
     /// This is an associated function, so it cannot shadow a service method of the same name.
     ///
-    /// Nothing runs in the background: `derive` is called when you await the next item, at most once per `interval`. If
-    /// you fall behind, missed intervals are skipped. The minimum interval is 1 ms.
+    /// Nothing runs in the background: `derive` is called when you await the next item, at most once per
+    /// `interval`. If you fall behind, missed intervals are skipped. The minimum interval is 1 ms.
     ///
-    /// The stream ends when the configuration is [closed](Self::close) or aborted, or when its server is. Until
-    /// then, or until you drop it, the stream keeps the connections to all nodes of this configuration open,
-    /// because `derive` may pick any of them. It does not keep connections open to nodes that `derive` adds.
+    /// The stream ends when the configuration is [closed](Self::close) or aborted, or when its server is.
+    /// Until then, or until you drop it, the stream keeps the connections to all nodes of this configuration
+    /// open, because `derive` may pick any of them. It does not keep connections open to nodes that `derive`
+    /// adds.
     ///
     /// # Panics
     ///
-    /// Panics if first polled outside a Tokio runtime. A panic in `derive` propagates to the caller awaiting the next
-    /// item.
+    /// Panics if first polled outside a Tokio runtime. A panic in `derive` propagates to the caller awaiting
+    /// the next item.
     ///
     /// # Cancel safety
     ///

@@ -18,11 +18,12 @@ use crate::error::{NodeErrorKind, ambiguity, broken_call};
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorClass {
-    /// The same call may succeed later on the same nodes. Retry it unchanged, with back-off, while time allows.
+    /// The same call may succeed later on the same nodes. Retry it unchanged, with back-off, while time
+    /// allows.
     Transient,
-    /// The node lacks the role that this call requires, for example because it is not the leader or has lost its lease.
-    /// It signals this with `FAILED_PRECONDITION`. Try another node; retrying this one will not help until its role
-    /// changes.
+    /// The node lacks the role that this call requires, for example because it is not the leader or has lost
+    /// its lease. It signals this with `FAILED_PRECONDITION`. Try another node; retrying this one will not
+    /// help until its role changes.
     SteppedDown,
     /// Retrying will not help. Report the error.
     Permanent,

@@ -12,15 +12,15 @@ use crate::wire::{Any, ErrorInfo, RpcStatus};
 const MEMBERSHIP_TYPES: &str = "type.googleapis.com/gorums.Membership.";
 
 impl NodeError {
-    /// Returns the node's original status for a handler to forward, including its code, message, details and metadata.
-    /// In contrast, `?` keeps only the code and generates a new message.
+    /// Returns the node's original status for a handler to forward, including its code, message, details and
+    /// metadata. In contrast, `?` keeps only the code and generates a new message.
     ///
-    /// If this error [is ambiguous](Self::is_ambiguous), so is the error that the handler's caller sees. Details added
-    /// by gorums are removed, because they apply only to the nested call. An error without a status is converted as
-    /// with `?`.
+    /// If this error [is ambiguous](Self::is_ambiguous), so is the error that the handler's caller sees.
+    /// Details added by gorums are removed, because they apply only to the nested call. An error without a
+    /// status is converted as with `?`.
     ///
-    /// Ambiguity is encoded in the status details. If you set your own details, they are left unchanged, and a
-    /// `gorums-ambiguous` metadata entry is added instead.
+    /// Ambiguity is encoded in the status details. If you set your own details, they are left unchanged, and
+    /// a `gorums-ambiguous` metadata entry is added instead.
     ///
     /// ```
     /// # use gorums::{NodeError, Rpc, Status};
@@ -38,8 +38,9 @@ impl NodeError {
 }
 
 impl QuorumError {
-    /// Returns the status from `node`, like [`NodeError::into_forwarded_status`]. It is ambiguous if the request may
-    /// have taken effect on any node. If that node has no status, the error is converted as with `?`.
+    /// Returns the status from `node`, like [`NodeError::into_forwarded_status`]. It is ambiguous if the
+    /// request may have taken effect on any node. If that node has no status, the error is converted as with
+    /// `?`.
     pub fn into_forwarded_status(self, node: impl AsNodeId) -> Status {
         let id = node.number();
         match self.nodes().iter().find(|error| error.node().get() == id).and_then(NodeError::status) {

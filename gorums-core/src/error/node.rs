@@ -13,8 +13,8 @@ use crate::id::NodeId;
 
 /// An error from a call to one node.
 ///
-/// It prints as a single line that identifies the node and the failure; the [source](Error::source) gives the cause.
-/// `{error:#}` also prints the source and a failover's [earlier errors](Self::earlier_errors).
+/// It prints as a single line that identifies the node and the failure; the [source](Error::source) gives the
+/// cause. `{error:#}` also prints the source and a failover's [earlier errors](Self::earlier_errors).
 ///
 /// ```
 /// # trait Register { fn add(&self, _: u64) -> gorums::Rpc<u64, ()>; }
@@ -165,8 +165,8 @@ impl NodeError {
         &self.0.fault.kind
     }
 
-    /// The status, if the call failed with one. It usually comes from the node; see [`NodeErrorKind::Status`] for the
-    /// exceptions. For a failed function, it is the status in the error's source chain.
+    /// The status, if the call failed with one. It usually comes from the node; see [`NodeErrorKind::Status`]
+    /// for the exceptions. For a failed function, it is the status in the error's source chain.
     pub fn status(&self) -> Option<&Status> {
         match &self.0.fault.kind {
             NodeErrorKind::Status(status) => Some(status),
@@ -175,16 +175,17 @@ impl NodeError {
         }
     }
 
-    /// The status with which the node rejected or closed the whole stream, if that caused the failure. An example is an
-    /// error from a [connect hook](crate::ServerBuilder::on_connect).
+    /// The status with which the node rejected or closed the whole stream, if that caused the failure. An
+    /// example is an error from a [connect hook](crate::ServerBuilder::on_connect).
     pub fn stream_status(&self) -> Option<&Status> {
         self.0.fault.source.as_ref()?.downcast_ref::<StreamStatus>().map(|ended| &ended.status)
     }
 
-    /// The errors from the other nodes that a [failover](crate::Rpc::failover) tried. Empty for all other calls.
+    /// The errors from the other nodes that a [failover](crate::Rpc::failover) tried. Empty for all other
+    /// calls.
     ///
-    /// A failover returns the last node's error, but that node may be just a follower. Use this method to find the
-    /// leader's error:
+    /// A failover returns the last node's error, but that node may be just a follower. Use this method to
+    /// find the leader's error:
     ///
     /// ```
     /// # fn show(error: gorums::NodeError) {
@@ -194,15 +195,15 @@ impl NodeError {
     /// ```
     ///
     /// Errors are listed in the order the nodes failed. A node that had not yet responded appears as
-    /// [`Cancelled`](NodeErrorKind::Cancelled). After several [rounds](crate::Retry::rounds), the list holds each
-    /// node's latest error. If that error was caused by the call ending, the node's error from the previous round is
-    /// included too.
+    /// [`Cancelled`](NodeErrorKind::Cancelled). After several [rounds](crate::Retry::rounds), the list holds
+    /// each node's latest error. If that error was caused by the call ending, the node's error from the
+    /// previous round is included too.
     pub fn earlier_errors(&self) -> &[Self] {
         &self.0.earlier_errors
     }
 
-    /// Returns the first error of type `E` in the [source chain](Error::source), such as an error from the function
-    /// passed to [`each`](crate::Each).
+    /// Returns the first error of type `E` in the [source chain](Error::source), such as an error from the
+    /// function passed to [`each`](crate::Each).
     pub fn find_source<E: Error + 'static>(&self) -> Option<&E> {
         std::iter::successors(self.source(), |&error| error.source()).find_map(|error| error.downcast_ref())
     }
@@ -217,19 +218,22 @@ impl NodeError {
         self.0.fault.kind.is_transient()
     }
 
-    /// Whether the request may have taken effect even though the call failed. If not, it is always safe to resend.
+    /// Whether the request may have taken effect even though the call failed. If not, it is always safe to
+    /// resend.
     ///
-    /// If the node answered with a status, the request had no effect, unless the code is inconclusive (`UNKNOWN`,
-    /// `INTERNAL`, `DEADLINE_EXCEEDED`, `CANCELLED`, `DATA_LOSS`), or the handler forwarded an ambiguous error, such as
-    /// one from a tonic call whose connection broke. A [`ServiceError`](crate::ServiceError) defines its own ambiguity.
+    /// If the node answered with a status, the request had no effect, unless the code is inconclusive
+    /// (`UNKNOWN`, `INTERNAL`, `DEADLINE_EXCEEDED`, `CANCELLED`, `DATA_LOSS`), or the handler forwarded an
+    /// ambiguous error, such as one from a tonic call whose connection broke. A
+    /// [`ServiceError`](crate::ServiceError) defines its own ambiguity.
     ///
-    /// A status from a tonic client is ambiguous if the call timed out or was interrupted after connecting, if a proxy
-    /// returned an HTTP status of 500 or above, or if a message was too large to decode. So is a status whose source is
-    /// an `io::Error` from a lost connection. A handler that builds its own status from such an error must attach it
-    /// with `Status::set_source`, because tonic's conversion from `io::Error` discards it.
+    /// A status from a tonic client is ambiguous if the call timed out or was interrupted after connecting,
+    /// if a proxy returned an HTTP status of 500 or above, or if a message was too large to decode. So is a
+    /// status whose source is an `io::Error` from a lost connection. A handler that builds its own status
+    /// from such an error must attach it with `Status::set_source`, because tonic's conversion from
+    /// `io::Error` discards it.
     ///
-    /// All attempts count: if an earlier attempt lost its connection, the error is ambiguous regardless of how the node
-    /// answered the last one.
+    /// All attempts count: if an earlier attempt lost its connection, the error is ambiguous regardless of
+    /// how the node answered the last one.
     pub fn is_ambiguous(&self) -> bool {
         self.0.fault.is_ambiguous()
     }
@@ -278,13 +282,15 @@ impl Error for NodeError {
 }
 
 impl From<NodeError> for Status {
-    /// Lets a handler propagate errors from other nodes with `?`. If the nested call may have taken effect, the status
-    /// records this, and the handler's caller sees an [ambiguous](NodeError::is_ambiguous) error regardless of the
-    /// code. To forward the node's details and metadata as well, use [`NodeError::into_forwarded_status`].
+    /// Lets a handler propagate errors from other nodes with `?`. If the nested call may have taken effect,
+    /// the status records this, and the handler's caller sees an [ambiguous](NodeError::is_ambiguous) error
+    /// regardless of the code. To forward the node's details and metadata as well, use
+    /// [`NodeError::into_forwarded_status`].
     ///
-    /// A status keeps its code. A timeout maps to `DEADLINE_EXCEEDED`, and a down, disconnected or lagging node to
-    /// `UNAVAILABLE`. Overload, a full queue or an overrun maps to `RESOURCE_EXHAUSTED`, and an encoding or decoding
-    /// failure to `INTERNAL`. A cancelled request or a closed or excluded node maps to `CANCELLED`.
+    /// A status keeps its code. A timeout maps to `DEADLINE_EXCEEDED`, and a down, disconnected or lagging
+    /// node to `UNAVAILABLE`. Overload, a full queue or an overrun maps to `RESOURCE_EXHAUSTED`, and an
+    /// encoding or decoding failure to `INTERNAL`. A cancelled request or a closed or excluded node maps to
+    /// `CANCELLED`.
     fn from(error: NodeError) -> Self {
         let code = match &error.0.fault.kind {
             NodeErrorKind::Status(status) => status.code(),

@@ -25,42 +25,46 @@ use crate::util::one_line::OneLine;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum NodeErrorKind {
-    /// The call failed with a status. This usually comes from the node, because its handler returned an error or the
-    /// method is unknown.
+    /// The call failed with a status. This usually comes from the node, because its handler returned an error
+    /// or the method is unknown.
     ///
     /// gorums itself creates the status, and the request is not handled, if
     ///
     /// - the request is too large (`OUT_OF_RANGE`);
     /// - a [failover](crate::Rpc::failover) targets nodes from another configuration (`INVALID_ARGUMENT`);
-    /// - a staged call or a failover is [uncancellable](crate::QuorumCall::uncancellable) (`INVALID_ARGUMENT`);
-    /// - a handler calls the local node before it has [released](crate::ServerContext::release) its turn (`INTERNAL`).
-    ///   An uncancellable call's request is still handled later.
+    /// - a staged call or a failover is [uncancellable](crate::QuorumCall::uncancellable)
+    ///   (`INVALID_ARGUMENT`);
+    /// - a handler calls the local node before it has [released](crate::ServerContext::release) its turn
+    ///   (`INTERNAL`). An uncancellable call's request is still handled later.
     ///
     /// A call interceptor can also [create](crate::NodeError::from_status) one.
     ///
-    /// Status details can be arbitrary bytes, and reach a Rust caller unchanged. A Go caller sees a list of typed
-    /// messages: the `details` field if the bytes encode a `google.rpc.Status`, or a single untyped detail otherwise.
+    /// Status details can be arbitrary bytes, and reach a Rust caller unchanged. A Go caller sees a list of
+    /// typed messages: the `details` field if the bytes encode a `google.rpc.Status`, or a single untyped
+    /// detail otherwise.
     ///
-    /// If a handler returns `Err` with an `OK` code, the caller gets `INTERNAL`. In a streaming call, the node's
-    /// replies just end, without an error.
+    /// If a handler returns `Err` with an `OK` code, the caller gets `INTERNAL`. In a streaming call, the
+    /// node's replies just end, without an error.
     ///
-    /// Errors and logs escape control characters in a status message, so that the sender cannot forge log lines.
-    /// `status.message()` returns the original text.
+    /// Errors and logs escape control characters in a status message, so that the sender cannot forge log
+    /// lines. `status.message()` returns the original text.
     Status(Status),
     /// There is no connection, and the request was never sent.
     Unavailable,
     /// The connection broke after the request was sent. It is unknown whether the request took effect.
     ConnectionLost,
-    /// The deadline, or the [`attempt_timeout`](crate::Retry::attempt_timeout), passed before a reply arrived.
+    /// The deadline, or the [`attempt_timeout`](crate::Retry::attempt_timeout), passed before a reply
+    /// arrived.
     ///
     /// If the node was still being dialled, the error's source says so.
     DeadlineExceeded,
-    /// The call ended before this node replied: it was cancelled, or the other nodes decided it. The error message says
-    /// whether the node was contacted at all.
+    /// The call ended before this node replied: it was cancelled, or the other nodes decided it. The error
+    /// message says whether the node was contacted at all.
     Cancelled,
     /// The node's queue was full and rejected the request.
     QueueFull,
-    /// The node is [lagging](crate::NodeState::Lagging): the call proceeded without it, and the request was never sent.
+    /// The node is [lagging](crate::NodeState::Lagging): the call proceeded without it, and the request was
+    /// never sent.
     Lagging,
     /// The request could not be encoded, and was never sent. This never happens with the default codec.
     Encode,
@@ -72,7 +76,8 @@ pub enum NodeErrorKind {
     Closed,
     /// A request mapping or call interceptor skipped this node. This is neither a success nor a failure.
     Skipped,
-    /// The node replied, but a filter or call interceptor discarded the reply. This is neither a success nor a failure.
+    /// The node replied, but a filter or call interceptor discarded the reply. This is neither a success nor
+    /// a failure.
     Filtered,
     /// Calls are arriving faster than the nodes can answer them, so this one was never sent. See
     /// [`admission_control`](crate::ConfigurationBuilder::admission_control).

@@ -32,9 +32,9 @@ const MAX_LISTED_BYSTANDERS: usize = 8;
 pub enum QuorumErrorKind {
     /// The quorum is out of reach: too many nodes have failed, or there were never enough.
     Incomplete,
-    /// The deadline passed first. This kind is also used if the call fails after the last attempt on a node hits its
-    /// `attempt_timeout`. If a handler's nested call times out, the handler's node fails with a `DEADLINE_EXCEEDED` status
-    /// instead.
+    /// The deadline passed first. This kind is also used if the call fails after the last attempt on a node
+    /// hits its `attempt_timeout`. If a handler's nested call times out, the handler's node fails with a
+    /// `DEADLINE_EXCEEDED` status instead.
     DeadlineExceeded,
     /// The call was cancelled first.
     Cancelled,
@@ -59,12 +59,13 @@ impl QuorumErrorKind {
     }
 }
 
-/// An error from a quorum call. It records how many replies were needed and received, and what happened on each node
-/// that did not contribute.
+/// An error from a quorum call. It records how many replies were needed and received, and what happened on
+/// each node that did not contribute.
 ///
-/// `{error}` prints all of this on one line, and `{error:#}` prints one line per node. If more than eight nodes were
-/// excluded or not waited for, the message shows only their count; [`nodes`](Self::nodes) still returns their errors.
-/// There is no [source](Error::source), because the nodes may have failed for different reasons.
+/// `{error}` prints all of this on one line, and `{error:#}` prints one line per node. If more than eight
+/// nodes were excluded or not waited for, the message shows only their count; [`nodes`](Self::nodes) still
+/// returns their errors. There is no [source](Error::source), because the nodes may have failed for different
+/// reasons.
 ///
 /// ```
 /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
@@ -114,8 +115,8 @@ impl QuorumError {
         self.details.kind
     }
 
-    /// Why the [quorum rule](crate::quorum::QuorumRule) could not decide; `None` if it gave no reason other than
-    /// `TooFewLeft`.
+    /// Why the [quorum rule](crate::quorum::QuorumRule) could not decide; `None` if it gave no reason other
+    /// than `TooFewLeft`.
     pub fn reason(&self) -> Option<&Reason> {
         self.details.reason.as_ref()
     }
@@ -125,8 +126,8 @@ impl QuorumError {
         self.details.method
     }
 
-    /// The number of replies required, or 0 for `Members::call`, quorum functions, and rules that do more than count
-    /// nodes.
+    /// The number of replies required, or 0 for `Members::call`, quorum functions, and rules that do more
+    /// than count nodes.
     pub fn needed(&self) -> usize {
         self.details.needed
     }
@@ -143,8 +144,8 @@ impl QuorumError {
 
     /// The errors from all nodes that did not contribute, sorted by node id.
     ///
-    /// Nodes that the caller excluded appear as [`NodeErrorKind::Skipped`] or [`NodeErrorKind::Filtered`]. Nodes that
-    /// had not answered when the call failed appear as [`NodeErrorKind::Cancelled`], or
+    /// Nodes that the caller excluded appear as [`NodeErrorKind::Skipped`] or [`NodeErrorKind::Filtered`].
+    /// Nodes that had not answered when the call failed appear as [`NodeErrorKind::Cancelled`], or
     /// [`NodeErrorKind::DeadlineExceeded`] if it timed out.
     pub fn nodes(&self) -> &[NodeError] {
         &self.details.nodes
@@ -158,16 +159,16 @@ impl QuorumError {
 
     /// Classifies this error according to how it should be handled.
     ///
-    /// A timeout is transient. If the quorum was out of reach, the class comes from the failures that must be resolved
-    /// to make a quorum possible. For example, if two of three nodes have stepped down and the third is down, a
-    /// majority call's class is `SteppedDown`, because the third node alone would not be enough.
+    /// A timeout is transient. If the quorum was out of reach, the class comes from the failures that must be
+    /// resolved to make a quorum possible. For example, if two of three nodes have stepped down and the third
+    /// is down, a majority call's class is `SteppedDown`, because the third node alone would not be enough.
     ///
-    /// Nodes that had not answered when the call failed are assumed to succeed. For example, if one of three nodes is
-    /// down and another answers `NOT_FOUND`, the error is transient, although no retry can succeed if the third node
-    /// answers `NOT_FOUND` too.
+    /// Nodes that had not answered when the call failed are assumed to succeed. For example, if one of three
+    /// nodes is down and another answers `NOT_FOUND`, the error is transient, although no retry can succeed
+    /// if the third node answers `NOT_FOUND` too.
     ///
-    /// For quorum functions and rules with a custom [`Reason`], the required number of replies is unknown, so the most
-    /// severe failure determines the class: permanent, then stepped down, then transient.
+    /// For quorum functions and rules with a custom [`Reason`], the required number of replies is unknown, so
+    /// the most severe failure determines the class: permanent, then stepped down, then transient.
     pub fn class(&self) -> ErrorClass {
         let Details { kind, needed, replies, nodes, reason, .. } = &*self.details;
 
@@ -204,9 +205,9 @@ impl QuorumError {
         self.class() == ErrorClass::Transient
     }
 
-    /// Whether the request may have taken effect on any node even though the call failed. This is true if a node
-    /// [replied](Self::replies) or its error [is ambiguous](NodeError::is_ambiguous). Otherwise, it is always safe to
-    /// retry.
+    /// Whether the request may have taken effect on any node even though the call failed. This is true if a
+    /// node [replied](Self::replies) or its error [is ambiguous](NodeError::is_ambiguous). Otherwise, it is
+    /// always safe to retry.
     ///
     /// ```
     /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
@@ -297,7 +298,8 @@ impl fmt::Debug for QuorumError {
 impl Error for QuorumError {}
 
 impl From<QuorumError> for Status {
-    /// Lets a handler propagate a quorum call's error with `?`. The first matching rule determines the status code:
+    /// Lets a handler propagate a quorum call's error with `?`. The first matching rule determines the status
+    /// code:
     ///
     /// 1. A call rejected due to overload maps to `RESOURCE_EXHAUSTED`.
     /// 2. A timeout maps to `DEADLINE_EXCEEDED`, and a cancellation to `CANCELLED`.
@@ -305,8 +307,8 @@ impl From<QuorumError> for Status {
     /// 4. If the caller excluded all nodes that did not succeed, the code is `CANCELLED`. Otherwise, it is
     ///    `UNAVAILABLE`.
     ///
-    /// If the request may have taken effect on any node, the status records this, and the handler's caller sees an
-    /// [ambiguous](NodeError::is_ambiguous) error regardless of the code.
+    /// If the request may have taken effect on any node, the status records this, and the handler's caller
+    /// sees an [ambiguous](NodeError::is_ambiguous) error regardless of the code.
     fn from(error: QuorumError) -> Self {
         let mut codes = error.nodes().iter().filter_map(|error| error.status().map(Status::code));
         let code = match (error.kind(), codes.next()) {

@@ -7,8 +7,8 @@ use crate::error::ErrorClass;
 use crate::id::NodeId;
 use crate::util::one_line::OneLine;
 
-/// Why a [quorum rule](crate::quorum::QuorumRule) cannot produce an output. See [`Verdict`](crate::quorum::Verdict) for
-/// an example.
+/// Why a [quorum rule](crate::quorum::QuorumRule) cannot produce an output. See
+/// [`Verdict`](crate::quorum::Verdict) for an example.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {

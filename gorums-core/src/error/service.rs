@@ -13,9 +13,9 @@ use crate::wire::{Any, MAX_STATUS};
 
 /// A custom error type that a handler can return and its caller can recover as a typed value.
 ///
-/// It counts as a node failure, like any [`Status`]. It is sent as a status detail, with its `Display` output as the
-/// message. Callers read it with [`NodeError::service_error`] and [`QuorumError::service_errors`]. Callers that do not
-/// know the type see an ordinary status.
+/// It counts as a node failure, like any [`Status`]. It is sent as a status detail, with its `Display` output
+/// as the message. Callers read it with [`NodeError::service_error`] and [`QuorumError::service_errors`].
+/// Callers that do not know the type see an ordinary status.
 ///
 /// ```
 /// use gorums::{Code, ServiceError};
@@ -47,34 +47,34 @@ pub trait ServiceError: Display + Sized {
     /// The error's codec, which may differ from the service's.
     type Codec: Codec<Self>;
 
-    /// The type's name on the wire, such as `paxos.Refusal`. For a protobuf message, use its full name, so that other
-    /// languages recognize it.
+    /// The type's name on the wire, such as `paxos.Refusal`. For a protobuf message, use its full name, so
+    /// that other languages recognize it.
     const NAME: &'static str;
 
-    /// The status code, which determines the error's [class](crate::ErrorClass::of). Defaults to `UNKNOWN`, which is
-    /// never retried. `OK` is sent as `UNKNOWN`.
+    /// The status code, which determines the error's [class](crate::ErrorClass::of). Defaults to `UNKNOWN`,
+    /// which is never retried. `OK` is sent as `UNKNOWN`.
     fn code(&self) -> Code {
         Code::Unknown
     }
 
     /// Whether the request may have taken effect. Defaults to `true`, regardless of the code.
     ///
-    /// Even if this returns `false`, the caller's error can be ambiguous if an earlier attempt was lost or an upload
-    /// has sent chunks.
+    /// Even if this returns `false`, the caller's error can be ambiguous if an earlier attempt was lost or an
+    /// upload has sent chunks.
     fn is_ambiguous(&self) -> bool {
         true
     }
 
-    /// If this variant only wraps an error from a nested call, returns that error as a status. The status is sent
-    /// instead of `self`, with its own code and ambiguity. Defaults to `None`.
+    /// If this variant only wraps an error from a nested call, returns that error as a status. The status is
+    /// sent instead of `self`, with its own code and ambiguity. Defaults to `None`.
     ///
     /// Implement `From` for that variant so that handlers can use `?` on their calls.
     fn nested(&self) -> Option<Status> {
         None
     }
 
-    /// Converts this error to a status. Use it where you must return a `Status`: in a handler for a `.proto` service,
-    /// in an interceptor, or in a mock.
+    /// Converts this error to a status. Use it where you must return a `Status`: in a handler for a `.proto`
+    /// service, in an interceptor, or in a mock.
     ///
     /// If the error cannot be encoded or exceeds 64 KiB, the status is `INTERNAL` and says why.
     fn to_status(&self) -> Status {
@@ -89,8 +89,8 @@ pub trait ServiceError: Display + Sized {
         })
     }
 
-    /// Extracts the error from a status. Returns `None` if there is no error with this [name](Self::NAME), or if
-    /// decoding fails.
+    /// Extracts the error from a status. Returns `None` if there is no error with this [name](Self::NAME), or
+    /// if decoding fails.
     fn from_status(status: &Status) -> Option<Self> {
         let is_own =
             |any: &Any| any.type_url.strip_suffix(Self::NAME).is_some_and(|host| host.ends_with('/'));
@@ -122,7 +122,8 @@ impl NodeError {
 impl QuorumError {
     /// The [`ServiceError`]s that the nodes returned, sorted by node id.
     ///
-    /// A call fails as soon as its quorum is out of reach, so errors that would have arrived later are not included.
+    /// A call fails as soon as its quorum is out of reach, so errors that would have arrived later are not
+    /// included.
     pub fn service_errors<E: ServiceError>(&self) -> impl Iterator<Item = (NodeId, E)> {
         self.nodes().iter().filter_map(|error| Some((error.node(), error.service_error()?)))
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// The delays between attempts to reconnect to a node or [retry](crate::Retry) a call.
 ///
-/// Each delay is random, between zero and a limit. The limit starts at `initial` and doubles with each attempt up to
-/// `max`.
+/// Each delay is random, between zero and a limit. The limit starts at `initial` and doubles with each
+/// attempt up to `max`.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {

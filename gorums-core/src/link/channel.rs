@@ -73,7 +73,8 @@ pub(crate) struct Channel {
 #[derive(Default)]
 struct Liveness {
     connectivity: Mutex<Connectivity>,
-    /// A copy of `connectivity` as a [`NodeState`](crate::NodeState), which calls can read without a lock. 0 is `Idle`.
+    /// A copy of `connectivity` as a [`NodeState`](crate::NodeState), which calls can read without a lock. 0
+    /// is `Idle`.
     state: AtomicU8,
     /// When data last arrived from the node, in milliseconds since the channel was created.
     last_received_millis: AtomicU64,
@@ -193,7 +194,8 @@ impl Channel {
         self.endpoint.stats(pending_calls)
     }
 
-    /// Registers a stream that the peer has accepted, marks the channel as connected, and returns the stream's outbox.
+    /// Registers a stream that the peer has accepted, marks the channel as connected, and returns the
+    /// stream's outbox.
     pub(crate) fn open_stream(&self) -> Arc<Outbox> {
         let epoch = Epoch(self.next_epoch.fetch_add(1, Relaxed));
         let outbox = Arc::new(Outbox::new(epoch));

@@ -55,8 +55,8 @@ pub(crate) struct DialSettings {
 pub(crate) type ChannelTaskFactory = Arc<MakeChannelTask>;
 pub(super) type MakeChannelTask = dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync;
 
-/// Returns a factory for the tasks that serve the channels to a node. Each task runs until its channel is closed and
-/// drained.
+/// Returns a factory for the tasks that serve the channels to a node. Each task runs until its channel is
+/// closed and drained.
 pub(crate) fn channel_task_factory(listing: Arc<Listing>, settings: DialSettings) -> ChannelTaskFactory {
     let main_connection = watch::Sender::new(MainConnection::Dialling);
     let node = Arc::new(DialledNode {

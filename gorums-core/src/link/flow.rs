@@ -125,7 +125,8 @@ impl Window {
             .then_some(u64::MAX)
     }
 
-    /// Copies a short payload that has to wait behind others, so that it does not keep its whole receive buffer alive.
+    /// Copies a short payload that has to wait behind others, so that it does not keep its whole receive
+    /// buffer alive.
     pub(crate) fn copy_if_short_and_queued(&self, payload: &mut Bytes) {
         if self.unread_bytes > 0 && payload.len() < COPY_BELOW_BYTES {
             *payload = Bytes::copy_from_slice(payload);

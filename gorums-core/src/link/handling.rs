@@ -1,5 +1,5 @@
-//! The context that calls inherit from the handler that makes them, such as its deadline and cancellation (guarantee
-//! G8).
+//! The context that calls inherit from the handler that makes them, such as its deadline and cancellation
+//! (guarantee G8).
 //!
 //! This context is available only in the handler's own task, while the handler is running. Work that a
 //! handler passes to another task inherits nothing.
@@ -54,8 +54,8 @@ pub(crate) trait CurrentRequest: Send + Sync {
     fn on_nested_call_end(&self);
 }
 
-/// The likely cause of a failed nested call: its handler had not released its turn, which blocks further requests from
-/// the same node.
+/// The likely cause of a failed nested call: its handler had not released its turn, which blocks further
+/// requests from the same node.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the handler of {method} is waiting for another request from the same caller, which cannot start until \
@@ -187,8 +187,8 @@ pub(crate) fn with_metadata(read: impl FnOnce(&MetadataMap)) {
     }
 }
 
-/// Detects a possible deadlock: the current handler was called by its own process, and still holds its turn. If so,
-/// returns the local channel and the error to report.
+/// Detects a possible deadlock: the current handler was called by its own process, and still holds its turn.
+/// If so, returns the local channel and the error to report.
 #[inline]
 pub(crate) fn possible_self_deadlock() -> Option<(Arc<Channel>, Status)> {
     with_current_request(|current| {
@@ -210,8 +210,8 @@ pub(crate) fn likely_timeout_cause(channel: &Arc<Channel>) -> Option<Source> {
     .or_else(|| channel.reported_delay_cause())
 }
 
-/// Creates a future that may outlive the current handler. Calls in the future keep the handler's trace, but are not
-/// cancelled with the handler's request.
+/// Creates a future that may outlive the current handler. Calls in the future keep the handler's trace, but
+/// are not cancelled with the handler's request.
 pub(crate) fn detach_from_handler<T: 'static>(
     make_future: impl FnOnce() -> BoxFuture<'static, T>,
 ) -> BoxFuture<'static, T> {

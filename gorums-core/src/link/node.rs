@@ -25,8 +25,8 @@ use crate::link::node::directory::Directory;
 use crate::peer::identity::ServerIdentity;
 use crate::util::sync::watch;
 
-/// A handle to a process that you can call. Handles are cheap to clone. They share one connection, which closes
-/// when the last handle is dropped.
+/// A handle to a process that you can call. Handles are cheap to clone. They share one connection, which
+/// closes when the last handle is dropped.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
@@ -39,8 +39,8 @@ use crate::util::sync::watch;
 /// # Ok(()) }
 /// ```
 ///
-/// Two handles are equal if they refer to the same node, either in one configuration or in configurations derived from
-/// one another.
+/// Two handles are equal if they refer to the same node, either in one configuration or in configurations
+/// derived from one another.
 #[derive(Clone)]
 pub struct Node {
     handle: Arc<Handle>,
@@ -111,8 +111,9 @@ impl Node {
         &self.handle.channel
     }
 
-    /// Returns a handle to the same node whose RPCs and unicasts use this [order key](crate::CallOptions::order_key).
-    /// It overrides the configuration's key, and can be overridden per call.
+    /// Returns a handle to the same node whose RPCs and unicasts use this [order
+    /// key](crate::CallOptions::order_key). It overrides the configuration's key, and can be overridden per
+    /// call.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
@@ -188,17 +189,17 @@ impl Node {
 
     /// Returns the node's address, exactly as it was configured.
     ///
-    /// This is `local` for a [local node](crate::ConfigurationBuilder::local_node), and for this process's own entry in
-    /// the [peers](crate::ServerHandle::peers), because they have no address.
+    /// This is `local` for a [local node](crate::ConfigurationBuilder::local_node), and for this process's
+    /// own entry in the [peers](crate::ServerHandle::peers), because they have no address.
     pub fn address(&self) -> &str {
         self.channel().address()
     }
 
     /// Returns the moving average of this node's reply latency, or `None` until the first reply.
     ///
-    /// If a [staged](crate::QuorumCall::staged) call ends before this node replies, the time spent waiting counts as a
-    /// sample, provided it exceeds the average. The result of a [latency probe](crate::Stage#latency-probes) replaces the
-    /// average if the probe was faster.
+    /// If a [staged](crate::QuorumCall::staged) call ends before this node replies, the time spent waiting
+    /// counts as a sample, provided it exceeds the average. The result of a [latency
+    /// probe](crate::Stage#latency-probes) replaces the average if the probe was faster.
     pub fn latency(&self) -> Option<Duration> {
         self.counters().latency()
     }
@@ -225,8 +226,8 @@ impl Node {
         self.channel().endpoint().state()
     }
 
-    /// Returns a stream that yields the current connection state, then each new state, until the
-    /// node is closed. A slow reader gets the newest state, and may miss intermediate ones. The stream does not keep
+    /// Returns a stream that yields the current connection state, then each new state, until the node is
+    /// closed. A slow reader gets the newest state, and may miss intermediate ones. The stream does not keep
     /// the connection open.
     pub fn states(&self) -> impl Stream<Item = NodeState> + Send + Unpin + use<> {
         Box::pin(stream::unfold(Some((self.channel().endpoint().connectivity(), None)), next_state))
@@ -264,8 +265,8 @@ impl NodeError {
 
 type StateWatch = Option<(watch::Receiver<Connectivity>, Option<NodeState>)>;
 
-/// Waits until the node's state changes. Returns the new state and the watch for the next change, which is `None` once
-/// the node is closed.
+/// Waits until the node's state changes. Returns the new state and the watch for the next change, which is
+/// `None` once the node is closed.
 async fn next_state(watched: StateWatch) -> Option<(NodeState, StateWatch)> {
     let (mut connectivity, last) = watched?;
     let has_changed = |current: &Connectivity| last != Some(current.into());

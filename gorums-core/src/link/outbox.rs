@@ -299,8 +299,8 @@ impl Outbox {
         }
     }
 
-    /// Marks the stream as ended: discards its unsent and future messages, and fails its handlers' streaming calls
-    /// and uploads.
+    /// Marks the stream as ended: discards its unsent and future messages, and fails its handlers' streaming
+    /// calls and uploads.
     pub(crate) fn end(&self) {
         *self.state.lock() = OutboxState { has_ended: true, ..OutboxState::default() };
         self.flows.fail_all();

@@ -33,7 +33,8 @@ use crate::util::task::register_waker;
 
 /// The default limit, in bytes, for queued requests whose callers are not waiting for them.
 pub(crate) const DEFAULT_LIMIT: usize = 16 << 20;
-/// Calls that were started with `send()` and expect replies may fill the queue up to this multiple of its limit.
+/// Calls that were started with `send()` and expect replies may fill the queue up to this multiple of its
+/// limit.
 const EAGER_SEND_LIMIT_FACTOR: usize = 16;
 
 #[derive(Debug, Default)]
@@ -73,7 +74,8 @@ pub(crate) struct Queue {
     counts: QueueCounts,
     pub(crate) backlog: Backlog<RequestList>,
     missed_one_way_count: u64,
-    /// Requests that have failed in the queue. They are kept until [`detach`](Self::detach) reports the failure to their calls.
+    /// Requests that have failed in the queue. They are kept until [`detach`](Self::detach) reports the
+    /// failure to their calls.
     unreported_failures: OrderedSet<(MessageId, Option<Place>)>,
     /// Whether the driver has dequeued requests that it may not have marked as sent yet.
     driver_holds_batch: bool,
@@ -395,7 +397,8 @@ impl Queue {
         self.end_at_opening = Some(self.backlog.work.next_place());
     }
 
-    /// Removes and returns the requests without `wait_for_ready` that were queued before [`mark_opening`](Self::mark_opening).
+    /// Removes and returns the requests without `wait_for_ready` that were queued before
+    /// [`mark_opening`](Self::mark_opening).
     pub(crate) fn fail_before_opening(&mut self) -> Vec<Outgoing> {
         let end = self.end_at_opening;
         self.fail_matching(&|request| !request.wait_for_ready && request.place < end)

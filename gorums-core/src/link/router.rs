@@ -42,7 +42,8 @@ use crate::link::outbox::Outbox;
 use crate::transport::announces;
 use crate::wire::{self, DecodeError, LoadReport, Message};
 
-/// Routes the messages of one stream. Replies go to their calls without blocking; requests are queued for their handlers.
+/// Routes the messages of one stream. Replies go to their calls without blocking; requests are queued for
+/// their handlers.
 pub(crate) struct MessageRouter {
     channel: Arc<Channel>,
     outbox: Arc<Outbox>,
@@ -170,7 +171,8 @@ impl MessageRouter {
         self.route_request(Request::from_message(message, now), cx);
     }
 
-    /// Handles a control message, such as a cancellation or load report. Returns false if the message is not one.
+    /// Handles a control message, such as a cancellation or load report. Returns false if the message is not
+    /// one.
     #[cold]
     pub(crate) fn try_handle_control(&mut self, message: &Message<'_>) -> bool {
         match message.method() {

@@ -1,8 +1,8 @@
 //! Propagates a request's W3C trace context to the calls it makes, including from detached work in other
 //! tasks.
 //!
-//! Detached work gets a copy of the context rather than the request itself, so it neither keeps the request's memory alive nor
-//! inherits its deadline.
+//! Detached work gets a copy of the context rather than the request itself, so it neither keeps the request's
+//! memory alive nor inherits its deadline.
 
 use futures_util::future::BoxFuture;
 use tonic::metadata::MetadataMap;
@@ -27,7 +27,8 @@ pub(crate) fn copy(request: &MetadataMap, metadata: &mut Option<Box<MetadataMap>
     }
 }
 
-/// Like [`copy`], but from the enclosing [`scope`], if there is one. A call that starts its own trace inherits nothing.
+/// Like [`copy`], but from the enclosing [`scope`], if there is one. A call that starts its own trace
+/// inherits nothing.
 #[inline]
 pub(crate) fn copy_from_scope(metadata: &mut Option<Box<MetadataMap>>) {
     let _ = DETACHED.try_with(|context| {

@@ -90,8 +90,8 @@ impl Uploads {
         backlog.work.lanes.open(id, deadline);
     }
 
-    /// Returns the unsent bytes of an upload, or `None` if it has ended at this node. `caller` is woken when chunks
-    /// are sent, the upload is removed, or the node lags or connects.
+    /// Returns the unsent bytes of an upload, or `None` if it has ended at this node. `caller` is woken when
+    /// chunks are sent, the upload is removed, or the node lags or connects.
     pub(crate) fn watch_backlog_bytes(&self, id: MessageId, caller: &Waker) -> Option<usize> {
         self.0.lock().work.lanes.change(id, |lane| {
             lane.caller_waker = Some(caller.clone());
@@ -140,8 +140,8 @@ impl Uploads {
         });
     }
 
-    /// Adds flow-control credit to an upload. The first credit binds the upload to `stream`; credit from other
-    /// streams is ignored. Returns false if there is no such upload.
+    /// Adds flow-control credit to an upload. The first credit binds the upload to `stream`; credit from
+    /// other streams is ignored. Returns false if there is no such upload.
     pub(crate) fn add_credit(&self, id: MessageId, credit: u64, stream: &Arc<Outbox>) -> bool {
         self.change_lane(id, |table| {
             table.lanes.change(id, |lane| {
@@ -252,7 +252,8 @@ impl Uploads {
         backlog.budget.time_allowed_for(backlog.work.lanes.summary().next_turn_bytes)
     }
 
-    /// Lets the rest of an upload outlive its successful call. If the call is blocked, `caller` is woken when it should try again.
+    /// Lets the rest of an upload outlive its successful call. If the call is blocked, `caller` is woken when
+    /// it should try again.
     pub(crate) fn detach(&self, id: MessageId, caller: &Waker) -> Detach {
         self.0.change(|backlog, now| {
             // The quorum has now consumed the whole upload, so count the remaining bytes towards the offered

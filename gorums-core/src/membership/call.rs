@@ -21,8 +21,8 @@ use crate::quorum::tally::Quorum;
 use crate::quorum::{Newest, QuorumRule, Successes, Verdict, gather, newest_of};
 use crate::util::sync::watch;
 
-/// A quorum call, upload or `each` call on the members, created by [`Members::call`]. A terminal method such as
-/// `majority` sends it.
+/// A quorum call, upload or `each` call on the members, created by [`Members::call`]. A terminal method such
+/// as `majority` sends it.
 ///
 /// ```
 /// # #[derive(Clone)] pub struct Value { pub text: String, pub version: u64 }
@@ -49,19 +49,19 @@ use crate::util::sync::watch;
 ///
 /// # Membership changes
 ///
-/// If the membership changes, the call continues with the new members until its deadline. It sends the request to nodes
-/// it has not yet contacted, and to those that rejected the request because of its epoch. If a node has already handled
-/// the request, its reply still counts.
+/// If the membership changes, the call continues with the new members until its deadline. It sends the
+/// request to nodes it has not yet contacted, and to those that rejected the request because of its epoch. If
+/// a node has already handled the request, its reply still counts.
 ///
-/// A call to an *idempotent* method instead restarts and contacts all members, because other callers may have written
-/// newer values since the earlier replies. Declare a method idempotent whenever it reads stored data. An `each` call
-/// always restarts.
+/// A call to an *idempotent* method instead restarts and contacts all members, because other callers may have
+/// written newer values since the earlier replies. Declare a method idempotent whenever it reads stored data.
+/// An `each` call always restarts.
 ///
 /// # Errors
 ///
-/// Returns the same errors as a [`QuorumFuture`](crate::QuorumFuture). However, a call that cannot reach its quorum
-/// fails only once every node has replied or failed. Until then, a node may still reply with a newer view in which the
-/// call can succeed.
+/// Returns the same errors as a [`QuorumFuture`](crate::QuorumFuture). However, a call that cannot reach its
+/// quorum fails only once every node has replied or failed. Until then, a node may still reply with a newer
+/// view in which the call can succeed.
 ///
 /// # Cancel safety
 ///
@@ -81,26 +81,27 @@ where
     S: ReplySource<Resp>,
     F: FnMut(&Configuration) -> C,
 {
-    /// Waits for successful replies from a majority of the members and, during a change, from a majority of the next
-    /// members. Returns the first reply.
+    /// Waits for successful replies from a majority of the members and, during a change, from a majority of
+    /// the next members. Returns the first reply.
     pub async fn majority(self) -> Result<Resp, QuorumError> {
         // A majority is never empty.
         let first = |mut replies: Successes<Resp>| replies.swap_remove(0).1;
         self.decide(|view| gather(view.quorums(Quorum::Majority)).map(first)).await
     }
 
-    /// Waits for the same replies as [`majority`](Self::majority), and returns the one with the highest timestamp. See
-    /// [`newest`](crate::quorum::newest).
+    /// Waits for the same replies as [`majority`](Self::majority), and returns the one with the highest
+    /// timestamp. See [`newest`](crate::quorum::newest).
     pub async fn newest<T: Ord>(self, timestamp: impl Fn(&Resp) -> T) -> Result<Newest<Resp>, QuorumError> {
         let majority = |view: &View| view.quorums(Quorum::Majority);
         self.decide(|view| newest_of(majority(view), majority(view), &timestamp)).await
     }
 
-    /// Waits until a rule has decided, and returns its output. `rule` is called to create the rule for each view in
-    /// which the call runs.
+    /// Waits until a rule has decided, and returns its output. `rule` is called to create the rule for each
+    /// view in which the call runs.
     ///
-    /// Use quorums from [`View::quorums`]: during a change, they include a quorum of the next members. Pass the same
-    /// quorums to [`Member::quorums`](crate::membership::Member::quorums), so that nodes check them before each change.
+    /// Use quorums from [`View::quorums`]: during a change, they include a quorum of the next members. Pass
+    /// the same quorums to [`Member::quorums`](crate::membership::Member::quorums), so that nodes check them
+    /// before each change.
     pub async fn decide<R: QuorumRule<Resp>>(
         self,
         rule: impl FnMut(&View) -> R,
@@ -112,8 +113,8 @@ where
         Ok(output)
     }
 
-    /// Like [`decide`](Self::decide), but also returns a stream of results from the *stragglers*: the nodes that have
-    /// failed or not yet replied. Dropping the stream does not cancel their calls.
+    /// Like [`decide`](Self::decide), but also returns a stream of results from the *stragglers*: the nodes
+    /// that have failed or not yet replied. Dropping the stream does not cancel their calls.
     ///
     /// Use it to find the nodes that missed a write, as with
     /// [`QuorumFuture::with_stragglers`](crate::QuorumFuture::with_stragglers).
@@ -235,7 +236,8 @@ where
 
         let node = current.nodes.only([reply.node]);
         if is_behind {
-            // Requests with the same order key are handled in order, so the node learns the view before it sees the resent request.
+            // Requests with the same order key are handled in order, so the node learns the view before it
+            // sees the resent request.
             let update = QuorumTarget::quorum_call(&node, &LEARN, (*current.view).clone());
             state.view_updates.push((reply.node, update.order_key(state.facts.order_key).send()));
         }

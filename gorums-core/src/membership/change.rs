@@ -15,7 +15,8 @@ use crate::membership::view::Nodes;
 /// let replace = Change::replace(2, 5, "10.0.0.5:8080");
 /// ```
 ///
-/// A node id is tied to the node's stored data. A node that has lost its data needs a new id, even at its old address.
+/// A node id is tied to the node's stored data. A node that has lost its data needs a new id, even at its old
+/// address.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Change {
     /// The id of the leaving node, or 0 if no node leaves.
@@ -29,8 +30,8 @@ pub struct Change {
 }
 
 impl Change {
-    /// Adds a member, or changes the address of an existing one. To move a member, first stop it and restart it with
-    /// its data at the new address.
+    /// Adds a member, or changes the address of an existing one. To move a member, first stop it and restart
+    /// it with its data at the new address.
     #[expect(clippy::needless_pass_by_value, reason = "strings and socket addresses are given as they are")]
     pub fn join(id: impl AsNodeId, address: impl ToString) -> Self {
         Self { leaves: 0, joins: id.number(), address: address.to_string() }

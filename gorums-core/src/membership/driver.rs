@@ -116,8 +116,8 @@ impl Member {
         }
     }
 
-    /// Finds the newest view, and makes a majority of its members reject requests with older epochs. From then on, no call can
-    /// reach a quorum in an older view.
+    /// Finds the newest view, and makes a majority of its members reject requests with older epochs. From
+    /// then on, no call can reach a quorum in an older view.
     async fn install(&self, deadline: Option<Instant>) -> Result<Current, Status> {
         self.members.discover().await?;
         loop {

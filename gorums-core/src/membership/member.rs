@@ -59,17 +59,17 @@ type Transfer = Box<dyn Fn(Members) -> BoxFuture<'static, Result<(), BoxError>> 
 /// # Ok(()) }
 /// ```
 ///
-/// It guards all of the server's services, including any added later. They handle quorum calls, uploads and `each`
-/// calls made through [`Members`] only if the node is in the caller's epoch. All other calls are handled in any epoch:
-/// calls to a single [`Node`](crate::Node), calls on an ordinary [`Configuration`](crate::Configuration), one-way
-/// messages and streaming calls.
+/// It guards all of the server's services, including any added later. They handle quorum calls, uploads and
+/// `each` calls made through [`Members`] only if the node is in the caller's epoch. All other calls are
+/// handled in any epoch: calls to a single [`Node`](crate::Node), calls on an ordinary
+/// [`Configuration`](crate::Configuration), one-way messages and streaming calls.
 ///
-/// Before the node takes part in a new view, it finishes requests from older views. A handler should therefore stop
-/// when its call is [cancelled](crate::ServerContext::cancelled): one that never stops keeps the node from taking part
-/// in changes.
+/// Before the node takes part in a new view, it finishes requests from older views. A handler should
+/// therefore stop when its call is [cancelled](crate::ServerContext::cancelled): one that never stops keeps
+/// the node from taking part in changes.
 ///
-/// A handler may make calls on [`Members`]. If the membership changes in the meantime, those calls continue in the new
-/// view while the change waits for the handler.
+/// A handler may make calls on [`Members`]. If the membership changes in the meantime, those calls continue
+/// in the new view while the change waits for the handler.
 pub struct Member {
     pub(super) id: u32,
     pub(super) members: Members,
@@ -97,18 +97,18 @@ struct Disk {
 impl Member {
     /// Opens the member with this id (1 to 2^20 - 1). It calls other members through `members`.
     ///
-    /// If `storage` is empty, the node stores `first` and starts with that view. All initial members must pass the same
-    /// view; a node that passes a different one belongs to another cluster. A node joining an existing system passes
-    /// [`View::default()`](View) and learns the view from the others.
+    /// If `storage` is empty, the node stores `first` and starts with that view. All initial members must
+    /// pass the same view; a node that passes a different one belongs to another cluster. A node joining an
+    /// existing system passes [`View::default()`](View) and learns the view from the others.
     ///
-    /// Bootstrap a system only once. If an initial member loses its storage and starts with the first view again, it
-    /// does not notice the loss. If it starts with `View::default()` instead, the others reject it, and you can replace
-    /// it.
+    /// Bootstrap a system only once. If an initial member loses its storage and starts with the first view
+    /// again, it does not notice the loss. If it starts with `View::default()` instead, the others reject it,
+    /// and you can replace it.
     ///
     /// # Errors
     ///
-    /// Fails if the storage cannot be read or written, uses a newer format or holds another program's data. Also fails
-    /// if the view has invalid addresses or belongs to a different cluster than `members`.
+    /// Fails if the storage cannot be read or written, uses a newer format or holds another program's data.
+    /// Also fails if the view has invalid addresses or belongs to a different cluster than `members`.
     pub fn open(
         id: impl AsNodeId,
         members: Members,
@@ -158,21 +158,24 @@ impl Member {
         })
     }
 
-    /// Sets the function that transfers application data to the next members. By default, nothing is transferred.
+    /// Sets the function that transfers application data to the next members. By default, nothing is
+    /// transferred.
     ///
-    /// When `transfer` returns, a majority of the next members must have everything that a majority of the members had
-    /// when it was called. Values written in the meantime reach both majorities, and the transfer must not overwrite
-    /// them with older ones. For a register, it is enough to read the newest value and write it back.
+    /// When `transfer` returns, a majority of the next members must have everything that a majority of the
+    /// members had when it was called. Values written in the meantime reach both majorities, and the transfer
+    /// must not overwrite them with older ones. For a register, it is enough to read the newest value and
+    /// write it back.
     ///
-    /// Make calls with [`Members::call`] on the `Members` passed to the closure. These calls need quorums of both the
-    /// current and the next members. Before handling them, a node finishes requests from older views, whose replies may
-    /// still count towards a quorum. If the order of two calls matters, await the first before making the second.
+    /// Make calls with [`Members::call`] on the `Members` passed to the closure. These calls need quorums of
+    /// both the current and the next members. Before handling them, a node finishes requests from older
+    /// views, whose replies may still count towards a quorum. If the order of two calls matters, await the
+    /// first before making the second.
     ///
-    /// The closure runs on the node coordinating the change. It may run more than once, even concurrently on another
-    /// node. If another node undoes or finishes the change first, the closure's future is dropped.
+    /// The closure runs on the node coordinating the change. It may run more than once, even concurrently on
+    /// another node. If another node undoes or finishes the change first, the closure's future is dropped.
     ///
-    /// If the transfer fails, the change remains in progress. Request it again to finish it, or request the reverse
-    /// change to undo it.
+    /// If the transfer fails, the change remains in progress. Request it again to finish it, or request the
+    /// reverse change to undo it.
     #[must_use]
     pub fn transfer<Fut, E>(mut self, transfer: impl Fn(Members) -> Fut + Send + Sync + 'static) -> Self
     where
@@ -186,15 +189,15 @@ impl Member {
         self
     }
 
-    /// Sets the quorums that the application uses in [`decide`](crate::membership::MembersCall::decide). The default is
-    /// majorities only. Combine several kinds with [`or`](QuorumSystem::or).
+    /// Sets the quorums that the application uses in [`decide`](crate::membership::MembersCall::decide). The
+    /// default is majorities only. Combine several kinds with [`or`](QuorumSystem::or).
     ///
-    /// Each quorum must intersect every other quorum and every majority. Before a change, the node checks this for the
-    /// next members, and rejects the change if two sets do not intersect. The error names them. Unless the quorums only
-    /// count nodes, the check is limited to 20 members.
+    /// Each quorum must intersect every other quorum and every majority. Before a change, the node checks
+    /// this for the next members, and rejects the change if two sets do not intersect. The error names them.
+    /// Unless the quorums only count nodes, the check is limited to 20 members.
     ///
-    /// [`Quorum::Threshold`](crate::Quorum::Threshold) does not grow with the number of members: quorums of 2 intersect
-    /// among 3 nodes, but not among 4. Majorities always do.
+    /// [`Quorum::Threshold`](crate::Quorum::Threshold) does not grow with the number of members: quorums of 2
+    /// intersect among 3 nodes, but not among 4. Majorities always do.
     #[must_use]
     pub fn quorums(mut self, system: impl QuorumSystem + Send + Sync + 'static) -> Self {
         let system: Shared = Arc::new(system);
@@ -202,10 +205,11 @@ impl Member {
         self
     }
 
-    /// Like [`quorums`](Self::quorums), but with separate read and write quorums, such as 3 and 2 out of 4 nodes.
+    /// Like [`quorums`](Self::quorums), but with separate read and write quorums, such as 3 and 2 out of 4
+    /// nodes.
     ///
-    /// Each read quorum must intersect every write quorum, and both must intersect every majority. Two write quorums
-    /// need not intersect: to replace the newest value, read it first.
+    /// Each read quorum must intersect every write quorum, and both must intersect every majority. Two write
+    /// quorums need not intersect: to replace the newest value, read it first.
     #[must_use]
     pub fn read_write_quorums(
         mut self,
@@ -216,9 +220,9 @@ impl Member {
         self
     }
 
-    /// Sets a callback that reports lost storage. It runs if this node bootstrapped a cluster alone and is then called
-    /// by members of another cluster that it bootstrapped earlier. The node rejects those calls regardless, and should
-    /// stop. `notify` must not block for long.
+    /// Sets a callback that reports lost storage. It runs if this node bootstrapped a cluster alone and is
+    /// then called by members of another cluster that it bootstrapped earlier. The node rejects those calls
+    /// regardless, and should stop. `notify` must not block for long.
     #[must_use]
     pub fn on_lost_storage(mut self, notify: impl Fn() + Send + Sync + 'static) -> Self {
         self.on_lost_storage = Some(Box::new(notify));

@@ -46,8 +46,8 @@ const CHANGE_PATIENCE: Duration = Duration::from_secs(3);
 /// # Ok(()) }
 /// ```
 ///
-/// It is cheap to clone, and clones share their connections. When the membership changes, unaffected members keep their
-/// connections and call order. Connections to removed members close.
+/// It is cheap to clone, and clones share their connections. When the membership changes, unaffected members
+/// keep their connections and call order. Connections to removed members close.
 #[derive(Clone)]
 pub struct Members {
     current: Arc<watch::Sender<Current>>,
@@ -108,18 +108,19 @@ fn cluster_metadata(view: &View) -> MetadataMap {
 }
 
 impl Members {
-    /// Creates a handle from *seeds*: nodes that know the current members. The first call learns the members from the
-    /// seeds, and fails if they belong to different clusters. It waits up to a second for unresponsive seeds, or up to
-    /// 100 ms once a majority has replied. The handle queries the seeds again if it later reaches too few members.
+    /// Creates a handle from *seeds*: nodes that know the current members. The first call learns the members
+    /// from the seeds, and fails if they belong to different clusters. It waits up to a second for
+    /// unresponsive seeds, or up to 100 ms once a majority has replied. The handle queries the seeds again if
+    /// it later reaches too few members.
     ///
-    /// The first call also fails if half or more of the seeds do not reply and the view from the others lists their ids
-    /// at different addresses. The seeds that replied may then belong to another cluster. This check is skipped if the
-    /// configuration specifies that view's cluster id.
+    /// The first call also fails if half or more of the seeds do not reply and the view from the others lists
+    /// their ids at different addresses. The seeds that replied may then belong to another cluster. This
+    /// check is skipped if the configuration specifies that view's cluster id.
     ///
     /// Configuration and builder options also apply to members that join later.
     ///
-    /// The configuration's node ids matter only if the nodes' certificates contain ids: a node whose certificate has a
-    /// different id is rejected. In that case, give each node its actual id with
+    /// The configuration's node ids matter only if the nodes' certificates contain ids: a node whose
+    /// certificate has a different id is rejected. In that case, give each node its actual id with
     /// [`node_map`](crate::ConfigurationBuilder::node_map).
     #[expect(clippy::needless_pass_by_value, reason = "the members take its connections over")]
     pub fn new(seeds: Configuration) -> Self {
@@ -139,15 +140,17 @@ impl Members {
     /// Returns the current members and, during a change, the next members. Use this configuration for one-way
     /// messages, streaming calls, and calls to one node.
     ///
-    /// For quorum calls, uploads and `each`, use [`call`](Self::call) instead: on this configuration, they fail after a
-    /// change, because nodes reject their requests. Nodes handle all other calls in any epoch. A call to one
-    /// [`Node`](crate::Node) does not carry an epoch, but a quorum call on [`only`](Configuration::only) one node does.
+    /// For quorum calls, uploads and `each`, use [`call`](Self::call) instead: on this configuration, they
+    /// fail after a change, because nodes reject their requests. Nodes handle all other calls in any epoch. A
+    /// call to one [`Node`](crate::Node) does not carry an epoch, but a quorum call on
+    /// [`only`](Configuration::only) one node does.
     pub fn configuration(&self) -> Configuration {
         self.current.borrow().nodes.clone()
     }
 
-    /// Returns options that ensure a call to a single [`Node`](crate::Node) is handled only by a node in this cluster,
-    /// even if one side has no cluster id yet. Calls on the [configuration](Self::configuration) already use them.
+    /// Returns options that ensure a call to a single [`Node`](crate::Node) is handled only by a node in this
+    /// cluster, even if one side has no cluster id yet. Calls on the [configuration](Self::configuration)
+    /// already use them.
     pub fn cluster_options(&self) -> CallOptions {
         CallOptions::new().metadata(cluster_metadata(&self.current.borrow().view))
     }
@@ -242,14 +245,14 @@ impl Members {
 
     /// Changes the membership and returns the resulting view.
     ///
-    /// The member with the lowest latency coordinates the change. If it fails, the next one takes over. If it has not
-    /// started within 3 s, for example because its disk hangs, the next one is asked as well. If all fail, the request
-    /// is retried if the configuration has a [`Retry`] policy, or if `wait_for_ready` is set and members are down.
-    /// Concurrent changes are applied one at a time.
+    /// The member with the lowest latency coordinates the change. If it fails, the next one takes over. If it
+    /// has not started within 3 s, for example because its disk hangs, the next one is asked as well. If all
+    /// fail, the request is retried if the configuration has a [`Retry`] policy, or if `wait_for_ready` is
+    /// set and members are down. Concurrent changes are applied one at a time.
     ///
-    /// You can request a change as soon as the nodes involved are listening. Before failing a change because nodes
-    /// appear down, a member redials them. It waits for unresponsive nodes for up to a second or a quarter of the
-    /// remaining time, whichever is shorter.
+    /// You can request a change as soon as the nodes involved are listening. Before failing a change because
+    /// nodes appear down, a member redials them. It waits for unresponsive nodes for up to a second or a
+    /// quarter of the remaining time, whichever is shorter.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -262,9 +265,10 @@ impl Members {
     ///
     /// # Errors
     ///
-    /// The error lists why each contacted member failed. If the change is invalid, for example because it replaces a
-    /// node that is not a member, only one member is asked. After a
-    /// [timeout](crate::QuorumErrorKind::DeadlineExceeded), the change may continue: request it again to wait for it.
+    /// The error lists why each contacted member failed. If the change is invalid, for example because it
+    /// replaces a node that is not a member, only one member is asked. After a
+    /// [timeout](crate::QuorumErrorKind::DeadlineExceeded), the change may continue: request it again to wait
+    /// for it.
     ///
     /// # Cancel safety
     ///
@@ -347,13 +351,13 @@ impl Members {
         }
     }
 
-    /// Prepares a quorum call, an upload or an [`each`](crate::ConfigurationExt::each) on the members. `make` receives
-    /// the nodes to contact and builds the call on them. Nothing is sent until you await a terminal method of
-    /// [`MembersCall`].
+    /// Prepares a quorum call, an upload or an [`each`](crate::ConfigurationExt::each) on the members. `make`
+    /// receives the nodes to contact and builds the call on them. Nothing is sent until you await a terminal
+    /// method of [`MembersCall`].
     ///
-    /// If the call discovers different members or a node with an outdated view, `make` runs again with the nodes that
-    /// remain to be contacted. It must therefore create an upload's stream each time, and **the function passed to
-    /// `each` must be safe to repeat**.
+    /// If the call discovers different members or a node with an outdated view, `make` runs again with the
+    /// nodes that remain to be contacted. It must therefore create an upload's stream each time, and **the
+    /// function passed to `each` must be safe to repeat**.
     ///
     /// Because `make` may receive only some of the members, **choose per-node data by node id**, never by a
     /// node's position or the number of nodes. This applies to [`scatter`](crate::scatter), `map_request`,

@@ -18,8 +18,8 @@ const CANNOT_SYNC: [io::ErrorKind; 4] = [
     io::ErrorKind::Unsupported,
 ];
 
-/// Stores the persistent state of a [`Member`](crate::membership::Member): a few hundred bytes, saved a few times per
-/// change.
+/// Stores the persistent state of a [`Member`](crate::membership::Member): a few hundred bytes, saved a few
+/// times per change.
 ///
 /// Use [`File`], or implement this trait for your existing storage. In tests, use [`Memory`].
 ///
@@ -43,21 +43,21 @@ const CANNOT_SYNC: [io::ErrorKind; 4] = [
 /// }
 /// ```
 ///
-/// The methods may block. [`Member::open`](crate::membership::Member::open) calls them directly, and later calls run on
-/// a blocking thread.
+/// The methods may block. [`Member::open`](crate::membership::Member::open) calls them directly, and later
+/// calls run on a blocking thread.
 pub trait Storage: Send + 'static {
     /// Returns the last saved state, or `None` if there is none.
     ///
-    /// The node acts on this state, so it must survive a power failure. If the previous process may have died during
-    /// [`save`](Self::save), sync the state before you return it.
+    /// The node acts on this state, so it must survive a power failure. If the previous process may have died
+    /// during [`save`](Self::save), sync the state before you return it.
     ///
     /// # Errors
     ///
     /// Fails if the state cannot be read. The node then does not start.
     fn load(&mut self) -> io::Result<Option<Vec<u8>>>;
 
-    /// Replaces the saved state. When this returns, the new state must survive a power failure. If the process dies
-    /// before that, either the old or the new state must remain intact.
+    /// Replaces the saved state. When this returns, the new state must survive a power failure. If the
+    /// process dies before that, either the old or the new state must remain intact.
     ///
     /// # Errors
     ///
@@ -92,7 +92,8 @@ impl View {
 /// # Ok::<(), std::io::Error>(())
 /// ```
 ///
-/// It first writes a file with the suffix `.new`, and then renames it, so the old state stays intact until the new one is on disk.
+/// It first writes a file with the suffix `.new`, and then renames it, so the old state stays intact until
+/// the new one is on disk.
 #[derive(Clone, Debug)]
 pub struct File {
     path: PathBuf,

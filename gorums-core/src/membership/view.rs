@@ -13,8 +13,8 @@ pub(crate) type Nodes = BTreeMap<u32, String>;
 
 /// The members of a system at a point in time. Each change creates new views with higher epochs.
 ///
-/// During a change, the view also contains the next members. Every quorum then consists of a quorum of the members and
-/// a quorum of the next members.
+/// During a change, the view also contains the next members. Every quorum then consists of a quorum of the
+/// members and a quorum of the next members.
 ///
 /// ```
 /// use gorums::membership::View;
@@ -25,9 +25,9 @@ pub(crate) type Nodes = BTreeMap<u32, String>;
 /// assert!(!view.is_changing());
 /// ```
 ///
-/// The default view has epoch 0 and no members. It is the view of a node that has not joined a system yet. A view is a
-/// protobuf message, so you can use it in your own messages. Equality compares only epochs and members, because the
-/// [cluster id](Self::cluster_id) can be assigned during an epoch.
+/// The default view has epoch 0 and no members. It is the view of a node that has not joined a system yet. A
+/// view is a protobuf message, so you can use it in your own messages. Equality compares only epochs and
+/// members, because the [cluster id](Self::cluster_id) can be assigned during an epoch.
 #[derive(Clone, prost::Message)]
 #[prost(skip_debug)]
 pub struct View {
@@ -61,8 +61,8 @@ impl View {
         self.cluster.as_slice().try_into().ok().map(ClusterId::from_bytes)
     }
 
-    /// Returns this view with the given cluster id. [Adopt](crate::membership::Members::adopt) it to supply a member's
-    /// missing cluster id when you can prove which cluster it belongs to and gorums cannot.
+    /// Returns this view with the given cluster id. [Adopt](crate::membership::Members::adopt) it to supply a
+    /// member's missing cluster id when you can prove which cluster it belongs to and gorums cannot.
     #[must_use]
     pub fn with_cluster_id(self, id: ClusterId) -> Self {
         Self { cluster: id.to_bytes().to_vec(), ..self }

@@ -19,9 +19,9 @@ static ONE_IN: AtomicU32 = AtomicU32::new(1);
 
 /// Makes gorums histograms record a random sample of one in `n` durations. By default, all are recorded.
 ///
-/// Histograms account for most of the cost of metrics. Sampling keeps quantiles valid but divides `_count` and
-/// `_sum` by `n`, so compute rates from the counters, which stay exact. Like the recorder, this setting is
-/// process-wide. 0 is treated as 1.
+/// Histograms account for most of the cost of metrics. Sampling keeps quantiles valid but divides `_count`
+/// and `_sum` by `n`, so compute rates from the counters, which stay exact. Like the recorder, this setting
+/// is process-wide. 0 is treated as 1.
 ///
 /// ```
 /// // At 100,000 calls per second, each histogram still gets 3,000 samples per second.

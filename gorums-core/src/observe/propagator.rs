@@ -3,15 +3,16 @@
 use tonic::metadata::MetadataMap;
 use tracing::Span;
 
-/// Propagates trace context by injecting a span's context into request metadata and extracting it on the server.
+/// Propagates trace context by injecting a span's context into request metadata and extracting it on the
+/// server.
 ///
-/// gorums uses [`tracing`] spans, which have no identity outside their process. A tracing system such as OpenTelemetry
-/// gives them one, and a propagator transmits it. Pass the propagator to
+/// gorums uses [`tracing`] spans, which have no identity outside their process. A tracing system such as
+/// OpenTelemetry gives them one, and a propagator transmits it. Pass the propagator to
 /// [`ConfigurationBuilder::propagator`](crate::ConfigurationBuilder::propagator) for calls, and to
 /// [`TraceHandlers::propagator`](crate::TraceHandlers::propagator) for handlers.
 ///
-/// Without a propagator, `traceparent` and `tracestate` are still forwarded: a handler's calls inherit them from its
-/// request unless they set their own.
+/// Without a propagator, `traceparent` and `tracestate` are still forwarded: a handler's calls inherit them
+/// from its request unless they set their own.
 ///
 /// ```
 /// use gorums::{MetadataMap, Propagator};
@@ -104,16 +105,17 @@ use tracing::Span;
 /// # Ok(()) }
 /// ```
 ///
-/// This setup relies on the OpenTelemetry layer's context activation, which is on by default. If that layer filters out gorums
-/// spans, create the spans for [detached](crate::ServerContext::detach) work in the handler, and attach them with `instrument`.
+/// This setup relies on the OpenTelemetry layer's context activation, which is on by default. If that layer
+/// filters out gorums spans, create the spans for [detached](crate::ServerContext::detach) work in the
+/// handler, and attach them with `instrument`.
 pub trait Propagator: Send + Sync + 'static {
     /// Writes the context of `span` into the metadata of a call that is about to be sent.
     ///
-    /// `span` is the call's span. If no subscriber enables that span, it is the caller's current span, or a disabled
-    /// one.
+    /// `span` is the call's span. If no subscriber enables that span, it is the caller's current span, or a
+    /// disabled one.
     fn inject(&self, span: &Span, metadata: &mut MetadataMap);
 
-    /// Reads the context from a request's metadata before its handler runs in `span`. It can make the caller's span the
-    /// parent of `span`.
+    /// Reads the context from a request's metadata before its handler runs in `span`. It can make the
+    /// caller's span the parent of `span`.
     fn extract(&self, metadata: &MetadataMap, span: &Span);
 }

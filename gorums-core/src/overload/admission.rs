@@ -173,7 +173,8 @@ impl AdmissionGateState {
         let chance =
             (wait.div_duration_f64(time) - REFUSAL_RAMP.start) / (REFUSAL_RAMP.end - REFUSAL_RAMP.start);
 
-        // Seed the random draw from the wait and a counter, so that tests on a paused clock stay reproducible.
+        // Seed the random draw from the wait and a counter, so that tests on a paused clock stay
+        // reproducible.
         self.random_draw_count += 1;
         let seed = u64::from(wait.subsec_nanos()) << 32 ^ self.random_draw_count;
         let draw = fastrand::Rng::with_seed(seed).f64();
@@ -216,8 +217,8 @@ impl Ticket {
         (timeout / TIMEOUT_TO_REFUSAL_DELAY_RATIO).min(MAX_REFUSAL_DELAY)
     }
 
-    /// Returns whether a retry is allowed. It is charged to the retry budget only if the node reports a queueing
-    /// delay, or this process has detected overload.
+    /// Returns whether a retry is allowed. It is charged to the retry budget only if the node reports a
+    /// queueing delay, or this process has detected overload.
     pub(crate) fn try_take_retry_token(&self, node_reports_wait: bool) -> bool {
         let mut state = self.gate.lock();
         if !node_reports_wait && !state.meter.is_overloaded() {

@@ -241,8 +241,8 @@ impl Permit {
         Ok(Some(charge))
     }
 
-    /// Charges `bytes` to the peer until the returned guard is dropped. Returns `None` if the server has no memory
-    /// limit.
+    /// Charges `bytes` to the peer until the returned guard is dropped. Returns `None` if the server has no
+    /// memory limit.
     pub(crate) fn charge_memory(self: &Arc<Self>, holder: MemoryHolder, bytes: usize) -> Option<Charge> {
         self.access.limits?.memory?;
         let mut charge = Charge { permit: self.clone(), holder, bytes: 0 };

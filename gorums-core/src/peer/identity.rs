@@ -97,16 +97,16 @@ impl FromStr for Token {
 
 /// The identity a server reports when it accepts a stream.
 ///
-/// A client rejects a server that has an unexpected node id or cluster id, or that it already reaches at another
-/// address. If all servers report their identities, no call counts a server twice or mixes two clusters, even if a
-/// server moves to another address during the call. In detail:
+/// A client rejects a server that has an unexpected node id or cluster id, or that it already reaches at
+/// another address. If all servers report their identities, no call counts a server twice or mixes two
+/// clusters, even if a server moves to another address during the call. In detail:
 ///
-/// - A client that has only a list of addresses numbers the nodes by position, and does not compare these numbers with
-///   the servers' ids.
-/// - A non-member client without a cluster id may dial a member of a system under any id except another member's. Given
-///   members 1, 2 and 3, it may dial member 1 as node 101, but not as node 2.
-/// - A client without a cluster id may find servers from two clusters in its list. If one cluster answers at more than
-///   half of the addresses, the client uses that cluster. Otherwise, it rejects both.
+/// - A client that has only a list of addresses numbers the nodes by position, and does not compare these
+///   numbers with the servers' ids.
+/// - A non-member client without a cluster id may dial a member of a system under any id except another
+///   member's. Given members 1, 2 and 3, it may dial member 1 as node 101, but not as node 2.
+/// - A client without a cluster id may find servers from two clusters in its list. If one cluster answers at
+///   more than half of the addresses, the client uses that cluster. Otherwise, it rejects both.
 ///
 /// ```
 /// # fn show(node: gorums::Node) {

@@ -32,7 +32,8 @@ pub struct Agreed<K, Resp = K> {
     pub votes: Successes<Resp>,
 }
 
-/// Waits until the nodes with equal replies form a quorum of `system`. Fails as soon as no value can reach a quorum.
+/// Waits until the nodes with equal replies form a quorum of `system`. Fails as soon as no value can reach a
+/// quorum.
 ///
 /// `matching(n).and(gather(system))` is weaker: its quorum may include nodes that disagree.
 pub fn agreement<S: QuorumSystem, Resp: Clone + PartialEq>(

@@ -7,8 +7,8 @@ use crate::id::NodeId;
 use crate::quorum::rule::{QuorumRule, Reason, Verdict};
 use crate::quorum::tally::{Outcome, Quorum, Tally};
 
-/// The rule behind `majority()` and the other counting terminals. It waits for enough successful replies, and outputs
-/// the first.
+/// The rule behind `majority()` and the other counting terminals. It waits for enough successful replies, and
+/// outputs the first.
 #[derive(Clone, Debug)]
 pub struct FirstReply<Resp> {
     count: Count,

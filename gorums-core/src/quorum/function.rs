@@ -140,8 +140,8 @@ pub enum Decision<T> {
     Impossible,
 }
 
-/// The return type of a closure used as a [`QuorumFunction`]: a [`Decision`], or an `Option` where `None` means
-/// [`Pending`](Decision::Pending).
+/// The return type of a closure used as a [`QuorumFunction`]: a [`Decision`], or an `Option` where `None`
+/// means [`Pending`](Decision::Pending).
 pub trait IntoDecision {
     /// The result of the call.
     type Output;
@@ -168,9 +168,9 @@ impl<T> IntoDecision for Option<T> {
 
 /// Decides a quorum call's outcome. It is called after each reply, with all replies so far.
 ///
-/// Any function or closure from `&mut ReplySet<Resp>` to an `Option` is a quorum function. It returns `None` while it
-/// needs more replies. If it still returns `None` when every node has answered, the call fails. To fail the call
-/// earlier, return a [`Decision`] instead.
+/// Any function or closure from `&mut ReplySet<Resp>` to an `Option` is a quorum function. It returns `None`
+/// while it needs more replies. If it still returns `None` when every node has answered, the call fails. To
+/// fail the call earlier, return a [`Decision`] instead.
 ///
 /// ```
 /// use gorums::ReplySet;
@@ -206,7 +206,8 @@ impl<Resp, D: IntoDecision, F: FnMut(&mut ReplySet<Resp>) -> D> QuorumFunction<R
     }
 }
 
-/// The [rule](QuorumRule) that runs a quorum function, created by [`QuorumCall::quorum`](crate::QuorumCall::quorum).
+/// The [rule](QuorumRule) that runs a quorum function, created by
+/// [`QuorumCall::quorum`](crate::QuorumCall::quorum).
 #[derive(Debug)]
 pub struct FunctionRule<Resp, F: QuorumFunction<Resp>> {
     function: F,

@@ -39,8 +39,8 @@ pub fn any<Resp>() -> Gather<Quorum, Resp> {
     gather(Quorum::First)
 }
 
-/// Waits for successful replies from more than half of the nodes, and returns all of them. The `majority()` terminal
-/// returns only the first.
+/// Waits for successful replies from more than half of the nodes, and returns all of them. The `majority()`
+/// terminal returns only the first.
 ///
 /// ```
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }

@@ -3,8 +3,8 @@
 use crate::id::NodeId;
 use crate::quorum::system::QuorumSystem;
 
-/// The maximum number of common nodes to search. The search tries every way to split them in two, which is about a
-/// million ways for 20 nodes.
+/// The maximum number of common nodes to search. The search tries every way to split them in two, which is
+/// about a million ways for 20 nodes.
 const MAX_COMMON_NODES: usize = 20;
 
 /// Two quorums that have no node in common.
@@ -34,8 +34,8 @@ pub struct TooManyNodes {
 /// Looks for a quorum of one system that does not intersect a quorum of another. Returns `None` if all of
 /// them intersect.
 ///
-/// Pass each system with the nodes of its configuration. The two lists can be identical, or describe the membership
-/// before and after a change.
+/// Pass each system with the nodes of its configuration. The two lists can be identical, or describe the
+/// membership before and after a change.
 ///
 /// ```
 /// use gorums::quorum::disjoint_quorums;
@@ -48,8 +48,8 @@ pub struct TooManyNodes {
 /// # Ok::<(), gorums::quorum::TooManyNodes>(())
 /// ```
 ///
-/// Systems that only [count](QuorumSystem::count_among) are checked arithmetically, at any size. For others, this tries
-/// every partition of the common nodes into two sets. With 20 common nodes, it may take a second.
+/// Systems that only [count](QuorumSystem::count_among) are checked arithmetically, at any size. For others,
+/// this tries every partition of the common nodes into two sets. With 20 common nodes, it may take a second.
 ///
 /// # Errors
 ///
@@ -114,8 +114,8 @@ fn divide(sides: &mut [Side<'_>; 2], rest: &[NodeId]) -> bool {
     false
 }
 
-/// A pair of read and write quorum systems in which every write quorum is known to intersect every read quorum and
-/// every other write quorum.
+/// A pair of read and write quorum systems in which every write quorum is known to intersect every read
+/// quorum and every other write quorum.
 ///
 /// ```
 /// use gorums::NodeId;
@@ -152,8 +152,8 @@ pub enum NoReadWrite {
 }
 
 impl<R: QuorumSystem, W: QuorumSystem> ReadWrite<R, W> {
-    /// Checks that, for the given nodes, each read quorum intersects each write quorum, and that write quorums
-    /// intersect each other.
+    /// Checks that, for the given nodes, each read quorum intersects each write quorum, and that write
+    /// quorums intersect each other.
     ///
     /// # Errors
     ///

@@ -62,8 +62,8 @@ pub fn matching_by<F: Fn(&Resp) -> K, K: PartialEq, Resp>(needed: usize, key: F)
 
 /// Waits for replies with equal hashes from `needed` nodes; 0 counts as 1. Use it for large replies.
 ///
-/// The hash uses a random key that no node knows, so a malicious node cannot craft a collision with another reply. To
-/// compare hashes computed by the nodes, use [`matching_by`].
+/// The hash uses a random key that no node knows, so a malicious node cannot craft a collision with another
+/// reply. To compare hashes computed by the nodes, use [`matching_by`].
 pub fn matching_by_hash<Resp: Hash>(needed: usize) -> Matching<impl Fn(&Resp) -> u64, u64, Resp> {
     let hasher = RandomState::new();
     matching_by(needed, move |reply: &Resp| hasher.hash_one(reply))

@@ -13,7 +13,8 @@ use crate::quorum::rule::{QuorumRule, Verdict};
 use crate::quorum::system::QuorumSystem;
 use crate::quorum::tally::Quorum;
 
-/// A reply that carries a version, which the [`newest`](crate::QuorumCall::newest) terminal uses to compare replies.
+/// A reply that carries a version, which the [`newest`](crate::QuorumCall::newest) terminal uses to compare
+/// replies.
 ///
 /// ```
 /// use gorums::Versioned;
@@ -40,8 +41,8 @@ use crate::quorum::tally::Quorum;
 /// # Ok(()) }
 /// ```
 ///
-/// Implement it for any reply type, including types generated from a `.proto` file. Different values must have
-/// different versions. If several writers may choose the same number, pair it with the writer's id.
+/// Implement it for any reply type, including types generated from a `.proto` file. Different values must
+/// have different versions. If several writers may choose the same number, pair it with the writer's id.
 #[diagnostic::on_unimplemented(
     message = "cannot tell which of two `{Self}` values is newer",
     label = "has no version",
@@ -75,8 +76,8 @@ pub struct NewestRule<R, W, F, Resp> {
 
 /// Waits for successful replies from a majority of the nodes, and returns the one with the highest timestamp.
 ///
-/// If the reply type implements [`Versioned`], the [`newest`](crate::QuorumCall::newest) terminal does the same without
-/// a closure. Use this rule for other types, or to learn which nodes hold the value.
+/// If the reply type implements [`Versioned`], the [`newest`](crate::QuorumCall::newest) terminal does the
+/// same without a closure. Use this rule for other types, or to learn which nodes hold the value.
 ///
 /// ```
 /// # #[derive(Clone)] struct Value { version: u64, writer: u32 }
@@ -93,14 +94,14 @@ pub struct NewestRule<R, W, F, Resp> {
 /// # Ok(()) }
 /// ```
 ///
-/// Different values must have different timestamps. If several writers may choose the same number, pair it with the
-/// writer's id.
+/// Different values must have different timestamps. If several writers may choose the same number, pair it
+/// with the writer's id.
 pub fn newest<F: Fn(&Resp) -> T, T: Ord, Resp>(timestamp: F) -> NewestRule<Quorum, Quorum, F, Resp> {
     newest_of(Quorum::Majority, Quorum::Majority, timestamp)
 }
 
-/// Like [`newest`], but with custom quorums: waits for a `read` quorum, and finds values that were written to a `write`
-/// quorum. [`ReadWrite`](crate::quorum::ReadWrite) checks that these quorums intersect.
+/// Like [`newest`], but with custom quorums: waits for a `read` quorum, and finds values that were written to
+/// a `write` quorum. [`ReadWrite`](crate::quorum::ReadWrite) checks that these quorums intersect.
 pub fn newest_of<R, W, F, T, Resp>(read: R, write: W, timestamp: F) -> NewestRule<R, W, F, Resp>
 where
     R: QuorumSystem,
@@ -119,14 +120,15 @@ pub struct Newest<Resp> {
     pub value: Resp,
     /// The nodes that replied with this timestamp, in order of arrival.
     pub holders: Vec<NodeId>,
-    /// Whether the value might not yet be stored on a quorum. If so, another reader may still get an older one, unless
-    /// you [write the value back](Self::write_back) first.
+    /// Whether the value might not yet be stored on a quorum. If so, another reader may still get an older
+    /// one, unless you [write the value back](Self::write_back) first.
     pub needs_write_back: bool,
 }
 
 impl<Resp: Clone> Newest<Resp> {
-    /// Returns the value once a quorum holds it. If that is not certain yet, calls `write`, which must write the value
-    /// to a quorum. Its calls are [essential](crate::CallOptions::essential), because the read was already admitted.
+    /// Returns the value once a quorum holds it. If that is not certain yet, calls `write`, which must write
+    /// the value to a quorum. Its calls are [essential](crate::CallOptions::essential), because the read was
+    /// already admitted.
     ///
     /// # Errors
     ///
@@ -196,7 +198,8 @@ impl_debug! { NewestRule<R: Debug, W: Debug, F, Resp>, |rule| write = rule.write
 
 type VersionOf<Resp> = fn(&Resp) -> <Resp as Versioned>::Version;
 
-/// The rule behind the [`newest`](crate::QuorumCall::newest) terminal. It outputs the newest reply from a quorum.
+/// The rule behind the [`newest`](crate::QuorumCall::newest) terminal. It outputs the newest reply from a
+/// quorum.
 #[derive(Clone, Debug)]
 pub struct NewestReply<Resp: Versioned> {
     rule: NewestRule<Quorum, Quorum, VersionOf<Resp>, Resp>,

@@ -55,8 +55,8 @@ impl Outstanding {
         Reason::NoQuorum { failed, class }
     }
 
-    /// Returns the error class for a quorum that has become impossible, based on which failures would have to clear
-    /// for a retry to succeed.
+    /// Returns the error class for a quorum that has become impossible, based on which failures would have to
+    /// clear for a retry to succeed.
     ///
     /// `would_suffice` returns whether replies from the given nodes would complete the quorum.
     pub(super) fn class(&self, would_suffice: &dyn Fn(&[NodeId]) -> bool) -> ErrorClass {

@@ -22,8 +22,9 @@ struct Set<R> {
 
 /// Runs a rule for each set of nodes, and waits until each has decided or failed. Sets may overlap.
 ///
-/// The output contains one result per set, in order. **Check each of them:** the call succeeds even if all sets fail. A
-/// node that is in a set but not in the call counts as failed, so that it does not shrink the quorum.
+/// The output contains one result per set, in order. **Check each of them:** the call succeeds even if all
+/// sets fail. A node that is in a set but not in the call counts as failed, so that it does not shrink the
+/// quorum.
 ///
 /// # Memory
 ///

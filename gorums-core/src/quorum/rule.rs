@@ -35,8 +35,9 @@ pub enum Verdict {
 
 /// Decides a call's outcome, one reply at a time.
 ///
-/// Each call needs its own rule. `call.decide(rule)` first passes the nodes to the rule, and then each reply in order
-/// of arrival. When the rule has decided, the call returns its output. You can do the same in a test:
+/// Each call needs its own rule. `call.decide(rule)` first passes the nodes to the rule, and then each reply
+/// in order of arrival. When the rule has decided, the call returns its output. You can do the same in a
+/// test:
 ///
 /// ```
 /// use gorums::NodeId;
@@ -54,8 +55,9 @@ pub enum Verdict {
 /// Calls and combinators rely on every implementation upholding these invariants:
 ///
 /// - It counts the first reply from each node passed to `begin`, and ignores all others.
-/// - Once it returns a verdict other than [`Undecided`](Verdict::Undecided), it keeps returning that verdict. Later
-///   replies during a [grace period](crate::QuorumFuture::grace) may improve the output, but never remove it.
+/// - Once it returns a verdict other than [`Undecided`](Verdict::Undecided), it keeps returning that verdict.
+///   Later replies during a [grace period](crate::QuorumFuture::grace) may improve the output, but never
+///   remove it.
 /// - It has an output if and only if the verdict is [`Decided`](Verdict::Decided).
 ///
 /// This rule requires the leader to succeed. Use it as `Leader(id, Verdict::Undecided).and(majority())`:
@@ -108,8 +110,8 @@ pub trait QuorumRule<Resp> {
     /// Called once with the call's nodes, before any replies.
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict;
 
-    /// Called for each reply or failure. A node that the caller excluded counts as a failure here, because it will not
-    /// reply.
+    /// Called for each reply or failure. A node that the caller excluded counts as a failure here, because it
+    /// will not reply.
     fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict;
 
     /// Returns the result, if the rule has decided.
@@ -139,9 +141,9 @@ pub trait QuorumRule<Resp> {
     /// Returns a rule that decides when both rules have decided, and fails as soon as either fails. The
     /// output is a pair.
     ///
-    /// Each rule decides independently. If two rules contradict each other, for example by matching on different keys,
-    /// this may be noticed only when the last node has replied. They may also count different nodes: for equal replies
-    /// from a quorum, use [`agreement`](crate::quorum::agreement()).
+    /// Each rule decides independently. If two rules contradict each other, for example by matching on
+    /// different keys, this may be noticed only when the last node has replied. They may also count different
+    /// nodes: for equal replies from a quorum, use [`agreement`](crate::quorum::agreement()).
     fn and<B: QuorumRule<Resp>>(self, other: B) -> And<Self, B>
     where
         Self: Sized,
@@ -150,8 +152,8 @@ pub trait QuorumRule<Resp> {
         And::new(self, other)
     }
 
-    /// Returns a rule that decides as soon as either rule decides, and fails when both have failed. If both decide on
-    /// the same reply, the first rule wins. The output is a [`OneOf`](crate::quorum::OneOf).
+    /// Returns a rule that decides as soon as either rule decides, and fails when both have failed. If both
+    /// decide on the same reply, the first rule wins. The output is a [`OneOf`](crate::quorum::OneOf).
     fn or<B: QuorumRule<Resp>>(self, other: B) -> Or<Self, B>
     where
         Self: Sized,

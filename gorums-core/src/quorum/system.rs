@@ -33,8 +33,8 @@ pub trait QuorumSystem {
         None
     }
 
-    /// Like [`counts`](Self::counts), but for a quorum size that depends on the number of `nodes`. Returns more than
-    /// `nodes` if no quorum exists, or `None` if it matters which nodes reply.
+    /// Like [`counts`](Self::counts), but for a quorum size that depends on the number of `nodes`. Returns
+    /// more than `nodes` if no quorum exists, or `None` if it matters which nodes reply.
     fn count_among(&self, nodes: usize) -> Option<usize> {
         self.counts().map(|quorum| quorum.needed(nodes))
     }
@@ -98,8 +98,8 @@ impl QuorumSystem for Quorum {
 
 /// Quorums for nodes that may lie: any two quorums have a correct node in common.
 ///
-/// With n nodes, a quorum needs more than (n + f) / 2 of them: for example, 2f + 1 of 3f + 1 nodes. With fewer than
-/// 3f + 1 nodes, there is no quorum.
+/// With n nodes, a quorum needs more than (n + f) / 2 of them: for example, 2f + 1 of 3f + 1 nodes. With
+/// fewer than 3f + 1 nodes, there is no quorum.
 ///
 /// ```
 /// use gorums::NodeId;
@@ -111,8 +111,8 @@ impl QuorumSystem for Quorum {
 /// assert!(!one_lies.is_quorum(&nodes, &|node| node.get() <= 2));
 /// ```
 ///
-/// This is a dissemination quorum system, as defined in "Byzantine Quorum Systems" (Malkhi, Reiter, Distributed
-/// Computing 1998).
+/// This is a dissemination quorum system, as defined in "Byzantine Quorum Systems" (Malkhi, Reiter,
+/// Distributed Computing 1998).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Byzantine {
     /// The number of nodes that may lie (f).
@@ -143,8 +143,8 @@ impl QuorumSystem for Byzantine {
 /// assert!(!votes.is_quorum(&nodes, &|node| node.get() > 1));
 /// ```
 ///
-/// Nodes without a weight, or with weight 0, are witnesses that never count towards a quorum. Based on "Weighted Voting
-/// for Replicated Data" (Gifford, SOSP 1979).
+/// Nodes without a weight, or with weight 0, are witnesses that never count towards a quorum. Based on
+/// "Weighted Voting for Replicated Data" (Gifford, SOSP 1979).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Weighted {
     weights: BTreeMap<NodeId, u64>,
@@ -152,8 +152,8 @@ pub struct Weighted {
 }
 
 impl Weighted {
-    /// Creates a system whose quorums need more than half of the total weight. If a node is listed more than once, its
-    /// last weight is used.
+    /// Creates a system whose quorums need more than half of the total weight. If a node is listed more than
+    /// once, its last weight is used.
     pub fn new(weights: impl IntoIterator<Item = (NodeId, u64)>) -> Self {
         let weights = BTreeMap::from_iter(weights);
         let total: u128 = weights.values().copied().map(u128::from).sum();
@@ -205,8 +205,9 @@ impl QuorumSystem for Quorums {
     }
 }
 
-/// Nodes arranged in rows and columns. Each row intersects each column, so a reader that queries a row sees what was
-/// written to a column. If writes must also intersect each other, write to `grid.rows().and(grid.columns())`.
+/// Nodes arranged in rows and columns. Each row intersects each column, so a reader that queries a row sees
+/// what was written to a column. If writes must also intersect each other, write to
+/// `grid.rows().and(grid.columns())`.
 ///
 /// ```
 /// # trait Register {
@@ -230,7 +231,8 @@ pub struct Grid {
     rows: Vec<Vec<NodeId>>,
 }
 
-/// The nodes do not form a grid. A grid needs at least one row, non-empty rows of equal length, and no duplicate nodes.
+/// The nodes do not form a grid. A grid needs at least one row, non-empty rows of equal length, and no
+/// duplicate nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a grid needs non-empty rows of equal length, with no duplicate nodes")]
 pub struct NoGrid;

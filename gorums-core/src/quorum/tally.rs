@@ -16,8 +16,8 @@ pub enum Quorum {
     Majority,
     /// Every node. An empty configuration never reaches this or any other quorum.
     All,
-    /// The given number of nodes; 0 counts as 1, because a call needs a reply to return. If the configuration has fewer
-    /// nodes, the quorum can never be reached.
+    /// The given number of nodes; 0 counts as 1, because a call needs a reply to return. If the configuration
+    /// has fewer nodes, the quorum can never be reached.
     Threshold(usize),
 }
 

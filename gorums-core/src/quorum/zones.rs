@@ -7,15 +7,16 @@ use crate::quorum::system::QuorumSystem;
 
 /// Maps each node to a failure domain: a zone, rack or region.
 ///
-/// For nested domains, create one `Zones` per level and combine their systems with [`and`](QuorumSystem::and).
+/// For nested domains, create one `Zones` per level and combine their systems with
+/// [`and`](QuorumSystem::and).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Zones {
     zones: Vec<Vec<NodeId>>,
 }
 
 impl Zones {
-    /// Assigns nodes to zones. Unlisted nodes never count towards a quorum. If a node is listed more than once, its
-    /// last zone is used.
+    /// Assigns nodes to zones. Unlisted nodes never count towards a quorum. If a node is listed more than
+    /// once, its last zone is used.
     pub fn new<Z: Ord>(nodes: impl IntoIterator<Item = (NodeId, Z)>) -> Self {
         let mut zones = BTreeMap::<Z, Vec<_>>::new();
         for (node, zone) in BTreeMap::from_iter(nodes) {
@@ -69,8 +70,8 @@ pub struct Transversals<S> {
 }
 
 impl<S: QuorumSystem> Transversals<S> {
-    /// Derives read quorums from `write`. `nodes` must list every node that receives writes, even if you read from a
-    /// subset, or reads could miss writes.
+    /// Derives read quorums from `write`. `nodes` must list every node that receives writes, even if you read
+    /// from a subset, or reads could miss writes.
     pub fn new(write: S, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let mut seen = BTreeSet::new();
         Self { write, nodes: nodes.into_iter().filter(|node| seen.insert(*node)).collect() }

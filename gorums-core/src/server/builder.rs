@@ -90,16 +90,18 @@ impl ServerBuilder {
         }
     }
 
-    /// Makes this server a member of a system, with the id `own`. `members` lists all member ids, including `own`.
+    /// Makes this server a member of a system, with the id `own`. `members` lists all member ids, including
+    /// `own`.
     ///
     /// If the server has a [`Member`](crate::membership::Member) service, its views replace `members`.
     ///
-    /// A client that connects as another member appears among the [peers](crate::ServerHandle::peers), and so does this
-    /// server itself. Without mutual TLS, the server trusts the id a client claims.
+    /// A client that connects as another member appears among the [peers](crate::ServerHandle::peers), and so
+    /// does this server itself. Without mutual TLS, the server trusts the id a client claims.
     ///
     /// # Errors
     ///
-    /// [`ServerError::BadId`] if an id is outside the range 1 to 2^20 - 1, or if `own` is not one of the members.
+    /// [`ServerError::BadId`] if an id is outside the range 1 to 2^20 - 1, or if `own` is not one of the
+    /// members.
     pub fn membership<I: AsNodeId>(
         mut self,
         own: impl AsNodeId,
@@ -167,9 +169,9 @@ impl ServerBuilder {
 
     /// Publishes this server's metrics through the [`metrics`] crate, with `name` as the `server` label.
     ///
-    /// This adds an interceptor, which measures the handlers and any interceptors added after it. Gauges are published
-    /// every `interval`, and set to 0 when the server stops. The guide lists the metrics under "Observability"; their
-    /// names are stable.
+    /// This adds an interceptor, which measures the handlers and any interceptors added after it. Gauges are
+    /// published every `interval`, and set to 0 when the server stops. The guide lists the metrics under
+    /// "Observability"; their names are stable.
     ///
     /// Install the recorder before you call this.
     #[cfg(feature = "_metrics")]
@@ -180,9 +182,9 @@ impl ServerBuilder {
         self.interceptor(crate::MeasureHandlers::new(name))
     }
 
-    /// Pings each client every `interval`, unless its connection is busy, and closes the connection if the client then
-    /// stays silent for `timeout`. Defaults to 10 s and 3 s. A plain gRPC client gets more time while replies may still
-    /// be in flight.
+    /// Pings each client every `interval`, unless its connection is busy, and closes the connection if the
+    /// client then stays silent for `timeout`. Defaults to 10 s and 3 s. A plain gRPC client gets more time
+    /// while replies may still be in flight.
     #[must_use]
     pub fn keepalive(mut self, interval: Duration, timeout: Duration) -> Self {
         self.transport.keepalive_interval = interval;
@@ -193,8 +195,9 @@ impl ServerBuilder {
 
     /// Sets the maximum size in bytes of incoming and outgoing messages. Defaults to 4 MiB.
     ///
-    /// A larger request fails with `OUT_OF_RANGE`, and its handler does not run. A request over 64 times the limit
-    /// terminates its stream and all calls on it. A plain gRPC call fails with `RESOURCE_EXHAUSTED` instead.
+    /// A larger request fails with `OUT_OF_RANGE`, and its handler does not run. A request over 64 times the
+    /// limit terminates its stream and all calls on it. A plain gRPC call fails with `RESOURCE_EXHAUSTED`
+    /// instead.
     #[must_use]
     pub fn max_message_size(mut self, bytes: usize) -> Self {
         self.transport.max_message_size = bytes;
@@ -202,28 +205,28 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets the maximum size in bytes of incoming metadata. Defaults to 16 KiB. A request over the limit fails with
-    /// `OUT_OF_RANGE`, or with `RESOURCE_EXHAUSTED` if it is a plain gRPC call.
+    /// Sets the maximum size in bytes of incoming metadata. Defaults to 16 KiB. A request over the limit
+    /// fails with `OUT_OF_RANGE`, or with `RESOURCE_EXHAUSTED` if it is a plain gRPC call.
     ///
-    /// The limit applies to connection metadata and to each request's metadata. The size includes names, values, and 32
-    /// bytes per entry, as for HTTP/2 headers.
+    /// The limit applies to connection metadata and to each request's metadata. The size includes names,
+    /// values, and 32 bytes per entry, as for HTTP/2 headers.
     #[must_use]
     pub fn max_metadata_size(mut self, bytes: usize) -> Self {
         self.transport.max_metadata_size = bytes;
         self
     }
 
-    /// Limits how many handlers of a method run concurrently, across all clients. `method` is the full name, such as
-    /// `storage.Storage.Write`; an unknown name logs a warning. By default there is no limit.
+    /// Limits how many handlers of a method run concurrently, across all clients. `method` is the full name,
+    /// such as `storage.Storage.Write`; an unknown name logs a warning. By default there is no limit.
     ///
-    /// Use this instead of a semaphore in the handler. Excess requests queue in arrival order, and are dropped if they
-    /// are cancelled or expire while queued, so the server wastes no work on them.
+    /// Use this instead of a semaphore in the handler. Excess requests queue in arrival order, and are
+    /// dropped if they are cancelled or expire while queued, so the server wastes no work on them.
     ///
-    /// A queued request for a `concurrent` or `parallel` method releases its turn, so later requests from its sender
-    /// may start first. A queued request for any other method keeps its turn. A handler counts towards the limit until
-    /// it returns, even while it awaits a call. If members call this method on one another, use a separate
-    /// [order key](crate::CallOptions::order_key) for the calls its handlers make. Otherwise, those calls can queue
-    /// behind a request that is waiting for them.
+    /// A queued request for a `concurrent` or `parallel` method releases its turn, so later requests from its
+    /// sender may start first. A queued request for any other method keeps its turn. A handler counts towards
+    /// the limit until it returns, even while it awaits a call. If members call this method on one another,
+    /// use a separate [order key](crate::CallOptions::order_key) for the calls its handlers make. Otherwise,
+    /// those calls can queue behind a request that is waiting for them.
     ///
     /// ```
     /// // More than four concurrent writers would not improve disk throughput.
@@ -235,15 +238,16 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets whether to drop a handler when its deadline passes or its caller cancels or disconnects, as tonic does. By
-    /// default, the handler is only [notified](crate::ServerContext::cancelled); if it never returns, it holds its turn
-    /// and its concurrency slot forever.
+    /// Sets whether to drop a handler when its deadline passes or its caller cancels or disconnects, as tonic
+    /// does. By default, the handler is only [notified](crate::ServerContext::cancelled); if it never
+    /// returns, it holds its turn and its concurrency slot forever.
     ///
-    /// Enable this only if handlers can safely stop at any `await`, and [detach](crate::ServerContext::detach) work
-    /// that must finish. An [interceptor](crate::Interceptor) is dropped only if it has not yet called `next.run`.
-    /// Interceptors that wrap a dropped handler or interceptor receive an error and run to completion, so put a timeout
-    /// on anything they await after `next.run`. One-way handlers are never dropped, and idempotent handlers survive a
-    /// disconnect unless they stream replies.
+    /// Enable this only if handlers can safely stop at any `await`, and
+    /// [detach](crate::ServerContext::detach) work that must finish. An [interceptor](crate::Interceptor) is
+    /// dropped only if it has not yet called `next.run`. Interceptors that wrap a dropped handler or
+    /// interceptor receive an error and run to completion, so put a timeout on anything they await after
+    /// `next.run`. One-way handlers are never dropped, and idempotent handlers survive a disconnect unless
+    /// they stream replies.
     #[must_use]
     pub fn drop_abandoned_handlers(mut self, enabled: bool) -> Self {
         self.methods = self.methods.drop_abandoned_handlers(enabled);
@@ -253,12 +257,12 @@ impl ServerBuilder {
 
     /// Sets the maximum number of concurrent requests per stream. The default is 1,024, and the minimum is 1.
     ///
-    /// Streaming calls and uploads count for as long as they run. Excess requests are queued; if one expires in the
-    /// queue, its error names this limit. Once queued requests fill the window (4 to 32 MiB), the client stops sending
-    /// requests.
+    /// Streaming calls and uploads count for as long as they run. Excess requests are queued; if one expires
+    /// in the queue, its error names this limit. Once queued requests fill the window (4 to 32 MiB), the
+    /// client stops sending requests.
     ///
-    /// Go clients cannot cancel streaming calls. If such calls use more than half of this limit while requests are
-    /// waiting for a slot, the oldest end with an error once they have run for 5 s.
+    /// Go clients cannot cancel streaming calls. If such calls use more than half of this limit while
+    /// requests are waiting for a slot, the oldest end with an error once they have run for 5 s.
     #[must_use]
     pub fn max_concurrent_requests(mut self, requests: usize) -> Self {
         self.transport.max_concurrent_requests = requests.max(1);
@@ -266,10 +270,10 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets the maximum number of concurrent streams per connection. A gorums client uses one per
-    /// [order key](crate::CallOptions::order_key), and each plain gRPC call (`grpc` feature) uses one. The default is
-    /// 16, or 1,024 if the server has plain gRPC services or sets `plain_grpc`. With `plain_grpc_like_tonic`, it is
-    /// 65,536.
+    /// Sets the maximum number of concurrent streams per connection. A gorums client uses one per [order
+    /// key](crate::CallOptions::order_key), and each plain gRPC call (`grpc` feature) uses one. The default
+    /// is 16, or 1,024 if the server has plain gRPC services or sets `plain_grpc`. With
+    /// `plain_grpc_like_tonic`, it is 65,536.
     #[must_use]
     pub fn max_streams(mut self, streams: u32) -> Self {
         self.options.max_streams = Some(streams);
@@ -278,38 +282,40 @@ impl ServerBuilder {
 
     /// Sets whether Rust clients may exchange messages with this server in *lean frames*. Enabled by default.
     ///
-    /// Lean frames are an HTTP/2 extension, and are faster than standard frames. The two ends negotiate them when they
-    /// connect. Clients in other languages, and clients behind an HTTP/2 proxy, always get plain gRPC. Turn them off to
-    /// inspect traffic with a tool such as Wireshark.
+    /// Lean frames are an HTTP/2 extension, and are faster than standard frames. The two ends negotiate them
+    /// when they connect. Clients in other languages, and clients behind an HTTP/2 proxy, always get plain
+    /// gRPC. Turn them off to inspect traffic with a tool such as Wireshark.
     #[must_use]
     pub fn lean_frames(mut self, enabled: bool) -> Self {
         self.transport.lean_frames = enabled;
         self
     }
 
-    /// Sets the maximum number of open connections. Defaults to 16,384. Additional clients wait until a connection
-    /// closes.
+    /// Sets the maximum number of open connections. Defaults to 16,384. Additional clients wait until a
+    /// connection closes.
     #[must_use]
     pub fn max_connections(mut self, connections: usize) -> Self {
         self.options.max_connections = connections;
         self
     }
 
-    /// Limits the requests, bytes and connections of each peer. In a [`System`](crate::System), the rate limits also
-    /// cover traffic a member sends over the connection this node opened.
+    /// Limits the requests, bytes and connections of each peer. In a [`System`](crate::System), the rate
+    /// limits also cover traffic a member sends over the connection this node opened.
     #[must_use]
     pub fn peer_limits(mut self, limits: PeerLimits) -> Self {
         self.limits.per_peer = limits;
         self
     }
 
-    /// Limits the total memory used by all peers' messages, in bytes. There is no limit by default. This counts
-    /// requests from arrival until their handlers return, unread uploads, and unsent replies, by their encoded size.
+    /// Limits the total memory used by all peers' messages, in bytes. There is no limit by default. This
+    /// counts requests from arrival until their handlers return, unread uploads, and unsent replies, by their
+    /// encoded size.
     ///
-    /// A peer may hold only as much memory as remains free, which caps it at half the limit. Beyond that, its requests
-    /// fail with `RESOURCE_EXHAUSTED`, and their handlers do not run. If replies or partial messages use up the rest,
-    /// the largest consumer is disconnected. Leave headroom: each stream counts as 32 KiB, an upload may run 16 MiB
-    /// ahead of its handler, and a message occupies up to twice its size while `bytes_per_second` throttles it.
+    /// A peer may hold only as much memory as remains free, which caps it at half the limit. Beyond that, its
+    /// requests fail with `RESOURCE_EXHAUSTED`, and their handlers do not run. If replies or partial messages
+    /// use up the rest, the largest consumer is disconnected. Leave headroom: each stream counts as 32 KiB,
+    /// an upload may run 16 MiB ahead of its handler, and a message occupies up to twice its size while
+    /// `bytes_per_second` throttles it.
     #[must_use]
     pub fn max_peer_memory(mut self, bytes: usize) -> Self {
         self.limits.memory = Some(bytes);
@@ -327,7 +333,8 @@ impl ServerBuilder {
     /// Sets how long a connection may stay open without a stream. Defaults to 5 s, or to no limit with
     /// `plain_grpc_like_tonic`. A gorums client always keeps a stream open.
     ///
-    /// A server with gRPC services first sends GOAWAY, and then allows the same time again for the client to close.
+    /// A server with gRPC services first sends GOAWAY, and then allows the same time again for the client to
+    /// close.
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.options.idle_timeout = timeout;
@@ -335,7 +342,8 @@ impl ServerBuilder {
         self
     }
 
-    /// Encrypts all connections. If `tls` has a client CA, only clients with a certificate from that CA can connect.
+    /// Encrypts all connections. If `tls` has a client CA, only clients with a certificate from that CA can
+    /// connect.
     #[cfg(feature = "_tls")]
     #[must_use]
     pub fn tls(mut self, tls: crate::ServerTls) -> Self {
@@ -343,8 +351,9 @@ impl ServerBuilder {
         self
     }
 
-    /// With [pinned keys](crate::ServerTls::pinned), also admits clients that present no key or an unpinned key. They
-    /// are never members, and are rejected if they claim a node id. A [hook](Self::on_connect) can inspect their keys.
+    /// With [pinned keys](crate::ServerTls::pinned), also admits clients that present no key or an unpinned
+    /// key. They are never members, and are rejected if they claim a node id. A [hook](Self::on_connect) can
+    /// inspect their keys.
     #[cfg(feature = "_tls")]
     #[must_use]
     pub fn allow_anonymous_clients(mut self) -> Self {
@@ -352,9 +361,9 @@ impl ServerBuilder {
         self
     }
 
-    /// Trusts the node id claimed by a client without a certificate, even over a host server's TLS or a custom rustls
-    /// configuration. Use this only if a layer in the host server or a [hook](Self::on_connect) checks the claim. Has
-    /// no effect with pinned keys.
+    /// Trusts the node id claimed by a client without a certificate, even over a host server's TLS or a
+    /// custom rustls configuration. Use this only if a layer in the host server or a [hook](Self::on_connect)
+    /// checks the claim. Has no effect with pinned keys.
     #[cfg(feature = "_tls")]
     #[must_use]
     pub fn trust_claimed_ids(mut self) -> Self {
@@ -364,12 +373,12 @@ impl ServerBuilder {
 
     /// Adds a hook that decides whether a client may connect.
     ///
-    /// The server calls the hook for each stream (one per client and order key) before handling any request on it. If
-    /// the hook returns an error, the client receives that status, fails its calls with `Unavailable`, and reconnects
-    /// with backoff.
+    /// The server calls the hook for each stream (one per client and order key) before handling any request
+    /// on it. If the hook returns an error, the client receives that status, fails its calls with
+    /// `Unavailable`, and reconnects with backoff.
     ///
-    /// Hooks run in the order they were added, and all must accept the client. The
-    /// [handshake timeout](Self::handshake_timeout) limits their total running time. Without hooks, there is no
+    /// Hooks run in the order they were added, and all must accept the client. The [handshake
+    /// timeout](Self::handshake_timeout) limits their total running time. Without hooks, there is no
     /// overhead.
     ///
     /// Hooks also run for each plain gRPC call (`grpc` feature). This includes Kubernetes probes, which

@@ -29,8 +29,8 @@ use crate::util::sync::Mutex;
 pub(crate) const LOCAL: &str = "local";
 
 impl ConfigurationBuilder {
-    /// Adds this process as the local node, with the given id (1 or higher). Calls to it stay within the process, and
-    /// are handled by `services`: pass one service, or several as [`Methods`]. Ordering and
+    /// Adds this process as the local node, with the given id (1 or higher). Calls to it stay within the
+    /// process, and are handled by `services`: pass one service, or several as [`Methods`]. Ordering and
     /// [release](crate::ServerContext::release) work as they do over a connection.
     pub fn local_node(self, id: impl AsNodeId, services: impl Into<Methods>) -> Self {
         self.add_local_node(id.number(), LOCAL.to_owned(), Offered::without_server(services.into()))
@@ -57,11 +57,11 @@ impl ConfigurationBuilder {
         self.add_local_node(id.get(), address, offered.clone()).offers(offered)
     }
 
-    /// Lets the nodes call this client back, over the connections that this configuration opens. They can call
-    /// only the `services` that you pass here: one service, or several as [`Methods`].
+    /// Lets the nodes call this client back, over the connections that this configuration opens. They can
+    /// call only the `services` that you pass here: one service, or several as [`Methods`].
     ///
-    /// A server lists this client in [`clients`](crate::ServerHandle::clients), and a handler can reach it through
-    /// [`caller`](crate::ServerContext::caller).
+    /// A server lists this client in [`clients`](crate::ServerHandle::clients), and a handler can reach it
+    /// through [`caller`](crate::ServerContext::caller).
     pub fn serve_callbacks(self, services: impl Into<Methods>) -> Self {
         self.offers(Offered::without_server(services.into()))
     }

@@ -1,4 +1,5 @@
-//! In-order dispatch for one stream: each request starts once the previous handler returns or releases its turn.
+//! In-order dispatch for one stream: each request starts once the previous handler returns or releases its
+//! turn.
 //!
 //! This file decides when a request has its turn. [`start`] then runs its handler.
 

@@ -36,8 +36,8 @@ pub struct ServerHandle {
 }
 
 impl ServerHandle {
-    /// Sets the [cluster id](crate::ServerBuilder::cluster_id) of a running server. Closes the streams of clients that
-    /// expect a different cluster.
+    /// Sets the [cluster id](crate::ServerBuilder::cluster_id) of a running server. Closes the streams of
+    /// clients that expect a different cluster.
     pub fn set_cluster_id(&self, id: ClusterId) {
         self.shared.registry.set_cluster_id(id);
     }
@@ -45,8 +45,8 @@ impl ServerHandle {
     /// Shuts the server down gracefully: running handlers may finish and reply within the drain timeout. When
     /// this returns, every connection is closed and every task has ended.
     ///
-    /// The listener is closed when [`serve`](crate::BoundServer::serve) returns. Await that, too, before you bind the same
-    /// address again.
+    /// The listener is closed when [`serve`](crate::BoundServer::serve) returns. Await that, too, before you
+    /// bind the same address again.
     ///
     /// ```
     /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
@@ -64,8 +64,9 @@ impl ServerHandle {
         self.shared.shut_down().await;
     }
 
-    /// Returns the connected members of this server's [system](crate::ServerBuilder::membership), ordered by id. This
-    /// includes the server itself while it is serving. Calls to the members use the connections they opened.
+    /// Returns the connected members of this server's [system](crate::ServerBuilder::membership), ordered by
+    /// id. This includes the server itself while it is serving. Calls to the members use the connections they
+    /// opened.
     ///
     /// The returned configuration is a snapshot. Call this again to get the current peers.
     pub fn peers(&self) -> Configuration {
@@ -88,8 +89,8 @@ impl ServerHandle {
         self.shared.registry.changes(Group::Clients)
     }
 
-    /// Waits until `enough` returns true for the peers, as in `|peers| peers.len() == 3`, and returns them. Returns
-    /// `None` if the server is shut down first.
+    /// Waits until `enough` returns true for the peers, as in `|peers| peers.len() == 3`, and returns them.
+    /// Returns `None` if the server is shut down first.
     ///
     /// # Cancel safety
     ///
@@ -98,8 +99,8 @@ impl ServerHandle {
         self.wait_for(Group::Peers, enough).await
     }
 
-    /// Waits until the clients that offer services satisfy `enough`, and returns them. Returns `None` if the server is
-    /// shut down first.
+    /// Waits until the clients that offer services satisfy `enough`, and returns them. Returns `None` if the
+    /// server is shut down first.
     ///
     /// # Cancel safety
     ///
@@ -149,8 +150,8 @@ impl ServerHandle {
         }
     }
 
-    /// Shuts the server down immediately, dropping running handlers. Also cuts short a [`shutdown`](Self::shutdown) in
-    /// progress.
+    /// Shuts the server down immediately, dropping running handlers. Also cuts short a
+    /// [`shutdown`](Self::shutdown) in progress.
     ///
     /// # Cancel safety
     ///

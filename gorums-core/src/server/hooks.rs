@@ -17,8 +17,8 @@ use crate::server::handler::replier::panic_text;
 use crate::server::peers::registry::ClientClaim;
 use crate::transport::PeerCertificates;
 
-/// A client's request to open a stream, passed to [`ServerBuilder::on_connect`](crate::ServerBuilder::on_connect)
-/// hooks.
+/// A client's request to open a stream, passed to
+/// [`ServerBuilder::on_connect`](crate::ServerBuilder::on_connect) hooks.
 ///
 /// ```
 /// use gorums::{ConnectRequest, Server, Status};
@@ -56,11 +56,11 @@ impl ConnectRequest {
         &self.metadata
     }
 
-    /// Returns the node id the client claims. Returns `None` if it claims none, or if it claims a non-member id and its
-    /// certificate names no node.
+    /// Returns the node id the client claims. Returns `None` if it claims none, or if it claims a non-member
+    /// id and its certificate names no node.
     ///
-    /// With mutual TLS, a claim to be a member has been checked against the client's certificate. Without it, the id is
-    /// unverified.
+    /// With mutual TLS, a claim to be a member has been checked against the client's certificate. Without it,
+    /// the id is unverified.
     pub fn claimed_id(&self) -> Option<NodeId> {
         match self.claim {
             ClientClaim::Peer(id) => Some(id),
@@ -80,8 +80,8 @@ impl ConnectRequest {
         self.grpc_path.as_deref()
     }
 
-    /// Returns the extensions that the host server's layers added to the stream request. Empty unless the server is
-    /// [mounted](crate::ServerBuilder::mount).
+    /// Returns the extensions that the host server's layers added to the stream request. Empty unless the
+    /// server is [mounted](crate::ServerBuilder::mount).
     #[cfg(feature = "_mount")]
     pub fn extensions(&self) -> &http::Extensions {
         &self.extensions

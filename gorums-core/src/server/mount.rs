@@ -36,8 +36,8 @@ use crate::server::{BoundServer, Incoming, ServerBuilder, ServerHandle};
 use crate::transport::{Duplex, PeerCertificates, tls};
 use crate::wire;
 
-/// A gorums server as a tower service, for mounting in a tonic or axum server. Clones refer to the same server, which
-/// shuts down when the last one is dropped.
+/// A gorums server as a tower service, for mounting in a tonic or axum server. Clones refer to the same
+/// server, which shuts down when the last one is dropped.
 ///
 /// ```no_run
 /// # async fn run(storage: impl gorums::codegen::Service) -> Result<(), Box<dyn std::error::Error>> {
@@ -62,8 +62,8 @@ use crate::wire;
 /// # Ok(()) }
 /// ```
 ///
-/// The host server's layers see one long-lived request per client and order key, not individual calls. A client's
-/// address and certificates come from tonic, unless a layer has added a [`GrpcPeer`] to the request.
+/// The host server's layers see one long-lived request per client and order key, not individual calls. A
+/// client's address and certificates come from tonic, unless a layer has added a [`GrpcPeer`] to the request.
 #[derive(Clone)]
 pub struct MountedServer {
     handle: ServerHandle,
@@ -91,8 +91,9 @@ impl MountedServer {
         self.handle.clone()
     }
 
-    /// Exposes this server under the name of service `S`, such as `StorageServer<Disk>`. tonic routes by name, so add
-    /// one to the host server for each service that should accept [plain gRPC](ServerBuilder::plain_grpc).
+    /// Exposes this server under the name of service `S`, such as `StorageServer<Disk>`. tonic routes by
+    /// name, so add one to the host server for each service that should accept [plain
+    /// gRPC](ServerBuilder::plain_grpc).
     pub fn plain_service<S: Service>(&self) -> PlainService<S> {
         PlainService(self.clone(), PhantomData)
     }
@@ -216,12 +217,14 @@ async fn open(
 }
 
 impl GrpcPeer {
-    /// Describes a client to a [`MountedServer`] whose host server is not tonic. Add it to the request extensions.
+    /// Describes a client to a [`MountedServer`] whose host server is not tonic. Add it to the request
+    /// extensions.
     pub fn new(address: Option<SocketAddr>) -> Self {
         Self { address, certificates: None }
     }
 
-    /// Adds the client's DER certificate chain, leaf first. gorums trusts it, so the host server must have verified it.
+    /// Adds the client's DER certificate chain, leaf first. gorums trusts it, so the host server must have
+    /// verified it.
     #[must_use]
     pub fn with_certificates(mut self, chain: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         let chain: Vec<_> =
@@ -230,8 +233,8 @@ impl GrpcPeer {
         self
     }
 
-    /// Declares that the host server has authenticated the client as `node`; `None` means the client is not a node.
-    /// This overrides the names in previously added certificates, but not pinned keys.
+    /// Declares that the host server has authenticated the client as `node`; `None` means the client is not a
+    /// node. This overrides the names in previously added certificates, but not pinned keys.
     #[must_use]
     pub fn verified_as(mut self, node: Option<NodeId>) -> Self {
         let identified = self.certificates.map(|certificates| certificates.identified(node));
@@ -272,8 +275,8 @@ impl ServerBuilder {
     ///
     /// # Errors
     ///
-    /// [`ServerError::Mount`] if called outside a Tokio runtime, or if this builder has plain gRPC services or TLS
-    /// other than pinned keys. With pinned keys, the host server performs the handshakes using
+    /// [`ServerError::Mount`] if called outside a Tokio runtime, or if this builder has plain gRPC services
+    /// or TLS other than pinned keys. With pinned keys, the host server performs the handshakes using
     /// [`PrivateKey::tls_incoming`](crate::PrivateKey::tls_incoming).
     pub fn mount(self) -> Result<MountedServer, ServerError> {
         let runtime = self.check_mount()?;

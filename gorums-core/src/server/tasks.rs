@@ -29,7 +29,8 @@ pub struct ServerStats {
     pub calls: usize,
     /// Clients that identify themselves and have a stream that is open or waiting for an older one to end.
     pub named_clients: usize,
-    /// Bytes that count towards [`max_peer_memory`](crate::ServerBuilder::max_peer_memory); 0 without that limit.
+    /// Bytes that count towards [`max_peer_memory`](crate::ServerBuilder::max_peer_memory); 0 without that
+    /// limit.
     pub peer_memory: usize,
 }
 

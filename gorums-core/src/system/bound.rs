@@ -53,8 +53,8 @@ impl SystemParts {
         Box::pin(async move { _ = timeout(limit, drain.run()).await })
     }
 
-    /// Closes the configuration and awaits the `on_stop` futures, returning the first error. Call this only after the
-    /// server has stopped.
+    /// Closes the configuration and awaits the `on_stop` futures, returning the first error. Call this only
+    /// after the server has stopped.
     pub(crate) async fn stop(mut self) -> Result<(), SystemError> {
         self.configuration.get().close().await;
 
@@ -72,8 +72,8 @@ impl Drop for SystemParts {
     }
 }
 
-/// A system member that is listening but not yet serving. It can already make calls; incoming calls wait until it
-/// starts serving.
+/// A system member that is listening but not yet serving. It can already make calls; incoming calls wait
+/// until it starts serving.
 ///
 /// ```
 /// # use gorums::{Methods, Service};
@@ -130,15 +130,16 @@ impl BoundSystem {
         &self.parts.server
     }
 
-    /// Adds a service, which clients, the other members and this member itself can call. The service is dropped
-    /// when the system stops.
+    /// Adds a service, which clients, the other members and this member itself can call. The service is
+    /// dropped when the system stops.
     pub fn add_service(mut self, service: impl Service) -> Self {
         self.methods = self.methods.add_service(service);
         self
     }
 
-    /// Adds a future that is awaited when the system is [stopped](System::stop), after the last handler has ended. Use
-    /// it to close a service's resources. Multiple futures are awaited in the order they were added.
+    /// Adds a future that is awaited when the system is [stopped](System::stop), after the last handler has
+    /// ended. Use it to close a service's resources. Multiple futures are awaited in the order they were
+    /// added.
     pub fn on_stop<E>(mut self, close: impl Future<Output = Result<(), E>> + Send + 'static) -> Self
     where
         E: Into<Box<dyn Error + Send + Sync>>,
@@ -164,7 +165,8 @@ impl BoundSystem {
         System { parts, serving: AbortOnDropHandle::new(serving) }
     }
 
-    /// Releases the listener, closes the configuration, and awaits the futures passed to [`on_stop`](Self::on_stop).
+    /// Releases the listener, closes the configuration, and awaits the futures passed to
+    /// [`on_stop`](Self::on_stop).
     ///
     /// # Errors
     ///

@@ -21,8 +21,8 @@ use crate::transport::Connector;
 #[cfg(feature = "_tls")]
 use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, ServerTls};
 
-/// A builder for one member of a [`System`](crate::System). It specifies the member list, the local member, and the
-/// server and configuration options.
+/// A builder for one member of a [`System`](crate::System). It specifies the member list, the local member,
+/// and the server and configuration options.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -69,7 +69,8 @@ impl SystemBuilder {
         self
     }
 
-    /// Adds members by `host:port` address. They get consecutive ids, starting after the highest existing id, or at 1.
+    /// Adds members by `host:port` address. They get consecutive ids, starting after the highest existing id,
+    /// or at 1.
     pub fn nodes<A: ToString>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         NodeSpec::append(&mut self.members, addresses);
         self
@@ -87,15 +88,16 @@ impl SystemBuilder {
         nodes.into_iter().fold(self, |builder, (id, address)| builder.node(id, address))
     }
 
-    /// Takes the members from a committee, replacing any added earlier. If it has keys, also set this member's `key`.
+    /// Takes the members from a committee, replacing any added earlier. If it has keys, also set this
+    /// member's `key`.
     pub fn committee(mut self, committee: &Committee) -> Self {
         self.members = committee.specs().collect();
         self.committee = Some(committee.clone());
         self
     }
 
-    /// Sets this member's private key and enables mutual TLS with the [committee](Self::committee)'s keys. The key
-    /// identifies the member, so [`own`](Self::own) is not needed.
+    /// Sets this member's private key and enables mutual TLS with the [committee](Self::committee)'s keys.
+    /// The key identifies the member, so [`own`](Self::own) is not needed.
     #[cfg(feature = "_tls")]
     pub fn key(mut self, key: PrivateKey) -> Self {
         self.key = Some(key);
@@ -115,8 +117,8 @@ impl SystemBuilder {
         self
     }
 
-    /// Sets the configuration options, such as the default deadline, the queue limit and the connector. Do not add
-    /// nodes or callback services: the system adds both.
+    /// Sets the configuration options, such as the default deadline, the queue limit and the connector. Do
+    /// not add nodes or callback services: the system adds both.
     pub fn configuration(mut self, configuration: ConfigurationBuilder) -> Self {
         self.configuration = configuration;
         self
@@ -129,10 +131,11 @@ impl SystemBuilder {
         self
     }
 
-    /// Binds to the address in the member list, or the one passed to [`listen`](Self::listen), without serving yet.
+    /// Binds to the address in the member list, or the one passed to [`listen`](Self::listen), without
+    /// serving yet.
     ///
-    /// Some systems, such as Debian, resolve their own host name to a loopback address, which other machines cannot
-    /// reach. gorums logs a warning, once per process; use `listen` to fix this.
+    /// Some systems, such as Debian, resolve their own host name to a loopback address, which other machines
+    /// cannot reach. gorums logs a warning, once per process; use `listen` to fix this.
     ///
     /// # Errors
     ///
@@ -147,8 +150,9 @@ impl SystemBuilder {
         self.over_tcp(incoming)
     }
 
-    /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use this to pick a free port
-    /// first, or to serve on an inherited listener. See [`ServerBuilder::with_listener`] for the listen backlog.
+    /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use this to pick a free
+    /// port first, or to serve on an inherited listener. See [`ServerBuilder::with_listener`] for the listen
+    /// backlog.
     ///
     /// # Errors
     ///
@@ -167,8 +171,8 @@ impl SystemBuilder {
         Ok(bound)
     }
 
-    /// Accepts connections from a stream, such as a custom transport or a simulated network. See [`Incoming`] for an
-    /// example.
+    /// Accepts connections from a stream, such as a custom transport or a simulated network. See [`Incoming`]
+    /// for an example.
     ///
     /// # Errors
     ///
@@ -181,9 +185,9 @@ impl SystemBuilder {
         self.assemble(incoming.map(|io| io.map(Into::into)).boxed())
     }
 
-    /// Mounts this member in a host HTTP server, like [`ServerBuilder::mount`]. Add the returned `MountedServer` to the
-    /// host server. Calls wait until the `BoundSystem` starts [serving](BoundSystem::serve), and the
-    /// [`System`](crate::System) controls shutdown.
+    /// Mounts this member in a host HTTP server, like [`ServerBuilder::mount`]. Add the returned
+    /// `MountedServer` to the host server. Calls wait until the `BoundSystem` starts
+    /// [serving](BoundSystem::serve), and the [`System`](crate::System) controls shutdown.
     ///
     /// # Errors
     ///

@@ -23,11 +23,11 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const ABORT_TIMEOUT: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A cluster of servers for a test, in memory or over loopback TCP. You can inject faults into the link in front of
-/// each server.
+/// A cluster of servers for a test, in memory or over loopback TCP. You can inject faults into the link in
+/// front of each server.
 ///
-/// [`finish`](Self::finish) closes everything. It panics if a handler has panicked unnoticed, or if the test has leaked
-/// in-flight calls, handlers, connections or tasks.
+/// [`finish`](Self::finish) closes everything. It panics if a handler has panicked unnoticed, or if the test
+/// has leaked in-flight calls, handlers, connections or tasks.
 ///
 /// ```
 /// # use gorums::{Methods, Service};
@@ -51,8 +51,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 ///
 /// # Symmetric systems
 ///
-/// With [`of_systems`](Self::of_systems), each node is a [`System`]. The link [between](Self::between) any two of them
-/// can have its own faults.
+/// With [`of_systems`](Self::of_systems), each node is a [`System`]. The link [between](Self::between) any
+/// two of them can have its own faults.
 #[must_use = "call `finish` at the end of the test"]
 pub struct Cluster {
     members: Vec<Member>,
@@ -89,8 +89,8 @@ enum Running {
 }
 
 impl Cluster {
-    /// Starts servers with ids from 1 to `size` on an in-memory network. With a paused clock, timeouts and back-off
-    /// take no time. `server` is called each time a node starts.
+    /// Starts servers with ids from 1 to `size` on an in-memory network. With a paused clock, timeouts and
+    /// back-off take no time. `server` is called each time a node starts.
     pub async fn in_memory(
         size: u32,
         server: impl Fn(NodeId) -> ServerBuilder + Send + Sync + 'static,
@@ -101,8 +101,8 @@ impl Cluster {
     /// Starts system members with ids from 1 to `size` on an in-memory network. Each is a [`System`] whose
     /// configuration contains all of them.
     ///
-    /// The `services` closure adds a member's services. It runs each time a node starts, so data that must survive a
-    /// restart belongs outside the closure.
+    /// The `services` closure adds a member's services. It runs each time a node starts, so data that must
+    /// survive a restart belongs outside the closure.
     ///
     /// ```
     /// # use gorums::{Configuration, Methods, Service};
@@ -126,8 +126,9 @@ impl Cluster {
     ///
     /// On a current-thread runtime with a paused clock, runs are deterministic if your code [avoids
     /// randomness](super::sim#reproducing-a-run). The members' back-off uses a fixed seed, unless
-    /// [options](Self::of_systems_with) set another one. If one of your clients may lose connections, give it a
-    /// [seed](ConfigurationBuilder::jitter_seed), too: `cluster.configure(|options| options.jitter_seed(1))`.
+    /// [options](Self::of_systems_with) set another one. If one of your clients may lose connections, give it
+    /// a [seed](ConfigurationBuilder::jitter_seed), too:
+    /// `cluster.configure(|options| options.jitter_seed(1))`.
     ///
     /// # Panics
     ///
@@ -260,8 +261,8 @@ impl Cluster {
     }
 
     /// The fault controls for the link between two [systems](Self::of_systems), whichever of them dialled.
-    /// [`Direction::ToServer`](super::Direction::ToServer) is what the first sends to the second. Clients are not
-    /// affected.
+    /// [`Direction::ToServer`](super::Direction::ToServer) is what the first sends to the second. Clients are
+    /// not affected.
     ///
     /// # Panics
     ///
@@ -330,7 +331,8 @@ impl Cluster {
         }
     }
 
-    /// Stops a node immediately, as if its process were killed: its connections break, and its handlers are dropped.
+    /// Stops a node immediately, as if its process were killed: its connections break, and its handlers are
+    /// dropped.
     ///
     /// # Panics
     ///
@@ -367,8 +369,8 @@ impl Cluster {
         member.running.take()
     }
 
-    /// Takes the method name and message of each handler panic, so that [`finish`](Self::finish) does not report them.
-    /// Use it when a handler panics deliberately without failing any of the test's calls.
+    /// Takes the method name and message of each handler panic, so that [`finish`](Self::finish) does not
+    /// report them. Use it when a handler panics deliberately without failing any of the test's calls.
     pub fn take_panics(&self) -> Vec<String> {
         self.panics.take()
     }
@@ -377,14 +379,15 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// Panics if a handler or interceptor on this runtime panicked without failing one of the test's calls, whether
-    /// directly, through nested calls, or as an error that the test read from a reply stream. A panic therefore fails
-    /// the test if a quorum masked it, the message was one-way, or the call failed for another reason. Any call made
-    /// outside a handler counts as the test's, even in a task spawned by a handler.
+    /// Panics if a handler or interceptor on this runtime panicked without failing one of the test's calls,
+    /// whether directly, through nested calls, or as an error that the test read from a reply stream. A panic
+    /// therefore fails the test if a quorum masked it, the message was one-way, or the call failed for
+    /// another reason. Any call made outside a handler counts as the test's, even in a task spawned by a
+    /// handler.
     ///
-    /// Also panics if calls are still in flight, or if handlers, connections or tasks remain 10 s after everything was
-    /// closed. The runtime's task count must return to its value when the cluster was created, so stop any tasks that
-    /// the test has spawned since then.
+    /// Also panics if calls are still in flight, or if handlers, connections or tasks remain 10 s after
+    /// everything was closed. The runtime's task count must return to its value when the cluster was created,
+    /// so stop any tasks that the test has spawned since then.
     pub async fn finish(self) {
         self.boxed_finish().await;
     }

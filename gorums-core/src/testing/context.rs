@@ -18,13 +18,15 @@ use crate::server::session::{Peer, Session};
 use crate::server::tasks::Tasks;
 use crate::testing::Network;
 
-/// A [`ServerContext`] without a server, for calling a handler directly in a unit test. Pass `&context` to the handler.
+/// A [`ServerContext`] without a server, for calling a handler directly in a unit test. Pass `&context` to
+/// the handler.
 ///
-/// By default, the request has no metadata and no deadline, and its sender is an anonymous client. The context has no
-/// peers or clients. Calls that the handler makes do not inherit the deadline or the cancellation.
+/// By default, the request has no metadata and no deadline, and its sender is an anonymous client. The
+/// context has no peers or clients. Calls that the handler makes do not inherit the deadline or the
+/// cancellation.
 ///
-/// A test cannot construct the `Updates` of a streaming method, or the `Requests` of an upload. Call such a handler through a
-/// [node in the test's own process](crate::ConfigurationBuilder::local_node) instead.
+/// A test cannot construct the `Updates` of a streaming method, or the `Requests` of an upload. Call such a
+/// handler through a [node in the test's own process](crate::ConfigurationBuilder::local_node) instead.
 ///
 /// ```
 /// use gorums::testing::TestContext;

@@ -29,20 +29,22 @@ pub enum Traffic {
     /// Bytes pass through.
     #[default]
     Forward,
-    /// Bytes are buffered and arrive in order once forwarding resumes, as with TCP when a network loses packets for a
-    /// while. The link accepts up to 64 MiB from the sender.
+    /// Bytes are buffered and arrive in order once forwarding resumes, as with TCP when a network loses
+    /// packets for a while. The link accepts up to 64 MiB from the sender.
     Hold,
-    /// Bytes are lost. A byte stream cannot continue after a gap, so a connection that has lost bytes is cut once
-    /// forwarding resumes.
+    /// Bytes are lost. A byte stream cannot continue after a gap, so a connection that has lost bytes is cut
+    /// once forwarding resumes.
     Drop,
     /// Bytes are delayed by this duration. The buffer limit is the same as for [`Hold`](Self::Hold).
     Delay(Duration),
-    /// Bytes arrive at this rate in bytes per second (at least 100), as over a slow link. The link buffers up to 64
-    /// KiB.
+    /// Bytes arrive at this rate in bytes per second (at least 100), as over a slow link. The link buffers up
+    /// to 64 KiB.
     Limit(u32),
-    /// The link does not read from the sender, so the sender's buffers fill up, as if the peer process were suspended.
+    /// The link does not read from the sender, so the sender's buffers fill up, as if the peer process were
+    /// suspended.
     StopReading,
-    /// Bytes are rate-limited and delayed. All connections over the link share its bandwidth. See [`Faults::set_link`].
+    /// Bytes are rate-limited and delayed. All connections over the link share its bandwidth. See
+    /// [`Faults::set_link`].
     Link {
         /// The one-way delay.
         delay: Duration,
@@ -72,8 +74,8 @@ impl Traffic {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// From the end that dialled to the end that accepted. [Between](crate::testing::Cluster::between) two nodes,
-    /// it is from the first to the second.
+    /// From the end that dialled to the end that accepted. [Between](crate::testing::Cluster::between) two
+    /// nodes, it is from the first to the second.
     ToServer,
     /// The reverse direction.
     ToClient,
@@ -185,7 +187,8 @@ impl Faults {
         self.set(Direction::ToClient, traffic);
     }
 
-    /// Sets the link's round-trip time and its bandwidth in each direction. With a paused clock, both use virtual time.
+    /// Sets the link's round-trip time and its bandwidth in each direction. With a paused clock, both use
+    /// virtual time.
     ///
     /// ```
     /// # use std::time::Duration;

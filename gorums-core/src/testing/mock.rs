@@ -1,7 +1,8 @@
 //! Building blocks for generated mocks.
 //!
-//! A mock has a field for each method of its service: a [`MockMethod`], [`MockOneWay`] or [`MockStream`], which follows
-//! the test's script and records its requests. [`MockNodes`] serves several mocks on an in-memory network.
+//! A mock has a field for each method of its service: a [`MockMethod`], [`MockOneWay`] or [`MockStream`],
+//! which follows the test's script and records its requests. [`MockNodes`] serves several mocks on an
+//! in-memory network.
 
 mod journal;
 mod method;

@@ -21,7 +21,8 @@ const BUFFER: usize = 64 << 10;
 /// The maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 64;
 
-/// An in-memory network: nodes listen on addresses, and configurations connect to them. Clones share the same network.
+/// An in-memory network: nodes listen on addresses, and configurations connect to them. Clones share the same
+/// network.
 ///
 /// With Tokio's paused clock, tests of timeouts and back-off take no time.
 ///
@@ -42,8 +43,8 @@ const BACKLOG: usize = 64;
 /// # Ok(()) }
 /// ```
 ///
-/// The network itself is a connector for clients without an address. [`from`](Self::from) is a connector for a
-/// host with an address, so that the link [between](Self::between) two hosts can have its own faults.
+/// The network itself is a connector for clients without an address. [`from`](Self::from) is a connector for
+/// a host with an address, so that the link [between](Self::between) two hosts can have its own faults.
 #[derive(Clone, Default)]
 pub struct Network {
     state: Arc<Mutex<State>>,
@@ -70,8 +71,8 @@ impl Network {
         Self::default()
     }
 
-    /// Listens on an address of the form `host:port`. Listening on it again replaces the listener, as when a node
-    /// restarts. Faults on the host and its links persist.
+    /// Listens on an address of the form `host:port`. Listening on it again replaces the listener, as when a
+    /// node restarts. Faults on the host and its links persist.
     pub fn listen(&self, address: impl Into<String>) -> Listener {
         let (accept, connections) = mpsc::channel(BACKLOG);
         let mut state = self.state.lock();

@@ -1,7 +1,8 @@
 //! Runs your nodes and clients on simulated hosts, in virtual time, under faults generated from a seed.
 //!
-//! A [`Simulation`] runs a script once per seed. The script uses a [`Sim`] to start [hosts](Host), inject faults with a
-//! [`Nemesis`], and record a `History` of operations (with the `linearizability` feature). If a run fails, you get a
+//! A [`Simulation`] runs a script once per seed. The script uses a [`Sim`] to start [hosts](Host), inject
+//! faults with a [`Nemesis`], and record a `History` of operations (with the `linearizability` feature). If a
+//! run fails, you get a
 //! [`Failure`]: the seed, a command to reproduce it, the few faults that matter, and a sequence diagram. A `Workload`
 //! combines clients, faults and a history into a ready-made test.
 //!
@@ -30,20 +31,22 @@
 //!
 //! # Hosts and time
 //!
-//! Each host has its own Tokio runtime, so a crash kills all of its tasks. All hosts run on one thread, one at a time,
-//! and code takes no virtual time. Timers are exact to the millisecond. Clocks advance in steps, so a host may notice a
-//! message late. The delay is at most half the width of the [latency range](Simulation::latency), or a sixteenth of the
-//! time since the host last received anything if that is longer, and never exceeds 32 ms. A `Workload` skips steps
-//! while its clients are idle, so their timers may fire up to 128 ms late. If the nodes never call one another, they
-//! may notice any message up to 32 ms late. Otherwise, while the workload's nemesis can cause jitter on all hosts, the
-//! bounds rise to the full width of the range and a quarter of the time since the host last received anything. A
-//! [`File`] sync is only late if its disk stalls.
+//! Each host has its own Tokio runtime, so a crash kills all of its tasks. All hosts run on one thread, one
+//! at a time, and code takes no virtual time. Timers are exact to the millisecond. Clocks advance in steps,
+//! so a host may notice a message late. The delay is at most half the width of the [latency
+//! range](Simulation::latency), or a sixteenth of the time since the host last received anything if that is
+//! longer, and never exceeds 32 ms. A `Workload` skips steps while its clients are idle, so their timers may
+//! fire up to 128 ms late. If the nodes never call one another, they may notice any message up to 32 ms late.
+//! Otherwise, while the workload's nemesis can cause jitter on all hosts, the bounds rise to the full width
+//! of the range and a quarter of the time since the host last received anything. A [`File`] sync is only late
+//! if its disk stalls.
 //!
-//! Tokio's clock runs at the same rate on all hosts, and never backwards. When a host restarts, that clock jumps forward by a few
-//! microseconds. After every 32 starts of a host, it jumps by the real time those starts spanned.
+//! Tokio's clock runs at the same rate on all hosts, and never backwards. When a host restarts, that clock
+//! jumps forward by a few microseconds. After every 32 starts of a host, it jumps by the real time those
+//! starts spanned.
 //!
-//! A [`Configuration`](crate::Configuration) or an `Instant` belongs to the host that created it. To use one from the script,
-//! [spawn](Host::spawn) a task on its host.
+//! A [`Configuration`](crate::Configuration) or an `Instant` belongs to the host that created it. To use one
+//! from the script, [spawn](Host::spawn) a task on its host.
 //!
 //! `spawn_local` and `block_in_place` panic on a host, and so do Tokio's sockets.
 //!
@@ -61,8 +64,8 @@
 //! | `std::thread` | `spawn_blocking`, whose jobs run one at a time and must finish on their own |
 //! | `std::fs`, `tokio::fs` | [`Host::file`], with [`Simulation::realistic_disks`] |
 //!
-//! With `RUSTFLAGS="--cfg tokio_unstable"`, the seed also controls the first three, in your dependencies as well.
-//! [`Simulation::check_repeats`] runs each seed twice and shows where the runs diverge.
+//! With `RUSTFLAGS="--cfg tokio_unstable"`, the seed also controls the first three, in your dependencies as
+//! well. [`Simulation::check_repeats`] runs each seed twice and shows where the runs diverge.
 
 #![cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "some parts only serve workloads"))]
 

@@ -16,8 +16,8 @@ use crate::transport::{BoxedIo, Connector};
 
 /// Connects over turmoil's simulated network. Addresses are `host:port`, using the simulation's host names.
 ///
-/// turmoil can drop messages, delay them and crash hosts. Runs use simulated time, so they are fast, and can be
-/// reproduced from a seed.
+/// turmoil can drop messages, delay them and crash hosts. Runs use simulated time, so they are fast, and can
+/// be reproduced from a seed.
 ///
 /// To reproduce a run exactly, also seed each configuration's back-off with
 /// [`jitter_seed`](crate::ConfigurationBuilder::jitter_seed).

@@ -10,8 +10,8 @@ use crate::transport::tls::PublicKey;
 /// The prefix of the URI that identifies a node in a certificate. The node id follows it.
 const NODE_URI: &str = "gorums://node/";
 
-/// The certificates a peer presented during the handshake. They have been verified against the CA, and the peer has
-/// proved that it owns them. Cheap to clone.
+/// The certificates a peer presented during the handshake. They have been verified against the CA, and the
+/// peer has proved that it owns them. Cheap to clone.
 ///
 /// With pinned keys, only the key was verified, so there are no names. If a custom transport has
 /// [verified](crate::Incoming::verified_as) the peer, only its node id is available.
@@ -87,8 +87,8 @@ impl PeerCertificates {
         self.0.uris.iter().map(String::as_str)
     }
 
-    /// Returns the peer's authenticated node ids. They come from its pinned key, from `verified_as`, or from its
-    /// certificate's `gorums://node/<id>` URIs, unless
+    /// Returns the peer's authenticated node ids. They come from its pinned key, from `verified_as`, or from
+    /// its certificate's `gorums://node/<id>` URIs, unless
     #[cfg_attr(
         feature = "_tls",
         doc = "[`ServerTls::identify`](crate::ServerTls::identify) or [`ClientTls::identify`](crate::ClientTls::identify) says otherwise."

@@ -31,8 +31,8 @@ pub type BoxedIo = Box<dyn Io>;
 
 /// Opens byte streams to nodes: over TCP by default, or over any other network.
 ///
-/// Any closure whose future resolves to a byte stream is a connector. Node addresses can then be anything the closure
-/// understands. This example uses Unix socket paths:
+/// Any closure whose future resolves to a byte stream is a connector. Node addresses can then be anything the
+/// closure understands. This example uses Unix socket paths:
 ///
 /// ```
 /// # #[cfg(unix)]
@@ -56,16 +56,17 @@ pub type BoxedIo = Box<dyn Io>;
 /// # #[cfg(not(unix))] fn main() {}
 /// ```
 ///
-/// A connector does not need its own timeout: the future is dropped when the configuration's connect timeout expires.
+/// A connector does not need its own timeout: the future is dropped when the configuration's connect timeout
+/// expires.
 pub trait Connector: Send + Sync + 'static {
     /// Connects to a node's address, as given in the configuration.
     fn connect(&self, address: Arc<str>) -> BoxFuture<'static, io::Result<BoxedIo>>;
 
-    /// Connects, and also returns the remote node id that this transport verified. gorums sends nothing if the id does
-    /// not match the node it dialled.
+    /// Connects, and also returns the remote node id that this transport verified. gorums sends nothing if
+    /// the id does not match the node it dialled.
     ///
-    /// Override it if your transport authenticates its peers, and return an error for an unknown peer. By default, it
-    /// calls [`connect`](Self::connect) and returns `None`, which leaves the server unchecked.
+    /// Override it if your transport authenticates its peers, and return an error for an unknown peer. By
+    /// default, it calls [`connect`](Self::connect) and returns `None`, which leaves the server unchecked.
     fn connect_verified(
         &self,
         address: Arc<str>,
@@ -87,12 +88,12 @@ where
     }
 }
 
-/// Connects over TCP with `TCP_NODELAY` set. Host names are resolved on each attempt. The operating system closes the
-/// connection when the node's host has been silent for 13 s.
+/// Connects over TCP with `TCP_NODELAY` set. Host names are resolved on each attempt. The operating system
+/// closes the connection when the node's host has been silent for 13 s.
 ///
-/// A configuration without a connector behaves the same way, but lets a slow DNS lookup outlast the connect timeout. It
-/// also tries another resolved address if the first hangs or reaches the wrong node. A custom connector can build on
-/// this one:
+/// A configuration without a connector behaves the same way, but lets a slow DNS lookup outlast the connect
+/// timeout. It also tries another resolved address if the first hangs or reaches the wrong node. A custom
+/// connector can build on this one:
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {
@@ -164,7 +165,8 @@ impl TcpDialler {
         self.unconfirmed = None;
     }
 
-    /// Records that the last connection has failed. Unless it was confirmed, the next attempt prefers other addresses.
+    /// Records that the last connection has failed. Unless it was confirmed, the next attempt prefers other
+    /// addresses.
     pub(crate) fn record_failure(&mut self) {
         if let Some(address) = self.unconfirmed.take() {
             tracing::debug!(%address, "trying the node's other resolved addresses first");

@@ -286,7 +286,8 @@ impl Duplex {
                 let data = match poll_lean(cx) {
                     Some(Poll::Ready(data)) => Some(data),
                     _ if self.is_end_watched => return Poll::Pending,
-                    // Poll for lean frames again, because some may have arrived just ahead of the end of the stream.
+                    // Poll for lean frames again, because some may have arrived just ahead of the end of the
+                    // stream.
                     _ => match (ready!(body.poll_data(cx)), poll_lean(cx)) {
                         (Some(Ok(data)), Some(_)) if !data.is_empty() => {
                             return Poll::Ready(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into()));

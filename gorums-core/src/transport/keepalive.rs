@@ -1,12 +1,13 @@
 //! Detects connections that have failed silently.
 //!
-//! The first HTTP/2 ping (RFC 9113, section 6.7) is sent immediately, and also verifies that the peer speaks HTTP/2.
-//! Later pings are sent at a fixed interval while the connection is idle. Any other [activity](Activity) also proves
-//! that the peer is alive, since a pong can be stuck behind a large message on a slow link.
+//! The first HTTP/2 ping (RFC 9113, section 6.7) is sent immediately, and also verifies that the peer speaks
+//! HTTP/2. Later pings are sent at a fixed interval while the connection is idle. Any other
+//! [activity](Activity) also proves that the peer is alive, since a pong can be stuck behind a large message
+//! on a slow link.
 //!
-//! Busy connections are not pinged, because `h2` stops reading while it has a ping to send or acknowledge. If both ends
-//! stopped reading while partway through writing a frame, they would deadlock. Servers that may run another
-//! implementation are pinged less often, to comply with their [policy].
+//! Busy connections are not pinged, because `h2` stops reading while it has a ping to send or acknowledge. If
+//! both ends stopped reading while partway through writing a frame, they would deadlock. Servers that may run
+//! another implementation are pinged less often, to comply with their [policy].
 
 mod delivery;
 mod policy;
@@ -86,7 +87,8 @@ impl Keepalive {
         }
     }
 
-    /// Returns whether replies to a gRPC client may still be in flight. If so, schedules a ping to confirm delivery.
+    /// Returns whether replies to a gRPC client may still be in flight. If so, schedules a ping to confirm
+    /// delivery.
     pub(super) fn check_delivery(&mut self, has_unwritten: bool) -> bool {
         let is_pending = |delivery: &Delivery| has_unwritten || !delivery.longest_time().is_zero();
         let is_delivering = self.delivery.as_ref().is_some_and(is_pending);

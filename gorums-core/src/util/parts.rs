@@ -67,7 +67,8 @@ impl<const N: usize> Parts<N> {
         Self { wakers: std::array::from_fn(waker), shared, max_rounds: MAX_ROUNDS }
     }
 
-    /// Sets whether a part that is woken during a poll runs again immediately, which is the default, or after the task has yielded.
+    /// Sets whether a part that is woken during a poll runs again immediately, which is the default, or after
+    /// the task has yielded.
     pub(crate) fn set_eager(&mut self, is_eager: bool) {
         self.max_rounds = if is_eager { MAX_ROUNDS } else { 1 };
     }

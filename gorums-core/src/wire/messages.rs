@@ -35,8 +35,8 @@ const SLACK: usize = 256;
 
 /// Splits a stream's data into messages, in order.
 ///
-/// A message that arrives in one chunk is a slice of that chunk. One that spans chunks is reassembled, copying each
-/// byte at most twice.
+/// A message that arrives in one chunk is a slice of that chunk. One that spans chunks is reassembled,
+/// copying each byte at most twice.
 #[derive(Debug)]
 pub struct Messages {
     piece: Bytes,
@@ -76,8 +76,9 @@ impl Messages {
         self.piece = if self.piece.is_empty() { data } else { [&self.piece[..], &data].concat().into() };
     }
 
-    /// Returns the next message, or `None` if more data is needed. For an oversized message of up to 64 times the
-    /// limit, returns only the head and skips the rest. Do not mix this with [`next_message`](Self::next_message).
+    /// Returns the next message, or `None` if more data is needed. For an oversized message of up to 64 times
+    /// the limit, returns only the head and skips the rest. Do not mix this with
+    /// [`next_message`](Self::next_message).
     pub fn next_cut(&mut self) -> Result<Option<Cut>, FrameError> {
         if self.skip > 0 {
             let skipped = self.skip.min(self.piece.len());

@@ -66,9 +66,9 @@ impl RpcStatus {
         Status::with_details(Code::from_i32(self.code), message, self.tonic_details())
     }
 
-    /// Converts to the wire form, from which [`to_status`](Self::to_status) restores arbitrary details unchanged.
-    /// Messages over 64 KiB are truncated and details over that size are omitted, so that an error cannot break the
-    /// connection.
+    /// Converts to the wire form, from which [`to_status`](Self::to_status) restores arbitrary details
+    /// unchanged. Messages over 64 KiB are truncated and details over that size are omitted, so that an error
+    /// cannot break the connection.
     pub fn from_status(status: &Status) -> Self {
         Self::with_note(status, "")
     }

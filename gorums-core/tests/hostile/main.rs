@@ -6,7 +6,8 @@
 //!
 //! To run the long versions and print their measurements:
 //!
-//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test hostile -- --ignored --test-threads=1 --nocapture`
+//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test hostile -- --ignored --test-threads=1
+//! --nocapture`
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 #[path = "../common/mod.rs"]

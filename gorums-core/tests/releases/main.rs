@@ -1,7 +1,8 @@
 //! Tests the current client and server against the recorded traffic of every release, which is stored in
 //! `recorded/<release>/`.
 //!
-//! To add a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test --test releases -- --ignored`.
+//! To add a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test --test releases --
+//! --ignored`.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "only tests use this")]
 
 mod meaning;

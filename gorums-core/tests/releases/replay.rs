@@ -52,7 +52,8 @@ struct Player {
     recorded: Meaning,
     /// What the current code has sent.
     received: Meaning,
-    /// Ping acknowledgements that are held back until `SETTINGS` is sent, because that must be the first frame.
+    /// Ping acknowledgements that are held back until `SETTINGS` is sent, because that must be the first
+    /// frame.
     early_acks: Option<Vec<u8>>,
 }
 

@@ -125,7 +125,8 @@ pub fn check_counters(scenario: &Scenario, nodes: &Configuration, client: usize)
         }
 
         if is_client_idle {
-            // Each order key has its own queue, which always accepts one request, even if it exceeds the limit.
+            // Each order key has its own queue, which always accepts one request, even if it exceeds the
+            // limit.
             let keys =
                 own_calls().map(|(_, call)| usize::from(call.options.order_key) + 1).max().unwrap_or(0);
             let sizes = own_calls().map(|(_, call)| call.size + call.options.metadata_size + crate::KIB);

@@ -25,8 +25,8 @@ const RESET_PREFIX: [u8; 5] = [0, 0, 4, 3, 0];
 const RESET_LEN: usize = 13;
 const STREAM_CLOSED: [u8; 4] = [0, 0, 0, 5];
 
-/// A connection that drops outgoing `STREAM_CLOSED` resets. It matches them by their bytes, which no payload in these
-/// tests contains.
+/// A connection that drops outgoing `STREAM_CLOSED` resets. It matches them by their bytes, which no payload
+/// in these tests contains.
 pub struct ResetFilter(pub BoxedIo);
 
 impl ResetFilter {

@@ -3,7 +3,8 @@
 //!
 //! To run the long versions over TCP and print their measurements:
 //!
-//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test soak many_clients -- --ignored --test-threads=1 --nocapture`
+//! `GORUMS_SOAK=1 cargo test --release -p gorums-core --test soak many_clients -- --ignored --test-threads=1
+//! --nocapture`
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -22,8 +22,9 @@ impl Builder {
 
     /// Whether to generate a mock of each service, such as `StorageMock`, for unit tests. Default: no.
     ///
-    /// Mocks are compiled under `#[cfg(test)]` and need a dev-dependency on `gorums` with the `testing` feature. For
-    /// tests in other crates, or in `tests/`, set another condition with [`mocks_if`](Self::mocks_if).
+    /// Mocks are compiled under `#[cfg(test)]` and need a dev-dependency on `gorums` with the `testing`
+    /// feature. For tests in other crates, or in `tests/`, set another condition with
+    /// [`mocks_if`](Self::mocks_if).
     pub fn mocks(mut self, enable: bool) -> Self {
         self.settings.mocks = enable.then(|| "test".to_owned());
         self
@@ -49,43 +50,47 @@ impl Builder {
         self
     }
 
-    /// Renames a service in Rust, for example because one of its generated items clashes with a message. The name on
-    /// the wire stays the same.
+    /// Renames a service in Rust, for example because one of its generated items clashes with a message. The
+    /// name on the wire stays the same.
     ///
-    /// After `.service_name("raft.Raft", "Consensus")`, the items are `Consensus`, `ConsensusServer` and so on.
+    /// After `.service_name("raft.Raft", "Consensus")`, the items are `Consensus`, `ConsensusServer` and so
+    /// on.
     pub fn service_name(mut self, service: impl Into<String>, name: impl Into<String>) -> Self {
         self.settings.service_names.insert(service.into(), name.into());
         self
     }
 
-    /// Marks the services matching `path` as plain gRPC services, and skips them: `.grpc_service("acme.Uploads")`.
+    /// Marks the services matching `path` as plain gRPC services, and skips them:
+    /// `.grpc_service("acme.Uploads")`.
     ///
     /// This overrides options in the file and settings such as [`quorumcall`](Self::quorumcall).
     ///
-    /// This is unnecessary for a service that has a client-streaming method and no `gorums.proto` option or setting:
-    /// the generator skips it with a warning.
+    /// This is unnecessary for a service that has a client-streaming method and no `gorums.proto` option or
+    /// setting: the generator skips it with a warning.
     pub fn grpc_service(mut self, path: impl Into<String>) -> Self {
         self.settings.grpc_services.push(path.into());
         self
     }
 
-    /// Lets the gRPC services matching `path` adopt gorums one method at a time: `.mixed_service("acme.Lease")`.
+    /// Lets the gRPC services matching `path` adopt gorums one method at a time:
+    /// `.mixed_service("acme.Lease")`.
     ///
     /// gorums generates only the methods that have a `gorums.proto` option, or a setting such as
-    /// [`quorumcall`](Self::quorumcall) whose path names the service or the method. Broader paths convert nothing,
-    /// because a converted method bypasses tonic's interceptors. The [`grpc_generator`](Self::grpc_generator) gets the
-    /// whole service, so existing servers and clients keep working.
+    /// [`quorumcall`](Self::quorumcall) whose path names the service or the method. Broader paths convert
+    /// nothing, because a converted method bypasses tonic's interceptors. The
+    /// [`grpc_generator`](Self::grpc_generator) gets the whole service, so existing servers and clients keep
+    /// working.
     ///
-    /// Any path other than `.` overrides `grpc_service(".")`. Otherwise, if both match a service, `grpc_service` wins,
-    /// with a warning.
+    /// Any path other than `.` overrides `grpc_service(".")`. Otherwise, if both match a service,
+    /// `grpc_service` wins, with a warning.
     pub fn mixed_service(mut self, path: impl Into<String>) -> Self {
         self.settings.mixed_services.push(path.into());
         self
     }
 
     /// Encodes the methods matching `path` with a type that implements `gorums::Codec`:
-    /// `.codec("storage.Storage.Restore", "gorums::Zstd<gorums::Prost>")`, or `".storage.Storage"` for a whole service.
-    /// If several paths match, the last one wins. Go nodes understand only plain protobuf.
+    /// `.codec("storage.Storage.Restore", "gorums::Zstd<gorums::Prost>")`, or `".storage.Storage"` for a
+    /// whole service. If several paths match, the last one wins. Go nodes understand only plain protobuf.
     pub fn codec(mut self, path: impl Into<String>, codec: impl Into<String>) -> Self {
         self.settings.codecs.push((path.into(), codec.into()));
         self
@@ -93,7 +98,8 @@ impl Builder {
 
     /// Generates plain gRPC services with this generator. By default, they are skipped.
     ///
-    /// With the `tonic-prost-build` crate: `.grpc_generator(tonic_prost_build::configure().service_generator())`.
+    /// With the `tonic-prost-build` crate:
+    /// `.grpc_generator(tonic_prost_build::configure().service_generator())`.
     pub fn grpc_generator(mut self, generator: Box<dyn ServiceGenerator>) -> Self {
         self.grpc_generator = Some(generator);
         self
@@ -101,9 +107,9 @@ impl Builder {
 
     /// Sets a prost configuration. Use it for settings that this builder does not expose.
     ///
-    /// This builder's settings override it, whether they are set before or after this call. Its service generator is
-    /// replaced, and its `protoc` settings have no effect. Code without a package goes to the file named in the
-    /// configuration, `_.rs` by default.
+    /// This builder's settings override it, whether they are set before or after this call. Its service
+    /// generator is replaced, and its `protoc` settings have no effect. Code without a package goes to the
+    /// file named in the configuration, `_.rs` by default.
     pub fn config(mut self, config: Config) -> Self {
         self.base = Some(config);
         self
@@ -232,8 +238,8 @@ impl Builder {
         self
     }
 
-    /// Whether cargo shows warnings, for example about the reply type of a method that sends no reply. Default:
-    /// yes.
+    /// Whether cargo shows warnings, for example about the reply type of a method that sends no reply.
+    /// Default: yes.
     pub fn emit_warnings(mut self, enable: bool) -> Self {
         self.emit_warnings = enable;
         self

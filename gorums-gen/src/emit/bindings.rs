@@ -1,12 +1,12 @@
 //! Lets generated functions bind the argument names of a user's trait.
 //!
-//! A method declaration may name its arguments freely, but a function with a body reads each name as a pattern. If a
-//! constant, static, struct or variant of that name is in scope, the pattern refers to it instead of binding the
-//! argument. Macro hygiene does not help, because it does not apply to items.
+//! A method declaration may name its arguments freely, but a function with a body reads each name as a
+//! pattern. If a constant, static, struct or variant of that name is in scope, the pattern refers to it
+//! instead of binding the argument. Macro hygiene does not help, because it does not apply to items.
 //!
-//! A binding may shadow a function, though. The bodies therefore go into a block that declares an empty function for
-//! each name, which hides the user's item. Renaming the arguments would also compile, but rustdoc and editors show
-//! the names that an implementation uses.
+//! A binding may shadow a function, though. The bodies therefore go into a block that declares an empty
+//! function for each name, which hides the user's item. Renaming the arguments would also compile, but
+//! rustdoc and editors show the names that an implementation uses.
 
 use std::collections::BTreeMap;
 

@@ -8,8 +8,8 @@ use quote::quote;
 
 use super::Method;
 
-/// Details of a trait or `.proto` file that its [`Service`](super::Service) does not hold. A `.proto` file sets only
-/// [`parallel`](Self::parallel).
+/// Details of a trait or `.proto` file that its [`Service`](super::Service) does not hold. A `.proto` file
+/// sets only [`parallel`](Self::parallel).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Declaration {
@@ -17,8 +17,8 @@ pub struct Declaration {
     pub generics: Generics,
     /// The bounds on implementations, besides `Send + Sync + 'static`.
     pub supertraits: Vec<TokenStream>,
-    /// Signatures keyed by [`Method::proto_name`]. A method without an entry has the [plain](Signature::plain)
-    /// signature.
+    /// Signatures keyed by [`Method::proto_name`]. A method without an entry has the
+    /// [plain](Signature::plain) signature.
     pub signatures: BTreeMap<String, Signature>,
     /// The [`Method::proto_name`] of each method whose handlers start in their own tasks.
     pub parallel: BTreeSet<String>,
@@ -40,7 +40,8 @@ pub struct Generics {
 pub struct Signature {
     /// Whether the handler takes a `&ServerContext`.
     pub has_context: bool,
-    /// The names and types of the arguments. Unless there is exactly one, [`Method::request`] is a tuple of them.
+    /// The names and types of the arguments. Unless there is exactly one, [`Method::request`] is a tuple of
+    /// them.
     pub arguments: Vec<(Ident, TokenStream)>,
     /// The return type, if it is an alias or has a custom error type.
     pub output: Option<TokenStream>,

@@ -2,10 +2,11 @@
 
 use crate::model::CallType;
 
-/// Returns the call type selected by the options, and any problems, each with advice. If there are problems, the call
-/// type is a best guess, so that checking can continue.
+/// Returns the call type selected by the options, and any problems, each with advice. If there are problems,
+/// the call type is a best guess, so that checking can continue.
 ///
-/// `client_streaming` means `rpc M(stream Request)`, and `server_streaming` means `returns (stream Response)`.
+/// `client_streaming` means `rpc M(stream Request)`, and `server_streaming` means
+/// `returns (stream Response)`.
 pub fn call_type(
     chosen: &[CallType],
     client_streaming: bool,

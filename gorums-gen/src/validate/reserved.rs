@@ -1,12 +1,13 @@
 //! Method names that are reserved because a call would resolve to another method or be ambiguous.
 //!
-//! An inherent method shadows a trait method of the same name, and a name that two traits define is ambiguous.
+//! An inherent method shadows a trait method of the same name, and a name that two traits define is
+//! ambiguous.
 //!
-//! Only a method's intended target is checked. A quorum call may be named `state`; to call it on one node, where
-//! `Node::state` shadows it, write `StorageNodeClient::state(&node, request)`.
+//! Only a method's intended target is checked. A quorum call may be named `state`; to call it on one node,
+//! where `Node::state` shadows it, write `StorageNodeClient::state(&node, request)`.
 //!
-//! These lists must not grow, because existing code may use any other name. New methods belong in `ConfigurationExt`
-//! and `NodeExt`, where a service's methods take precedence.
+//! These lists must not grow, because existing code may use any other name. New methods belong in
+//! `ConfigurationExt` and `NodeExt`, where a service's methods take precedence.
 
 use crate::model::Target;
 

@@ -37,8 +37,9 @@ pub struct Unsendable {
     reason: String,
 }
 
-/// Checks that a command can be sent to other nodes. Call it before `client_write` if your command's `Serialize` or
-/// `Deserialize` implementation can fail: once such a command is in the leader's log, it takes an election to drop it.
+/// Checks that a command can be sent to other nodes. Call it before `client_write` if your command's
+/// `Serialize` or `Deserialize` implementation can fail: once such a command is in the leader's log, it takes
+/// an election to drop it.
 ///
 /// It also rejects a command that followers would decode as a different variant of an untagged enum.
 ///

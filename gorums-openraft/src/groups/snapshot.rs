@@ -9,17 +9,19 @@ use futures_util::stream::{self, Stream, TryStreamExt};
 
 /// Converts snapshot data to and from a byte stream.
 ///
-/// It is implemented for in-memory data. Implement it for a file-backed type to send snapshots in constant memory.
+/// It is implemented for in-memory data. Implement it for a file-backed type to send snapshots in constant
+/// memory.
 pub trait SnapshotData: Send + Sized + 'static {
-    /// Where a group receives snapshots, such as a directory: see [`insert_with`](crate::Groups::insert_with).
+    /// Where a group receives snapshots, such as a directory: see
+    /// [`insert_with`](crate::Groups::insert_with).
     type Destination: Send + Sync + 'static;
 
-    /// Returns the bytes in chunks of any size. They are read as fast as the peer accepts them. An error aborts the
-    /// transfer.
+    /// Returns the bytes in chunks of any size. They are read as fast as the peer accepts them. An error
+    /// aborts the transfer.
     fn into_chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static;
 
-    /// Receives the same bytes, possibly chunked differently. If the transfer is interrupted, `chunks` yields an error,
-    /// which you must return. Several transfers to one destination may overlap.
+    /// Receives the same bytes, possibly chunked differently. If the transfer is interrupted, `chunks` yields
+    /// an error, which you must return. Several transfers to one destination may overlap.
     ///
     /// # Cancel safety
     ///

@@ -13,8 +13,9 @@ mod tests {
 
     use super::run;
 
-    /// When a new leader commits its blank entry, `client_request_post_commit` marks all earlier entries as applied without
-    /// applying them. Followers skip entries too: they apply only those in `entries_cache`, which each new leader clears.
+    /// When a new leader commits its blank entry, `client_request_post_commit` marks all earlier entries as
+    /// applied without applying them. Followers skip entries too: they apply only those in `entries_cache`,
+    /// which each new leader clears.
     #[test]
     fn bug_committed_entries_are_skipped() {
         simulation::finds("was never applied", run);

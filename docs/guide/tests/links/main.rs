@@ -145,7 +145,8 @@ fn every_link_resolves() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// Returns whether `link` on the page `from` has a valid target. `external_files` caches the anchors of files outside the book.
+/// Returns whether `link` on the page `from` has a valid target. `external_files` caches the anchors of files
+/// outside the book.
 fn resolves(
     from: &str,
     link: &str,

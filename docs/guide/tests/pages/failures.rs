@@ -161,7 +161,8 @@ fn text(text: &str) -> String {
     text.to_owned()
 }
 
-/// Returns one node's error from a quorum error. Nodes that the call stopped waiting for appear as `Cancelled`.
+/// Returns one node's error from a quorum error. Nodes that the call stopped waiting for appear as
+/// `Cancelled`.
 fn node_error(error: &QuorumError, id: u32) -> &NodeError {
     error.nodes().iter().find(|error| error.node() == id).unwrap()
 }

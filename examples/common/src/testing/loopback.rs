@@ -7,8 +7,8 @@ use super::Process;
 use crate::Directory;
 use crate::processes::free_addresses;
 
-/// The resolver expands this to 127.0.0.1, but Rust does not parse it as an IP address. It therefore acts as a host name, and
-/// needs no entry in `/etc/hosts`.
+/// The resolver expands this to 127.0.0.1, but Rust does not parse it as an IP address. It therefore acts as
+/// a host name, and needs no entry in `/etc/hosts`.
 const HOST_NAME: &str = "127.1";
 
 /// Checks that a node whose host name resolves to a loopback address logs a warning, unless it is started

@@ -1,7 +1,7 @@
 //! The follower promises that back a leader's lease.
 //!
-//! A follower that answers an append promises to neither vote nor campaign for one election timeout. That is the follower's own
-//! timeout, which may be shorter than the leader's, so each reply reports it.
+//! A follower that answers an append promises to neither vote nor campaign for one election timeout. That is
+//! the follower's own timeout, which may be shorter than the leader's, so each reply reports it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

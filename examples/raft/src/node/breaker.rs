@@ -244,7 +244,8 @@ mod tests {
     }
 
     proptest! {
-        /// For any sequence of events, an open circuit has at most one probe in flight, and its pause stays within bounds.
+        /// For any sequence of events, an open circuit has at most one probe in flight, and its pause stays
+        /// within bounds.
         #[test]
         fn at_most_one_probe_is_in_flight(steps in prop::collection::vec((0u8..4, 0u64..3000), 1..200)) {
             let mut now = Instant::now();

@@ -39,8 +39,9 @@ impl Node {
         }
     }
 
-    /// Sends extra heartbeats while a follower's election timeout is too short for this node's heartbeat interval. Otherwise, the
-    /// lease would lapse between any two heartbeats during a rolling restart that lowers both settings.
+    /// Sends extra heartbeats while a follower's election timeout is too short for this node's heartbeat
+    /// interval. Otherwise, the lease would lapse between any two heartbeats during a rolling restart that
+    /// lowers both settings.
     pub(super) async fn renew_short_promises(self) {
         loop {
             self.inner.peers.promises.renewal_due().await;

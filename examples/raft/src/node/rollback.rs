@@ -1,4 +1,5 @@
-//! Stops a node that runs on an old copy of its directory. Its vote could elect a leader that lacks acknowledged writes.
+//! Stops a node that runs on an old copy of its directory. Its vote could elect a leader that lacks
+//! acknowledged writes.
 
 use futures_util::future::join_all;
 use gorums::{Configuration, ServerContext, Status};

@@ -47,7 +47,8 @@ pub struct Inspection {
 }
 
 impl Storage {
-    /// Reads a directory as [`recover`](Self::recover) would, but changes nothing. It needs neither write access nor free space.
+    /// Reads a directory as [`recover`](Self::recover) would, but changes nothing. It needs neither write
+    /// access nor free space.
     ///
     /// # Errors
     ///

@@ -1,7 +1,8 @@
 //! Turns a stopped node's data into a new cluster, like etcd's `--force-new-cluster`.
 //!
-//! The log and the state are separate files, so this takes several transactions. The first one marks the log, which keeps the node
-//! from starting, and the last one removes the mark. After a crash in between, all steps can be repeated.
+//! The log and the state are separate files, so this takes several transactions. The first one marks the log,
+//! which keeps the node from starting, and the last one removes the mark. After a crash in between, all steps
+//! can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -89,8 +89,9 @@ impl Simulated {
         self.leader().filter(|_| chance(0.5)).unwrap_or(any)
     }
 
-    /// Cuts the leader off from the other nodes, but not from clients, and returns it. The followers restart one at a time
-    /// before the partition if `restarts_first` is set, and otherwise all together just after it.
+    /// Cuts the leader off from the other nodes, but not from clients, and returns it. The followers restart
+    /// one at a time before the partition if `restarts_first` is set, and otherwise all together just after
+    /// it.
     pub async fn isolate_leader_amid_restarts(&self, sim: &Sim, restarts_first: bool) -> Host {
         self.settled_victim().await;
         let leader = loop {
@@ -149,8 +150,8 @@ impl Machine {
         options
     }
 
-    /// Like [`options`](Self::options), but each start draws an election timeout of 150 ms or 1.2 s. Restarts mostly lower it,
-    /// since that is the direction that endangers a lease.
+    /// Like [`options`](Self::options), but each start draws an election timeout of 150 ms or 1.2 s. Restarts
+    /// mostly lower it, since that is the direction that endangers a lease.
     pub fn options_with_random_timeout(&self) -> Options {
         let is_long = chance(if self.host.starts() == 1 { 0.9 } else { 0.1 });
         Options { election_timeout: if is_long { LONG_TIMEOUT } else { SHORT_TIMEOUT }, ..self.options() }

@@ -50,7 +50,8 @@ impl Mixed {
         self.cluster.links().set_around(1, Traffic::Drop);
     }
 
-    /// Waits until another node has replaced node 1 and committed a write. Node 1 must have given up its lease by then.
+    /// Waits until another node has replaced node 1 and committed a write. Node 1 must have given up its
+    /// lease by then.
     async fn assert_lease_ends_first(&self) {
         let old = self.cluster.node(1);
         let started = Instant::now();

@@ -1,4 +1,5 @@
-//! The leader survives one silent peer, whose packets vanish in one direction while its connections stay open.
+//! The leader survives one silent peer, whose packets vanish in one direction while its connections stay
+//! open.
 //!
 //! A leader that waits for one peer before it contacts the next stops sending heartbeats to its healthy
 //! followers, too. `faults/sustained/black_hole.rs` tests this in real time and under load.

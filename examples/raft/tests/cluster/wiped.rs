@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::common::{SECOND, spawn};
 
-/// Restarts a node with empty disks, as one of the initial members in `initial_members`. If that list is empty, the
-/// node waits to be added to a cluster.
+/// Restarts a node with empty disks, as one of the initial members in `initial_members`. If that list is
+/// empty, the node waits to be added to a cluster.
 async fn restart_empty(cluster: &mut Cluster, id: u32, initial_members: &[u32]) -> Node {
     cluster.wipe(id).await;
     if initial_members.is_empty() {

@@ -215,7 +215,8 @@ pub(crate) struct NewNode {
 /// Options for running a node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Serve {
-    /// The id of this node. If it is not in --nodes, the node waits until `join` or `replace` makes it a member.
+    /// The id of this node. If it is not in --nodes, the node waits until `join` or `replace` makes it a
+    /// member.
     #[arg(long)]
     pub(crate) id: u32,
 

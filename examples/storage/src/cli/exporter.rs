@@ -1,7 +1,7 @@
 //! Exports the `gorums_*` metrics, by bridging the `metrics` facade to `prometheus-client`.
 //!
-//! Most applications should use `metrics-exporter-prometheus` instead, as the guide does. This program already serves `OpenMetrics`,
-//! which that crate does not produce.
+//! Most applications should use `metrics-exporter-prometheus` instead, as the guide does. This program
+//! already serves `OpenMetrics`, which that crate does not produce.
 
 use std::collections::BTreeMap;
 use std::io;

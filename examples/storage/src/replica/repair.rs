@@ -313,7 +313,8 @@ fn portion(rate: u32, round_trip: Duration) -> usize {
     (bytes as usize / RUN_BYTES).max(1)
 }
 
-/// Waits until no other member has hints for this node. Otherwise, a comparison would copy the same entries a second time.
+/// Waits until no other member has hints for this node. Otherwise, a comparison would copy the same entries a
+/// second time.
 async fn wait_for_hints(replica: &Replica) {
     let own = replica.id();
     let has_hints = |status: NodeStatus| status.peers.iter().any(|peer| own == peer.node && peer.hints > 0);

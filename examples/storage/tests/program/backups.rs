@@ -16,8 +16,8 @@ use crate::world::{SECOND, World};
 
 const FORMAT_1: &[u8] = include_bytes!("../releases/backup-1");
 
-/// Ignores progress reports. Unlike a closure at each call site, this has a single type, so `save` and `restore` are
-/// instantiated only once.
+/// Ignores progress reports. Unlike a closure at each call site, this has a single type, so `save` and
+/// `restore` are instantiated only once.
 pub fn ignore_progress(_: Progress<'_>) {}
 
 /// Scans the whole store, page by page, and returns its entries.

@@ -43,7 +43,8 @@ fn start_cluster(name: &str) -> (Cluster, [Server; 3]) {
     (cluster, servers)
 }
 
-/// Starts a node that is not yet a member, in the way that the README starts node 4. Returns the process and its address.
+/// Starts a node that is not yet a member, in the way that the README starts node 4. Returns the process and
+/// its address.
 fn start_new_node(cluster: &Cluster, id: usize) -> (Process, String) {
     let address = free_addresses(1).remove(0);
     let node = serve(cluster, id, &["--listen", &address, "--nodes", &cluster.addresses.join(",")]).unwrap();

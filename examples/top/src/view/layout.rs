@@ -22,7 +22,8 @@ const COLUMNS: [(&str, u8); 12] = [
 
 pub(super) type Row = [Span<'static>; COLUMNS.len()];
 
-/// Returns the headings and rows as lines of at most `width` characters, and the headings of the hidden columns.
+/// Returns the headings and rows as lines of at most `width` characters, and the headings of the hidden
+/// columns.
 pub(super) fn table(mut rows: Vec<Row>, width: usize) -> (Vec<Line<'static>>, Vec<&'static str>) {
     rows.insert(0, COLUMNS.map(|(heading, _)| Span::styled(heading, Modifier::BOLD)));
 

@@ -163,7 +163,8 @@ async fn inject_faults(
     }
 }
 
-/// Asks a node to inject faults. Failures are only logged, because a node that was just killed may not respond.
+/// Asks a node to inject faults. Failures are only logged, because a node that was just killed may not
+/// respond.
 async fn send_faults(admin: &Client, node: u32, faults: FaultsRequest) {
     let ordered = timeout(ELECTION_TIMEOUT, admin.order_faults(node, faults)).await;
     if !matches!(ordered, Ok(Ok(()))) {

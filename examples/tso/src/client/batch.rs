@@ -72,9 +72,9 @@ impl Newest {
 impl Batches {
     /// Decides how a call for `count` timestamps is sent.
     ///
-    /// If no request is in flight, the caller sends its own. Otherwise, it joins the newest batch, provided that
-    /// the batch has room and has not been sent. Failing that, it starts a new batch, which waits for the
-    /// previous request to finish and then calls `ask` with the total for all callers that have joined.
+    /// If no request is in flight, the caller sends its own. Otherwise, it joins the newest batch, provided
+    /// that the batch has room and has not been sent. Failing that, it starts a new batch, which waits for
+    /// the previous request to finish and then calls `ask` with the total for all callers that have joined.
     pub(crate) fn join<F>(&self, count: u32, ask: impl FnOnce(u32) -> F + Send + 'static) -> Share
     where
         F: Future<Output = Result<Timestamps, Error>> + Send + 'static,

@@ -13,8 +13,8 @@ use crate::client::Timestamps;
 use crate::error::Error;
 use crate::proto::{LeaderHint, TimestampsRequest, TsoNodeClient};
 
-/// The maximum delay before the second attempt. It doubles after each attempt, and jitter shortens it by up to
-/// half.
+/// The maximum delay before the second attempt. It doubles after each attempt, and jitter shortens it by up
+/// to half.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
 /// The minimum timeout for one attempt, unless less time remains before the deadline.
@@ -130,7 +130,8 @@ impl Route {
 
     /// Follows a leader hint from `sender`. Returns false if the hint is outdated, invalid or redundant.
     ///
-    /// A previously unknown leader is added with the same connection options as the other nodes, including TLS.
+    /// A previously unknown leader is added with the same connection options as the other nodes, including
+    /// TLS.
     fn follow_hint(&self, sender: &Node, hint: &LeaderHint) -> bool {
         let mut known = self.known();
         let Ok(id) = NodeId::try_from(hint.node) else { return false };

@@ -29,8 +29,8 @@ const MIN_SPEEDUP: f64 = 4.0 / 3.0;
 /// overflow.
 const MAX_TIME_TO_PRODUCE: Duration = Duration::from_secs(3_600);
 
-/// Estimates the rate at which callers produce work. While a slow node blocks calls, that rate cannot be measured
-/// directly. The last estimate is then kept, unless the throttled calls show a higher rate.
+/// Estimates the rate at which callers produce work. While a slow node blocks calls, that rate cannot be
+/// measured directly. The last estimate is then kept, unless the throttled calls show a higher rate.
 #[derive(Debug, Default)]
 pub(super) struct OfferedLoad {
     current_estimate: WorkOverTime,
@@ -118,7 +118,8 @@ impl OfferedLoad {
         self.last_call_end = None;
     }
 
-    /// Stores the end of this call, and returns the end of the previous one. For the first call, returns its start.
+    /// Stores the end of this call, and returns the end of the previous one. For the first call, returns its
+    /// start.
     fn replace_last_call_end(&mut self, call: &Range<Instant>) -> Instant {
         self.last_call_end.replace(call.end).unwrap_or(call.start)
     }

@@ -78,8 +78,8 @@ impl Admission {
         None
     }
 
-    /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
-    /// budget.
+    /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to
+    /// the retry budget.
     pub(super) fn try_take_retry_token(&self, target: usize) -> bool {
         let reports_delay = self.members.nodes()[target].channel().reports_queue_delay();
         self.ticket_and_deadline.as_ref().is_none_or(|(ticket, _)| ticket.try_take_retry_token(reports_delay))

@@ -21,8 +21,8 @@ use crate::id::{AsNodeId, NodeId};
 /// # Ok(()) }
 /// ```
 ///
-/// Create it once and reuse it: it tracks each client's stragglers and measures latencies for staged calls. Clones
-/// share this state.
+/// Create it once and reuse it: it tracks each client's stragglers and measures latencies for staged calls.
+/// Clones share this state.
 pub struct Clients<C> {
     clients: Arc<[(Peer, C)]>,
     balancers: Arc<Balancers>,
@@ -64,7 +64,8 @@ impl<C> Clients<C> {
         Each::new(peers, timeout, name, Box::new(move |target| Box::pin(function(clients[target].1.clone()))))
     }
 
-    /// Selects clients (such as a shard's replicas) by id, in the order given. They share their counters with `self`.
+    /// Selects clients (such as a shard's replicas) by id, in the order given. They share their counters with
+    /// `self`.
     ///
     /// # Errors
     ///
@@ -90,8 +91,8 @@ impl<C> Clients<C> {
         }
     }
 
-    /// Returns a new set with `client` appended. If the id is already in use, the client replaces the old one in place
-    /// and starts with fresh counters. The other clients share their counters with `self`.
+    /// Returns a new set with `client` appended. If the id is already in use, the client replaces the old one
+    /// in place and starts with fresh counters. The other clients share their counters with `self`.
     ///
     /// # Errors
     ///
@@ -112,8 +113,8 @@ impl<C> Clients<C> {
         Ok(Self { clients: clients.into(), balancers: self.balancers.clone() })
     }
 
-    /// Returns a new set without the given ids, ignoring unknown ones. The remaining clients share their counters with
-    /// `self`.
+    /// Returns a new set without the given ids, ignoring unknown ones. The remaining clients share their
+    /// counters with `self`.
     #[must_use]
     pub fn without<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self
     where
@@ -129,8 +130,8 @@ impl<C> Clients<C> {
         self.clients.iter().map(|(peer, _)| peer.id())
     }
 
-    /// The number of successful calls, excluding staged calls, whose function did not succeed for this client; `None`
-    /// if the id is unknown.
+    /// The number of successful calls, excluding staged calls, whose function did not succeed for this
+    /// client; `None` if the id is unknown.
     pub fn missed(&self, id: impl AsNodeId) -> Option<u64> {
         find(&self.clients, id.number()).map(|(peer, _)| peer.counters().missed_so_far())
     }

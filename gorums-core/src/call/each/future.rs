@@ -44,7 +44,8 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         self
     }
 
-    /// Waits until the rule has decided, and returns its output and the [`Stragglers`], which may still be running.
+    /// Waits until the rule has decided, and returns its output and the [`Stragglers`], which may still be
+    /// running.
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Stragglers<'a, T>), QuorumError> {
         poll_fn(|cx| self.poll_outcome(cx, true)).await
     }
@@ -103,8 +104,8 @@ impl<T, R> fmt::Debug for EachFuture<'_, T, R> {
 
 /// Yields one result for each node that had not yet succeeded when an [`Each`](crate::Each) call completed.
 ///
-/// The functions run and are retried only while you await the next result. If you drop this value, any running
-/// functions continue in the background, without retries.
+/// The functions run and are retried only while you await the next result. If you drop this value, any
+/// running functions continue in the background, without retries.
 pub struct Stragglers<'a, T: 'static>(Run<'a, T>);
 
 impl<T> Stragglers<'_, T> {

@@ -116,7 +116,8 @@ impl Peer {
     }
 }
 
-/// Permission for one function to keep running after its call, or a pending request for that permission. Dropping it frees the slot.
+/// Permission for one function to keep running after its call, or a pending request for that permission.
+/// Dropping it frees the slot.
 pub(super) struct StragglerPermit {
     pub(super) peer: Peer,
     id: FunctionId,

@@ -20,7 +20,8 @@ use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
 use crate::util::cooperation::Cooperation;
 
-/// One running `each` call, which runs the user's function for each node. Nodes are identified by their index.
+/// One running `each` call, which runs the user's function for each node. Nodes are identified by their
+/// index.
 pub(crate) struct Run<'a, T: 'static> {
     function: Function<'a, T, Fault>,
     running_attempts: FuturesUnordered<Attempt<T>>,
@@ -38,7 +39,8 @@ impl<'a, T> Run<'a, T> {
         }
     }
 
-    /// Starts the function for all nodes, or for the first stage. `quorum` is set if the rule only counts successes.
+    /// Starts the function for all nodes, or for the first stage. `quorum` is set if the rule only counts
+    /// successes.
     pub(crate) fn start(&mut self, quorum: Option<Quorum>, rule: WouldDecide<'_>) {
         if self.state.start(quorum, rule) {
             (0..self.state.node_ids.len()).for_each(|target| self.start_attempt(target, self.state.started));
@@ -66,8 +68,8 @@ impl<'a, T> Run<'a, T> {
         self.running_attempts.push(attempt);
     }
 
-    /// Polls for the next node whose result is final, after any retries. Returns `None` when all nodes have been
-    /// reported.
+    /// Polls for the next node whose result is final, after any retries. Returns `None` when all nodes have
+    /// been reported.
     pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<NodeReply<T>>> {
         loop {
             if let Some(error) = self.state.unreported_errors.pop_front() {
@@ -117,8 +119,8 @@ impl<'a, T> Run<'a, T> {
         self.state.take_error(needed_successes)
     }
 
-    /// Marks the call as a success, so that dropping it lets unfinished functions continue in the background. A staged
-    /// call cancels them instead.
+    /// Marks the call as a success, so that dropping it lets unfinished functions continue in the background.
+    /// A staged call cancels them instead.
     pub(crate) fn record_success(&mut self) {
         self.state.record_success();
     }
@@ -176,8 +178,9 @@ impl<T> Results<T> for Run<'_, T> {
 }
 
 impl<T> Drop for Run<'_, T> {
-    /// If the call has succeeded, spawns a task for each unfinished function whose permit was granted, and counts a
-    /// miss for every other node that has not succeeded. A staged call cancels its functions instead.
+    /// If the call has succeeded, spawns a task for each unfinished function whose permit was granted, and
+    /// counts a miss for every other node that has not succeeded. A staged call cancels its functions
+    /// instead.
     fn drop(&mut self) {
         let Self { running_attempts, state, .. } = self;
         if state.options.stage.is_some() {

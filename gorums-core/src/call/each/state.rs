@@ -229,7 +229,8 @@ impl RunState {
         Poll::Ready(unfinished_kind)
     }
 
-    /// Records that an attempt has succeeded, or failed with `fault`. Returns the node's error, unless a retry was scheduled.
+    /// Records that an attempt has succeeded, or failed with `fault`. Returns the node's error, unless a
+    /// retry was scheduled.
     pub(super) fn end_attempt(&mut self, target: usize, fault: Option<Fault>) -> Option<NodeError> {
         let node = &mut self.nodes[target];
         if let State::Running(since) = node.state {
@@ -287,8 +288,8 @@ impl RunState {
                 }
                 State::Running(since) => {
                     if self.options.stage.is_some() {
-                        // Raise the node's latency estimate, or later calls would keep choosing a hung node for their
-                        // first stage.
+                        // Raise the node's latency estimate, or later calls would keep choosing a hung node
+                        // for their first stage.
                         node.peer.counters().record_latency_lower_bound(since.elapsed());
                     }
                     Fault::sent(kind.clone(), None)

@@ -67,7 +67,8 @@ impl Flight {
     /// Describes the call to admission control.
     #[inline]
     fn candidate(&self, mode: &Mode, deadline: Instant, is_essential: bool) -> Candidate {
-        // The quorum size is known only for rules that count replies. For other rules, assume that one node is enough.
+        // The quorum size is known only for rules that count replies. For other rules, assume that one node
+        // is enough.
         let needed = if let Mode::Counted(tally) = mode { tally.needed() } else { 1 };
 
         let method = self.method;
@@ -112,8 +113,8 @@ impl Flight {
         }
     }
 
-    /// Reports the end of the call to admission control. `last_answer_at` is the time of its last reply. `is_complete` is
-    /// false if the call ended while it still needed replies.
+    /// Reports the end of the call to admission control. `last_answer_at` is the time of its last reply.
+    /// `is_complete` is false if the call ended while it still needed replies.
     #[inline(always)]
     pub(super) fn report_end_to_admission(&mut self, last_answer_at: Option<Instant>, is_complete: bool) {
         let Some(ticket) = self.admission_ticket.take() else { return };
@@ -135,8 +136,8 @@ impl Flight {
         ticket.end(ending, deadline);
     }
 
-    /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
-    /// budget.
+    /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to
+    /// the retry budget.
     pub(in crate::call) fn try_take_retry_token(&self, target: Target) -> bool {
         self.admission_ticket.as_ref().is_none_or(|ticket| {
             ticket.try_take_retry_token(self.node(target).channel().reports_queue_delay())

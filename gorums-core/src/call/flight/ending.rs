@@ -52,7 +52,8 @@ impl Flight {
         self.poll_room_for_unsent_work(cx)
     }
 
-    /// Like [`poll_succeed`](Self::poll_succeed), but the call keeps its entry, so that the caller can read its stragglers.
+    /// Like [`poll_succeed`](Self::poll_succeed), but the call keeps its entry, so that the caller can read
+    /// its stragglers.
     pub(crate) fn poll_succeed_with_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let was_running = matches!(self.phase, Phase::Running(_));
         self.record_success();
@@ -104,7 +105,8 @@ impl Flight {
 
         match &mut self.phase {
             Phase::Running(id) => self.phase = Phase::Succeeded(*id),
-            // The entry is already gone, because all nodes have answered or the deadline passed during a grace period.
+            // The entry is already gone, because all nodes have answered or the deadline passed during a
+            // grace period.
             Phase::Closed(summary) if summary.counts_missed_on_success => {
                 summary.counts_missed_on_success = false;
                 let records = Records::from_slice(&summary.records);
@@ -393,8 +395,8 @@ impl Flight {
                 channel.counters().record_failure(kind.clone());
                 (kind.clone(), handling::likely_timeout_cause(channel).or(disconnect_cause))
             }
-            // If the request was never sent because the node is down, report `Unavailable`, which is more useful than
-            // `Cancelled`.
+            // If the request was never sent because the node is down, report `Unavailable`, which is more
+            // useful than `Cancelled`.
             NodeErrorKind::Cancelled if !was_sent && disconnect_cause.is_some() => {
                 (NodeErrorKind::Unavailable, disconnect_cause)
             }

@@ -150,8 +150,8 @@ async fn wait_for_handover(replies: &mut Replies<()>, needed: usize) -> Result<(
 }
 
 impl OfferedMessage {
-    /// Waits until the message fits within the limit of each node's queue. Records an error for each node that drops
-    /// it or has no room by the deadline.
+    /// Waits until the message fits within the limit of each node's queue. Records an error for each node
+    /// that drops it or has no room by the deadline.
     async fn wait_for_room(&mut self, targets: &Targets) {
         let Timing { deadline, now: started, .. } = self.timing;
         let Some(id) = self.id else { return cooperate().await };

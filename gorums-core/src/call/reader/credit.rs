@@ -6,8 +6,8 @@ use crate::link::calls::entry::{Entry, RawReply};
 use crate::link::ids::Target;
 
 impl Reader {
-    /// Returns flow-control credit to a node once the caller has read its streamed reply. After an overrun error,
-    /// cancels the node's request instead.
+    /// Returns flow-control credit to a node once the caller has read its streamed reply. After an overrun
+    /// error, cancels the node's request instead.
     #[inline(never)]
     pub(super) fn return_credit_or_cancel_overrun(&self, reply: &RawReply) {
         match (&reply.result, self.flight.id()) {

@@ -101,7 +101,8 @@ impl Stages {
         self.next_round_at.or(self.next_stage_at.filter(|_| has_more_nodes))
     }
 
-    /// Begins the next stage or, after a back-off, the next round, which asks the `deferred` nodes in this order.
+    /// Begins the next stage or, after a back-off, the next round, which asks the `deferred` nodes in this
+    /// order.
     pub(in crate::call) fn advance(&mut self, deferred: &[usize], successes_and_failures: (usize, usize)) {
         let due = self.next_stage_at.take();
         if self.next_round_at.take().is_some() {

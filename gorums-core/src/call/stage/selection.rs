@@ -17,8 +17,8 @@ pub(crate) type WouldDecide<'a> = &'a dyn Fn(&[NodeId], &dyn Fn(NodeId) -> bool)
 pub(in crate::call) const NO_RULE: WouldDecide<'static> = &|_, _| None;
 
 pub(in crate::call) struct Selection {
-    /// Node indices: first the nodes that were already asked, then the others in the order in which they will be
-    /// asked.
+    /// Node indices: first the nodes that were already asked, then the others in the order in which they will
+    /// be asked.
     ask_order: Order,
     /// Node indices, most preferred first.
     preference_order: Order,
@@ -56,8 +56,8 @@ impl Selection {
         }
     }
 
-    /// Selects a minimal quorum from the most preferred nodes. Changes nothing if the rule finds no quorum among the
-    /// remaining nodes.
+    /// Selects a minimal quorum from the most preferred nodes. Changes nothing if the rule finds no quorum
+    /// among the remaining nodes.
     pub(in crate::call) fn select_minimal_quorum(
         &mut self,
         ids: &[NodeId],

@@ -48,8 +48,8 @@ pub(crate) enum Mode {
     /// requests has been handed over, or all of them have ended. The call does not fail early, because that
     /// would withdraw the message from the other nodes.
     Handover(Tally),
-    /// Any number of replies from each target. `mailbox` limits the unread replies; without it, flow control pauses the
-    /// nodes until the caller reads.
+    /// Any number of replies from each target. `mailbox` limits the unread replies; without it, flow control
+    /// pauses the nodes until the caller reads.
     Streaming { mailbox: Option<(usize, MailboxOverflow)> },
 }
 
@@ -342,8 +342,8 @@ impl Entry {
         }
     }
 
-    /// Records that the request may have been executed, so that any later error for this target is reported as
-    /// ambiguous.
+    /// Records that the request may have been executed, so that any later error for this target is reported
+    /// as ambiguous.
     fn mark_may_have_run(&mut self, target: Target, ambiguity: AmbiguityCause) {
         let record = self.record_mut(target);
         record.ambiguity = record.ambiguity.max(ambiguity);

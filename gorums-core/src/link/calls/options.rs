@@ -32,13 +32,14 @@ pub(crate) enum Timeout {
 
 /// Call options: deadline, retries, ordering, and what happens when a node is down or its queue is full.
 ///
-/// Set them for all calls with [`ConfigurationBuilder::call_options`](crate::ConfigurationBuilder::call_options), or
-/// for the quorum calls and multicasts on a configuration with
-/// [`Configuration::with_options`](crate::Configuration::with_options). For a single call, use its `options` method or
-/// its identically named setters.
+/// Set them for all calls with
+/// [`ConfigurationBuilder::call_options`](crate::ConfigurationBuilder::call_options), or for the quorum calls
+/// and multicasts on a configuration with
+/// [`Configuration::with_options`](crate::Configuration::with_options). For a single call, use its `options`
+/// method or its identically named setters.
 ///
-/// Per-call options override the configuration's options, which in turn override the builder's. Unset options use the
-/// defaults documented on their methods.
+/// Per-call options override the configuration's options, which in turn override the builder's. Unset options
+/// use the defaults documented on their methods.
 ///
 /// ```
 /// use std::time::Duration;
@@ -53,9 +54,9 @@ pub(crate) enum Timeout {
 /// # Ok(()) }
 /// ```
 ///
-/// To contact a few nodes first, and others only if those are slow, make a [`staged`](crate::QuorumCall::staged) call.
-/// Staging is not part of `CallOptions`, because setting it on a configuration would also send writes to fewer nodes
-/// than you expect.
+/// To contact a few nodes first, and others only if those are slow, make a
+/// [`staged`](crate::QuorumCall::staged) call. Staging is not part of `CallOptions`, because setting it on a
+/// configuration would also send writes to fewer nodes than you expect.
 #[derive(Clone, Debug, Default)]
 pub struct CallOptions {
     pub(crate) timeout: Option<Timeout>,
@@ -74,8 +75,8 @@ impl CallOptions {
         Self::default()
     }
 
-    /// Sets the call timeout. Defaults to the [builder's timeout](crate::ConfigurationBuilder::timeout), which is 5 s
-    /// unless you change it. The remaining time is sent with the request.
+    /// Sets the call timeout. Defaults to the [builder's timeout](crate::ConfigurationBuilder::timeout),
+    /// which is 5 s unless you change it. The remaining time is sent with the request.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -96,21 +97,22 @@ impl CallOptions {
         self
     }
 
-    /// Sends metadata to the handlers; none by default. Keys and values are ASCII; binary values are base64-encoded.
+    /// Sends metadata to the handlers; none by default. Keys and values are ASCII; binary values are
+    /// base64-encoded.
     ///
-    /// If a call and its configuration both have metadata, the two are merged. When a key appears in both, the call's
-    /// values take precedence.
+    /// If a call and its configuration both have metadata, the two are merged. When a key appears in both,
+    /// the call's values take precedence.
     #[must_use]
     pub fn metadata(mut self, metadata: MetadataMap) -> Self {
         self.metadata = Some(Box::new(metadata));
         self
     }
 
-    /// Sets whether requests wait, up to their deadline, for a node that is known to be down. By default, they fail
-    /// immediately on such a node, so quorum calls decide early.
+    /// Sets whether requests wait, up to their deadline, for a node that is known to be down. By default,
+    /// they fail immediately on such a node, so quorum calls decide early.
     ///
-    /// A [failover](crate::Rpc::failover) has its own rules. With [rounds](crate::Retry::rounds), it ignores this
-    /// option.
+    /// A [failover](crate::Rpc::failover) has its own rules. With [rounds](crate::Retry::rounds), it ignores
+    /// this option.
     #[must_use]
     pub fn wait_for_ready(mut self, wait: bool) -> Self {
         self.wait_for_ready = Some(wait);
@@ -119,9 +121,9 @@ impl CallOptions {
 
     /// Sets whether calls are exempt from [load shedding](crate::NodeErrorKind::Overloaded); off by default.
     ///
-    /// Use this for heartbeats and for calls that finish work already admitted, such as a second phase, a commit or a
-    /// lock release. Essential calls still queue at the nodes like any other. To keep the load bounded, at least one
-    /// call that uses the same queue must remain non-essential.
+    /// Use this for heartbeats and for calls that finish work already admitted, such as a second phase, a
+    /// commit or a lock release. Essential calls still queue at the nodes like any other. To keep the load
+    /// bounded, at least one call that uses the same queue must remain non-essential.
     ///
     /// ```
     /// # trait Bank {
@@ -139,8 +141,8 @@ impl CallOptions {
         self
     }
 
-    /// Sets what one-way calls do when a node's queue is full. By default, an awaited call waits for room, and `send()`
-    /// fails for that node. Has no effect on calls with replies.
+    /// Sets what one-way calls do when a node's queue is full. By default, an awaited call waits for room,
+    /// and `send()` fails for that node. Has no effect on calls with replies.
     #[must_use]
     pub fn overflow(mut self, overflow: Overflow) -> Self {
         self.overflow = Some(overflow);
@@ -149,9 +151,10 @@ impl CallOptions {
 
     /// Sets the order key; 0 by default. Calls are ordered only relative to others with the same key.
     ///
-    /// Requests with different keys do not wait for one another, either in transit or for their turn (in-order
-    /// dispatch) at the node. All keys share one connection. Use a separate key for heartbeats and votes, so that large
-    /// transfers do not delay them, or a few keys to handle independent objects concurrently.
+    /// Requests with different keys do not wait for one another, either in transit or for their turn
+    /// (in-order dispatch) at the node. All keys share one connection. Use a separate key for heartbeats and
+    /// votes, so that large transfers do not delay them, or a few keys to handle independent objects
+    /// concurrently.
     ///
     /// ```
     /// use gorums::CallOptions;
@@ -160,10 +163,10 @@ impl CallOptions {
     /// let heartbeat = CallOptions::new().order_key(HEARTBEATS);
     /// ```
     ///
-    /// Each key in use keeps a stream open to each node. By default, servers accept 15 keys per client in addition to
-    /// key 0 ([`max_streams`](crate::ServerBuilder::max_streams)); calls with further keys fail. The key is ignored for
-    /// calls to [peers](crate::ServerContext::peers) and [clients](crate::ServerContext::clients) over connections that
-    /// they opened.
+    /// Each key in use keeps a stream open to each node. By default, servers accept 15 keys per client in
+    /// addition to key 0 ([`max_streams`](crate::ServerBuilder::max_streams)); calls with further keys fail.
+    /// The key is ignored for calls to [peers](crate::ServerContext::peers) and
+    /// [clients](crate::ServerContext::clients) over connections that they opened.
     #[must_use]
     pub fn order_key(mut self, key: u8) -> Self {
         self.order_key = Some(key);
@@ -177,15 +180,16 @@ impl CallOptions {
         self
     }
 
-    /// Sets how many unread replies a streaming call buffers, and what happens beyond that limit. By default, the nodes
-    /// wait for the caller. See [`StreamingCall::mailbox`](crate::StreamingCall::mailbox).
+    /// Sets how many unread replies a streaming call buffers, and what happens beyond that limit. By default,
+    /// the nodes wait for the caller. See [`StreamingCall::mailbox`](crate::StreamingCall::mailbox).
     #[must_use]
     pub fn mailbox(mut self, replies: usize, overflow: MailboxOverflow) -> Self {
         self.mailbox = Some((replies, overflow));
         self
     }
 
-    /// Fills in unset options from `defaults`. Metadata is merged as described for [`metadata`](Self::metadata).
+    /// Fills in unset options from `defaults`. Metadata is merged as described for
+    /// [`metadata`](Self::metadata).
     #[must_use]
     pub fn with_defaults(self, defaults: &Self) -> Self {
         Self {

@@ -75,15 +75,16 @@ struct Slot {
     is_watched: bool,
     /// The state of the slot's current call. The next call in this slot reuses its allocations.
     entry: Entry,
-    /// When the previous call in this slot started. It is kept to measure the latency of that call's late replies.
+    /// When the previous call in this slot started. It is kept to measure the latency of that call's late
+    /// replies.
     previous_call_start: Option<StartTimes>,
 }
 
 /// An answer that was not delivered, because its call has ended or never existed.
 #[derive(Debug, Default)]
 pub(crate) struct LateAnswer {
-    /// When the request was sent, for measuring latency. `None` unless its call was sampled for latency and no later
-    /// call has ended in the same slot of the table.
+    /// When the request was sent, for measuring latency. `None` unless its call was sampled for latency and
+    /// no later call has ended in the same slot of the table.
     pub(crate) request_start: Option<RequestStart>,
 }
 

@@ -12,7 +12,8 @@ use crate::link::endpoint::state::Connectivity;
 use crate::link::queue::{Queue, UnsentRequest};
 
 impl Channel {
-    /// Lets a queued request outlive its call. If the queue has no room, `caller` is woken when the call should try again.
+    /// Lets a queued request outlive its call. If the queue has no room, `caller` is woken when the call
+    /// should try again.
     pub(crate) fn detach(self: &Arc<Self>, unsent: UnsentRequest, caller: &Waker) -> Detach {
         let now = Instant::now();
         self.change_queue(now, |queue| {

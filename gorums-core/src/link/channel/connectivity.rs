@@ -118,7 +118,8 @@ impl Channel {
     /// Records that data has arrived from the node.
     pub(crate) fn record_data_received(&self, now: Instant) {
         let last_received_millis = (now - self.created).as_millis() as u64;
-        // Update the timestamp only in coarse steps, because each write invalidates a cache line that every call reads.
+        // Update the timestamp only in coarse steps, because each write invalidates a cache line that every
+        // call reads.
         if last_received_millis
             >= self.liveness.last_received_millis.load(Relaxed) + LAST_RECEIVED_RESOLUTION_MILLIS
         {

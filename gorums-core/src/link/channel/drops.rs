@@ -55,8 +55,8 @@ async fn log_drops_periodically(channel: Weak<Channel>, mut connectivity: watch:
         let is_closed = timeout(LOG_INTERVAL, closed).await.is_ok();
         let Some(channel) = channel.upgrade() else { return };
 
-        // Clear the flag before counting the drops, so that a concurrent drop is either counted here or starts a new
-        // log task.
+        // Clear the flag before counting the drops, so that a concurrent drop is either counted here or
+        // starts a new log task.
         let is_log_task_running = &channel.drop_log.is_log_task_running;
         is_log_task_running.store(false, SeqCst);
         if !log_new_drops(&channel) || is_closed || is_log_task_running.swap(true, SeqCst) {

@@ -109,8 +109,8 @@ impl Channel {
         self.stream_outboxes().for_each(|stream| stream.forget_deferred_cancellation(id));
     }
 
-    /// Removes a request from the queue. Returns false if it is no longer there; a request that the driver has just
-    /// dequeued may then still be sent.
+    /// Removes a request from the queue. Returns false if it is no longer there; a request that the driver
+    /// has just dequeued may then still be sent.
     pub(crate) fn withdraw(&self, id: MessageId, place: Option<Place>) -> bool {
         self.uploads.remove(id);
         let is_withdrawn = self.make_room(|queue| queue.withdraw(id, place));

@@ -67,8 +67,8 @@ async fn wait_for_headers(
     until: WaitUntil,
 ) -> Result<Option<HeaderMap>, TransportError> {
     poll_fn(|cx| {
-        // Rust nodes do not limit pings, so keep pinging them to detect a connection that dies before the headers
-        // arrive.
+        // Rust nodes do not limit pings, so keep pinging them to detect a connection that dies before the
+        // headers arrive.
         let is_direct = duplex.hop().is_rust_node();
         let traffic = Traffic { announced: is_direct, is_direct, ..duplex.traffic() };
         let has_pong = connection.as_mut().is_some_and(|connection| {

@@ -218,8 +218,8 @@ impl ClaimTable {
         })
     }
 
-    /// Finds a node whose server is in a different cluster than `server`. Returns `None` if the pool already knows its
-    /// cluster.
+    /// Finds a node whose server is in a different cluster than `server`. Returns `None` if the pool already
+    /// knows its cluster.
     fn find_node_in_other_cluster(&self, server: ServerIdentity) -> Option<(&Endpoint, ServerIdentity)> {
         let cluster = server.cluster_id().filter(|_| self.cluster.is_none())?;
         let listed = self.possible_rivals(server).filter(|node| node.id_source.is_user_listed());
@@ -282,8 +282,8 @@ impl ClaimTable {
                 let conflicts = if used.claim_count > 0 {
                     is_rival
                 } else {
-                    // The other node no longer uses this server, which has moved or restarted. That is a conflict only
-                    // if a running call may already have the server's reply.
+                    // The other node no longer uses this server, which has moved or restarted. That is a
+                    // conflict only if a running call may already have the server's reply.
                     let counts_twice = |entry: &Entry| {
                         entry.may_count_server_twice(
                             channel.endpoint(),

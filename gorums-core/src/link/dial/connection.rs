@@ -39,8 +39,8 @@ pub(super) struct SharedConnectionState {
     pub(super) secondary_streams: TaskTracker,
     /// The error that caused the connection to be aborted.
     pub(super) failure: OnceLock<Source>,
-    /// Reserves this connection's server for the node, so that no call counts the server twice. Released when the last
-    /// stream has ended.
+    /// Reserves this connection's server for the node, so that no call counts the server twice. Released when
+    /// the last stream has ended.
     pub(super) server_claim: SetOnce<ServerClaim>,
     pub(super) certificates: Option<PeerCertificates>,
 }
@@ -107,8 +107,8 @@ impl Connection {
         poll_fn(|cx| self.poll(self.main_stream_traffic, cx)).await;
     }
 
-    /// Keeps polling the connection after its main stream has ended, until all other streams have ended too. Then waits
-    /// up to `drain_timeout` for their last bytes to be written.
+    /// Keeps polling the connection after its main stream has ended, until all other streams have ended too.
+    /// Then waits up to `drain_timeout` for their last bytes to be written.
     pub(super) async fn drain_secondary_streams(mut self, drain_timeout: Duration) {
         let secondary_streams = self.shared.secondary_streams.clone();
         if secondary_streams.is_empty() {

@@ -161,8 +161,8 @@ impl Opener {
         self.node.main_connection.send_replace(MainConnection::Up(streams, shared.clone()));
         let mut stream =
             self.start_driver(duplex, headers, permit, shared, Role::Main(connection, expected_server));
-        // A peer that has sent no headers yet may be a Go node or a proxy. If headers arrive later, check the server's
-        // identity before any reply is accepted.
+        // A peer that has sent no headers yet may be a Go node or a proxy. If headers arrive later, check the
+        // server's identity before any reply is accepted.
         stream.driver.transport().set_late_header_check(Box::new(check_server));
         Ok(stream)
     }
@@ -170,7 +170,8 @@ impl Opener {
     async fn open_secondary_stream(&mut self) -> Result<Box<DialledStream>, TransportError> {
         self.node.listing.main_channel.request_connection();
 
-        // Wait for the main channel's connection. This needs no timeout, because the main channel's dial has one.
+        // Wait for the main channel's connection. This needs no timeout, because the main channel's dial has
+        // one.
         let (mut streams, shared) = loop {
             match &*self.main_connection.borrow_and_update() {
                 MainConnection::Up(streams, shared) if !shared.retire_signal.is_cancelled() => {
@@ -198,8 +199,8 @@ impl Opener {
         Ok(self.start_driver(duplex, headers, permit, shared, role))
     }
 
-    /// Gets the access permit for a new stream. Fails if the node was banned, left the committee, or lost its pinned
-    /// key while the stream was being opened.
+    /// Gets the access permit for a new stream. Fails if the node was banned, left the committee, or lost its
+    /// pinned key while the stream was being opened.
     fn acquire_permit(&self, connection: &SharedConnectionState) -> Result<Arc<Permit>, TransportError> {
         let options = self.channel.pool().options();
         let node = self.channel.id();
@@ -208,8 +209,8 @@ impl Opener {
             .map_err(TransportError::Revoked)
     }
 
-    /// Sends the HTTP/2 request that opens a stream. Each stream repeats all headers, because a proxy may move it to
-    /// another connection.
+    /// Sends the HTTP/2 request that opens a stream. Each stream repeats all headers, because a proxy may
+    /// move it to another connection.
     fn send_open_request(
         &mut self,
         streams: &mut Streams,

@@ -25,13 +25,14 @@ pub(crate) struct RedialState {
     last_stream_retired_at: Option<Instant>,
 }
 
-/// The decision after a failed dial or a broken stream: when to dial again, and whether requests fail meanwhile.
+/// The decision after a failed dial or a broken stream: when to dial again, and whether requests fail
+/// meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Redial {
     /// How long to wait before the next dial.
     pub(crate) delay: Duration,
-    /// Whether requests should fail instead of waiting for the next dial. Set after repeated failures, or an outage as
-    /// long as the initial back-off.
+    /// Whether requests should fail instead of waiting for the next dial. Set after repeated failures, or an
+    /// outage as long as the initial back-off.
     pub(crate) fail_fast: bool,
 }
 

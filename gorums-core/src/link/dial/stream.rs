@@ -54,14 +54,15 @@ impl DialledStream {
             }
         };
 
-        // Box the future to save memory: each future that wraps it would otherwise reserve space for its own copy.
+        // Box the future to save memory: each future that wraps it would otherwise reserve space for its own
+        // copy.
         let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(boxed(outdated));
         let verdict = self.run(boxed(shared.retire_signal.run_until_cancelled(outdated))).await?;
         verdict.flatten().unwrap_or(Ok(())).map_err(|wrong_server| End::Lost(wrong_server.into()))
     }
 
-    /// Stops sending new requests on this stream, and runs it until the next stream can start without reordering
-    /// requests.
+    /// Stops sending new requests on this stream, and runs it until the next stream can start without
+    /// reordering requests.
     pub(super) async fn retire(&mut self) -> Result<(), End> {
         let limit = self.driver.channel().pool().options().connect_timeout;
         let confirmed = self.driver.peer_retired_token();
@@ -104,8 +105,8 @@ impl DialledStream {
         }
     }
 
-    /// Runs the stream until `until` resolves. Behind a proxy, the stream fails if it has no traffic for the keepalive
-    /// time, because the proxy answers pings even if the node hangs.
+    /// Runs the stream until `until` resolves. Behind a proxy, the stream fails if it has no traffic for the
+    /// keepalive time, because the proxy answers pings even if the node hangs.
     async fn run_while_alive<T: Send>(&mut self, until: impl Future<Output = T> + Send) -> Result<T, End> {
         let options = self.driver.channel().pool().options().transport;
         let limit = options.keepalive_interval.saturating_add(options.keepalive_timeout);
@@ -123,8 +124,8 @@ impl DialledStream {
         }
     }
 
-    /// Runs a retired stream to its end. It stays open until the attempt to open the next stream has ended, so that
-    /// the server never sees this client as disconnected.
+    /// Runs a retired stream to its end. It stays open until the attempt to open the next stream has ended,
+    /// so that the server never sees this client as disconnected.
     pub(super) async fn drain(&mut self, next_stream_attempted: CancellationToken) -> End {
         match self.run(boxed(next_stream_attempted.cancelled())).await {
             Ok(()) => self.close_when_answered().await,
@@ -204,8 +205,8 @@ impl DialledStream {
             if matches!(error, TransportError::WrongServer(_) | TransportError::Revoked(_)) {
                 connection.abort(error);
             }
-            // Retire the streams of the other order keys too, because the server ties them to the main stream that was
-            // just lost.
+            // Retire the streams of the other order keys too, because the server ties them to the main stream
+            // that was just lost.
             self.connection_state.retire_signal.cancel();
         }
 

@@ -84,8 +84,8 @@ impl Ledger {
         straggler.sent_on_stream.take_if(|sent_on| *sent_on == epoch).is_some()
     }
 
-    /// Stops tracking a request without counting a miss, for example after a successful reply or once a one-way
-    /// message is sent.
+    /// Stops tracking a request without counting a miss, for example after a successful reply or once a
+    /// one-way message is sent.
     pub(crate) fn remove_completed(&mut self, id: MessageId) {
         self.stragglers.remove(&id);
         if self.stragglers.is_empty() && self.stragglers.capacity() > SMALL_LEDGER_LEN {
@@ -100,8 +100,8 @@ impl Ledger {
         is_known
     }
 
-    /// Removes the stragglers that were sent on a stream that has ended, and counts them as missed. Returns their ids,
-    /// sorted.
+    /// Removes the stragglers that were sent on a stream that has ended, and counts them as missed. Returns
+    /// their ids, sorted.
     pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> Vec<MessageId> {
         let mut missed = self.take_missed(&|straggler| {
             straggler.channel == channel && straggler.sent_on_stream == Some(epoch)

@@ -22,10 +22,10 @@ pub enum NodeState {
     Idle,
     /// The node has accepted the stream. A connection to a proxy in front of it is not enough.
     Connected,
-    /// The node is connected but too slow: it accepts requests at less than half the offered load, and its queue has
-    /// reached [its limit](crate::ConfigurationBuilder::queue_limit). Calls that have reached their quorum do not wait
-    /// for it, and the requests that it [misses](crate::NodeStats::missed) are counted. It becomes `Connected` again
-    /// once it has caught up on every order key.
+    /// The node is connected but too slow: it accepts requests at less than half the offered load, and its
+    /// queue has reached [its limit](crate::ConfigurationBuilder::queue_limit). Calls that have reached their
+    /// quorum do not wait for it, and the requests that it [misses](crate::NodeStats::missed) are counted. It
+    /// becomes `Connected` again once it has caught up on every order key.
     Lagging,
     /// The connection broke or could not be made. gorums keeps trying to connect, with increasing delays.
     Unreachable,

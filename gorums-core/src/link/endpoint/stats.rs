@@ -34,18 +34,18 @@ pub struct NodeStats {
     pub queue: QueueCounts,
     /// Calls awaiting a reply from the node.
     pub pending: usize,
-    /// Calls that succeeded without this node acknowledging the request. If any were writes, the node may need repair.
-    /// Use [`with_stragglers`](crate::QuorumFuture::with_stragglers) to identify these calls. A call that uses it is
-    /// counted once its stragglers finish or are dropped.
+    /// Calls that succeeded without this node acknowledging the request. If any were writes, the node may
+    /// need repair. Use [`with_stragglers`](crate::QuorumFuture::with_stragglers) to identify these calls. A
+    /// call that uses it is counted once its stragglers finish or are dropped.
     ///
-    /// A node misses a call if it is down or [lagging](crate::NodeState::Lagging), returns an error, loses its
-    /// connection before replying, or still has not replied 2 s after the deadline. In the last two cases, it may have
-    /// handled the request.
+    /// A node misses a call if it is down or [lagging](crate::NodeState::Lagging), returns an error, loses
+    /// its connection before replying, or still has not replied 2 s after the deadline. In the last two
+    /// cases, it may have handled the request.
     ///
-    /// A call to [`each`](crate::ConfigurationExt::each) counts if its function did not succeed for the node. A one-way
-    /// message counts if its call succeeded without sending it, or the node rejected it. An
-    /// [uncancellable](crate::QuorumCall::uncancellable) call counts even if it fails or is dropped. Staged calls,
-    /// failovers and streaming calls never count.
+    /// A call to [`each`](crate::ConfigurationExt::each) counts if its function did not succeed for the node.
+    /// A one-way message counts if its call succeeded without sending it, or the node rejected it. An
+    /// [uncancellable](crate::QuorumCall::uncancellable) call counts even if it fails or is dropped. Staged
+    /// calls, failovers and streaming calls never count.
     pub missed: u64,
     /// Replies that arrived after their call had ended, or that belong to no call.
     pub late_replies: u64,
@@ -54,16 +54,17 @@ pub struct NodeStats {
     /// The moving average of the reply latency; `None` until the first reply. See
     /// [`Node::latency`](crate::Node::latency) for staged calls.
     pub latency: Option<Duration>,
-    /// The round-trip time of the last keepalive ping, which involves no handler. Busy connections are not pinged.
-    /// `None` before the first answer, and for a node in this process.
+    /// The round-trip time of the last keepalive ping, which involves no handler. Busy connections are not
+    /// pinged. `None` before the first answer, and for a node in this process.
     pub ping: Option<Duration>,
     /// Calls to this node rejected due to [overload](NodeErrorKind::Overloaded).
     pub refused: u64,
-    /// The queueing delay reported by the node: the longest across all methods and order keys. Zero if the node is not
-    /// [overloaded](NodeErrorKind::Overloaded) or sends no reports.
+    /// The queueing delay reported by the node: the longest across all methods and order keys. Zero if the
+    /// node is not [overloaded](NodeErrorKind::Overloaded) or sends no reports.
     pub wait: Duration,
-    /// The peak flow-control window granted by the node, in bytes, for whichever stream's window grew most recently.
-    /// `None` before the first request, or without [lean frames](crate::ServerBuilder::lean_frames).
+    /// The peak flow-control window granted by the node, in bytes, for whichever stream's window grew most
+    /// recently. `None` before the first request, or without [lean
+    /// frames](crate::ServerBuilder::lean_frames).
     pub window: Option<u64>,
 }
 

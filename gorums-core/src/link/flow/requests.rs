@@ -53,7 +53,8 @@ impl RequestWindow {
         let old_size = self.size_bytes;
         let handlers_keep_up = waiting_bytes < old_size / 2;
         let largest = if handlers_keep_up { usize::MAX } else { old_size };
-        // Granted credit cannot be revoked, so the window shrinks by withholding up to half of the freed bytes.
+        // Granted credit cannot be revoked, so the window shrinks by withholding up to half of the freed
+        // bytes.
         let smallest = old_size.saturating_sub(freed / 2).max(REQUEST_CREDIT);
 
         self.size_bytes = link_window().clamp(smallest, largest);

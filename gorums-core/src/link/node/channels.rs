@@ -75,7 +75,8 @@ impl NodeChannels {
     }
 }
 
-/// Closes a channel and fails its queued requests when its task ends or is dropped, even if the task never ran.
+/// Closes a channel and fails its queued requests when its task ends or is dropped, even if the task never
+/// ran.
 struct CloseChannelOnDrop(Arc<Channel>);
 
 impl Drop for CloseChannelOnDrop {

@@ -23,7 +23,8 @@ pub(crate) struct Directory {
     /// Locked while nodes are being added, so that no two get the same id and address. Cleared when the
     /// directory is closed.
     settings: Mutex<DialSettings>,
-    /// All nodes that are in use. A node whose address has changed appears twice while its old address is in use.
+    /// All nodes that are in use. A node whose address has changed appears twice while its old address is in
+    /// use.
     nodes: Mutex<OrderedMap<(NodeId, Ordinal), Weak<Handle>>>,
 }
 
@@ -88,8 +89,8 @@ impl Directory {
         self.nodes.lock().remove(&(channel.id(), channel.ordinal()));
     }
 
-    /// Sets the cluster id that servers must have. If it has changed, redials all nodes that have a connection error,
-    /// because their servers may now be accepted.
+    /// Sets the cluster id that servers must have. If it has changed, redials all nodes that have a
+    /// connection error, because their servers may now be accepted.
     pub(crate) fn set_cluster(&self, id: ClusterId) {
         if self.claims.cluster() != Some(id) {
             self.claims.set_cluster(id);

@@ -21,7 +21,8 @@ pub(crate) struct Members {
     nodes: Vec<Node>,
     ids: Vec<NodeId>,
     roster: Arc<Roster>,
-    /// The directory of the pool's dialled nodes; `None` if the nodes are clients that have connected to a server.
+    /// The directory of the pool's dialled nodes; `None` if the nodes are clients that have connected to a
+    /// server.
     directory: Option<Arc<Directory>>,
     /// The default call options, which each call can override.
     call_options: Option<Arc<CallOptions>>,

@@ -23,8 +23,9 @@ const TICK: Duration = Duration::from_millis(500);
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
 
 impl Pool {
-    /// Tries to have the pool's shared clock wake a [registered](crate::link::calls::pending::PendingTable::register) call
-    /// before `deadline`, starting the clock if needed. Returns false if the call needs its own timer.
+    /// Tries to have the pool's shared clock wake a
+    /// [registered](crate::link::calls::pending::PendingTable::register) call before `deadline`, starting the
+    /// clock if needed. Returns false if the call needs its own timer.
     pub(crate) fn try_schedule_wake_before(self: &Arc<Self>, deadline: Instant) -> bool {
         if deadline <= Instant::now() + NEAR_DEADLINE {
             return false;
@@ -72,8 +73,8 @@ async fn run_clock(clock: ClockGuard) {
     }
 }
 
-/// Marks the pool's clock as stopped when the clock task ends or is dropped. It wakes all waiting calls, so that each
-/// sets its own timer or restarts the clock.
+/// Marks the pool's clock as stopped when the clock task ends or is dropped. It wakes all waiting calls, so
+/// that each sets its own timer or restarts the clock.
 struct ClockGuard(Weak<Pool>);
 
 impl Drop for ClockGuard {

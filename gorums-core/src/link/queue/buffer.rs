@@ -2,7 +2,8 @@
 
 use bytes::BytesMut;
 
-/// A buffer up to this size is kept for the next batch. Larger ones are released, so that idle nodes hold little memory.
+/// A buffer up to this size is kept for the next batch. Larger ones are released, so that idle nodes hold
+/// little memory.
 const MAX_RETAINED_BYTES: usize = 64 << 10;
 
 /// A buffer that collects encoded messages, back to back, for the next batch.
@@ -20,7 +21,8 @@ impl Buffer {
         Self { bytes: BytesMut::new(), last_batch_len: bytes }
     }
 
-    /// Returns the buffer for appending a message. An empty buffer first reserves the size of the previous batch.
+    /// Returns the buffer for appending a message. An empty buffer first reserves the size of the previous
+    /// batch.
     #[inline]
     pub(crate) fn reserve_for_append(&mut self) -> &mut BytesMut {
         if self.bytes.is_empty() && self.bytes.capacity() < self.last_batch_len {
@@ -49,7 +51,8 @@ impl Buffer {
         messages
     }
 
-    /// Removes and returns the last `len` bytes. They are copied, so that the buffer keeps its spare capacity.
+    /// Removes and returns the last `len` bytes. They are copied, so that the buffer keeps its spare
+    /// capacity.
     pub(crate) fn take_tail(&mut self, len: usize) -> BytesMut {
         let start = self.bytes.len() - len;
         let last = BytesMut::from(&self.bytes[start..]);

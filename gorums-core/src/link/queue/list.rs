@@ -1,7 +1,7 @@
 //! A queue's requests, in order. Short requests are copied into one contiguous buffer.
 //!
-//! A withdrawn request leaves a tombstone. Tombstones are removed in bulk, so the cost of a withdrawal does not depend on the
-//! length of the queue.
+//! A withdrawn request leaves a tombstone. Tombstones are removed in bulk, so the cost of a withdrawal does
+//! not depend on the length of the queue.
 
 use std::collections::VecDeque;
 use std::mem;

@@ -12,7 +12,8 @@ use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::ids::Place;
 
-/// What happens to a one-way message when a node's queue has [no room](crate::ConfigurationBuilder::queue_limit).
+/// What happens to a one-way message when a node's queue has [no
+/// room](crate::ConfigurationBuilder::queue_limit).
 ///
 /// ```
 /// # trait Sensor { fn report(&self, _: u64) -> gorums::Multicast<u64>; }
@@ -26,17 +27,17 @@ use crate::link::ids::Place;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Overflow {
-    /// The message waits until there is room, or until the call's deadline. Only an awaited call can wait: `send` fails
-    /// with [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull).
+    /// The message waits until there is room, or until the call's deadline. Only an awaited call can wait:
+    /// `send` fails with [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull).
     #[default]
     Wait,
-    /// The call fails on that node with [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull), whether it is
-    /// awaited or not.
+    /// The call fails on that node with [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull),
+    /// whether it is awaited or not.
     Fail,
     /// The new message is dropped and counted, and the call succeeds.
     DropNewest,
-    /// Queued one-way messages are dropped and counted, oldest first, to make room. If the new message still does not
-    /// fit, it is dropped too.
+    /// Queued one-way messages are dropped and counted, oldest first, to make room. If the new message still
+    /// does not fit, it is dropped too.
     DropOldest,
 }
 
@@ -127,7 +128,8 @@ pub(crate) struct LocalRequest {
     pub(crate) payload: Payload,
     pub(crate) deadline: Option<Instant>,
     pub(crate) metadata: Option<Arc<MetadataMap>>,
-    /// The length that the request would have if it were encoded, so that it counts against limits like any other.
+    /// The length that the request would have if it were encoded, so that it counts against limits like any
+    /// other.
     pub(crate) len: usize,
 }
 
@@ -140,7 +142,8 @@ pub(crate) struct Outgoing {
     pub(crate) deadline: Option<Instant>,
     pub(crate) awaits: Awaits,
     pub(crate) overflow: Overflow,
-    /// Whether the request is idempotent, so that it may be resent after a reconnect even if it has reached the node.
+    /// Whether the request is idempotent, so that it may be resent after a reconnect even if it has reached
+    /// the node.
     pub(crate) may_resend: bool,
     /// Whether the request stays queued while the node is down, instead of failing.
     pub(crate) wait_for_ready: bool,
@@ -198,7 +201,8 @@ impl Outgoing {
         Self { body: Body::Copied(0), ..*self }
     }
 
-    /// Copies the message, so that it does not keep a whole batch alive. Large messages are never part of a batch.
+    /// Copies the message, so that it does not keep a whole batch alive. Large messages are never part of a
+    /// batch.
     pub(crate) fn copy_out_of_batch(&mut self) {
         if let Body::Shared(message) = &self.body
             && message.len() < MIN_ZERO_COPY_LEN
@@ -240,8 +244,8 @@ pub struct QueueCounts {
     pub sent: u64,
     /// One-way messages dropped by their [`Overflow`] policy because the queue was full.
     pub dropped: u64,
-    /// Requests rejected by the queue, or withdrawn before sending because of cancellation, an expired deadline, a
-    /// connection failure or a lagging node.
+    /// Requests rejected by the queue, or withdrawn before sending because of cancellation, an expired
+    /// deadline, a connection failure or a lagging node.
     pub failed: u64,
     /// Requests currently queued.
     pub queued: u64,

@@ -39,8 +39,8 @@ impl MessageRouter {
                 self.channel.cancel(id);
             }
         } else if Message::method_from_head(head) == Some(signal::DATA.as_bytes()) {
-            // The skipped message is a chunk, so fail its upload instead of leaving a gap. If the upload has already
-            // ended, ignore the chunk.
+            // The skipped message is a chunk, so fail its upload instead of leaving a gap. If the upload has
+            // already ended, ignore the chunk.
             if let Some(flow) = self.outbox.flows().get(id.sequence()) {
                 flow.fail(Status::data_loss(error.to_string()));
             }

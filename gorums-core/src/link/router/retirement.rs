@@ -29,8 +29,8 @@ pub(crate) struct Retirement {
 pub(crate) struct GoAway {
     pub(crate) is_sent: bool,
     pub(crate) is_received: bool,
-    /// Cancelled when the peer's `GO_AWAY` arrives. `is_received` mirrors this token, because checking a token takes a
-    /// lock.
+    /// Cancelled when the peer's `GO_AWAY` arrives. `is_received` mirrors this token, because checking a
+    /// token takes a lock.
     pub(crate) received_token: CancellationToken,
 }
 
@@ -62,8 +62,8 @@ impl MessageRouter {
         }
     }
 
-    /// Clears the peer's load report, unless this stream is retired: the report then belongs to the stream that
-    /// replaces it.
+    /// Clears the peer's load report, unless this stream is retired: the report then belongs to the stream
+    /// that replaces it.
     pub(crate) fn clear_load_report(&self) {
         if !self.retirement.is_retired {
             self.channel.set_load_report(LoadReport::default());

@@ -1,5 +1,5 @@
-//! The interface between the link and the code that handles incoming requests: a server, a member of a system, or a
-//! client that can be called back.
+//! The interface between the link and the code that handles incoming requests: a server, a member of a
+//! system, or a client that can be called back.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -79,8 +79,8 @@ pub(crate) trait Dispatch: Send {
     /// batch, handlers that release their turn do not wake the driver.
     fn begin(&mut self);
 
-    /// Accepts a request, and starts its handler if the request has the turn. A handler that never waits finishes
-    /// within this call.
+    /// Accepts a request, and starts its handler if the request has the turn. A handler that never waits
+    /// finishes within this call.
     fn push(&mut self, request: Request, cx: &mut Context<'_>);
 
     /// Like [`push`](Self::push), but for a request that still borrows from the receive buffer. Returns
@@ -127,7 +127,8 @@ pub(crate) trait Dispatch: Send {
     /// never reopens its stream.
     fn renew_connection_metadata(&self, metadata: MetadataMap);
 
-    /// Allows the next stream to start its requests, once the requests received on this stream have had their turns.
+    /// Allows the next stream to start its requests, once the requests received on this stream have had their
+    /// turns.
     fn let_next_stream_start(&mut self);
 
     /// Notifies the dispatcher that its stream has ended.
@@ -160,8 +161,8 @@ pub(crate) trait Handling: Send + Sync {
         permit: Option<Arc<Permit>>,
     ) -> Box<dyn Dispatch>;
 
-    /// Takes over the dispatcher of a stream that has ended, and lets it [finish](Dispatch::finish) its waiting
-    /// requests.
+    /// Takes over the dispatcher of a stream that has ended, and lets it [finish](Dispatch::finish) its
+    /// waiting requests.
     fn detach(&self, dispatcher: Box<dyn Dispatch>);
 
     /// Waits for the running handlers up to the drain timeout, and then drops those that remain.

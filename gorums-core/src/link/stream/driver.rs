@@ -1,8 +1,8 @@
 //! The driver: the task that owns a stream, whether dialled, accepted or local. Only the driver reads from
 //! the stream, writes to it, and decides when it has ended (I2).
 //!
-//! Each pass routes the messages that have arrived, starts the requests whose turn it is, and sends the queued messages.
-//! A pass never waits, and the work in each pass is bounded.
+//! Each pass routes the messages that have arrived, starts the requests whose turn it is, and sends the
+//! queued messages. A pass never waits, and the work in each pass is bounded.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -50,8 +50,8 @@ pub(crate) trait Transport {
     /// should run again.
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError>;
 
-    /// Advances the graceful shutdown of the stream, if either end has begun one. Returns true once the stream is
-    /// closed.
+    /// Advances the graceful shutdown of the stream, if either end has begun one. Returns true once the
+    /// stream is closed.
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool;
 
     /// Frees spare memory. Returns whether more memory may be freed later, even if the stream stays idle.
@@ -82,7 +82,8 @@ impl NextPass {
 
 /// How a stream ended.
 pub(crate) enum End {
-    /// The stream ended without an error: this end closed it, or the peer did after this end had finished sending.
+    /// The stream ended without an error: this end closed it, or the peer did after this end had finished
+    /// sending.
     Closed,
     Lost(TransportError),
 }
@@ -158,7 +159,8 @@ impl<T: Transport> Driver<T> {
         self.run_with_companion(|_, _| {}, until)
     }
 
-    /// Like [`run`](Self::run), but also polls `poll_companion` in the same task, for example to drive the connection.
+    /// Like [`run`](Self::run), but also polls `poll_companion` in the same task, for example to drive the
+    /// connection.
     pub(crate) async fn run_with_companion<U>(
         &mut self,
         mut poll_companion: impl FnMut(&mut Self, &mut Context<'_>),
@@ -299,8 +301,8 @@ impl<T: Transport> Driver<T> {
             End::Lost(error) if !pool.is_inbound() && !self.may_next_stream_start => {
                 resend::requeue_or_fail(channel, epoch, unanswered, error);
             }
-            // Report a lost connection only if the pool is not closing. An aborted server may drop a connection before
-            // its streams, and its callers should see `Closed`.
+            // Report a lost connection only if the pool is not closing. An aborted server may drop a
+            // connection before its streams, and its callers should see `Closed`.
             End::Lost(error) if !pool.closing().is_cancelled() => {
                 self.fail_calls(&unanswered, Some(error.to_source()));
             }

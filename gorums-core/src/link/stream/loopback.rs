@@ -125,8 +125,8 @@ impl Transport for Loopback {
     }
 }
 
-/// Parses and handles the next upload chunks, and the control messages in `control`. Unlike local requests, both are
-/// encoded even though they stay in this process.
+/// Parses and handles the next upload chunks, and the control messages in `control`. Unlike local requests,
+/// both are encoded even though they stay in this process.
 #[cold]
 fn route_chunks_and_control(
     router: &mut MessageRouter,

@@ -68,8 +68,8 @@ enum Backpressure {
     /// Waiting requests occupy the transport's window, which delays all other messages too. This is used for
     /// Go nodes and earlier releases.
     HoldsWindow,
-    /// Requests that wait for a handler use up only the peer's [request credit](crate::link::flow::requests). Their
-    /// share of the transport's window is released, so replies and control messages still get through.
+    /// Requests that wait for a handler use up only the peer's [request credit](crate::link::flow::requests).
+    /// Their share of the transport's window is released, so replies and control messages still get through.
     HoldsCredit,
     /// Like `HoldsCredit`, but a credit grant is still in the outbox. No further grant is queued, so that
     /// grants cannot pile up if the peer stops reading.

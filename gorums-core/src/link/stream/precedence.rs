@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Replies are paused after this many bytes of them have overtaken waiting requests. The threshold doubles after each
-/// pause that did not help.
+/// Replies are paused after this many bytes of them have overtaken waiting requests. The threshold doubles
+/// after each pause that did not help.
 const BYTES_BEFORE_FIRST_PAUSE: usize = 1 << 20;
 const MAX_PAUSE_THRESHOLD_DOUBLINGS: u32 = 6;
 const MAX_PAUSE: Duration = Duration::from_secs(2);

@@ -64,7 +64,8 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, mut sent: Unanswe
     // resend each request at most once, so that a bad request cannot break every new stream.
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
 
-    // Check the newest requests first, because a call that has retried this node waits only for its latest request.
+    // Check the newest requests first, because a call that has retried this node waits only for its latest
+    // request.
     let mut to_resend = VecDeque::new();
     let mut room = RoomForCopies::default();
     while let Some(mut request) = sent.resendable.requests.pop_back() {
@@ -120,7 +121,8 @@ pub(super) struct ResendBuffer {
     prune_above_bytes: usize,
 }
 
-/// The extra requests and bytes that may accumulate before answered requests are removed, so that pruning is rare.
+/// The extra requests and bytes that may accumulate before answered requests are removed, so that pruning is
+/// rare.
 const PRUNE_SLACK_REQUESTS: usize = 64;
 const PRUNE_SLACK_BYTES: usize = 256 << 10;
 

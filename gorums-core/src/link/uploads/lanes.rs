@@ -129,7 +129,8 @@ impl Summary {
         }
 
         let backlog = match lane.state {
-            // Do not count the read-ahead as backlog, because even the fastest node has that many bytes waiting.
+            // Do not count the read-ahead as backlog, because even the fastest node has that many bytes
+            // waiting.
             LaneState::Running | LaneState::BlocksQuorum => lane.backlog_bytes.saturating_sub(READ_AHEAD),
             LaneState::BlocksCaller | LaneState::Detached => {
                 lane.backlog_with_overhead() + lane.unconfirmed_bytes

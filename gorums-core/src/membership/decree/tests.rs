@@ -67,7 +67,8 @@ struct Node {
 }
 
 proptest! {
-    /// The nodes agree on at most one view, even with concurrent proposers and lost, late or repeated messages.
+    /// The nodes agree on at most one view, even with concurrent proposers and lost, late or repeated
+    /// messages.
     #[test]
     fn at_most_one_view_is_chosen(size in 1..6_usize, steps in prop::collection::vec((0..5_usize, 0..8_usize), 0..300)) {
         let node = || Node { acceptor: acceptor(), ballot: Ballot::default(), view: None, votes: BTreeMap::new() };

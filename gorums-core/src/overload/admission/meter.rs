@@ -23,17 +23,17 @@ const MIN_AVERAGING_SPAN_IN_LATENCIES: f64 = 0.25;
 /// The answer rate is averaged over a span this many times longer than the other averages, because any noise
 /// in the rate directly distorts the estimated wait.
 const RATE_AVERAGING_FACTOR: f64 = 2.0;
-/// The service time (the latency without queueing) is the median of this many samples. A stall distorts at most two of
-/// them.
+/// The service time (the latency without queueing) is the median of this many samples. A stall distorts at
+/// most two of them.
 const SERVICE_SAMPLES: usize = 5;
 /// A latency below this fraction of the timeout is negligible. A cancellation this early does not indicate
 /// overload, because another node may have answered the caller.
 const SHORT_WAIT_SHARE: f64 = 1.0 / 8.0;
-/// The fraction of requests that must miss their deadlines for misses to signal overload; a long backlog can signal
-/// it too. Normal variation in handler time rarely causes so many misses.
+/// The fraction of requests that must miss their deadlines for misses to signal overload; a long backlog can
+/// signal it too. Normal variation in handler time rarely causes so many misses.
 const OVERLOAD_MISS_SHARE: f64 = 0.4;
-/// Answers count as slow above this fraction of the callers' timeout. Long polls use half of their timeout on average,
-/// and must not count as slow.
+/// Answers count as slow above this fraction of the callers' timeout. Long polls use half of their timeout on
+/// average, and must not count as slow.
 pub(crate) const SLOW_ANSWER_SHARE: f64 = 0.7;
 /// The estimated wait, as a multiple of the timeout, above which a backlog signals overload. With such a
 /// wait, requests would miss their deadlines even if the node became twice as fast.
@@ -94,8 +94,8 @@ pub(crate) struct Sample {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Estimate {
     pub(crate) queue_delay: Duration,
-    /// The wait, multiplied by the correction factor and scaled for callers that give up early. Callers compare this
-    /// value with their timeout.
+    /// The wait, multiplied by the correction factor and scaled for callers that give up early. Callers
+    /// compare this value with their timeout.
     pub(crate) wait_for_admission: Duration,
     /// How long the callers are willing to wait.
     pub(crate) effective_timeout: Duration,
@@ -107,10 +107,11 @@ pub(crate) struct Estimate {
 pub(crate) struct Meter {
     last_request_end: Option<Instant>,
     last_answer_at: Option<Instant>,
-    /// The end time of the last measured request, if it was answered quickly and without overload. Further answers with
-    /// the same end time skip the update of the averages.
+    /// The end time of the last measured request, if it was answered quickly and without overload. Further
+    /// answers with the same end time skip the update of the averages.
     last_quick_answer_at: Option<Instant>,
-    /// The number of recent answers. With `recent_busy_seconds`, it gives the answer rate. Both decay exponentially.
+    /// The number of recent answers. With `recent_busy_seconds`, it gives the answer rate. Both decay
+    /// exponentially.
     recent_answers: f64,
     recent_busy_seconds: f64,
     /// The number of recent requests, of which `recent_misses` were not answered in time. Both decay
@@ -119,19 +120,19 @@ pub(crate) struct Meter {
     recent_misses: f64,
     /// The moving average of the latency of answered requests, in seconds.
     latency: f64,
-    /// The timeout of the latest request, in seconds. Under overload, only requests that miss their deadline or take
-    /// longer than this value update it.
+    /// The timeout of the latest request, in seconds. Under overload, only requests that miss their deadline
+    /// or take longer than this value update it.
     timeout: f64,
     /// The fraction of the timeout that is still left when callers give up.
     unused_timeout_share: f64,
-    /// A ring buffer with the latencies of recent requests that did not have to queue. `service_sample_count` counts all
-    /// samples so far.
+    /// A ring buffer with the latencies of recent requests that did not have to queue. `service_sample_count`
+    /// counts all samples so far.
     service_times: [f64; SERVICE_SAMPLES],
     service_sample_count: usize,
     /// When the fraction of missed deadlines reached `OVERLOAD_MISS_SHARE`, or `None` while it is lower.
     many_misses_since: Option<Instant>,
-    /// The latency at the moment when the estimated wait rose above the timeout; `None` while the wait is below the
-    /// timeout.
+    /// The latency at the moment when the estimated wait rose above the timeout; `None` while the wait is
+    /// below the timeout.
     latency_before_backlog: Option<f64>,
     overload: Option<Overload>,
 }
@@ -268,8 +269,8 @@ impl Meter {
     ) {
         self.last_answer_at = Some(ended);
 
-        // Count only time in which the queue was busy: leave out the time before this request arrived, and cap a stall
-        // at one timeout.
+        // Count only time in which the queue was busy: leave out the time before this request arrived, and
+        // cap a stall at one timeout.
         let busy_time = seconds_since_last_answer.min(latency).min(self.timeout);
         let weight = self.sample_weight(busy_time, latency);
         let kept = 1.0 - weight / RATE_AVERAGING_FACTOR;
@@ -281,8 +282,8 @@ impl Meter {
             self.service_times[self.service_sample_count % SERVICE_SAMPLES] = latency;
             self.service_sample_count = self.service_sample_count.wrapping_add(1);
         } else {
-            // A busy queue may never yield another sample of the service time. Cap the old samples at the current
-            // latency, in case the handlers have become faster.
+            // A busy queue may never yield another sample of the service time. Cap the old samples at the
+            // current latency, in case the handlers have become faster.
             for time in &mut self.service_times {
                 *time = time.min(self.latency);
             }
@@ -336,8 +337,8 @@ impl Meter {
         self.recent_misses >= OVERLOAD_MISS_SHARE * self.recent_requests.max(MIN_SAMPLES)
     }
 
-    /// Detects overload from missed deadlines: returns true if many requests miss them and answers are slow. Stalls and
-    /// long polls also cause misses, but their answers are quick.
+    /// Detects overload from missed deadlines: returns true if many requests miss them and answers are slow.
+    /// Stalls and long polls also cause misses, but their answers are quick.
     fn detect_overload_from_misses(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
         if !self.has_many_misses() || unanswered == 0 {
             self.many_misses_since = None;
@@ -352,7 +353,8 @@ impl Meter {
             Outcome::Missed => self.latency,
         };
 
-        // Require the high miss rate to persist, because calls that are cancelled together cause a brief spike.
+        // Require the high miss rate to persist, because calls that are cancelled together cause a brief
+        // spike.
         lasted > SHORT_WAIT_SHARE * self.effective_timeout()
             && answer_latency > SLOW_ANSWER_SHARE * self.effective_timeout()
             && self.is_latency_well_above(self.service_time_seconds())
@@ -378,8 +380,8 @@ impl Meter {
         let patience = self.effective_timeout();
         let wait = self.queue_delay_seconds(unanswered);
 
-        // Ignore requests that arrived before the overload began, because the wait correction had no effect on their
-        // admission.
+        // Ignore requests that arrived before the overload began, because the wait correction had no effect
+        // on their admission.
         let Some(overload) = self.overload.as_mut().filter(|overload| sample.arrived >= overload.began)
         else {
             return;
@@ -389,8 +391,8 @@ impl Meter {
             if sample.outcome == Outcome::InTime { latency / patience } else { MISS_PENALTY_IN_TIMEOUTS };
         let error = latency_share - TARGET_LATENCY_SHARE;
 
-        // A slow answer always raises the wait correction. A fast answer lowers it only if the request had to queue and
-        // was predicted to be slow.
+        // A slow answer always raises the wait correction. A fast answer lowers it only if the request had to
+        // queue and was predicted to be slow.
         if error > 0.0
             || latency_share > SHORT_WAIT_SHARE
                 && overload.wait_correction_factor * wait > SLOW_ANSWER_SHARE * patience

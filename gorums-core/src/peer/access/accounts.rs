@@ -45,8 +45,8 @@ pub(super) struct Accounts {
     pub(super) pending_revocations: Vec<(Revocation, Status)>,
 }
 
-/// The resource usage of one peer. It is kept after a disconnect while a ban or rate limit is in effect, so that
-/// reconnecting resets no limit.
+/// The resource usage of one peer. It is kept after a disconnect while a ban or rate limit is in effect, so
+/// that reconnecting resets no limit.
 #[derive(Default)]
 struct Account {
     /// The streams that have not been revoked, keyed by stream number.
@@ -178,7 +178,8 @@ impl Accounts {
         }
     }
 
-    /// Bans a peer, and revokes its streams. The ban replaces any earlier one, so a duration of zero lifts a ban.
+    /// Bans a peer, and revokes its streams. The ban replaces any earlier one, so a duration of zero lifts a
+    /// ban.
     pub(super) fn ban(&mut self, peer: PeerId, duration: Duration, now: Instant) {
         self.prune_if_doubled(now);
         self.peers.entry(peer).or_default().ban_start_and_duration = Some((now, duration));
@@ -199,8 +200,8 @@ impl Accounts {
         }
     }
 
-    /// Admits a request if it is within the memory limit and the peer's request rate. May disconnect other peers to
-    /// free memory.
+    /// Admits a request if it is within the memory limit and the peer's request rate. May disconnect other
+    /// peers to free memory.
     pub(super) fn admit_request(
         &mut self,
         peer: PeerId,

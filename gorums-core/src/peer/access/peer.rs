@@ -8,18 +8,20 @@ use crate::id::NodeId;
 /// The mask for the /64 prefix of an IPv6 address. One host usually controls a whole /64 network.
 const IPV6_PREFIX_MASK: u128 = u128::MAX << 64;
 
-/// Identifies a peer for [bans](crate::ServerHandle::ban) and [limits](PeerLimits). Converts from a `NodeId` or an
-/// `IpAddr`.
+/// Identifies a peer for [bans](crate::ServerHandle::ban) and [limits](PeerLimits). Converts from a `NodeId`
+/// or an `IpAddr`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum PeerId {
-    /// A node, at any address. Its key or certificate proves the id. Without mutual TLS, the id is unverified.
+    /// A node, at any address. Its key or certificate proves the id. Without mutual TLS, the id is
+    /// unverified.
     ///
-    /// A client whose certificate names several nodes counts as the node it claims to be, or else as the first member
-    /// among them. Unless it claims to be a member, banning any of these nodes also blocks the client.
+    /// A client whose certificate names several nodes counts as the node it claims to be, or else as the
+    /// first member among them. Unless it claims to be a member, banning any of these nodes also blocks the
+    /// client.
     Node(NodeId),
-    /// All clients without a node id at this IPv4 address, or in this IPv6 /64 network. Clients whose transport has no
-    /// addresses count as `0.0.0.0`.
+    /// All clients without a node id at this IPv4 address, or in this IPv6 /64 network. Clients whose
+    /// transport has no addresses count as `0.0.0.0`.
     Client(IpAddr),
 }
 
@@ -62,7 +64,8 @@ impl fmt::Display for PeerId {
     }
 }
 
-/// Per-[peer](PeerId) limits on a server, across all of a peer's connections and order keys. There are none by default.
+/// Per-[peer](PeerId) limits on a server, across all of a peer's connections and order keys. There are none
+/// by default.
 ///
 /// ```
 /// use gorums::{PeerLimits, Server};
@@ -86,23 +89,25 @@ impl PeerLimits {
         Self::default()
     }
 
-    /// Limits the request rate across all call types. Excess requests fail with `RESOURCE_EXHAUSTED`, and their
-    /// handlers do not run. Above 2,000 rejections per second, the server also throttles reads from the peer.
+    /// Limits the request rate across all call types. Excess requests fail with `RESOURCE_EXHAUSTED`, and
+    /// their handlers do not run. Above 2,000 rejections per second, the server also throttles reads from the
+    /// peer.
     ///
-    /// After a stall of up to 20 s, a peer may catch up in one burst, provided it had been sending within this limit
-    /// for half a second.
+    /// After a stall of up to 20 s, a peer may catch up in one burst, provided it had been sending within
+    /// this limit for half a second.
     pub fn requests_per_second(self, requests: u64) -> Self {
         Self { requests: Some(requests.max(1)), ..self }
     }
 
-    /// Limits how fast the peer's messages are read, including uploads and replies. A faster peer is throttled, as on a
-    /// slow link. Its streams take turns, so bulk data does not hold up other order keys.
+    /// Limits how fast the peer's messages are read, including uploads and replies. A faster peer is
+    /// throttled, as on a slow link. Its streams take turns, so bulk data does not hold up other order keys.
     pub fn bytes_per_second(self, bytes: u64) -> Self {
         Self { bytes: Some(bytes.max(1)), ..self }
     }
 
     /// Limits the connections on which the peer has opened streams. Excess connections are rejected with
-    /// `RESOURCE_EXHAUSTED`. Allow at least two: after a crash, the old connection counts until keepalive closes it.
+    /// `RESOURCE_EXHAUSTED`. Allow at least two: after a crash, the old connection counts until keepalive
+    /// closes it.
     pub fn connections(self, connections: usize) -> Self {
         Self { connections: Some(connections.max(1)), ..self }
     }

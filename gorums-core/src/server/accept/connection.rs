@@ -174,7 +174,8 @@ async fn run(
             parts.wake(STOPPING);
         }
 
-        // A node stream batches its replies, but each gRPC call replies from its own task. Yielding lets those replies share a write.
+        // A node stream batches its replies, but each gRPC call replies from its own task. Yielding lets
+        // those replies share a write.
         parts.set_eager(is_node);
         connection.set_eager(is_node);
 

@@ -11,8 +11,8 @@ use crate::util::log_limit::LogLimit;
 /// enough that waiting clients do not time out.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A broken listener may report connection errors forever, so after a burst of this many, the loop pauses after every error. This
-/// is the size of a typical listen backlog.
+/// A broken listener may report connection errors forever, so after a burst of this many, the loop pauses
+/// after every error. This is the size of a typical listen backlog.
 const MAX_SKIPPED: u32 = 1024;
 
 /// Clients can cause connection errors, so these are logged no more often than rejected connections are.

@@ -59,7 +59,8 @@ pub(crate) async fn accept(
     Ok(Accepted { connection: connection.map_err(refused)?, certificates })
 }
 
-/// Gives the client time to read the last message. Closing a socket with unread bytes could discard that message.
+/// Gives the client time to read the last message. Closing a socket with unread bytes could discard that
+/// message.
 async fn linger(mut io: BoxedIo) {
     let drain = async {
         if io.shutdown().await.is_ok() {

@@ -21,7 +21,8 @@ const BACKLOG: i32 = i32::MAX;
 /// An accepted connection: a byte stream and its remote address, if any.
 ///
 /// TCP and Unix streams convert to this type; wrap other transports yourself. On the client side, a
-/// [`Connector`](crate::Connector) opens these connections. See its documentation for an example of both sides.
+/// [`Connector`](crate::Connector) opens these connections. See its documentation for an example of both
+/// sides.
 ///
 /// ```
 /// let (near, far) = tokio::io::duplex(64 << 10);
@@ -39,9 +40,9 @@ impl Incoming {
         Self { io: Box::new(io), address, verified: None }
     }
 
-    /// Declares that your transport has authenticated the client as `node`; `None` means the client is not a node. The
-    /// server treats this like a certificate, and rejects a claim to be any other member. The server's own mutual TLS,
-    /// if configured, takes precedence.
+    /// Declares that your transport has authenticated the client as `node`; `None` means the client is not a
+    /// node. The server treats this like a certificate, and rejects a claim to be any other member. The
+    /// server's own mutual TLS, if configured, takes precedence.
     #[must_use]
     pub fn verified_as(self, node: Option<NodeId>) -> Self {
         Self { verified: Some(PeerCertificates::verified(node)), ..self }

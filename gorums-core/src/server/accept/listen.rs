@@ -78,13 +78,13 @@ where
     S: Stream<Item = io::Result<I>>,
     I: Into<Incoming>,
 {
-    /// Serves until the server is shut down through its [handle](Self::handle), or until the incoming stream has ended
-    /// and all connections have closed.
+    /// Serves until the server is shut down through its [handle](Self::handle), or until the incoming stream
+    /// has ended and all connections have closed.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future, or aborting its task, stops the server immediately: connections are closed and running
-    /// handlers are dropped.
+    /// Dropping the future, or aborting its task, stops the server immediately: connections are closed and
+    /// running handlers are dropped.
     pub async fn serve(self) -> Result<(), ServerError> {
         self.serve_with_shutdown(pending()).await
     }

@@ -42,11 +42,11 @@ impl ServerBuilder {
         Ok(self.with_incoming(TcpIncoming::bind(address, "the given address").await?))
     }
 
-    /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use this to pick a free port
-    /// first, or to serve on an inherited listener.
+    /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use this to pick a free
+    /// port first, or to serve on an inherited listener.
     ///
-    /// The listen backlog is raised to the operating system's limit, except on Windows, where a listener keeps the
-    /// backlog that it was created with. [`bind`](Self::bind) requests the limit on every platform.
+    /// The listen backlog is raised to the operating system's limit, except on Windows, where a listener
+    /// keeps the backlog that it was created with. [`bind`](Self::bind) requests the limit on every platform.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -58,8 +58,8 @@ impl ServerBuilder {
     ///
     /// # Errors
     ///
-    /// [`ServerError::Bind`] if the listener's address cannot be determined, or if you pass a standard library listener
-    /// outside a Tokio runtime.
+    /// [`ServerError::Bind`] if the listener's address cannot be determined, or if you pass a standard
+    /// library listener outside a Tokio runtime.
     pub fn with_listener(
         self,
         listener: impl TryInto<TcpIncoming, Error = io::Error>,
@@ -67,8 +67,8 @@ impl ServerBuilder {
         Ok(self.with_incoming(TcpIncoming::of(listener)?))
     }
 
-    /// Accepts connections from a stream, such as a custom transport or a simulated network. See [`Incoming`] for an
-    /// example.
+    /// Accepts connections from a stream, such as a custom transport or a simulated network. See [`Incoming`]
+    /// for an example.
     pub fn with_incoming<S, I>(self, incoming: S) -> BoundServer<S>
     where
         S: Stream<Item = io::Result<I>>,
@@ -80,8 +80,8 @@ impl ServerBuilder {
         bound
     }
 
-    /// Serves on an address until the process exits or the future is dropped. Dropping the future stops the server
-    /// immediately.
+    /// Serves on an address until the process exits or the future is dropped. Dropping the future stops the
+    /// server immediately.
     ///
     /// To shut down gracefully, use [`bind`](Self::bind) and keep a [handle](BoundServer::handle).
     ///
@@ -98,8 +98,8 @@ impl ServerBuilder {
         self.bind(address).await?.serve().await
     }
 
-    /// Serves on an address until `signal` resolves, then shuts down gracefully. Dropping the future stops the server
-    /// immediately.
+    /// Serves on an address until `signal` resolves, then shuts down gracefully. Dropping the future stops
+    /// the server immediately.
     ///
     /// # Errors
     ///
@@ -112,8 +112,8 @@ impl ServerBuilder {
         self.bind(address).await?.serve_with_shutdown(signal).await
     }
 
-    /// Serves the connections that `incoming` yields, until `incoming` and all connections have ended. Dropping the
-    /// future stops the server immediately.
+    /// Serves the connections that `incoming` yields, until `incoming` and all connections have ended.
+    /// Dropping the future stops the server immediately.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! Starts a request's handler when it gets the turn, or rejects the request if it can no longer run.
 //!
-//! A handler is polled once in the stream's task. If it has to wait, it continues in a [worker](super::worker).
+//! A handler is polled once in the stream's task. If it has to wait, it continues in a
+//! [worker](super::worker).
 
 use std::sync::Arc;
 use std::task::Context;

@@ -149,7 +149,8 @@ impl TurnQueue {
         true
     }
 
-    /// Removes the requests whose deadlines have passed by `now`, except those for which `answer` returns false.
+    /// Removes the requests whose deadlines have passed by `now`, except those for which `answer` returns
+    /// false.
     pub(crate) fn expire(&mut self, now: Instant, mut answer: impl FnMut(&Request) -> bool) {
         let mut freed = 0;
         let mut earliest = None;

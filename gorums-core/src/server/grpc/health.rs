@@ -15,12 +15,12 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::server::handler::services::Services;
 
-/// The status reported by a server's health service; see [`ServerBuilder::health`](crate::ServerBuilder::health).
-/// Clones share the same state.
+/// The status reported by a server's health service; see
+/// [`ServerBuilder::health`](crate::ServerBuilder::health). Clones share the same state.
 ///
-/// Every service is reported as serving by default, as is the server as a whole ([`Health::SERVER`]). These statuses
-/// are independent: a Kubernetes probe checks the server as a whole unless it names a service. Once the server shuts
-/// down, everything is reported as not serving, regardless of what you set.
+/// Every service is reported as serving by default, as is the server as a whole ([`Health::SERVER`]). These
+/// statuses are independent: a Kubernetes probe checks the server as a whole unless it names a service. Once
+/// the server shuts down, everything is reported as not serving, regardless of what you set.
 ///
 /// ```
 /// use gorums::{Health, Server};
@@ -53,8 +53,8 @@ impl Health {
         self.set(service, true);
     }
 
-    /// Reports a service, or the server as a whole, as not serving, for example when a replica has lost its quorum. The
-    /// server still handles calls.
+    /// Reports a service, or the server as a whole, as not serving, for example when a replica has lost its
+    /// quorum. The server still handles calls.
     pub fn set_not_serving(&self, service: &str) {
         self.set(service, false);
     }

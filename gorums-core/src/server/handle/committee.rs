@@ -10,22 +10,22 @@ use crate::server::peers::registry::member;
 use crate::server::serving::Shared;
 
 impl ServerHandle {
-    /// Replaces the members, including their addresses and keys. [`members`](Self::members), [`peers`](Self::peers),
-    /// [`MembersOnly`](crate::MembersOnly) and [`System::configuration`](crate::System::configuration) reflect the
-    /// change immediately.
+    /// Replaces the members, including their addresses and keys. [`members`](Self::members),
+    /// [`peers`](Self::peers), [`MembersOnly`](crate::MembersOnly) and
+    /// [`System::configuration`](crate::System::configuration) reflect the change immediately.
     ///
     /// - Members whose address and key are unchanged keep their connections and call ordering.
-    /// - Removed members are [disconnected](Self::disconnect), and rejected until a later committee includes them
-    ///   again.
+    /// - Removed members are [disconnected](Self::disconnect), and rejected until a later committee includes
+    ///   them again.
     /// - New members are admitted. A [`System`](crate::System) also connects to them.
     ///
     /// The committee may exclude this server. The change is local, so call this on each member.
     ///
     /// # Errors
     ///
-    /// A [`ConfigError`] if an id or address is invalid, the committee has keys and the server does not (or vice
-    /// versa), the committee changes this server's id or key, or the server is not a member of a system. On error,
-    /// nothing changes.
+    /// A [`ConfigError`] if an id or address is invalid, the committee has keys and the server does not (or
+    /// vice versa), the committee changes this server's id or key, or the server is not a member of a system.
+    /// On error, nothing changes.
     pub fn set_committee(&self, committee: &Committee) -> Result<(), ConfigError> {
         let Shared { registry, security, pool, changing_committee, .. } = &*self.shared;
         let _changing = changing_committee.lock();
@@ -46,32 +46,35 @@ impl ServerHandle {
         Ok(())
     }
 
-    /// Returns the configuration of this server's [`System`](crate::System), which contains every member of the current
-    /// [committee](Self::set_committee), connected or not. Empty if the system was dropped or never existed.
+    /// Returns the configuration of this server's [`System`](crate::System), which contains every member of
+    /// the current [committee](Self::set_committee), connected or not. Empty if the system was dropped or
+    /// never existed.
     pub fn members(&self) -> Configuration {
         let empty = || Configuration::from_nodes(self.shared.pool.clone(), Vec::new());
         self.shared.registry.configuration().unwrap_or_else(empty)
     }
 
-    /// Closes all of a peer's streams, including those that this server's [`System`](crate::System) has opened to it.
-    /// The peer may reconnect.
+    /// Closes all of a peer's streams, including those that this server's [`System`](crate::System) has
+    /// opened to it. The peer may reconnect.
     ///
-    /// Its queued requests are dropped, and its running handlers see [`cancelled`](crate::ServerContext::cancelled).
-    /// Calls in flight end as if the connection had broken.
+    /// Its queued requests are dropped, and its running handlers see
+    /// [`cancelled`](crate::ServerContext::cancelled). Calls in flight end as if the connection had broken.
     ///
-    /// To specify a client, pass its [`sender`](crate::ServerContext::sender) or IP address. Passing its id from
-    /// [`clients`](Self::clients) only logs a warning.
+    /// To specify a client, pass its [`sender`](crate::ServerContext::sender) or IP address. Passing its id
+    /// from [`clients`](Self::clients) only logs a warning.
     pub fn disconnect(&self, peer: impl Into<PeerId>) {
         self.shared.pool.options().access.disconnect(self.account_key(peer.into()));
     }
 
-    /// [Disconnects](Self::disconnect) a peer, and neither admits nor dials it for `duration`. This replaces an earlier ban.
+    /// [Disconnects](Self::disconnect) a peer, and neither admits nor dials it for `duration`. This replaces
+    /// an earlier ban.
     ///
-    /// Calls in both directions fail with [`Unavailable`](crate::NodeErrorKind::Unavailable), and the error says how
-    /// long the ban lasts. A banned member stays in the configuration, so quorums keep their size.
+    /// Calls in both directions fail with [`Unavailable`](crate::NodeErrorKind::Unavailable), and the error
+    /// says how long the ban lasts. A banned member stays in the configuration, so quorums keep their size.
     ///
-    /// To revoke a node, ban it for [`Duration::MAX`] on every server. Bans are not persisted, so repeat the call on
-    /// every startup, before serving. A ban does not affect a [`Configuration`] that you have built separately.
+    /// To revoke a node, ban it for [`Duration::MAX`] on every server. Bans are not persisted, so repeat the
+    /// call on every startup, before serving. A ban does not affect a [`Configuration`] that you have built
+    /// separately.
     pub fn ban(&self, peer: impl Into<PeerId>, duration: Duration) {
         self.shared.pool.options().access.ban(self.account_key(peer.into()), duration);
     }

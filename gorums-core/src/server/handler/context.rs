@@ -28,8 +28,8 @@ use crate::util::task::Task;
 
 /// The context of a request: its sender, deadline and metadata.
 ///
-/// Requests with the same sender and order key start in the order sent. By default, a handler starts once the previous
-/// one has returned or called [`release`](Self::release).
+/// Requests with the same sender and order key start in the order sent. By default, a handler starts once the
+/// previous one has returned or called [`release`](Self::release).
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -85,13 +85,14 @@ impl ServerContext {
         &self.request.session
     }
 
-    /// Lets the next request from the same sender start before this handler returns. Further calls do nothing.
+    /// Lets the next request from the same sender start before this handler returns. Further calls do
+    /// nothing.
     ///
     /// In a handler that awaits, call this as soon as ordering no longer matters.
     ///
-    /// If a handler calls its own caller, and the caller must send another request before it can answer, the handler
-    /// must release its turn first. Otherwise, the call fails at its deadline, with an error that mentions this method.
-    /// If a handler calls the local node in-process, it gets this error immediately.
+    /// If a handler calls its own caller, and the caller must send another request before it can answer, the
+    /// handler must release its turn first. Otherwise, the call fails at its deadline, with an error that
+    /// mentions this method. If a handler calls the local node in-process, it gets this error immediately.
     ///
     /// ```
     /// # fn append_to_log(_: u64) {}
@@ -117,18 +118,20 @@ impl ServerContext {
         self.turn_is_held = true;
     }
 
-    /// Returns the sender's network address, or `None` for an in-process call or a transport without addresses.
+    /// Returns the sender's network address, or `None` for an in-process call or a transport without
+    /// addresses.
     pub fn peer_addr(&self) -> Option<SocketAddr> {
         self.session().peer.address
     }
 
-    /// Returns the sender's id if it is a peer or a client that offers services, and `None` otherwise. An id does not
-    /// prove membership; use [`MembersOnly`](crate::MembersOnly) to check that.
+    /// Returns the sender's id if it is a peer or a client that offers services, and `None` otherwise. An id
+    /// does not prove membership; use [`MembersOnly`](crate::MembersOnly) to check that.
     pub fn peer_id(&self) -> Option<NodeId> {
         self.caller().map(Node::id)
     }
 
-    /// Returns the sender's identity for [bans](crate::ServerHandle::ban) and limits, or `None` for an in-process call.
+    /// Returns the sender's identity for [bans](crate::ServerHandle::ban) and limits, or `None` for an
+    /// in-process call.
     pub fn sender(&self) -> Option<PeerId> {
         self.session().peer.permit.as_ref().map(|permit| permit.peer())
     }
@@ -164,8 +167,8 @@ impl ServerContext {
 
     /// Returns the request metadata.
     ///
-    /// A Go caller can send entries that HTTP does not allow, such as a value with a line break. These are dropped, and
-    /// a warning is logged.
+    /// A Go caller can send entries that HTTP does not allow, such as a value with a line break. These are
+    /// dropped, and a warning is logged.
     pub fn metadata(&self) -> &MetadataMap {
         &self.read_metadata().of_request
     }
@@ -179,9 +182,9 @@ impl ServerContext {
         &mut self.metadata.get_mut().expect("initialized in the line above").of_request
     }
 
-    /// Returns the metadata the sender supplied when it connected. A call to the local node carries its configuration's
-    /// [latest](crate::ConfigurationBuilder::metadata_from) metadata. A callback carries none, because its sender did
-    /// not open the connection; nor does any other call on [peers](Self::peers).
+    /// Returns the metadata the sender supplied when it connected. A call to the local node carries its
+    /// configuration's [latest](crate::ConfigurationBuilder::metadata_from) metadata. A callback carries
+    /// none, because its sender did not open the connection; nor does any other call on [peers](Self::peers).
     pub fn connection_metadata(&self) -> &MetadataMap {
         let session = self.session();
         if session.is_local() {
@@ -215,13 +218,14 @@ impl ServerContext {
         self.deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// Resolves when the reply is no longer needed: the caller cancelled the call, its connection broke, or its
-    /// deadline passed. Go clients report neither cancellations nor deadlines. It also resolves once
+    /// Resolves when the reply is no longer needed: the caller cancelled the call, its connection broke, or
+    /// its deadline passed. Go clients report neither cancellations nor deadlines. It also resolves once
     /// [`Updates::send`](crate::Updates::send) has failed.
     ///
-    /// In a streaming handler, it also resolves when the server begins to shut down, because such a handler may never
-    /// end by itself. Its call then fails with [`ConnectionLost`](crate::NodeErrorKind::ConnectionLost), whatever the
-    /// handler returns. Other handlers have until the [drain timeout](crate::ServerBuilder::drain_timeout) to finish.
+    /// In a streaming handler, it also resolves when the server begins to shut down, because such a handler
+    /// may never end by itself. Its call then fails with
+    /// [`ConnectionLost`](crate::NodeErrorKind::ConnectionLost), whatever the handler returns. Other handlers
+    /// have until the [drain timeout](crate::ServerBuilder::drain_timeout) to finish.
     ///
     /// By default, the handler keeps running unless it reacts, for example with `tokio::select!`.
     ///
@@ -248,17 +252,18 @@ impl ServerContext {
         cooperate().await;
     }
 
-    /// Runs `work` in a separate task for at most `limit`, even if the caller goes away or the handler returns.
+    /// Runs `work` in a separate task for at most `limit`, even if the caller goes away or the handler
+    /// returns.
     ///
     /// Use it for clean-up that must happen, such as releasing a lock on other nodes, or completing a quorum
     /// call that reached only some of them. A graceful shutdown waits for the work within the drain timeout.
     /// Calls made by `work` do not inherit the request's deadline or cancellation.
     ///
-    /// The work stays in the request's trace: its calls inherit the trace context, and it runs in the current span, which stays
-    /// open until the work ends.
+    /// The work stays in the request's trace: its calls inherit the trace context, and it runs in the current
+    /// span, which stays open until the work ends.
     ///
-    /// The returned future resolves to the work's result, or to `None` if the limit expired or the server was shut
-    /// down first. Dropping this future does not stop the work.
+    /// The returned future resolves to the work's result, or to `None` if the limit expired or the server was
+    /// shut down first. Dropping this future does not stop the work.
     ///
     /// # Panics
     ///
@@ -306,8 +311,8 @@ impl Drop for ServerContext {
     }
 }
 
-/// A request's turn in the dispatch order. No other request with the same sender and order key starts until it is
-/// released.
+/// A request's turn in the dispatch order. No other request with the same sender and order key starts until
+/// it is released.
 ///
 /// An interceptor gets it from [`ServerCall::turn`](crate::ServerCall::turn):
 ///

@@ -50,10 +50,10 @@ impl<Req> Requests<Req> {
     ///
     /// # Errors
     ///
-    /// If the upload fails, every subsequent call returns the same error: `CANCELLED` if the caller gave up or
-    /// disconnected, `DEADLINE_EXCEEDED`, or `DATA_LOSS` if a request was too large or could not be decoded. The call
-    /// then fails, even if the handler returns `Ok`. A plain gRPC call uses the standard gRPC codes instead of
-    /// `DATA_LOSS`.
+    /// If the upload fails, every subsequent call returns the same error: `CANCELLED` if the caller gave up
+    /// or disconnected, `DEADLINE_EXCEEDED`, or `DATA_LOSS` if a request was too large or could not be
+    /// decoded. The call then fails, even if the handler returns `Ok`. A plain gRPC call uses the standard
+    /// gRPC codes instead of `DATA_LOSS`.
     ///
     /// # Cancel safety
     ///

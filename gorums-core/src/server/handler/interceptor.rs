@@ -15,8 +15,8 @@ use crate::method::CallType;
 use crate::server::handler::any_method::AnyMethod;
 use crate::server::handler::context::{ServerContext, Turn};
 
-/// Middleware that wraps a server's handlers. It can inspect, change, delay or reject a request, and inspect or change
-/// the result.
+/// Middleware that wraps a server's handlers. It can inspect, change, delay or reject a request, and inspect
+/// or change the result.
 ///
 /// [`ServerBuilder::interceptor`](crate::ServerBuilder::interceptor) adds one. The first one added is the
 /// outermost:
@@ -50,36 +50,37 @@ use crate::server::handler::context::{ServerContext, Turn};
 ///
 /// # Order
 ///
-/// Interceptors are part of the handler. The next request from the same sender starts when the outermost interceptor
-/// has returned, or when an interceptor or the handler has [released](ServerContext::release) the turn. An interceptor
-/// that waits therefore delays only that sender.
+/// Interceptors are part of the handler. The next request from the same sender starts when the outermost
+/// interceptor has returned, or when an interceptor or the handler has [released](ServerContext::release) the
+/// turn. An interceptor that waits therefore delays only that sender.
 ///
 /// # Intercepted requests
 ///
-/// Interceptors see all requests to existing methods, of every call type, both local and remote. They do not see
-/// requests for unknown methods.
+/// Interceptors see all requests to existing methods, of every call type, both local and remote. They do not
+/// see requests for unknown methods.
 ///
-/// The reply to a one-way or streaming call is empty: its result only indicates how the handler ended. Interceptors do
-/// not see upload chunks or a streaming call's updates.
+/// The reply to a one-way or streaming call is empty: its result only indicates how the handler ended.
+/// Interceptors do not see upload chunks or a streaming call's updates.
 ///
 /// # Panics
 ///
-/// If an interceptor or a handler panics, the caller gets an `INTERNAL` status. Interceptors see a handler panic as the
-/// same status.
+/// If an interceptor or a handler panics, the caller gets an `INTERNAL` status. Interceptors see a handler
+/// panic as the same status.
 pub trait Interceptor: Send + Sync + 'static {
-    /// Handles a call, usually by passing it on with [`next.run(call)`](Next::run). If an interceptor does not pass the
-    /// call on, the later interceptors and the handler do not run.
+    /// Handles a call, usually by passing it on with [`next.run(call)`](Next::run). If an interceptor does
+    /// not pass the call on, the later interceptors and the handler do not run.
     ///
     /// # Errors
     ///
-    /// Return the error from `next`, or your own error to reject the call. The caller gets the error. The sender of a
-    /// one-way message does not wait for it, but counts a rejected message as [missed](crate::NodeStats::missed).
+    /// Return the error from `next`, or your own error to reject the call. The caller gets the error. The
+    /// sender of a one-way message does not wait for it, but counts a rejected message as
+    /// [missed](crate::NodeStats::missed).
     ///
     /// # Cancel safety
     ///
     /// The future is dropped if the server stops first. With
-    /// [`drop_abandoned_handlers`](crate::ServerBuilder::drop_abandoned_handlers), it is also dropped if the caller
-    /// gives up before the call is passed on.
+    /// [`drop_abandoned_handlers`](crate::ServerBuilder::drop_abandoned_handlers), it is also dropped if the
+    /// caller gives up before the call is passed on.
     fn intercept(&self, call: ServerCall, next: Next) -> impl Future<Output = Result<Reply, Status>> + Send;
 }
 
@@ -158,7 +159,8 @@ impl ServerCall {
     ///
     /// # Errors
     ///
-    /// `INVALID_ARGUMENT` if the request cannot be decoded, or `INTERNAL` if the method's request type is not `T`.
+    /// `INVALID_ARGUMENT` if the request cannot be decoded, or `INTERNAL` if the method's request type is not
+    /// `T`.
     pub fn message<T: 'static>(&self) -> Result<T, Status> {
         let codec = self.method.request().codec::<T>("request", self.method.name())?;
         (codec.open)(Payload::Encoded(self.payload.clone())).map_err(|error| {
@@ -179,8 +181,8 @@ impl ServerCall {
         Ok(())
     }
 
-    /// Creates a reply to this call, for an interceptor that answers instead of the handler. The reply to a one-way or
-    /// streaming call is `()`.
+    /// Creates a reply to this call, for an interceptor that answers instead of the handler. The reply to a
+    /// one-way or streaming call is `()`.
     ///
     /// # Errors
     ///

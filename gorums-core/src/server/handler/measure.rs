@@ -15,11 +15,11 @@ use crate::server::handler::memory::Running;
 /// The number of gRPC status codes.
 const CODES: usize = Code::Unauthenticated as usize + 1;
 
-/// An interceptor that measures handlers: `gorums_server_requests_total` counts requests by method and status code, and
-/// `gorums_server_handler_duration_seconds` records how long they take.
+/// An interceptor that measures handlers: `gorums_server_requests_total` counts requests by method and status
+/// code, and `gorums_server_handler_duration_seconds` records how long they take.
 ///
-/// [`ServerBuilder::metrics`](crate::ServerBuilder::metrics) adds it, together with the server's gauges. Add it
-/// yourself for the services that a client offers to its servers, and for a local node's services:
+/// [`ServerBuilder::metrics`](crate::ServerBuilder::metrics) adds it, together with the server's gauges. Add
+/// it yourself for the services that a client offers to its servers, and for a local node's services:
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums::ConfigError> {

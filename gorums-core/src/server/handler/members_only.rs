@@ -26,21 +26,23 @@ use crate::transport::PeerCertificates;
 /// # Ok(()) }
 /// ```
 ///
-/// Other callers get `PERMISSION_DENIED`, and the handler does not run. Interceptors still see these requests. The
-/// members come from the [`System`](crate::System) or from the server's
+/// Other callers get `PERMISSION_DENIED`, and the handler does not run. Interceptors still see these
+/// requests. The members come from the [`System`](crate::System) or from the server's
 /// [`membership`](crate::ServerBuilder::membership). A process can always call itself.
 ///
 /// If the server has a [`Member`](crate::membership::Member) service or gets a new
 /// [committee](crate::ServerHandle::set_committee), the check tracks membership changes.
 ///
-/// Membership is checked when a request starts. A member that a [`Change`](crate::membership::Change) removes keeps its open
-/// streaming calls and uploads until you [`ban`](crate::ServerHandle::ban) or [`disconnect`](crate::ServerHandle::disconnect) it.
+/// Membership is checked when a request starts. A member that a [`Change`](crate::membership::Change) removes
+/// keeps its open streaming calls and uploads until you [`ban`](crate::ServerHandle::ban) or
+/// [`disconnect`](crate::ServerHandle::disconnect) it.
 ///
-/// **Without mutual TLS, this does not stop attackers:** any caller can claim to be a member, so it only prevents
-/// mistakes. With mutual TLS, the caller's certificate must identify a member through a `gorums://node/<id>` URI or
-/// `ServerTls::identify`, or its key must be pinned for one. A custom transport or host server can instead vouch for
-/// the caller with `verified_as`. A server that answers when this process dials a member counts as that member, so also
-/// call `ClientTls::require_node_id` or `ClientTls::identify`.
+/// **Without mutual TLS, this does not stop attackers:** any caller can claim to be a member, so it only
+/// prevents mistakes. With mutual TLS, the caller's certificate must identify a member through a
+/// `gorums://node/<id>` URI or `ServerTls::identify`, or its key must be pinned for one. A custom transport
+/// or host server can instead vouch for the caller with `verified_as`. A server that answers when this
+/// process dials a member counts as that member, so also call `ClientTls::require_node_id` or
+/// `ClientTls::identify`.
 #[derive(Clone, Copy, Debug)]
 pub struct MembersOnly<S>(pub S);
 

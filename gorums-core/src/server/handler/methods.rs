@@ -37,8 +37,9 @@ pub trait Service: Sized {
 
 /// The methods a process offers, keyed by full name, and their interceptors.
 ///
-/// You need this type only to pass several services, or services with interceptors, to a configuration, for example to
-/// [`serve_callbacks`](crate::ConfigurationBuilder::serve_callbacks). A single service converts to it automatically.
+/// You need this type only to pass several services, or services with interceptors, to a configuration, for
+/// example to [`serve_callbacks`](crate::ConfigurationBuilder::serve_callbacks). A single service converts to
+/// it automatically.
 ///
 /// ```
 /// # use gorums::Service;

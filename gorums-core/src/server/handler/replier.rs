@@ -288,12 +288,13 @@ impl Replier {
 
 /// Sends any number of replies to a streaming request.
 ///
-/// The reply stream ends when the handler returns; later replies are dropped, and a warning is logged. For gRPC clients
-/// of a server that uses `plain_grpc_like_tonic`, the stream instead stays open until this value is dropped.
+/// The reply stream ends when the handler returns; later replies are dropped, and a warning is logged. For
+/// gRPC clients of a server that uses `plain_grpc_like_tonic`, the stream instead stays open until this value
+/// is dropped.
 ///
 /// If the handler waits for anything other than [`send`](Self::send), it should also wait for
-/// [`cancelled`](crate::ServerContext::cancelled), which resolves when the caller goes away or the server is shutting
-/// down. After that, the caller never sees the stream end normally, whatever the handler returns.
+/// [`cancelled`](crate::ServerContext::cancelled), which resolves when the caller goes away or the server is
+/// shutting down. After that, the caller never sees the stream end normally, whatever the handler returns.
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -351,14 +352,14 @@ impl<Resp> Updates<Resp> {
         }
     }
 
-    /// Sends one reply, waiting if the caller or the connection has fallen too far behind. Before waiting for the
-    /// caller, it [releases](crate::ServerContext::release) the turn so that other calls can proceed.
+    /// Sends one reply, waiting if the caller or the connection has fallen too far behind. Before waiting for
+    /// the caller, it [releases](crate::ServerContext::release) the turn so that other calls can proceed.
     ///
     /// # Errors
     ///
-    /// `Cancelled` if the caller has gone away, or if this reply is too large or cannot be encoded, which fails the
-    /// call. `DeadlineExceeded` if the deadline passes while waiting for the caller. In either case, the handler should
-    /// return.
+    /// `Cancelled` if the caller has gone away, or if this reply is too large or cannot be encoded, which
+    /// fails the call. `DeadlineExceeded` if the deadline passes while waiting for the caller. In either
+    /// case, the handler should return.
     ///
     /// # Cancel safety
     ///

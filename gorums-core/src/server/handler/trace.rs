@@ -17,7 +17,8 @@ use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
 /// - `network.peer.address` and `network.peer.port`;
 /// - once the handler has returned, its status code by name in `rpc.response.status_code`, and by number in
 ///   `rpc.grpc.status_code`;
-/// - `otel.status_code`, which is `ERROR` if the handler failed. In that case, `error.type` also holds the code's name.
+/// - `otel.status_code`, which is `ERROR` if the handler failed. In that case, `error.type` also holds the
+///   code's name.
 ///
 /// ```
 /// use gorums::{Server, TraceHandlers};

@@ -90,7 +90,8 @@ pub(crate) struct Registry {
 struct State {
     /// The current members.
     known: OrderedSet<NodeId>,
-    /// The [epoch](crate::membership::View::epoch) of the members' view, or 0 if they were configured directly.
+    /// The [epoch](crate::membership::View::epoch) of the members' view, or 0 if they were configured
+    /// directly.
     epoch: u64,
     /// The open streams of each client and of each node that claims a member id. Claims by non-members are
     /// included, because the node may become a member later. The newest stream is last; older ones may belong

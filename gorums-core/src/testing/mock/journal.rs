@@ -44,8 +44,8 @@ impl Journal {
         mock
     }
 
-    /// Returns the node id and journal for a method that is being constructed. A standalone method has no node,
-    /// and gets a new journal.
+    /// Returns the node id and journal for a method that is being constructed. A standalone method has no
+    /// node, and gets a new journal.
     pub(super) fn for_new_method() -> (Option<NodeId>, Self) {
         let (node, journal) = UNDER_CONSTRUCTION.with_borrow(Option::clone).unzip();
         (node, journal.unwrap_or_default())

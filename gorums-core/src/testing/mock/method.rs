@@ -17,8 +17,8 @@ use crate::testing::mock::script::{Script, recorded};
 
 /// A mock of an rpc or quorum call on one node. It returns scripted answers and records its requests.
 ///
-/// - Answers from [`in_turn`](Self::in_turn) and [`hold`](Self::hold) come first: each applies to one request, in the
-///   order given.
+/// - Answers from [`in_turn`](Self::in_turn) and [`hold`](Self::hold) come first: each applies to one
+///   request, in the order given.
 /// - All other requests get the last answer that was set with [`replies`](Self::replies),
 ///   [`answers`](Self::answers), [`fails`](Self::fails) or [`hangs`](Self::hangs).
 /// - Without any of these, the answer is `UNIMPLEMENTED`.
@@ -104,8 +104,8 @@ where
         self
     }
 
-    /// Holds back the reply to the next request until the test [releases](Held::release) it, so the test controls the
-    /// reply order. Later requests do not wait for this one.
+    /// Holds back the reply to the next request until the test [releases](Held::release) it, so the test
+    /// controls the reply order. Later requests do not wait for this one.
     pub fn hold(&self) -> Held<Req, Resp> {
         let (request, answer) = self.script.hold();
         Held { request, answer, name: self.script.name.clone(), journal: self.script.journal.clone() }
@@ -115,8 +115,8 @@ where
     ///
     /// # Errors
     ///
-    /// Returns the scripted error, `UNIMPLEMENTED` if no answer is set, or `CANCELLED` if the caller is gone or the
-    /// test has dropped the [`Held`] request.
+    /// Returns the scripted error, `UNIMPLEMENTED` if no answer is set, or `CANCELLED` if the caller is gone
+    /// or the test has dropped the [`Held`] request.
     pub async fn handle(&self, context: &ServerContext, request: Req) -> Result<Resp, Status> {
         tokio::select! {
             biased;
@@ -189,8 +189,8 @@ pub struct Held<Req, Resp> {
 impl<Req, Resp> Held<Req, Resp> {
     /// Answers the request. If it has not arrived yet, it gets this answer when it does.
     ///
-    /// On a current-thread runtime, replies from different nodes arrive in the order they were released. A reply
-    /// released before its request arrives may be delivered out of order.
+    /// On a current-thread runtime, replies from different nodes arrive in the order they were released. A
+    /// reply released before its request arrives may be delivered out of order.
     pub fn release(self, answer: Result<Resp, Status>) {
         // Sending fails only if the caller is gone, in which case the answer is not needed.
         let _ = self.answer.send(answer);
@@ -209,8 +209,8 @@ impl<Req, Resp> Held<Req, Resp> {
     ///
     /// # Panics
     ///
-    /// Panics if the node is gone, if this was called before, or if the request has not arrived within a minute. The
-    /// panic message shows which requests arrived instead, and at which node.
+    /// Panics if the node is gone, if this was called before, or if the request has not arrived within a
+    /// minute. The panic message shows which requests arrived instead, and at which node.
     pub async fn request(&mut self) -> Req {
         let what = format!("the held request to {}", self.name);
         let request = self.journal.wait_for(&what, &mut self.request).await;

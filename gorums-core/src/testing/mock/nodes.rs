@@ -19,18 +19,18 @@ use crate::testing::mock::journal::Journal;
 use crate::testing::{Faults, Network};
 use crate::util::sync::Mutex;
 
-/// Fake nodes for one service on an in-memory network, with ids starting at 1. Configurations call them like real
-/// nodes, and the test scripts their answers.
+/// Fake nodes for one service on an in-memory network, with ids starting at 1. Configurations call them like
+/// real nodes, and the test scripts their answers.
 ///
 /// The generated mock creates them, as in `StorageMock::nodes(3)`. `nodes[0]` is the mock for node 1, and
-/// `for mock in &nodes` visits all of them. They need no sockets or threads. On a current-thread runtime with a paused
-/// clock, a test never waits, and always has the same outcome.
+/// `for mock in &nodes` visits all of them. They need no sockets or threads. On a current-thread runtime with
+/// a paused clock, a test never waits, and always has the same outcome.
 ///
-/// For code that uses [`Members`](crate::membership::Members), pass `Members::new(nodes.configuration())`. Its
-/// membership never changes.
+/// For code that uses [`Members`](crate::membership::Members), pass `Members::new(nodes.configuration())`.
+/// Its membership never changes.
 ///
-/// The nodes run until this value is dropped. Dropping it panics if any mock closure has panicked, so a failed
-/// assertion in a closure fails the test.
+/// The nodes run until this value is dropped. Dropping it panics if any mock closure has panicked, so a
+/// failed assertion in a closure fails the test.
 ///
 /// ```
 /// # #[gorums_macros::service(crate = "::gorums_core", mock(all()))]
@@ -55,14 +55,14 @@ use crate::util::sync::Mutex;
 ///
 /// # Calling a mock directly
 ///
-/// A mock also implements its service trait, so you can call its methods without a node. If that trait has supertraits,
-/// you must implement those for the mock first. Direct calls have two limitations:
+/// A mock also implements its service trait, so you can call its methods without a node. If that trait has
+/// supertraits, you must implement those for the mock first. Direct calls have two limitations:
 ///
-/// - If a method returns a custom error type, a direct call can fail only with that type. The call panics if no answer
-///   is set, or if the mock fails with a `Status` that was not converted from such an error.
-/// - If a method has no context argument, the mock cannot [release](crate::ServerContext::release) the turn. Suppose
-///   you set `hold()` or `hangs()` on such a method, and one of your own handlers calls it directly. Your handler then
-///   waits for the mock, and the client's later requests wait for your handler.
+/// - If a method returns a custom error type, a direct call can fail only with that type. The call panics if
+///   no answer is set, or if the mock fails with a `Status` that was not converted from such an error.
+/// - If a method has no context argument, the mock cannot [release](crate::ServerContext::release) the turn.
+///   Suppose you set `hold()` or `hangs()` on such a method, and one of your own handlers calls it directly.
+///   Your handler then waits for the mock, and the client's later requests wait for your handler.
 pub struct MockNodes<M> {
     mocks: Vec<M>,
     members: Vec<Member>,
@@ -114,8 +114,8 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         self.configuration.clone()
     }
 
-    /// Creates another configuration of all nodes, with custom options. It acts as a separate client with its own
-    /// connections.
+    /// Creates another configuration of all nodes, with custom options. It acts as a separate client with its
+    /// own connections.
     ///
     /// # Errors
     ///
@@ -147,9 +147,9 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         &self.members[self.position(id)].faults
     }
 
-    /// Stops a node as if its process were killed: its connections break, its handlers are dropped, and calls on it
-    /// fail as [`Unavailable`](crate::NodeErrorKind::Unavailable). Its mock keeps its answers and its recorded
-    /// requests. Does nothing if the node is already stopped.
+    /// Stops a node as if its process were killed: its connections break, its handlers are dropped, and calls
+    /// on it fail as [`Unavailable`](crate::NodeErrorKind::Unavailable). Its mock keeps its answers and its
+    /// recorded requests. Does nothing if the node is already stopped.
     ///
     /// # Panics
     ///
@@ -167,8 +167,8 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         }
     }
 
-    /// Restarts a stopped node and reconnects the configurations that were connected to it. Does nothing if the node is
-    /// running. Does not wait for connections blocked by a link [fault](Self::faults).
+    /// Restarts a stopped node and reconnects the configurations that were connected to it. Does nothing if
+    /// the node is running. Does not wait for connections blocked by a link [fault](Self::faults).
     ///
     /// # Panics
     ///

@@ -200,13 +200,13 @@ macro_rules! recorded {
                 self.script.requests()
             }
 
-            /// Waits until a total of `calls` requests have arrived and the test's closures have run for them. A
-            /// one-way method sends no reply, so use this to confirm delivery.
+            /// Waits until a total of `calls` requests have arrived and the test's closures have run for
+            /// them. A one-way method sends no reply, so use this to confirm delivery.
             ///
             /// # Panics
             ///
-            /// Panics if they do not arrive within a minute. The message lists the requests that did arrive, by method
-            /// and node.
+            /// Panics if they do not arrive within a minute. The message lists the requests that did arrive,
+            /// by method and node.
             ///
             /// # Cancel safety
             ///

@@ -135,8 +135,8 @@ pub struct MessageInfo {
 }
 
 impl Sim {
-    /// Waits until a host sends a message that matches the filter. The script resumes before virtual time advances, so
-    /// it can still hold or drop the message.
+    /// Waits until a host sends a message that matches the filter. The script resumes before virtual time
+    /// advances, so it can still hold or drop the message.
     ///
     /// # Cancel safety
     ///
@@ -145,8 +145,8 @@ impl Sim {
         self.next_message(|action| matches!(action, Action::Sent(_)), filter).await
     }
 
-    /// Waits until a host receives a message that matches the filter. By then, the host has reacted as far as it can without
-    /// waiting, and any messages it sent in response have not yet arrived.
+    /// Waits until a host receives a message that matches the filter. By then, the host has reacted as far as
+    /// it can without waiting, and any messages it sent in response have not yet arrived.
     ///
     /// # Cancel safety
     ///

@@ -8,11 +8,12 @@ use super::host::Host;
 const START: Duration = Duration::from_secs(1_893_456_000);
 const MILLION: i128 = 1_000_000;
 
-/// A host's wall clock, for use instead of [`SystemTime::now`]. Clones share the same clock, which keeps running during
-/// a crash.
+/// A host's wall clock, for use instead of [`SystemTime::now`]. Clones share the same clock, which keeps
+/// running during a crash.
 ///
 /// It starts at 2030-01-01 00:00 UTC and shows the true time until the script or
-/// [`Nemesis::skew_clocks`](super::Nemesis::skew_clocks) changes it. Tokio's timers and `Instant`s are never affected.
+/// [`Nemesis::skew_clocks`](super::Nemesis::skew_clocks) changes it. Tokio's timers and `Instant`s are never
+/// affected.
 #[derive(Clone)]
 pub struct Clock {
     host: Host,

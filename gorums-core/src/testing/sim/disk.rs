@@ -83,12 +83,14 @@ impl Disk {
 }
 
 impl Host {
-    /// Opens the file with this name on the host's disk. A new file is empty. Reopen it whenever the program starts.
+    /// Opens the file with this name on the host's disk. A new file is empty. Reopen it whenever the program
+    /// starts.
     pub fn file(&self, name: &str) -> File {
         self.with_state(|host| host.disk.files.entry(name.to_owned()).or_default().clone()).reopen()
     }
 
-    /// Empties all of the host's files, as if its disk were replaced. If the host is up, it [crashes](Self::crash) first.
+    /// Empties all of the host's files, as if its disk were replaced. If the host is up, it
+    /// [crashes](Self::crash) first.
     pub fn lose_disk(&self) {
         self.crash();
         self.world.announce(format_args!("{self} loses its disk"));

@@ -13,8 +13,8 @@ use super::world::{FaultRecord, Problem};
 /// The number of matching lines shown before the point where two traces diverge.
 const CONTEXT_LINES: usize = 5;
 
-/// A simulation failure. Printing it shows the seed, the reason, the faults that matter, a command to reproduce the
-/// run, and the path to its diagram.
+/// A simulation failure. Printing it shows the seed, the reason, the faults that matter, a command to
+/// reproduce the run, and the path to its diagram.
 #[derive(Clone, thiserror::Error)]
 #[error("{}", .0.printed)]
 pub struct Failure(Box<Details>);
@@ -113,8 +113,8 @@ impl Failure {
         }))
     }
 
-    /// The lowest failing seed. `None` if all seeds passed but the sweep was inconclusive, for example because a state
-    /// was [never reached](super::Simulation::must_reach).
+    /// The lowest failing seed. `None` if all seeds passed but the sweep was inconclusive, for example
+    /// because a state was [never reached](super::Simulation::must_reach).
     pub fn seed(&self) -> Option<u64> {
         self.0.seed
     }

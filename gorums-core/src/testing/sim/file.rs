@@ -19,11 +19,12 @@ use super::world::World;
 /// The maximum file size. It turns a bad offset into an error instead of exhausting memory.
 const MAX_LEN: usize = 1 << 30;
 
-/// A file on a host's simulated disk, opened with [`Host::file`](super::Host::file). Clones share the same handle.
+/// A file on a host's simulated disk, opened with [`Host::file`](super::Host::file). Clones share the same
+/// handle.
 ///
-/// Reads see all writes immediately, but only [synced](Self::sync) writes are guaranteed to survive a crash. Half of
-/// all crashes lose every unsynced write. The rest keep a random subset of the unsynced 512-byte sectors.
-/// [`Simulation::realistic_disks`](super::Simulation::realistic_disks) adds more failure modes.
+/// Reads see all writes immediately, but only [synced](Self::sync) writes are guaranteed to survive a crash.
+/// Half of all crashes lose every unsynced write. The rest keep a random subset of the unsynced 512-byte
+/// sectors. [`Simulation::realistic_disks`](super::Simulation::realistic_disks) adds more failure modes.
 ///
 /// After a crash, all I/O on old handles fails. So does any operation that would grow the file beyond 1 GiB.
 #[derive(Clone, Default)]
@@ -46,8 +47,8 @@ struct Content {
 }
 
 impl File {
-    /// Creates a synced file that belongs to no host, so you must [crash](Self::crash) it yourself. It also works
-    /// outside a simulation, where a crash loses all unsynced writes.
+    /// Creates a synced file that belongs to no host, so you must [crash](Self::crash) it yourself. It also
+    /// works outside a simulation, where a crash loses all unsynced writes.
     pub fn with_bytes(bytes: Vec<u8>) -> Self {
         let mut image = Image::default();
         Change::Replace(bytes).apply(&mut image);
@@ -102,15 +103,15 @@ impl File {
         self.change(Change::Resize(end_of(len, 0)?))
     }
 
-    /// Replaces the contents, like renaming a synced temporary file. A crash before the next sync may undo this, but does
-    /// not tear it.
+    /// Replaces the contents, like renaming a synced temporary file. A crash before the next sync may undo
+    /// this, but does not tear it.
     pub fn replace(&self, bytes: &[u8]) -> io::Result<()> {
         end_of(0, bytes.len())?;
         self.change(Change::Replace(bytes.to_vec()))
     }
 
-    /// Makes all earlier changes durable. In a simulation, this takes 1 to 15 ms unless the disk stalls. Changes made
-    /// during the sync are not covered.
+    /// Makes all earlier changes durable. In a simulation, this takes 1 to 15 ms unless the disk stalls.
+    /// Changes made during the sync are not covered.
     ///
     /// # Cancel safety
     ///
@@ -121,10 +122,12 @@ impl File {
         self.sync_up_to(changes)
     }
 
-    /// Syncs without taking virtual time. Use it in code that cannot await, such as an embedded database's backend.
+    /// Syncs without taking virtual time. Use it in code that cannot await, such as an embedded database's
+    /// backend.
     ///
-    /// With [realistic disks](super::Simulation::realistic_disks), the nemesis may crash the file's host inside this call. The call
-    /// then fails, and the simulation ignores the errors and panics that follow on that host.
+    /// With [realistic disks](super::Simulation::realistic_disks), the nemesis may crash the file's host
+    /// inside this call. The call then fails, and the simulation ignores the errors and panics that follow on
+    /// that host.
     pub fn sync_blocking(&self) -> io::Result<()> {
         let changes = self.change_count()?;
         if let Some(host) = World::current().and_then(|world| world.running_host()) {
@@ -133,7 +136,8 @@ impl File {
         self.sync_up_to(changes)
     }
 
-    /// Loses or tears the unsynced changes, and closes all handles. A host does this to its files when it loses power.
+    /// Loses or tears the unsynced changes, and closes all handles. A host does this to its files when it
+    /// loses power.
     pub fn crash(&self) {
         let Some(world) = World::current() else { return drop(self.lose_page_cache(Tearing::Never)) };
         let damage = self.crash_in(&world, || world.draw(Rng::fork));

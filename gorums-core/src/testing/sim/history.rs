@@ -19,14 +19,15 @@ use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED, Problem, World, coun
 use crate::error::{NodeError, QuorumError};
 use crate::util::one_line::OneLine;
 
-/// A record of all client operations, which you can check for linearizability against a [`Model`]. Clones share the
-/// same history. Requires the `linearizability` feature.
+/// A record of all client operations, which you can check for linearizability against a [`Model`]. Clones
+/// share the same history. Requires the `linearizability` feature.
 ///
-/// A history is linearizable if each operation can be assigned an instant between its start and end, such that the model gives
-/// the same results in that order. An operation whose outcome is unknown may take effect at any later time, or never.
+/// A history is linearizable if each operation can be assigned an instant between its start and end, such
+/// that the model gives the same results in that order. An operation whose outcome is unknown may take effect
+/// at any later time, or never.
 ///
-/// [`Sim::history`](super::Sim::history) creates one that is checked at the end of the run. A history also works without a
-/// simulation, on any number of threads:
+/// [`Sim::history`](super::Sim::history) creates one that is checked at the end of the run. A history also
+/// works without a simulation, on any number of threads:
 ///
 /// ```
 /// use gorums::testing::sim::{History, Model};
@@ -63,11 +64,13 @@ struct Entries<M: Model> {
 }
 
 impl Sim {
-    /// Creates a history that is checked against model `M` when the run ends. Requires the `linearizability` feature.
+    /// Creates a history that is checked against model `M` when the run ends. Requires the `linearizability`
+    /// feature.
     ///
-    /// A history in which every operation fails is trivially linearizable, so the sweep fails if no operation succeeds
-    /// in any seed, unless the environment reduced the seed count. It also fails if more than a fifth of the seeds are
-    /// [undecided](NotLinearizable::is_undecided). Fewer undecided seeds, or an empty history, produce a warning.
+    /// A history in which every operation fails is trivially linearizable, so the sweep fails if no operation
+    /// succeeds in any seed, unless the environment reduced the seed count. It also fails if more than a
+    /// fifth of the seeds are [undecided](NotLinearizable::is_undecided). Fewer undecided seeds, or an empty
+    /// history, produce a warning.
     pub fn history<M: Model>(&self) -> History<M> {
         let history = History::<M>::new();
         let checked = history.clone();
@@ -98,9 +101,10 @@ impl<M: Model> History<M> {
 
     /// Runs an operation, records it, and returns its result.
     ///
-    /// If it fails, its error indicates whether it may have taken effect. For a multi-call operation, that is only correct if
-    /// the calls before the failed one change nothing that the model sees. Otherwise, return a `Box<dyn Error>`, which is
-    /// always ambiguous. An operation that is dropped, as in a crash, is ambiguous too.
+    /// If it fails, its error indicates whether it may have taken effect. For a multi-call operation, that is
+    /// only correct if the calls before the failed one change nothing that the model sees. Otherwise, return
+    /// a `Box<dyn Error>`, which is always ambiguous. An operation that is dropped, as in a crash, is
+    /// ambiguous too.
     pub async fn record<E: OperationError>(
         &self,
         op: M::Op,
@@ -175,9 +179,10 @@ impl<M: Model> History<M> {
     ///
     /// # Errors
     ///
-    /// Fails if the history is not linearizable, or is [undecided](NotLinearizable::is_undecided). The search grows
-    /// exponentially with the number of overlapping operations on one [key](Model::key). It gives up after five million
-    /// steps or about 128 MiB of states per key, so the verdict does not depend on machine speed.
+    /// Fails if the history is not linearizable, or is [undecided](NotLinearizable::is_undecided). The search
+    /// grows exponentially with the number of overlapping operations on one [key](Model::key). It gives up
+    /// after five million steps or about 128 MiB of states per key, so the verdict does not depend on machine
+    /// speed.
     pub fn check(&self) -> Result<(), NotLinearizable> {
         check::check(&self.0.lock().operations)
     }

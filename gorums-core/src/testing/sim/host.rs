@@ -28,8 +28,8 @@ const CONNECT_RETRY: Duration = Duration::from_millis(200);
 /// The result of a host's program. An error fails the run.
 pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// A simulated machine. Its program uses this handle to listen and connect; the script uses it to crash or pause the
-/// host.
+/// A simulated machine. Its program uses this handle to listen and connect; the script uses it to crash or
+/// pause the host.
 ///
 /// A host is a [`Connector`]. Its connections go over its links to other hosts.
 #[derive(Clone)]
@@ -124,8 +124,8 @@ impl Host {
         Ok(server.serve_with_incoming(self.listen()).await?)
     }
 
-    /// Returns a configuration builder that connects from this host to all [nodes](Self::nodes). For other nodes, write
-    /// `Configuration::builder().connector(host.clone())`.
+    /// Returns a configuration builder that connects from this host to all [nodes](Self::nodes). For other
+    /// nodes, write `Configuration::builder().connector(host.clone())`.
     pub fn configuration(&self) -> ConfigurationBuilder {
         Configuration::builder().node_map(self.nodes()).connector(self.clone())
     }
@@ -162,21 +162,23 @@ impl Host {
         runtime.spawn(task)
     }
 
-    /// Calls `hook` at the next crash or power loss, before the tasks are dropped. Use it to implement a fake disk.
+    /// Calls `hook` at the next crash or power loss, before the tasks are dropped. Use it to implement a fake
+    /// disk.
     ///
-    /// With [realistic disks](super::Simulation::realistic_disks), a crash may occur during blocking code that the simulation cannot stop. The
-    /// hook then runs after that code, at the same virtual time.
+    /// With [realistic disks](super::Simulation::realistic_disks), a crash may occur during blocking code
+    /// that the simulation cannot stop. The hook then runs after that code, at the same virtual time.
     pub fn on_crash(&self, hook: impl FnOnce() + Send + 'static) {
         self.with_state(|host| host.crash_hooks.push(Box::new(hook)));
     }
 
-    /// Kills the program and all its tasks. Its connections break, and bytes in flight are lost. Does nothing if the
-    /// host is down.
+    /// Kills the program and all its tasks. Its connections break, and bytes in flight are lost. Does nothing
+    /// if the host is down.
     ///
-    /// A host that crashes itself keeps running until all of its tasks are waiting, but nothing that it sends arrives.
+    /// A host that crashes itself keeps running until all of its tasks are waiting, but nothing that it sends
+    /// arrives.
     ///
-    /// The host's [files](Self::file) lose or tear their unsynced changes. With
-    /// [realistic disks](super::Simulation::realistic_disks), these changes stay in the page cache instead, until they
+    /// The host's [files](Self::file) lose or tear their unsynced changes. With [realistic
+    /// disks](super::Simulation::realistic_disks), these changes stay in the page cache instead, until they
     /// are synced or the host [loses power](Self::lose_power).
     pub fn crash(&self) {
         self.go_down(Crash::Process, self.damage_seed());
@@ -184,10 +186,11 @@ impl Host {
 
     /// Like [`crash`](Self::crash), but peers are not notified, and bytes already sent still arrive.
     ///
-    /// The host's connections go silent, and connection attempts get no answer. After the next [start](Self::start), an
-    /// old connection breaks as soon as the peer sends on it.
+    /// The host's connections go silent, and connection attempts get no answer. After the next
+    /// [start](Self::start), an old connection breaks as soon as the peer sends on it.
     ///
-    /// With [realistic disks](super::Simulation::realistic_disks), it also empties the page cache of a host that is down.
+    /// With [realistic disks](super::Simulation::realistic_disks), it also empties the page cache of a host
+    /// that is down.
     pub fn lose_power(&self) {
         if self.world.has_realistic_disks && !self.is_up() {
             self.crash_files(Crash::PowerLoss, self.damage_seed());
@@ -229,7 +232,8 @@ impl Host {
         self.stop(Status::Crashed, Command::Kill(hooks));
     }
 
-    /// Runs the program again from the beginning, keeping its captured variables. Does nothing if the host is up.
+    /// Runs the program again from the beginning, keeping its captured variables. Does nothing if the host is
+    /// up.
     pub fn start(&self) {
         if self.is_up() {
             return;
@@ -270,7 +274,8 @@ impl Host {
         self.start();
     }
 
-    /// Suspends the program, as `SIGSTOP` does. Its connections stay open. Does nothing unless the host is running.
+    /// Suspends the program, as `SIGSTOP` does. Its connections stay open. Does nothing unless the host is
+    /// running.
     pub fn pause(&self) {
         if self.status() == Status::Running {
             self.with_state(|host| host.status = Status::Paused);
@@ -312,7 +317,8 @@ impl Host {
         self.world.host_finished.notify_waiters();
     }
 
-    /// Waits for an event from outside the host, or returns `None` after `limit`. The event must not depend on the host's timers.
+    /// Waits for an event from outside the host, or returns `None` after `limit`. The event must not depend
+    /// on the host's timers.
     ///
     /// In the meantime, the scheduler skips the short steps that keep timers exact, which are the main cost
     /// of an idle host. The host still notices messages immediately, but its other tasks' timers may fire up

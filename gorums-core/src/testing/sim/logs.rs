@@ -15,8 +15,8 @@ use super::world::World;
 /// More verbose levels would drown out the messages in the trace, and slow down every run.
 const LEVEL: LevelFilter = LevelFilter::INFO;
 
-/// Returns the seed, virtual time and running host, such as `seed 7 1.250 node2`. Use it as your log subscriber's
-/// timestamp. It is empty outside a simulation.
+/// Returns the seed, virtual time and running host, such as `seed 7 1.250 node2`. Use it as your log
+/// subscriber's timestamp. It is empty outside a simulation.
 pub fn stamp() -> String {
     let Some(world) = World::current() else { return String::new() };
     let trace = world.trace.lock();

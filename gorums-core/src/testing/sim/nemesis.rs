@@ -39,16 +39,17 @@ const LOST_DISK_SHARE: f64 = 0.5;
 
 /// Describes the faults that [`Sim::nemesis`] generates from the seed.
 ///
-/// By default, each seed has 3 to 24 *timed* faults, which begin at random times, may overlap, and hit any number of
-/// hosts. They use a random subset of fault kinds, so some seeds concentrate on one kind, while others test rare
-/// combinations ("Swarm Testing", Groce et al., 2012).
+/// By default, each seed has 3 to 24 *timed* faults, which begin at random times, may overlap, and hit any
+/// number of hosts. They use a random subset of fault kinds, so some seeds concentrate on one kind, while
+/// others test rare combinations ("Swarm Testing", Groce et al., 2012).
 ///
-/// Half of the seeds also add *bursts* throughout the fault period: chains of faults, each triggered by a message or
-/// disk activity and aimed at the hosts involved. Bursts prefer rarely called methods, because elections and recovery
-/// use them.
+/// Half of the seeds also add *bursts* throughout the fault period: chains of faults, each triggered by a
+/// message or disk activity and aimed at the hosts involved. Bursts prefer rarely called methods, because
+/// elections and recovery use them.
 ///
-/// With [realistic disks](super::Simulation::realistic_disks), a seed also has up to three disk stalls, and most seeds have
-/// *blackouts*: several hosts crash in the middle of their writes, or just when an operation succeeds with data still unsynced.
+/// With [realistic disks](super::Simulation::realistic_disks), a seed also has up to three disk stalls, and
+/// most seeds have *blackouts*: several hosts crash in the middle of their writes, or just when an operation
+/// succeeds with data still unsynced.
 #[derive(Clone)]
 #[must_use = "pass it to `Sim::nemesis`"]
 pub struct Nemesis {
@@ -111,7 +112,8 @@ impl Nemesis {
         self
     }
 
-    /// Excludes one kind of fault. A power loss is both a crash and a cut, so excluding either excludes it too.
+    /// Excludes one kind of fault. A power loss is both a crash and a cut, so excluding either excludes it
+    /// too.
     pub fn without(mut self, kind: FaultKind) -> Self {
         self.kinds.retain(|other| !other.is(kind));
         if matches!(kind, FaultKind::Crash | FaultKind::Cut) {
@@ -121,15 +123,17 @@ impl Nemesis {
         }
     }
 
-    /// Adds bursts to 90% of seeds, and omits most of their built-in timed faults. The protocol then suffers fewer long
-    /// disruptions and recovers many times in each run, which finds more bugs. A `Workload` always does this.
+    /// Adds bursts to 90% of seeds, and omits most of their built-in timed faults. The protocol then suffers
+    /// fewer long disruptions and recovers many times in each run, which finds more bugs. A `Workload` always
+    /// does this.
     ///
-    /// It also adds three patterns. Several hosts crash, each during its own disk I/O. A write is stranded on one node
-    /// while the others continue without it. And in about a quarter of the seeds, successive calls fail to reach
-    /// different nodes.
+    /// It also adds three patterns. Several hosts crash, each during its own disk I/O. A write is stranded on
+    /// one node while the others continue without it. And in about a quarter of the seeds, successive calls
+    /// fail to reach different nodes.
     ///
-    /// A workload adds two more. Nodes that call one another take turns being cut off, each until the others have held an
-    /// election or finished a write. And a node loses power just as it sends a message while a [file](Host::file) is not synced.
+    /// A workload adds two more. Nodes that call one another take turns being cut off, each until the others
+    /// have held an election or finished a write. And a node loses power just as it sends a message while a
+    /// [file](Host::file) is not synced.
     pub fn mostly_bursts(mut self) -> Self {
         self.prefers_bursts = true;
         self
@@ -143,7 +147,8 @@ impl Nemesis {
         self
     }
 
-    /// Targets only these hosts and their links. Pass a minority of the nodes to test that the others make progress.
+    /// Targets only these hosts and their links. Pass a minority of the nodes to test that the others make
+    /// progress.
     pub fn among<'a>(mut self, victims: impl IntoIterator<Item = &'a Host>) -> Self {
         self.victims = Some(victims.into_iter().cloned().collect());
         self
@@ -155,13 +160,14 @@ impl Nemesis {
         self
     }
 
-    /// Limits crashes so that at most `nodes` nodes are down or recovering at a time. Use it for protocols that recover
-    /// their state from other nodes.
+    /// Limits crashes so that at most `nodes` nodes are down or recovering at a time. Use it for protocols
+    /// that recover their state from other nodes.
     ///
-    /// After each crash, a node counts as recovering until its program calls [`Host::recovered`]. It may crash again meanwhile.
-    /// Pauses and network faults do not count, because they lose no state.
+    /// After each crash, a node counts as recovering until its program calls [`Host::recovered`]. It may
+    /// crash again meanwhile. Pauses and network faults do not count, because they lose no state.
     ///
-    /// As soon as a node has recovered, the nemesis often crashes another one, to test whether the first reported recovery too early.
+    /// As soon as a node has recovered, the nemesis often crashes another one, to test whether the first
+    /// reported recovery too early.
     pub fn max_down(mut self, nodes: usize) -> Self {
         self.max_down = Some(nodes);
         self
@@ -175,21 +181,22 @@ impl Nemesis {
         self
     }
 
-    /// Sets a fault's maximum duration, except for jitter, reordering and a workload's outages. The default is half the
-    /// total time.
+    /// Sets a fault's maximum duration, except for jitter, reordering and a workload's outages. The default
+    /// is half the total time.
     pub fn longest(mut self, longest: Duration) -> Self {
         self.longest = longest;
         self
     }
 
-    /// Directs many of the faults at the host that `aim` returns when the fault begins, such as the current leader.
+    /// Directs many of the faults at the host that `aim` returns when the fault begins, such as the current
+    /// leader.
     pub fn aim(mut self, aim: impl Fn() -> Option<Host> + 'static) -> Self {
         self.aim = Some(Rc::new(aim));
         self
     }
 
-    /// Adds a custom fault, such as a slow disk. `fault` receives a node and a duration. It should inject the fault,
-    /// sleep that long, then undo it.
+    /// Adds a custom fault, such as a slow disk. `fault` receives a node and a duration. It should inject the
+    /// fault, sleep that long, then undo it.
     pub fn custom(mut self, name: impl Into<String>, fault: impl AsyncFn(Host, Duration) + 'static) -> Self {
         let fault = Rc::new(fault);
         let fault: CustomFault = Rc::new(move |host, duration| {
@@ -224,10 +231,10 @@ impl Nemesis {
 impl_debug! { Nemesis, |nemesis| duration = nemesis.duration, victims = nemesis.victims }
 
 impl Sim {
-    /// Injects faults generated from the seed into the hosts added so far. Returns once all faults have ended: the
-    /// hosts it crashed are running again, and the links it broke are healed. A call whose reply was lost in a power
-    /// loss may still be waiting.
-    /// With [`Nemesis::mostly_bursts`], a host may also still hold a dead connection to a peer that has lost power.
+    /// Injects faults generated from the seed into the hosts added so far. Returns once all faults have
+    /// ended: the hosts it crashed are running again, and the links it broke are healed. A call whose reply
+    /// was lost in a power loss may still be waiting. With [`Nemesis::mostly_bursts`], a host may also still
+    /// hold a dead connection to a peer that has lost power.
     ///
     /// # Cancel safety
     ///

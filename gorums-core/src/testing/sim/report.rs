@@ -92,8 +92,8 @@ impl Report {
         self.real_time
     }
 
-    /// Returns each seed and its trace [fingerprint](super::Trace::fingerprint), so you can compare runs across
-    /// processes.
+    /// Returns each seed and its trace [fingerprint](super::Trace::fingerprint), so you can compare runs
+    /// across processes.
     pub fn fingerprints(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.fingerprints.iter().map(|(seed, fingerprint)| (*seed, *fingerprint))
     }

@@ -49,9 +49,9 @@ impl Sim {
 
     /// Adds the node with this id, and starts it when the script next waits.
     ///
-    /// `program` runs every time the node starts. State that it captures survives a crash, like a disk; state that it
-    /// creates is lost. When it returns, the host stops with all its tasks, like a process. If it returns an error,
-    /// the simulation fails.
+    /// `program` runs every time the node starts. State that it captures survives a crash, like a disk; state
+    /// that it creates is lost. When it returns, the host stops with all its tasks, like a process. If it
+    /// returns an error, the simulation fails.
     ///
     /// # Panics
     ///
@@ -62,11 +62,12 @@ impl Sim {
         self.add(&format!("node{id}"), Role::Node(id), shared(Box::new(program)))
     }
 
-    /// Adds a node twice, with the same id, address and program, to test a protocol that tolerates Byzantine nodes.
+    /// Adds a node twice, with the same id, address and program, to test a protocol that tolerates Byzantine
+    /// nodes.
     ///
-    /// Every other host talks to only one of the copies, which the seed chooses. Both copies are honest, but together they
-    /// tell different peers different things, as a Byzantine node would ("Twins: BFT Systems Made Robust", Bano et al.,
-    /// 2021). Use [`Host::is_twin`] to give each copy its own disk or input.
+    /// Every other host talks to only one of the copies, which the seed chooses. Both copies are honest, but
+    /// together they tell different peers different things, as a Byzantine node would ("Twins: BFT Systems
+    /// Made Robust", Bano et al., 2021). Use [`Host::is_twin`] to give each copy its own disk or input.
     ///
     /// # Panics
     ///
@@ -82,7 +83,8 @@ impl Sim {
         [first, second]
     }
 
-    /// Adds a client, in the same way as a [node](Self::node). The run continues until all client programs have returned.
+    /// Adds a client, in the same way as a [node](Self::node). The run continues until all client programs
+    /// have returned.
     ///
     /// # Panics
     ///
@@ -144,14 +146,15 @@ impl Sim {
         self.hosts_where(|host| host.is_client() && host.is_up())
     }
 
-    /// Sets how traffic from one host to another is treated, until [`heal`](Self::heal). The other direction is
-    /// unaffected.
+    /// Sets how traffic from one host to another is treated, until [`heal`](Self::heal). The other direction
+    /// is unaffected.
     pub fn set_traffic(&self, from: &Host, to: &Host, traffic: Traffic) {
         self.world.announce(format_args!("from {from} to {to}: {traffic:?}"));
         self.world.links.lock().disturb(from.id, to.id, traffic, Cause::Script);
     }
 
-    /// Cuts the link between two hosts in both directions, until [`heal`](Self::heal). Neither host is notified.
+    /// Cuts the link between two hosts in both directions, until [`heal`](Self::heal). Neither host is
+    /// notified.
     pub fn cut(&self, first: &Host, second: &Host) {
         self.partition([first], [second]);
     }
@@ -190,7 +193,8 @@ impl Sim {
         self.world.links.lock().between(first.id, second.id).reset();
     }
 
-    /// Routes new connections for this name to `host`, as a DNS change would. Open connections are unaffected.
+    /// Routes new connections for this name to `host`, as a DNS change would. Open connections are
+    /// unaffected.
     pub fn redirect(&self, name: &str, host: &Host) {
         self.world.announce(format_args!("the name {name} leads to {host}"));
         self.world.links.lock().set_name(name, host.id);
@@ -208,8 +212,9 @@ impl Sim {
         self.world.announce(format_args!("{peer} now talks to {copy}"));
     }
 
-    /// Makes the trace more detailed. Protobuf messages appear as `Debug` output instead of field numbers. Unless the
-    /// test has set a subscriber, `tracing` events at `INFO` or above appear too, except those from blocking jobs.
+    /// Makes the trace more detailed. Protobuf messages appear as `Debug` output instead of field numbers.
+    /// Unless the test has set a subscriber, `tracing` events at `INFO` or above appear too, except those
+    /// from blocking jobs.
     pub fn trace_details(&self) {
         self.world.trace.lock().printers.prefers_debug = true;
         if let Some(guard) = super::logs::capture() {

@@ -78,16 +78,16 @@ impl Simulation {
         self
     }
 
-    /// Runs these seeds regardless of `GORUMS_SEEDS`; `GORUMS_SEED` can only select one of them. Use it for a fixed
-    /// scenario, or to keep a seed that once failed.
+    /// Runs these seeds regardless of `GORUMS_SEEDS`; `GORUMS_SEED` can only select one of them. Use it for a
+    /// fixed scenario, or to keep a seed that once failed.
     pub fn fixed_seeds(mut self, seeds: Range<u64>) -> Self {
         self.seeds = seeds;
         self.follows_environment = false;
         self
     }
 
-    /// Sets the one-way latency between hosts. Each write draws its own latency from this range, but bytes on one
-    /// connection keep their order. The default is 1 to 10 ms.
+    /// Sets the one-way latency between hosts. Each write draws its own latency from this range, but bytes on
+    /// one connection keep their order. The default is 1 to 10 ms.
     ///
     /// # Panics
     ///
@@ -110,16 +110,18 @@ impl Simulation {
         self
     }
 
-    /// Makes simulated [files](super::File) fail like real ones. Use it whenever you test code that stores data.
+    /// Makes simulated [files](super::File) fail like real ones. Use it whenever you test code that stores
+    /// data.
     ///
-    /// - Unsynced changes survive a process [crash](super::Host::crash) in the page cache. They are readable after a
-    ///   restart, but a later [power loss](super::Host::lose_power) can still destroy them.
-    /// - A power loss keeps an arbitrary subset of the unsynced sectors and truncations. A file may have its new length, with zeros in
-    ///   place of the new data.
-    /// - A `spawn_blocking` job is delayed by 1 to 15 ms, so the host may crash first. Tokio still runs the job after a
-    ///   crash, but its simulated file I/O fails and its panics are ignored.
-    /// - A [nemesis](super::Nemesis) also [stalls disks](super::FaultKind::DiskStall), and crashes several hosts while they have
-    ///   unsynced data, even inside [`sync_blocking`](super::File::sync_blocking). Most of its crashes lose the page cache.
+    /// - Unsynced changes survive a process [crash](super::Host::crash) in the page cache. They are readable
+    ///   after a restart, but a later [power loss](super::Host::lose_power) can still destroy them.
+    /// - A power loss keeps an arbitrary subset of the unsynced sectors and truncations. A file may have its
+    ///   new length, with zeros in place of the new data.
+    /// - A `spawn_blocking` job is delayed by 1 to 15 ms, so the host may crash first. Tokio still runs the
+    ///   job after a crash, but its simulated file I/O fails and its panics are ignored.
+    /// - A [nemesis](super::Nemesis) also [stalls disks](super::FaultKind::DiskStall), and crashes several
+    ///   hosts while they have unsynced data, even inside [`sync_blocking`](super::File::sync_blocking). Most
+    ///   of its crashes lose the page cache.
     ///
     /// This option changes the run that each seed produces.
     pub fn realistic_disks(mut self) -> Self {
@@ -127,8 +129,9 @@ impl Simulation {
         self
     }
 
-    /// Fails the sweep if any of these states is never [reached](super::reached). This shows that the faults test what you
-    /// think they test. It does not apply if the environment asks for fewer seeds than the test does.
+    /// Fails the sweep if any of these states is never [reached](super::reached). This shows that the faults
+    /// test what you think they test. It does not apply if the environment asks for fewer seeds than the test
+    /// does.
     pub fn must_reach<S: Into<String>>(mut self, states: impl IntoIterator<Item = S>) -> Self {
         self.must_reach.extend(states.into_iter().map(Into::into));
         self
@@ -142,9 +145,10 @@ impl Simulation {
         self
     }
 
-    /// Sets whether a failing run is retried with fewer faults and, for a workload, less time and fewer clients.
-    /// Shrinking takes at most about 150 runs' worth of virtual time. It uses all cores, but the result does not depend
-    /// on the core count. For a workload, some attempts use different latencies. The default is `true`.
+    /// Sets whether a failing run is retried with fewer faults and, for a workload, less time and fewer
+    /// clients. Shrinking takes at most about 150 runs' worth of virtual time. It uses all cores, but the
+    /// result does not depend on the core count. For a workload, some attempts use different latencies. The
+    /// default is `true`.
     pub fn shrink(mut self, shrinks: bool) -> Self {
         self.shrinks = shrinks;
         self

@@ -13,8 +13,8 @@ use super::world::World;
 /// The probability of yielding. It is high enough that the last of three or four tasks often runs first.
 const YIELD_SHARE: f64 = 0.7;
 
-/// Like [`tokio::spawn`], but in a simulation, the seed decides whether other tasks run first whenever this one is
-/// ready, as they might on a multi-threaded runtime.
+/// Like [`tokio::spawn`], but in a simulation, the seed decides whether other tasks run first whenever this
+/// one is ready, as they might on a multi-threaded runtime.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     let Some(mut rng) = World::current().map(|world| world.draw(Rng::fork)) else {
         return tokio::spawn(task);

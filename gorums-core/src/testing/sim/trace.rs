@@ -10,7 +10,8 @@ use super::payload::Printers;
 use super::variant::{Variant, Variants};
 use crate::util::one_line::OneLine;
 
-/// Bounds the memory of a long run to about 100 MB, or 600 MB if all messages are long. Older events are dropped.
+/// Bounds the memory of a long run to about 100 MB, or 600 MB if all messages are long. Older events are
+/// dropped.
 const MAX_EVENTS: usize = 500_000;
 /// How much of each message the fingerprint covers.
 const HASHED_BYTES: usize = 256;
@@ -23,21 +24,23 @@ pub(super) struct HostId(pub(super) usize);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct OperationId(usize);
 
-/// A record of a run's events in virtual time: messages between hosts, operations, faults and [notes](super::note).
+/// A record of a run's events in virtual time: messages between hosts, operations, faults and
+/// [notes](super::note).
 ///
-/// Printing it gives one line per event. A message is listed when it is sent, with its arrival time or a note that it
-/// never arrived. Payloads of up to about 2 KB appear as `Debug` output where available, and all others as escaped
-/// bytes. Both are truncated to 400 characters. Protobuf is shown with field numbers, unless it is within that size and
-/// the script asks for [details](super::Sim::trace_details). A process's calls to itself do not count as messages. A
-/// request and its reply have the same number, and name their method: `alice -> node1: Read #7`, and then
-/// `Read at node1 -> alice: reply #7`. If a method carries an enum, they also name its variant, as in
-/// `Deliver/Prepare`. A trace keeps the last 500,000 events.
+/// Printing it gives one line per event. A message is listed when it is sent, with its arrival time or a note
+/// that it never arrived. Payloads of up to about 2 KB appear as `Debug` output where available, and all
+/// others as escaped bytes. Both are truncated to 400 characters. Protobuf is shown with field numbers,
+/// unless it is within that size and the script asks for [details](super::Sim::trace_details). A process's
+/// calls to itself do not count as messages. A request and its reply have the same number, and name their
+/// method: `alice -> node1: Read #7`, and then `Read at node1 -> alice: reply #7`. If a method carries an
+/// enum, they also name its variant, as in `Deliver/Prepare`. A trace keeps the last 500,000 events.
 ///
 /// # Variants
 ///
-/// The simulator takes variant names from a request's `Debug` output, including those of nested enums. It does so for three
-/// kinds of methods: a one-way method, the only method of a service, and a method whose request type is an enum. It does not look
-/// inside lists, maps, or messages of more than about 2 KB. A [nemesis](super::Nemesis) prefers rare variants as well as rare methods.
+/// The simulator takes variant names from a request's `Debug` output, including those of nested enums. It
+/// does so for three kinds of methods: a one-way method, the only method of a service, and a method whose
+/// request type is an enum. It does not look inside lists, maps, or messages of more than about 2 KB. A
+/// [nemesis](super::Nemesis) prefers rare variants as well as rare methods.
 #[derive(Clone, Default)]
 pub struct Trace {
     pub(super) hosts: Vec<String>,
@@ -148,8 +151,8 @@ impl Message {
 }
 
 impl Trace {
-    /// A hash of all events and their times, excluding log lines. Identical runs have the same fingerprint, in any
-    /// process of the same build. It covers each message's length and first 256 bytes.
+    /// A hash of all events and their times, excluding log lines. Identical runs have the same fingerprint,
+    /// in any process of the same build. It covers each message's length and first 256 bytes.
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = self.hasher.clone();
         self.without_logs().for_each(|event| event.hash(&mut hasher));

@@ -33,9 +33,9 @@ const DEFAULT_RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// Tests a service against the [`Model`] `M`, using clients with different access patterns. Requires the
 /// `linearizability` feature.
 ///
-/// The clients run operations while a [`Nemesis`] causes faults. In the *calm phase* that follows, each kind of
-/// operation must succeed on every client that uses it. The final history must be linearizable. To also require
-/// progress while nodes are down, call [`tolerates`](Self::tolerates).
+/// The clients run operations while a [`Nemesis`] causes faults. In the *calm phase* that follows, each kind
+/// of operation must succeed on every client that uses it. The final history must be linearizable. To also
+/// require progress while nodes are down, call [`tolerates`](Self::tolerates).
 ///
 /// ```
 /// # use gorums::testing::sim::{Model, Sim, Workload};
@@ -67,7 +67,8 @@ pub struct Workload<M: Model> {
 type Generator<M> = Box<dyn Fn(u64) -> <M as Model>::Op>;
 
 impl<M: Model> Workload<M> {
-    /// Creates a workload of six clients, with 12 s of faults of all kinds. Add at least one kind of operation.
+    /// Creates a workload of six clients, with 12 s of faults of all kinds. Add at least one kind of
+    /// operation.
     pub fn new() -> Self {
         Self {
             reads: Vec::new(),
@@ -79,22 +80,24 @@ impl<M: Model> Workload<M> {
         }
     }
 
-    /// Adds a kind of operation that never changes the model. `make` receives a number, as in [`write`](Self::write).
+    /// Adds a kind of operation that never changes the model. `make` receives a number, as in
+    /// [`write`](Self::write).
     pub fn read(mut self, make: impl Fn(u64) -> M::Op + 'static) -> Self {
         self.reads.push(Box::new(make));
         self
     }
 
-    /// Adds a kind of operation that may change the model. `make` receives the operation's number, counted from 1 across all
-    /// clients. Write that number, so that each value identifies its write. Choose keys with [`random`](super::random).
+    /// Adds a kind of operation that may change the model. `make` receives the operation's number, counted
+    /// from 1 across all clients. Write that number, so that each value identifies its write. Choose keys
+    /// with [`random`](super::random).
     pub fn write(mut self, make: impl Fn(u64) -> M::Op + 'static) -> Self {
         self.writes.push(Box::new(make));
         self
     }
 
-    /// Sets the number of clients. Roles are assigned in this order, round-robin: mostly writes, only reads, mixed,
-    /// occasional reads, occasional mixed, and rare reads. With two clients, only one writes, unless the workload has
-    /// no reads. All clients are busiest when a fault begins or ends.
+    /// Sets the number of clients. Roles are assigned in this order, round-robin: mostly writes, only reads,
+    /// mixed, occasional reads, occasional mixed, and rare reads. With two clients, only one writes, unless
+    /// the workload has no reads. All clients are busiest when a fault begins or ends.
     pub fn clients(mut self, count: usize) -> Self {
         self.clients = count;
         self
@@ -106,7 +109,8 @@ impl<M: Model> Workload<M> {
         self
     }
 
-    /// Tests that the service keeps working while up to `failed_nodes` nodes are unavailable. The default is 0, which skips this test.
+    /// Tests that the service keeps working while up to `failed_nodes` nodes are unavailable. The default is
+    /// 0, which skips this test.
     ///
     /// This adds *outages* between the nemesis and the calm phase. An outage takes nodes out until each kind
     /// of operation has succeeded without them, and fails the run if that takes longer than
@@ -157,8 +161,8 @@ impl<M: Model> Workload<M> {
         self
     }
 
-    /// Sets how long the calm phase may take, and how long the service may take to make progress during or after an
-    /// [outage](Self::tolerates). The default is 60 s.
+    /// Sets how long the calm phase may take, and how long the service may take to make progress during or
+    /// after an [outage](Self::tolerates). The default is 60 s.
     pub fn recovery_time(mut self, limit: Duration) -> Self {
         self.recovery_time = limit;
         self
@@ -200,8 +204,8 @@ struct Shared<M: Model> {
 }
 
 impl Sim {
-    /// Runs a workload against the nodes added so far, and returns its history after the calm phase. Requires the
-    /// `linearizability` feature.
+    /// Runs a workload against the nodes added so far, and returns its history after the calm phase. Requires
+    /// the `linearizability` feature.
     ///
     /// `program` runs on each client's host. It connects, and then calls [`Client::run`]. The trace includes
     /// [all details](Self::trace_details).

@@ -307,7 +307,8 @@ pub fn elapsed() -> Duration {
     current("elapsed").now()
 }
 
-/// Returns a random number derived from the seed. Each host has its own sequence, which continues across restarts.
+/// Returns a random number derived from the seed. Each host has its own sequence, which continues across
+/// restarts.
 ///
 /// # Panics
 ///
@@ -336,8 +337,8 @@ pub fn note(text: impl Display) {
     }
 }
 
-/// Records that a rare state was reached, so [`Simulation::must_reach`](super::Simulation::must_reach) can check it.
-/// Does nothing outside a simulation.
+/// Records that a rare state was reached, so [`Simulation::must_reach`](super::Simulation::must_reach) can
+/// check it. Does nothing outside a simulation.
 pub fn reached(state: &str) {
     count(state, 1);
 }

@@ -84,7 +84,8 @@ pub(super) struct Stream {
     pub(super) credit: usize,
     /// The value that the socket's `written` counter will have once this stream's data has been written.
     pub(super) sent_at: u64,
-    /// The value that the socket's `written` counter will have once this stream's last credit has been written.
+    /// The value that the socket's `written` counter will have once this stream's last credit has been
+    /// written.
     granted_at: u64,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,

@@ -27,13 +27,13 @@ use crate::transport::{BoxedIo, PeerCertificates, TransportError};
 
 /// A client's TLS settings: which servers it trusts, and its own certificate.
 ///
-/// A server's certificate must be issued by the given CA. By default, it must also be valid for the host in the node's
-/// address or for the [name](Self::server_name) you set. If its subject alternative names include `gorums://node/<id>`
-/// URIs, one must match the node being dialled. For other naming schemes, such as SPIFFE IDs, see
-/// [`identify`](Self::identify).
+/// A server's certificate must be issued by the given CA. By default, it must also be valid for the host in
+/// the node's address or for the [name](Self::server_name) you set. If its subject alternative names include
+/// `gorums://node/<id>` URIs, one must match the node being dialled. For other naming schemes, such as SPIFFE
+/// IDs, see [`identify`](Self::identify).
 ///
-/// Clones share their certificates. If you [reload](Self::reload) or replace them through one clone, all clones use
-/// them for new connections, even in existing configurations.
+/// Clones share their certificates. If you [reload](Self::reload) or replace them through one clone, all
+/// clones use them for new connections, even in existing configurations.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -70,8 +70,8 @@ struct Setup {
 }
 
 impl ClientTls {
-    /// Trusts server certificates issued by any CA in the given PEM. The operating system's CAs are not trusted. A
-    /// non-CA certificate vouches only for itself.
+    /// Trusts server certificates issued by any CA in the given PEM. The operating system's CAs are not
+    /// trusted. A non-CA certificate vouches only for itself.
     pub fn from_ca_pem(ca: impl AsRef<[u8]>) -> Result<Self, TlsError> {
         Self::new(Material { ca: Source::bytes("CA", ca), identity: None })
     }
@@ -81,7 +81,8 @@ impl ClientTls {
         Self::new(Material { ca: Source::file(ca), identity: None })
     }
 
-    /// Authenticates with `own`, and accepts a server only if it has the key pinned for its node id, at any address.
+    /// Authenticates with `own`, and accepts a server only if it has the key pinned for its node id, at any
+    /// address.
     pub fn pinned(own: &PrivateKey, keys: &PinnedKeys) -> Self {
         Self::with_mode(Mode::Pinned { own: Some(own.clone()), keys: keys.clone() })
     }
@@ -92,10 +93,12 @@ impl ClientTls {
         Self::with_mode(Mode::Pinned { own: None, keys: keys.clone() })
     }
 
-    /// Uses a custom rustls 0.23 configuration, with ALPN set to `h2`. After the handshake, `identify` must return the
-    /// node that was dialled. It should rely only on those parts of a certificate that your verifier has checked.
+    /// Uses a custom rustls 0.23 configuration, with ALPN set to `h2`. After the handshake, `identify` must
+    /// return the node that was dialled. It should rely only on those parts of a certificate that your
+    /// verifier has checked.
     ///
-    /// Session resumption, tickets and early data are turned off, so that your verifier checks every connection.
+    /// Session resumption, tickets and early data are turned off, so that your verifier checks every
+    /// connection.
     pub fn from_rustls(
         config: ClientConfig,
         identify: impl Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync + 'static,
@@ -103,8 +106,8 @@ impl ClientTls {
         Self::with_mode(Mode::Rustls(Arc::new(restrict(config)), Arc::new(identify)))
     }
 
-    /// Sets the PEM certificate chain and key for servers that require mutual TLS. The client's certificate comes
-    /// first, followed by any intermediates.
+    /// Sets the PEM certificate chain and key for servers that require mutual TLS. The client's certificate
+    /// comes first, followed by any intermediates.
     pub fn identity_pem(
         self,
         certificates: impl AsRef<[u8]>,
@@ -122,8 +125,8 @@ impl ClientTls {
         self.with_identity(Identity::files(certificates, key))
     }
 
-    /// Sets the DNS name or IP address to verify every server's certificate against, instead of the host in its
-    /// address.
+    /// Sets the DNS name or IP address to verify every server's certificate against, instead of the host in
+    /// its address.
     ///
     /// Certificates then do not depend on where nodes run. With [`require_node_id`](Self::require_node_id),
     /// they still tell the nodes apart.
@@ -133,20 +136,21 @@ impl ClientTls {
         Ok(self)
     }
 
-    /// Requires a server's certificate to name the dialled node with a `gorums://node/<id>` URI or through `identify`.
-    /// By default, certificates without a node id are also accepted.
+    /// Requires a server's certificate to name the dialled node with a `gorums://node/<id>` URI or through
+    /// `identify`. By default, certificates without a node id are also accepted.
     #[must_use]
     pub fn require_node_id(mut self) -> Self {
         self.names.require_node_id = true;
         self
     }
 
-    /// Sets a function that maps a server's verified certificate to its node id, replacing the `gorums://node/<id>` URI.
+    /// Sets a function that maps a server's verified certificate to its node id, replacing the
+    /// `gorums://node/<id>` URI.
     ///
     /// The handshake fails unless the function returns the node that was dialled, so this implies
     /// [`require_node_id`](Self::require_node_id). The hostname is still checked, unless you also call
-    /// [`skip_hostname_check`](Self::skip_hostname_check). To check ids in both directions, pass the same function to
-    /// [`ServerTls::identify`](crate::ServerTls::identify).
+    /// [`skip_hostname_check`](Self::skip_hostname_check). To check ids in both directions, pass the same
+    /// function to [`ServerTls::identify`](crate::ServerTls::identify).
     ///
     /// The function runs once per connection, and should not block. It replaces the one given to
     /// [`from_rustls`](Self::from_rustls), and is not used with pinned keys.
@@ -174,31 +178,36 @@ impl ClientTls {
         self
     }
 
-    /// Authenticates servers by their node ids alone, so that their certificates need no DNS name or IP address.
+    /// Authenticates servers by their node ids alone, so that their certificates need no DNS name or IP
+    /// address.
     ///
-    /// The certificate must then name the node that was dialled, either by its `gorums://node/<id>` URI or through
-    /// [`identify`](Self::identify). Its chain, validity period and extended key usage are still verified. A
-    /// [`server_name`](Self::server_name) is sent to the server, but not checked.
+    /// The certificate must then name the node that was dialled, either by its `gorums://node/<id>` URI or
+    /// through [`identify`](Self::identify). Its chain, validity period and extended key usage are still
+    /// verified. A [`server_name`](Self::server_name) is sent to the server, but not checked.
     ///
-    /// A `gorums://node/<id>` URI does not name a cluster. If several clusters share a CA, use `identify` with names that do.
+    /// A `gorums://node/<id>` URI does not name a cluster. If several clusters share a CA, use `identify`
+    /// with names that do.
     ///
-    /// This has no effect with pinned keys, which ignore hostnames anyway, or with [`from_rustls`](Self::from_rustls), where your
-    /// verifier decides.
+    /// This has no effect with pinned keys, which ignore hostnames anyway, or with
+    /// [`from_rustls`](Self::from_rustls), where your verifier decides.
     #[must_use]
     pub fn skip_hostname_check(mut self) -> Self {
         self.names.skip_hostname_check = true;
         self
     }
 
-    /// Reloads all files for new connections, using blocking I/O. Certificates supplied as bytes are unchanged.
+    /// Reloads all files for new connections, using blocking I/O. Certificates supplied as bytes are
+    /// unchanged.
     ///
-    /// Logs a warning if the certificate in use afterwards has expired or is otherwise invalid. That alone is not an error.
+    /// Logs a warning if the certificate in use afterwards has expired or is otherwise invalid. That alone is
+    /// not an error.
     ///
     /// # Errors
     ///
-    /// Fails if there are no files or the new ones are unusable; the old certificates then stay in use. A working
-    /// certificate is never replaced by one that is not currently valid, does not allow client authentication, or has
-    /// lost its `gorums://node/<id>` URI or intermediate CA. This check does not use `identify`.
+    /// Fails if there are no files or the new ones are unusable; the old certificates then stay in use. A
+    /// working certificate is never replaced by one that is not currently valid, does not allow client
+    /// authentication, or has lost its `gorums://node/<id>` URI or intermediate CA. This check does not use
+    /// `identify`.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Material { ca, identity } = self.setup()?.material();
         if !ca.is_file() && !identity.is_some_and(|identity| identity.has_files()) {

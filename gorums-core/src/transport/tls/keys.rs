@@ -72,8 +72,8 @@ impl_debug! { PrivateKey, |key| public_key = key.public }
 pub struct PublicKey(Arc<[u8]>);
 
 impl PublicKey {
-    /// Reads a public key (`SubjectPublicKeyInfo`) or a certificate, in PEM or DER. Only the certificate's key is used;
-    /// for a chain, that is the first certificate's key.
+    /// Reads a public key (`SubjectPublicKeyInfo`) or a certificate, in PEM or DER. Only the certificate's
+    /// key is used; for a chain, that is the first certificate's key.
     pub fn from_bytes(bytes: impl AsRef<[u8]>) -> Result<Self, TlsError> {
         Self::read(&Contents::new(bytes.as_ref(), BYTES.to_owned()))
     }

@@ -25,14 +25,15 @@ const MAX_HANDSHAKES: usize = 16_384;
 impl PrivateKey {
     /// Returns a rustls 0.23 configuration for hosting a mounted server with pinned keys.
     ///
-    /// **It lets any client connect**, with or without a key. The mounted server checks its own clients' keys; other
-    /// services on the host server must do their own checks.
+    /// **It lets any client connect**, with or without a key. The mounted server checks its own clients'
+    /// keys; other services on the host server must do their own checks.
     pub fn server_config(&self) -> ServerConfig {
         server::new_config(Arc::new(AnyKey), self.resolver.clone())
     }
 
-    /// Secures connections with [`server_config`](Self::server_config), for use with tonic's `serve_with_incoming`.
-    /// Handshakes run concurrently. A connection is dropped if its handshake fails, or takes over 5 s.
+    /// Secures connections with [`server_config`](Self::server_config), for use with tonic's
+    /// `serve_with_incoming`. Handshakes run concurrently. A connection is dropped if its handshake fails, or
+    /// takes over 5 s.
     pub fn tls_incoming<S, I>(&self, incoming: S) -> impl Stream<Item = io::Result<TlsStream<I>>> + use<S, I>
     where
         S: Stream<Item = io::Result<I>>,

@@ -12,8 +12,9 @@ use crate::util::sync::Mutex;
 
 /// The nodes' public keys, for mutual TLS without a CA or host names. Clones share the keys.
 ///
-/// A [`Committee`](crate::Committee) pins its keys for you. Use this type if something else tracks the addresses,
-/// or if a client outside the committee should identify itself with a key. Each node needs the same id here as in your configurations.
+/// A [`Committee`](crate::Committee) pins its keys for you. Use this type if something else tracks the
+/// addresses, or if a client outside the committee should identify itself with a key. Each node needs the
+/// same id here as in your configurations.
 ///
 /// ```
 /// use gorums::{ClientTls, Configuration, PinnedKeys, PrivateKey, Server, ServerTls};
@@ -50,8 +51,8 @@ impl PinnedKeys {
         pinned.replace(keys).map(|()| pinned)
     }
 
-    /// Replaces all keys. Nodes whose keys were removed or changed are disconnected immediately; others are unaffected.
-    /// A connected client whose key becomes pinned reconnects as that node.
+    /// Replaces all keys. Nodes whose keys were removed or changed are disconnected immediately; others are
+    /// unaffected. A connected client whose key becomes pinned reconnects as that node.
     ///
     /// # Errors
     ///

@@ -33,7 +33,8 @@ impl<M: Clone, T> Reloadable<M, T> {
         self.current.lock().0.clone()
     }
 
-    /// Reads the files again. Whether or not that succeeds, warns if the certificate that ends up in use is invalid.
+    /// Reads the files again. Whether or not that succeeds, warns if the certificate that ends up in use is
+    /// invalid.
     pub(super) fn reload(&self) -> Result<(), TlsError> {
         let result = self.change(|_| ());
 

@@ -31,7 +31,8 @@ impl Chain {
         )))
     }
 
-    /// Warns if this chain is invalid, typically because it has expired. Open connections keep working, which hides the problem.
+    /// Warns if this chain is invalid, typically because it has expired. Open connections keep working, which
+    /// hides the problem.
     pub(super) fn warn_if_invalid(&self) {
         if let Err(reason) = self.verify(UnixTime::now()) {
             tracing::warn!(

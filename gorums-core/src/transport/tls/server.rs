@@ -23,8 +23,8 @@ use crate::transport::{BoxedIo, PeerCertificates};
 
 /// A server's TLS settings: its certificate, and which clients it accepts.
 ///
-/// Clones share their certificates. If you [reload](Self::reload) or replace them through one clone, all clones
-/// use them, even in a running server. Existing connections keep the old certificates.
+/// Clones share their certificates. If you [reload](Self::reload) or replace them through one clone, all
+/// clones use them, even in a running server. Existing connections keep the old certificates.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -76,18 +76,19 @@ impl ServerTls {
         Self::new(Material { identity: Identity::files(certificates, key), client_ca: None }, None)
     }
 
-    /// Authenticates with `own`, and identifies each client as the node its key is pinned for. Other clients are
-    /// rejected unless you [allow them](crate::ServerBuilder::allow_anonymous_clients).
+    /// Authenticates with `own`, and identifies each client as the node its key is pinned for. Other clients
+    /// are rejected unless you [allow them](crate::ServerBuilder::allow_anonymous_clients).
     pub fn pinned(own: &PrivateKey, keys: &PinnedKeys) -> Self {
         let config = Arc::new(own.server_config());
         Self { mode: Mode::Pinned { config, own: own.public_key(), keys: keys.clone() }, identify: None }
     }
 
-    /// Uses a custom rustls 0.23 configuration, with ALPN set to `h2`. [`identify`](Self::identify) determines a
-    /// client's node id. It should rely only on those parts of a certificate that your verifier has checked. A client
-    /// without a certificate is not a member.
+    /// Uses a custom rustls 0.23 configuration, with ALPN set to `h2`. [`identify`](Self::identify)
+    /// determines a client's node id. It should rely only on those parts of a certificate that your verifier
+    /// has checked. A client without a certificate is not a member.
     ///
-    /// Session resumption, tickets and early data are turned off, so that your verifier checks every connection.
+    /// Session resumption, tickets and early data are turned off, so that your verifier checks every
+    /// connection.
     pub fn from_rustls(
         config: ServerConfig,
         identify: impl Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync + 'static,
@@ -95,12 +96,12 @@ impl ServerTls {
         Self { mode: Mode::Rustls(Arc::new(restrict(config))), identify: Some(Arc::new(identify)) }
     }
 
-    /// Enables mutual TLS: clients must present a certificate issued by a CA in the given PEM. A non-CA certificate
-    /// vouches only for itself.
+    /// Enables mutual TLS: clients must present a certificate issued by a CA in the given PEM. A non-CA
+    /// certificate vouches only for itself.
     ///
-    /// The server then accepts a client as a given member of the [system](crate::ServerBuilder::membership) only if its
-    /// certificate identifies that node, through a `gorums://node/<id>` URI in its subject alternative names or through
-    /// `identify`.
+    /// The server then accepts a client as a given member of the [system](crate::ServerBuilder::membership)
+    /// only if its certificate identifies that node, through a `gorums://node/<id>` URI in its subject
+    /// alternative names or through `identify`.
     pub fn client_ca_pem(self, ca: impl AsRef<[u8]>) -> Result<Self, TlsError> {
         self.with_client_ca(Source::bytes("client CA", ca))
     }
@@ -110,9 +111,9 @@ impl ServerTls {
         self.with_client_ca(Source::file(ca))
     }
 
-    /// Sets a function that maps a client's verified certificate to its node id, replacing the `gorums://node/<id>`
-    /// URI. It returns `None` for a client that is not a node. It has no effect with pinned keys, or for clients
-    /// without a certificate.
+    /// Sets a function that maps a client's verified certificate to its node id, replacing the
+    /// `gorums://node/<id>` URI. It returns `None` for a client that is not a node. It has no effect with
+    /// pinned keys, or for clients without a certificate.
     ///
     /// The function is called once per connection, and should not block.
     #[must_use]
@@ -124,16 +125,18 @@ impl ServerTls {
         self
     }
 
-    /// Reloads all files for new connections, using blocking I/O. Certificates supplied as bytes are unchanged.
+    /// Reloads all files for new connections, using blocking I/O. Certificates supplied as bytes are
+    /// unchanged.
     ///
-    /// Logs a warning if the certificate in use afterwards has expired or is otherwise invalid. That alone is not an error.
+    /// Logs a warning if the certificate in use afterwards has expired or is otherwise invalid. That alone is
+    /// not an error.
     ///
     /// # Errors
     ///
-    /// Fails if there are no files or the new ones are unusable; the old certificates then stay in use. A working
-    /// certificate is never replaced by one that is not currently valid, does not allow server authentication, or has
-    /// lost its `gorums://node/<id>` URI, its intermediate CA, or all of its host names and IP addresses. This check
-    /// does not use `identify`.
+    /// Fails if there are no files or the new ones are unusable; the old certificates then stay in use. A
+    /// working certificate is never replaced by one that is not currently valid, does not allow server
+    /// authentication, or has lost its `gorums://node/<id>` URI, its intermediate CA, or all of its host
+    /// names and IP addresses. This check does not use `identify`.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Material { identity, client_ca } = self.setup()?.material();
         if !identity.has_files() && !client_ca.is_some_and(|ca| ca.is_file()) {

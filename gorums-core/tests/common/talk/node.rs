@@ -128,8 +128,8 @@ impl State {
         self.cancelled.load(SeqCst)
     }
 
-    /// Returns the values of the [`ASK`] and [`ASK_IDEMPOTENT`] requests, in the order in which their handlers
-    /// started.
+    /// Returns the values of the [`ASK`] and [`ASK_IDEMPOTENT`] requests, in the order in which their
+    /// handlers started.
     pub fn asked(&self) -> Vec<u64> {
         self.asked.lock().unwrap().iter().map(|line| line.value).collect()
     }

@@ -44,8 +44,8 @@ impl fmt::Display for Open {
 }
 
 impl Line {
-    /// Splits a line at whitespace and semicolons, unless they are quoted or follow a backslash. A backslash escapes the next
-    /// character, even within single or double quotes.
+    /// Splits a line at whitespace and semicolons, unless they are quoted or follow a backslash. A backslash
+    /// escapes the next character, even within single or double quotes.
     pub(crate) fn split(line: &str) -> Self {
         let mut tokenizer = Tokenizer::default();
         for (at, c) in line.char_indices() {

@@ -1,7 +1,7 @@
 //! How the replies of several servers are combined.
 //!
-//! Calls wait for a majority. Any two majorities have a server in common, so a read reaches at least one of the servers that
-//! stored the latest write.
+//! Calls wait for a majority. Any two majorities have a server in common, so a read reaches at least one of
+//! the servers that stored the latest write.
 
 use std::error::Error;
 

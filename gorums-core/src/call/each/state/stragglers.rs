@@ -11,7 +11,8 @@ use crate::call::detach::RoomWait;
 use crate::call::each::peer::StragglerPermit;
 
 impl RunState {
-    /// Requests a permit for each running function. Returns whether the call has to wait for any of the permits.
+    /// Requests a permit for each running function. Returns whether the call has to wait for any of the
+    /// permits.
     pub(in crate::call::each) fn request_permits_and_check_blocked(&mut self, caller: &Waker) -> bool {
         let mut is_blocked = false;
         for node in self.nodes.iter_mut().filter(|node| matches!(node.state, State::Running(_))) {

@@ -8,8 +8,8 @@ use crate::link::ids::Epoch;
 /// A call's records, indexed by target.
 pub(crate) type Records = SmallVec<[Record; 4]>;
 
-/// The state of one request. `Replied`, `Failed`, `Undelivered` and `Skipped` are final, unless a retry resets the
-/// request to `Held`.
+/// The state of one request. `Replied`, `Failed`, `Undelivered` and `Skipped` are final, unless a retry
+/// resets the request to `Held`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// Held back by the call, for a later stage or attempt.

@@ -119,8 +119,8 @@ impl Entry {
         started.measures_latency.then_some(started)
     }
 
-    /// Excludes this call from the nodes' latency averages. Staged calls are always timed, because they choose their
-    /// nodes by latency.
+    /// Excludes this call from the nodes' latency averages. Staged calls are always timed, because they
+    /// choose their nodes by latency.
     pub(crate) fn skip_latency_unless_staged(&mut self) {
         self.start_times.measures_latency &= self.start_times.staging.is_some();
     }

@@ -29,8 +29,8 @@ use crate::wire::signal::{REPLY_CREDIT, cost};
 pub enum MailboxOverflow {
     /// The call fails with [`NodeErrorKind::Overrun`] on every node, so that nothing is silently lost.
     Fail,
-    /// A newer reply replaces an older one from the same node. Each node's newest reply is always kept, even beyond the
-    /// limit.
+    /// A newer reply replaces an older one from the same node. Each node's newest reply is always kept, even
+    /// beyond the limit.
     KeepNewest,
 }
 

@@ -9,24 +9,25 @@ use crate::link::backoff::Backoff;
 
 /// A retry policy: which failed nodes a call retries, how often, and when.
 ///
-/// A node is retried if its error is [transient](NodeError::is_transient) and retrying is safe: the request cannot have
-/// taken effect, or its method is idempotent. A node that has replied is retried only if
-/// [`map_reply`](crate::QuorumCall::map_reply) turns its reply into a transient error, and the method is idempotent.
+/// A node is retried if its error is [transient](NodeError::is_transient) and retrying is safe: the request
+/// cannot have taken effect, or its method is idempotent. A node that has replied is retried only if
+/// [`map_reply`](crate::QuorumCall::map_reply) turns its reply into a transient error, and the method is
+/// idempotent.
 ///
-/// A failure that can still be retried does not count against the quorum. The call ends at its deadline, even if
-/// attempts remain. Its error then reports each node's last failure. If any attempt may have taken effect, the error is
-/// [ambiguous](NodeError::is_ambiguous), regardless of the last attempt's outcome.
+/// A failure that can still be retried does not count against the quorum. The call ends at its deadline, even
+/// if attempts remain. Its error then reports each node's last failure. If any attempt may have taken effect,
+/// the error is [ambiguous](NodeError::is_ambiguous), regardless of the last attempt's outcome.
 ///
-/// [`Backoff`] sets the delays between attempts. They grow exponentially, with full jitter, so that callers that failed
-/// together do not retry together.
+/// [`Backoff`] sets the delays between attempts. They grow exponentially, with full jitter, so that callers
+/// that failed together do not retry together.
 ///
-/// While a node is [overloaded](crate::NodeErrorKind::Overloaded), the retry budget is one per ten calls
-/// to the method, and up to ten unused retries can accumulate. When the budget is exhausted, failures are final.
+/// While a node is [overloaded](crate::NodeErrorKind::Overloaded), the retry budget is one per ten calls to
+/// the method, and up to ten unused retries can accumulate. When the budget is exhausted, failures are final.
 ///
 /// Only RPCs and quorum calls are retried; one-way calls, streaming calls and uploads are not.
-/// [Staged](crate::QuorumCall::staged) calls and failovers try the next node instead, and ignore a `Retry` unless it
-/// uses [`rounds`](Self::rounds). Unsent requests, and idempotent ones whose connection broke, are sent after a
-/// reconnect even without a `Retry`.
+/// [Staged](crate::QuorumCall::staged) calls and failovers try the next node instead, and ignore a `Retry`
+/// unless it uses [`rounds`](Self::rounds). Unsent requests, and idempotent ones whose connection broke, are
+/// sent after a reconnect even without a `Retry`.
 ///
 /// - *Order*: a retried request may reach its node after calls that were started later.
 /// - *Cancel safety*: retries happen only while the call is polled. Dropping the call stops the retries.
@@ -59,15 +60,15 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Retry {
-    /// Makes up to `attempts` attempts per node in total, so 1 means no retries. The maximum delay starts at 20 ms and
-    /// grows to 1 s.
+    /// Makes up to `attempts` attempts per node in total, so 1 means no retries. The maximum delay starts at
+    /// 20 ms and grows to 1 s.
     pub fn up_to(attempts: u32) -> Self {
         let backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_secs(1) };
         Self { attempts, attempt_timeout: None, backoff, filter: None, has_rounds: false }
     }
 
-    /// Retries each node until the call's deadline. Use it to survive node restarts, which take longer than a few
-    /// attempts. To survive an election, add [`rounds`](Self::rounds).
+    /// Retries each node until the call's deadline. Use it to survive node restarts, which take longer than a
+    /// few attempts. To survive an election, add [`rounds`](Self::rounds).
     pub fn until_deadline() -> Self {
         Self::up_to(u32::MAX)
     }
@@ -86,12 +87,12 @@ impl Retry {
         self
     }
 
-    /// Cancels an attempt that gets no reply within `timeout`. By default, an attempt can run until the call's
-    /// deadline.
+    /// Cancels an attempt that gets no reply within `timeout`. By default, an attempt can run until the
+    /// call's deadline.
     ///
-    /// The attempt fails with [`DeadlineExceeded`](crate::NodeErrorKind::DeadlineExceeded). If its request was sent, it
-    /// may have taken effect, so only an idempotent method gets another attempt. The node still sees the call's overall
-    /// deadline.
+    /// The attempt fails with [`DeadlineExceeded`](crate::NodeErrorKind::DeadlineExceeded). If its request
+    /// was sent, it may have taken effect, so only an idempotent method gets another attempt. The node still
+    /// sees the call's overall deadline.
     ///
     /// An [uncancellable](crate::QuorumCall::uncancellable) call ignores this setting.
     #[must_use]
@@ -100,9 +101,9 @@ impl Retry {
         self
     }
 
-    /// Extends this policy to [failovers](crate::Rpc::failover) and [staged](crate::QuorumCall::staged) calls. When
-    /// such a call runs out of nodes, it [backs off](Self::backoff) and then retries the failed nodes in another
-    /// *round*. This lets it survive an election or a restart.
+    /// Extends this policy to [failovers](crate::Rpc::failover) and [staged](crate::QuorumCall::staged)
+    /// calls. When such a call runs out of nodes, it [backs off](Self::backoff) and then retries the failed
+    /// nodes in another *round*. This lets it survive an election or a restart.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -114,13 +115,15 @@ impl Retry {
     /// ```
     ///
     /// - A node is retried after any error that triggers a failover: transient errors, `FAILED_PRECONDITION`,
-    ///   `UNIMPLEMENTED`, and those with a [hint](crate::Rpc::failover_with). [`only`](Self::only) narrows this set.
-    /// - [`up_to`](Self::up_to) counts the rounds, including the first. [`attempt_timeout`](Self::attempt_timeout) limits the wait
-    ///   for each node.
-    /// - A round tries nodes in the order they failed, except that those that timed out come last. It skips nodes that
-    ///   have replied or are still working on the request.
-    /// - A request that may have taken effect is resent only if its method is idempotent. Otherwise, a failover ends
-    ///   with an [ambiguous](NodeError::is_ambiguous) error, and a staged call continues without that node.
+    ///   `UNIMPLEMENTED`, and those with a [hint](crate::Rpc::failover_with). [`only`](Self::only) narrows
+    ///   this set.
+    /// - [`up_to`](Self::up_to) counts the rounds, including the first.
+    ///   [`attempt_timeout`](Self::attempt_timeout) limits the wait for each node.
+    /// - A round tries nodes in the order they failed, except that those that timed out come last. It skips
+    ///   nodes that have replied or are still working on the request.
+    /// - A request that may have taken effect is resent only if its method is idempotent. Otherwise, a
+    ///   failover ends with an [ambiguous](NodeError::is_ambiguous) error, and a staged call continues
+    ///   without that node.
     /// - A staged call replaces a retryable node with the next one in order, even if its rule cannot use the
     ///   replacement.
     /// - A node is not retried if the retry budget is exhausted. A failover then runs at most one more round.

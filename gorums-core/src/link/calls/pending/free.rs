@@ -11,8 +11,8 @@ const SHRINK_FACTOR: usize = 4;
 /// Hands out the call table's free slots in ascending order. The search wraps around at 1.5 times the number
 /// of slots in use.
 ///
-/// Replies arrive in about the order in which their calls started, so slots are accessed sequentially and the CPU
-/// can prefetch them. That matters once the table outgrows the CPU cache.
+/// Replies arrive in about the order in which their calls started, so slots are accessed sequentially and the
+/// CPU can prefetch them. That matters once the table outgrows the CPU cache.
 #[derive(Debug, Default)]
 pub(super) struct FreeSlots {
     /// Whether each slot is free. Only the slots needed so far are included.

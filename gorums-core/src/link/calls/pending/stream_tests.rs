@@ -7,8 +7,8 @@ use super::*;
 use crate::error::NodeErrorKind;
 use crate::link::calls::entry::{MailboxOverflow, Mode};
 
-/// Once a request is requeued or resent, the end of its old stream must not fail it. While it is requeued, a reply from
-/// the old stream is ignored (invariant I3).
+/// Once a request is requeued or resent, the end of its old stream must not fail it. While it is requeued, a
+/// reply from the old stream is ignored (invariant I3).
 ///
 /// Based on `TestChannelStaleReceiverDoesNotRequeueCurrentPending` in Go Gorums.
 #[test]
@@ -49,7 +49,8 @@ fn stream_end_fails_remaining_calls_after_cancellation() {
     assert!(matches!(&reply.result, Err(fault) if matches!(fault.kind, NodeErrorKind::ConnectionLost)));
 }
 
-/// Delivering replies to a full mailbox never blocks, even while the caller ends the call (guarantee G2, invariant I6).
+/// Delivering replies to a full mailbox never blocks, even while the caller ends the call (guarantee G2,
+/// invariant I6).
 ///
 /// Based on `TestRouterDeliverPendingDoesNotBlockOnCanceledRequest` in Go Gorums.
 #[test]

@@ -32,7 +32,8 @@ impl Network {
         self.has_closed_gracefully()
     }
 
-    /// Advances the server's part of a graceful shutdown. Returns whether the stream should close once it is idle.
+    /// Advances the server's part of a graceful shutdown. Returns whether the stream should close once it is
+    /// idle.
     fn advance_server_shutdown(&self, router: &mut MessageRouter) -> bool {
         let is_closed = self.channel.is_closed();
         let is_kept_open = self.channel.is_kept_open();

@@ -43,14 +43,15 @@ pub(super) mod mark {
 }
 
 impl ServerContext {
-    /// Returns the context of a [plain gRPC call](crate::ServerBuilder::plain_grpc), or `None` if the caller is a
-    /// gorums client.
+    /// Returns the context of a [plain gRPC call](crate::ServerBuilder::plain_grpc), or `None` if the caller
+    /// is a gorums client.
     pub fn grpc(&self) -> Option<&GrpcContext> {
         (self.request().session.peer.grpc.as_deref()? as &dyn Any).downcast_ref()
     }
 }
 
-/// Features specific to a [plain gRPC call](crate::ServerBuilder::plain_grpc): response metadata and compression.
+/// Features specific to a [plain gRPC call](crate::ServerBuilder::plain_grpc): response metadata and
+/// compression.
 ///
 /// ```
 /// # use gorums::{MetadataMap, ServerContext, Status};
@@ -92,8 +93,8 @@ struct Slots {
 }
 
 impl GrpcContext {
-    /// Adds metadata to the response headers, replacing earlier values for the same keys. A streaming handler must call
-    /// this before its first `await`. Keys reserved by gRPC are ignored.
+    /// Adds metadata to the response headers, replacing earlier values for the same keys. A streaming handler
+    /// must call this before its first `await`. Keys reserved by gRPC are ignored.
     ///
     /// # Errors
     ///
@@ -113,8 +114,8 @@ impl GrpcContext {
         self.is_request_compressed.load(Relaxed)
     }
 
-    /// Sets whether to compress subsequent replies. By default, they are compressed if the client itself sends gzip.
-    /// Compression requires the `gzip` feature and a client that accepts gzip.
+    /// Sets whether to compress subsequent replies. By default, they are compressed if the client itself
+    /// sends gzip. Compression requires the `gzip` feature and a client that accepts gzip.
     pub fn compress_replies(&self, enabled: bool) {
         if self.can_compress {
             self.push_mark(if enabled { mark::COMPRESSED } else { mark::UNCOMPRESSED });

@@ -34,7 +34,8 @@ impl EndCheck {
         (Self { question: Some(question), answer }, confirming)
     }
 
-    /// Whether the call is still open now that its body has ended. Cancel safe, but must not be called again after it has returned.
+    /// Whether the call is still open now that its body has ended. Cancel safe, but must not be called again
+    /// after it has returned.
     pub(super) async fn is_call_open(&mut self) -> bool {
         self.question.take().is_none_or(|question| question.send(()).is_ok())
             && (&mut self.answer).await.is_ok()

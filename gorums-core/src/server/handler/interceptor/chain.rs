@@ -81,8 +81,8 @@ impl Next {
     ///
     /// # Errors
     ///
-    /// Returns any error from a later interceptor or the handler, `INVALID_ARGUMENT` if the request cannot be decoded,
-    /// or `INTERNAL` if the handler panicked.
+    /// Returns any error from a later interceptor or the handler, `INVALID_ARGUMENT` if the request cannot be
+    /// decoded, or `INTERNAL` if the handler panicked.
     pub fn run(mut self, call: ServerCall) -> impl Future<Output = Result<Reply, Status>> + Send {
         // Set the flag now rather than on the first poll, which may happen in another task.
         if let Some(was_run) = self.was_run.take() {

@@ -10,7 +10,8 @@ use super::search::{MAX_STEPS, Outcome, search};
 use crate::testing::sim::coverage::UNDECIDED_ADVICE;
 use crate::testing::sim::trace::{HostId, OperationId};
 
-/// A sequential specification of your service, such as a register, map or log. Its default value is the initial state.
+/// A sequential specification of your service, such as a register, map or log. Its default value is the
+/// initial state.
 ///
 /// See [`History`](super::History) for an example.
 pub trait Model: Clone + Default + Eq + Hash + Debug + Send + Sync + 'static {
@@ -22,17 +23,18 @@ pub trait Model: Clone + Default + Eq + Hash + Debug + Send + Sync + 'static {
     /// Applies an operation, and returns its result.
     fn apply(&mut self, op: &Self::Op) -> Self::Output;
 
-    /// The key that an operation works on. Each key gets its own model and is checked independently, which is much faster. By
-    /// default, all operations have the same key.
+    /// The key that an operation works on. Each key gets its own model and is checked independently, which is
+    /// much faster. By default, all operations have the same key.
     fn key(_op: &Self::Op) -> u64 {
         0
     }
 
-    /// Whether `op` can return `output` in this state or in any later one. The default, `true`, is always correct.
+    /// Whether `op` can return `output` in this state or in any later one. The default, `true`, is always
+    /// correct.
     ///
-    /// Implement it for a model that only grows: for example, any later read of a log must start with the current
-    /// entries. The check can then discard a wrong order immediately, instead of trying every permutation of the
-    /// ambiguous appends that follow.
+    /// Implement it for a model that only grows: for example, any later read of a log must start with the
+    /// current entries. The check can then discard a wrong order immediately, instead of trying every
+    /// permutation of the ambiguous appends that follow.
     fn may_return(&self, _op: &Self::Op, _output: &Self::Output) -> bool {
         true
     }
@@ -81,7 +83,8 @@ impl<M: Model> End<M> {
     }
 }
 
-/// The error returned by [`History::check`](super::History::check). It shows the first result that the model cannot explain, and the operations around it.
+/// The error returned by [`History::check`](super::History::check). It shows the first result that the model
+/// cannot explain, and the operations around it.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct NotLinearizable {

@@ -98,8 +98,9 @@ fn failed_writes_that_took_effect<M: Model>(records: &[&Record<M>], until: i64) 
     suspects.iter().map(|record| record.start).collect()
 }
 
-/// Returns the indices of the operations to list: the wrong operation's neighbours, the writes that could have
-/// produced its result, the latest ambiguous and acknowledged writes, and operations still running when it started.
+/// Returns the indices of the operations to list: the wrong operation's neighbours, the writes that could
+/// have produced its result, the latest ambiguous and acknowledged writes, and operations still running when
+/// it started.
 fn select<M: Model>(operations: &[&Record<M>], wrong: usize) -> BTreeSet<usize> {
     let culprit = operations[wrong];
 

@@ -46,7 +46,8 @@ enum Pattern {
     MidRecovery,
     /// All hosts lose their page caches when an operation succeeds while data is still unsynced.
     AfterSuccess,
-    /// Each process dies in the middle of a write. If an operation succeeds before that write is synced, the page caches are lost.
+    /// Each process dies in the middle of a write. If an operation succeeds before that write is synced, the
+    /// page caches are lost.
     PageCache,
 }
 

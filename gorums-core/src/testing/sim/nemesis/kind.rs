@@ -9,7 +9,8 @@ use crate::testing::sim::host::Host;
 
 /// A kind of fault that a [`Nemesis`](super::Nemesis) causes.
 ///
-/// A network fault hits one, some or all of the links on which its victim has connections, in one or both directions.
+/// A network fault hits one, some or all of the links on which its victim has connections, in one or both
+/// directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FaultKind {
@@ -25,8 +26,8 @@ pub enum FaultKind {
     Hold,
     /// Links add 20 ms to 1 s of latency.
     Delay,
-    /// Half of a host's traffic is delayed, with a cap between 50 and 300 ms, so its messages to different peers
-    /// overtake one another.
+    /// Half of a host's traffic is delayed, with a cap between 50 and 300 ms, so its messages to different
+    /// peers overtake one another.
     Jitter,
     /// Links carry only 20 kbit/s to 20 Mbit/s.
     Narrow,
@@ -34,14 +35,13 @@ pub enum FaultKind {
     Reset,
     /// A host switches to the other of two [twins](crate::testing::sim::Sim::twins) for a while.
     SwitchTwin,
-    /// A host [loses power](Host::lose_power), and restarts immediately or later. To its peers, this looks like a cut.
-    /// Clients are exempt by default.
+    /// A host [loses power](Host::lose_power), and restarts immediately or later. To its peers, this looks
+    /// like a cut. Clients are exempt by default.
     PowerLoss,
     /// Hosts handle messages that arrive together on different connections in a random order.
     Reorder,
-    /// A host's [syncs](crate::testing::sim::File::sync) and blocking jobs stall for a while, but its tasks keep
-    /// running.
-    /// It only occurs with [realistic disks](crate::testing::sim::Simulation::realistic_disks).
+    /// A host's [syncs](crate::testing::sim::File::sync) and blocking jobs stall for a while, but its tasks
+    /// keep running. It only occurs with [realistic disks](crate::testing::sim::Simulation::realistic_disks).
     DiskStall,
 }
 

@@ -38,7 +38,8 @@ pub(in crate::testing::sim) struct Outage<'a> {
     nemesis: &'a Nemesis,
     tolerance: &'a Tolerance,
     is_round_robin: bool,
-    /// Whether early progress is ignored, because it may rely on a lease that the service can no longer renew.
+    /// Whether early progress is ignored, because it may rely on a lease that the service can no longer
+    /// renew.
     pub(in crate::testing::sim) is_extended: bool,
     /// This outage's fault numbers. They are reserved in advance, so that shrinking can drop one outage
     /// without renumbering the others.

@@ -239,7 +239,8 @@ impl Nemesis {
         starts.into_iter().map(draw).collect()
     }
 
-    /// Skews each node's clock once. A skew rarely does harm on its own, so it lasts long enough to overlap other faults.
+    /// Skews each node's clock once. A skew rarely does harm on its own, so it lasts long enough to overlap
+    /// other faults.
     fn draw_skews(&self, rng: &mut Rng, target: &Target) -> Vec<(Duration, Fault)> {
         let duration = whole_ms(self.longest.min(self.duration));
         let draw = |node: &Host| {

@@ -41,8 +41,8 @@ const WRITES_PER_RECOVERY_TIME: u32 = 30;
 /// Caps the interval between a failing client's writes, so that a generous recovery time cannot delay them
 /// beyond the run's time limit.
 const LONGEST_WRITE_INTERVAL: Duration = Duration::from_secs(10);
-/// While a rotation waits for writes, the clients that write at least this often are *eager*: they pause only briefly, and after
-/// any failure, they read until they have found the new leader.
+/// While a rotation waits for writes, the clients that write at least this often are *eager*: they pause only
+/// briefly, and after any failure, they read until they have found the new leader.
 const EAGER_WRITE_SHARE: f64 = 0.5;
 const LONGEST_EAGER_PAUSE_MS: u64 = 200;
 /// How long an operation may hold its client's turn, which allows for several round trips and a reconnect. An
@@ -95,8 +95,9 @@ impl<M: Model> Client<M> {
         self.id
     }
 
-    /// Calls `execute` for each operation in sequence, until the client completes the calm phase. It never cancels an
-    /// operation, and records each as [`History::record`](crate::testing::sim::History::record) does.
+    /// Calls `execute` for each operation in sequence, until the client completes the calm phase. It never
+    /// cancels an operation, and records each as [`History::record`](crate::testing::sim::History::record)
+    /// does.
     ///
     /// It always returns `Ok`, so it can be the program's final expression.
     ///
@@ -129,7 +130,8 @@ impl<M: Model> Client<M> {
 
             let attempts = if is_eager() { 1 } else { WRITE_ATTEMPTS };
             let mut pending = self.shared.check.borrow().pending();
-            // It may take a write to trigger a failover, so during a progress check, writes slow down instead of stopping.
+            // It may take a write to trigger a failover, so during a progress check, writes slow down instead
+            // of stopping.
             let is_write_due = !pending.is_empty() && elapsed().saturating_sub(last_write) > write_interval;
             let wants_write =
                 !writes.is_empty() && (failures < attempts || is_write_due) && chance(habit.write_share);

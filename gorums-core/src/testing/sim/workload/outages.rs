@@ -1,7 +1,8 @@
 //! The phase of a workload that requires progress while servers are unavailable.
 //!
-//! Like the liveness mode of `TigerBeetle`'s VOPR, it keeps enough nodes healthy and does not heal the others, so a stuck service
-//! cannot wait out the fault. An outage ends on progress and not on a timer, so the service's timeouts do not matter.
+//! Like the liveness mode of `TigerBeetle`'s VOPR, it keeps enough nodes healthy and does not heal the
+//! others, so a stuck service cannot wait out the fault. An outage ends on progress and not on a timer, so
+//! the service's timeouts do not matter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -23,7 +24,8 @@ use crate::testing::sim::script::{Sim, names};
 use crate::testing::sim::trace::HostId;
 use crate::testing::sim::world::{Problem, Status};
 
-/// The shortest healthy period before and after an outage. It lets nodes reconnect, and most clients run an operation.
+/// The shortest healthy period before and after an outage. It lets nodes reconnect, and most clients run an
+/// operation.
 const SHORTEST_REST: Duration = Duration::from_secs(2);
 /// How long an outage continues after the service has made progress. The busiest reader pauses for at most
 /// this long, so it has a chance to read from a deposed leader that does not yet know it has been replaced.
