@@ -64,7 +64,7 @@ async fn alternating_first_and_all_stay_in_order_on_two_threads() {
 
 #[tokio::test]
 #[ignore = "slow: runs for a fixed time"]
-async fn alternating_majority_and_all_stay_in_order_on_one_thread() {
+async fn alternating_majority_and_all_calls_stay_in_order_on_one_thread() {
     alternate(false, MAJORITY_AND_ALL).await;
 }
 

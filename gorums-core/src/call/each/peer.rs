@@ -136,7 +136,8 @@ impl StragglerPermit {
         self.peer.counters().each_stragglers.change(|backlog, now| backlog.retry(self.id, caller, now))
     }
 
-    /// Releases the permit because its function has ended. A success refills the node's wait budget.
+    /// Releases the permit after the closure passed to `each` has finished for this node. A success refills
+    /// the node's wait budget.
     pub(super) fn finish(mut self, has_succeeded: bool) {
         self.has_succeeded = has_succeeded;
     }

@@ -41,8 +41,9 @@ const WRITES_PER_RECOVERY_TIME: u32 = 30;
 /// Caps the interval between a failing client's writes, so that a generous recovery time cannot delay them
 /// beyond the run's time limit.
 const LONGEST_WRITE_INTERVAL: Duration = Duration::from_secs(10);
-/// While a rotation waits for writes, the clients that write at least this often are *eager*: they pause only
-/// briefly, and after any failure, they read until they have found the new leader.
+/// The share of writes at which a client counts as *eager* while the nemesis waits for writes between the
+/// steps of a fault rotation. Eager clients pause only briefly, and after any failure, they read until they
+/// have found the new leader.
 const EAGER_WRITE_SHARE: f64 = 0.5;
 const LONGEST_EAGER_PAUSE_MS: u64 = 200;
 /// How long an operation may hold its client's turn, which allows for several round trips and a reconnect. An
