@@ -189,7 +189,7 @@ async fn run(owner: Weak<dyn Owner>, work: &'static str) {
                     node,
                     address,
                     work,
-                    "node is not keeping up: calls that do not need it will no longer wait for it"
+                    "node is not keeping up: calls will continue without this node when possible"
                 );
             } else if lag_change == Some(false) && missed.is_none() {
                 // Do not claim that the node has recovered. Backlogs that do not count missed requests also

@@ -42,8 +42,8 @@ pub(super) fn warn_about_staged_call(
             &WARNED,
             method,
             format_args!(
-                "a failover does not send metadata set on its configuration by `with_options`, such as \
-                 `{key}`: pass the same options to the call with `.options(..)`"
+                "a failover does not send metadata (such as `{key}`) that was set with `with_options`: pass \
+                 the same options to the call with `.options(..)`"
             ),
         );
     }
@@ -67,8 +67,8 @@ pub(super) fn warn_about_attempt_timeout(targets: &Targets, options: &CallOption
     static WARNED: Once = Once::new();
     if own_retry(targets, options).is_some_and(|retry| retry.per_attempt_timeout().is_some()) {
         let text = format_args!(
-            "an uncancellable call ignores `attempt_timeout`, because it would cancel a request: use \
-             `timeout` instead"
+            "an uncancellable call ignores `attempt_timeout`, which would cancel a request: use `timeout` \
+             instead"
         );
         warn_once(&WARNED, method, text);
     }
@@ -79,8 +79,8 @@ pub(super) fn warn_if_retry_lacks_rounds(retry: &Retry, method: &str) {
     static WARNED: Once = Once::new();
     if retry.has_retries_or_attempt_timeout() && !retry.has_rounds() {
         let text = format_args!(
-            "staged calls and failovers ignore a `retry` without rounds: add `.rounds()` to the `Retry` so \
-             that the call retries its nodes"
+            "staged calls and failovers ignore a `retry` without rounds: add `.rounds()` to the `Retry` to \
+             enable retries"
         );
         warn_once(&WARNED, method, text);
     }

@@ -30,14 +30,16 @@ impl<C, const LIMIT: usize> Zstd<C, LIMIT> {
     fn check_len(len: usize) -> Result<usize, CodecError> {
         if len > LIMIT {
             let help = "send less data, or raise the limit in `Zstd<_, LIMIT>`";
-            return Err(format!("it is {len} bytes uncompressed, but the limit is {LIMIT}; {help}").into());
+            return Err(
+                format!("the message is {len} bytes uncompressed, but the limit is {LIMIT}; {help}").into()
+            );
         }
         Ok(len)
     }
 
     fn decompress(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
         let declared = get_frame_content_size(bytes)
-            .map_err(|_| "it is not compressed with zstd; use the same codec at both ends")?;
+            .map_err(|_| "the message is not compressed with zstd; use the same codec at both ends")?;
 
         // Streaming compressors do not declare a size, so fall back to `LIMIT`. A false size is harmless,
         // because zstd never writes past the buffer's capacity.
@@ -46,7 +48,7 @@ impl<C, const LIMIT: usize> Zstd<C, LIMIT> {
         plain.try_reserve_exact(capacity)?;
         DECOMPRESSOR
             .with_borrow_mut(|context| context.decompress_to_buffer(bytes, &mut plain))
-            .map_err(|error| format!("it cannot be decompressed into {capacity} bytes: {error}"))?;
+            .map_err(|error| format!("the message cannot be decompressed into {capacity} bytes: {error}"))?;
 
         plain.shrink_to_fit();
         Ok(plain)

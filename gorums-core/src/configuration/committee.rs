@@ -170,11 +170,12 @@ impl Committee {
     pub(crate) fn check_pins(&self, pins: Option<&Pins>) -> Result<(), ConfigError> {
         match (self.has_keys(), pins) {
             (true, None) => Err(ConfigError::bad_committee(
-                "it has keys, but this process does not pin keys; set the member's `key`, or use \
-                 `Committee::without_keys`",
+                "it lists public keys, but this process does not pin keys; set the member's \
+                 `key`, or use `Committee::without_keys`",
             )),
             (false, Some(_)) => Err(ConfigError::bad_committee(
-                "it has no keys, but this process pins keys; use `Committee::new`",
+                "it has no keys, but this process authenticates members by their public keys; use \
+                 `Committee::new`",
             )),
             (true, Some(_)) | (false, None) => Ok(()),
         }

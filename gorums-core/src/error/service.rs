@@ -108,7 +108,7 @@ fn detail<E: ServiceError>(error: &E) -> Result<Bytes, String> {
     let detail = Any::pack(&format!("type.googleapis.com/{}", E::NAME), encoded);
     match detail.len() {
         ..=MAX_DETAIL => Ok(detail),
-        len => Err(format!("it is {len} bytes, but the limit is {MAX_DETAIL}")),
+        len => Err(format!("the encoded error is {len} bytes, but the limit is {MAX_DETAIL}")),
     }
 }
 

@@ -155,7 +155,8 @@ impl Member {
         let name = Name { view: own.view, vote: None, inherited: own.id_accepted };
         self.ask_about_id(name, next, next.len().div_ceil(2)).await.map(drop).map_err(|error| {
             Status::unavailable(format!(
-                "half of the next members must store the cluster id: start or upgrade them, and request the change again: {}",
+                "at least half of the next members must store the cluster id (start or upgrade them, then \
+                 retry the change): {}",
                 error.message()
             ))
         })

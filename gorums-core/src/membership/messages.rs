@@ -91,7 +91,7 @@ pub(super) fn foreign(id: u32, own: &View, caller: Lineage) -> Status {
 }
 
 pub(super) fn no_member(id: u32) -> String {
-    format!("node {id} is not a member, but answered at a member's address")
+    format!("node {id} is not a member, but is running at a member's address")
 }
 
 /// Extracts the node's view from an error, if the node rejected the request because of its epoch or cluster.

@@ -95,7 +95,7 @@ impl Offers {
 
         Err(format!(
             "the nodes may belong to different clusters: those that answered belong to {}, which has no \
-             member at {}; if that is the right cluster, list its members at their own addresses",
+             member at {}; if that is the right cluster, list only its members' addresses",
             view.lineage(),
             elsewhere.join(", ")
         ))

@@ -96,7 +96,7 @@ pub(crate) fn describe() {
         ("gorums_node_requests_failed_total", "Requests rejected, or withdrawn before they were sent"),
         (
             "gorums_node_requests_missed_total",
-            "Requests that the node did not acknowledge although their calls succeeded",
+            "Requests from successful calls that the node did not acknowledge",
         ),
         ("gorums_node_late_replies_total", "Replies that arrived after their call had ended"),
         ("gorums_node_connections_total", "Connections established"),
@@ -117,7 +117,8 @@ pub(crate) fn describe() {
         ("gorums_node_connected", "1 while the node is connected"),
         (
             "gorums_node_lagging",
-            "1 while the node is lagging, during which only calls that need it wait for it",
+            "1 if the node is lagging, 0 otherwise. Calls wait for a lagging node only if they need its \
+             reply",
         ),
         ("gorums_node_pending_calls", "Calls waiting for a reply from the node"),
         ("gorums_node_queue_requests", "Requests waiting to be sent"),
@@ -125,7 +126,7 @@ pub(crate) fn describe() {
         ("gorums_server_connections", "Accepted connections that are still open"),
         ("gorums_server_banned_peers", "Peers currently banned"),
         ("gorums_server_streams", "Node streams"),
-        ("gorums_server_handlers", "Handlers that are currently awaiting something"),
+        ("gorums_server_handlers", "Handlers currently suspended at an await point"),
         ("gorums_server_detached", "Background tasks detached by handlers"),
         ("gorums_server_callback_pending_calls", "In-flight calls to peers and clients"),
         ("gorums_server_peers", "Members of the system that can be called back, including this one"),
@@ -151,7 +152,7 @@ pub(crate) fn describe() {
             "Time from the start of a call to the node's reply"
         );
         describe_gauge!("gorums_node_queue_bytes", Bytes, "Bytes waiting to be sent");
-        describe_gauge!("gorums_node_window_bytes", Bytes, "Bytes that the node allows in flight per stream");
+        describe_gauge!("gorums_node_window_bytes", Bytes, "The node's flow control window per stream");
         describe_gauge!("gorums_node_ping_seconds", Seconds, "Round-trip time of the last keepalive ping");
         describe_histogram!("gorums_server_handler_duration_seconds", Seconds, "How long handlers took");
     });

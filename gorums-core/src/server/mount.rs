@@ -293,12 +293,13 @@ impl ServerBuilder {
         let refused = |reason| ServerError::Mount { reason };
         if !self.security.is_plain() && self.security.pins().is_none() {
             return Err(refused(
-                "it has `tls` set, but does not accept connections itself; set up TLS on the host server",
+                "`tls` is set, but a mounted server does not accept connections itself; set up TLS on the \
+                 host server",
             ));
         }
         if !self.grpc.is_empty() {
             return Err(refused(
-                "it has gRPC services, health or reflection; add these to the host server instead",
+                "gRPC services, health checks or reflection are set up; add these to the host server instead",
             ));
         }
 

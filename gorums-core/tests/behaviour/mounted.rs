@@ -229,7 +229,12 @@ async fn response_advertises_no_window_and_non_grpc_requests_are_rejected() {
 #[test]
 fn mount_rejects_settings_that_it_would_ignore() {
     let refusal = |server: ServerBuilder| server.mount().unwrap_err().to_string();
-    assert!(refusal(Server::builder().tls(Ca::new("ca").mutual(&["a"]))).ends_with("set up TLS on the host"));
-    assert!(refusal(Server::builder().health(&Health::new())).ends_with("add these to the host"));
+    assert!(
+        refusal(Server::builder().tls(Ca::new("ca").mutual(&["a"])))
+            .ends_with("set up TLS on the host server")
+    );
+    assert!(
+        refusal(Server::builder().health(&Health::new())).ends_with("add these to the host server instead")
+    );
     assert!(refusal(Server::builder()).contains("no Tokio runtime"));
 }

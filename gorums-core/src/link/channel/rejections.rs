@@ -29,7 +29,7 @@ impl Channel {
         if !PendingTable::is_one_way(id) {
             return;
         }
-        self.record_missed(&"it rejected a one-way message");
+        self.record_missed(&"the node rejected a one-way message");
 
         let age = (now - self.created).as_millis() as u64;
         if age >= self.next_refusal_warning.load(Relaxed) {

@@ -229,7 +229,7 @@ impl Channel {
             tracing::debug!(
                 node = %self.id(),
                 missed = missed.len(),
-                "stream ended before the node acknowledged its straggling requests"
+                "stream ended before the node acknowledged its outstanding requests"
             );
         }
         for id in missed {

@@ -311,7 +311,7 @@ fn conflict_error(
     let fault = if differ(server.cluster_id(), other_server.cluster_id()) {
         "the list of nodes mixes two clusters"
     } else {
-        "two addresses point to the same server, which counts only once"
+        "two addresses point to the same server, which can only vote once"
     };
     WrongServer(format!(
         "{fault}: this address points to {server}, and the address of node {id} ({address}) points to \

@@ -121,8 +121,8 @@ impl Shared {
                 _ => return Ok(()),
             };
             return bad(&format!(
-                "{conflict}, but this server is node {own} with the key {key}; restart the server to change \
-                 either"
+                "{conflict}, but this server is node {own} with the key {key}; changing the id or key \
+                 requires a restart"
             ));
         }
         Ok(())

@@ -219,8 +219,8 @@ impl Replier {
         self.request.has_ended_stream.store(false, Relaxed);
         tracing::warn!(
             method = self.method(),
-            "a reply was sent after its handler returned and ended the stream: await the sending task, or \
-             for gRPC callers, set `plain_grpc_like_tonic`"
+            "a reply was sent after its handler returned and ended the stream: await the task that sends the \
+             replies, or set `plain_grpc_like_tonic` if the caller uses plain gRPC"
         );
     }
 

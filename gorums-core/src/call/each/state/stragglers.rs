@@ -45,7 +45,7 @@ impl RunState {
             return Some((permit, *since, runtime));
         }
 
-        node.peer.record_missed("its straggler limit was reached");
+        node.peer.record_missed("the node's straggler limit was reached");
         None
     }
 

@@ -271,7 +271,7 @@ fn add(
 
     if wire::metadata_size(&all) > limit {
         return Err(refused(&format!(
-            "they would exceed {limit} bytes; put long values in the reply instead"
+            "the total size would exceed {limit} bytes; put long values in the reply instead"
         )));
     }
 
