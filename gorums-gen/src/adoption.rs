@@ -227,7 +227,7 @@ impl Planner<'_> {
         let service = self.service.full_name();
         let setting = self.first_setting(Scope::Package)?;
         Some(self.warning(
-            format!("`{setting}` converts a mixed service only if its path names the service or a method"),
+            format!("`{setting}` applies to a mixed service only if the path names the service or a method"),
             format!("set `{setting}` to `.{service}`, or set `grpc_service` instead of `mixed_service`"),
         ))
     }

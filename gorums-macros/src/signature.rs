@@ -236,7 +236,7 @@ fn upload_argument(syntax: &Syntax, inputs: &[&PatType], errors: &mut Errors) ->
     for (_, other) in inputs.iter().enumerate().filter(|(index, _)| *index != position) {
         errors.at(
             other,
-            "an upload can only take its request stream; send this in the first request, or as metadata",
+            "an upload can only take its request stream; send this value in the first request or as metadata",
         );
     }
 

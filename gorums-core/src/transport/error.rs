@@ -26,7 +26,8 @@ pub(crate) enum TransportError {
     #[error("no connection within {0:?}")]
     ConnectTimeout(Duration),
     #[error(
-        "no stream for this order key within {0:?}; does the server's `max_streams` allow this many keys?"
+        "no stream for this order key became available within {0:?}; \
+         does the server's `max_streams` allow this many keys?"
     )]
     NoMoreStreams(Duration),
     #[error("the client did not complete the handshake within {0:?}")]

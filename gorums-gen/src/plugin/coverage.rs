@@ -31,7 +31,8 @@ impl Coverage<'_> {
                 package => format!("the package `{package}`"),
             };
             format!(
-                "{}: this run generates {owner} without this file, so the output is incomplete; {ADVICE}",
+                "{}: this run generates code for {owner} but omits this file, so the output is \
+                 incomplete; {ADVICE}",
                 file.name()
             )
         };

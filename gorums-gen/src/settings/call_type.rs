@@ -46,7 +46,7 @@ impl Settings {
             })?;
             Some(format!(
                 "{name}: `{}` also has the path `{path}`, but a method can only have one call type; remove one of the \
-                 two, or give it a more specific path",
+                 two paths, or make one more specific",
                 earlier.name
             ))
         });

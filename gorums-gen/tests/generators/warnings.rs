@@ -88,8 +88,8 @@ fn warns_about_message_setting_when_no_messages_are_generated() {
 fn warns_when_only_part_of_package_is_generated() {
     assert_eq!(
         warnings(&["shop.proto"], ""),
-        ["item.proto: this run generates the package `acme.shop` without this file, so the output is \
-             incomplete; pass all files in one run (with buf, set `strategy: all` and omit `--path`)"]
+        ["item.proto: this run generates code for the package `acme.shop` but omits this file, so the \
+             output is incomplete; pass all files in one run (with buf, set `strategy: all` and omit `--path`)"]
     );
 
     for complete in ["messages=false", "extern_path=.acme.shop.Item=::items::Item"] {

@@ -142,8 +142,8 @@ impl Connection {
         if is_lowered {
             let address = self.node.address();
             tracing::info!(
-                "a message of {size} bytes exceeds `max_message_size` here or at {address}: sending smaller \
-                 messages"
+                "a message of {size} bytes exceeds `max_message_size` on this node or at {address}; \
+                 switching to smaller messages"
             );
         }
         is_lowered

@@ -92,8 +92,9 @@ impl<C: RaftTypeConfig> Quarantine<C> {
         let mut stuck = self.lock();
         if stuck.as_ref().is_none_or(|known| known.leader != leader) {
             tracing::error!(
-                "group {group} cannot replicate entry {id}: {error}. This leader will stop sending, so that \
-                 the next leader drops the entry. Call `check_command` before `client_write`"
+                "group {group} cannot replicate entry {id}: {error}. This leader will stop replicating so \
+                 that the next leader drops the entry. To prevent this, call `check_command` before \
+                 `client_write`"
             );
             *stuck = Some(StuckEntry { id, leader, error });
         }

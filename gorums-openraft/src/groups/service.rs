@@ -197,7 +197,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
 
         let chunks = parts.into_stream().map(|part| match part {
             Ok(SnapshotPart::Chunk(chunk)) => Ok(chunk.0),
-            Ok(_) => Err(io::Error::other("it has a second header")),
+            Ok(_) => Err(io::Error::other("the stream contains a second header")),
             Err(status) => Err(io::Error::other(status)),
         });
         let data = SM::SnapshotData::from_chunks(&replica.destination, chunks).await.map_err(|error| {

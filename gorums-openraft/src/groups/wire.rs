@@ -92,8 +92,8 @@ impl<C: RaftTypeConfig> PackedAppend<C> {
         let unpack = |packed: &Packed| {
             let entry: C::Entry = packed.unpack()?;
             if packed.is_longer_than(&entry) {
-                let cause = "this node ignored part of it; does the leader use different types, or run \
-                             release 0.1.3?";
+                let cause = "this node ignored part of the entry; does the leader use different types, or \
+                             run release 0.1.3?";
                 changed.record(group, entry.log_id(), cause);
             }
             Ok(entry)

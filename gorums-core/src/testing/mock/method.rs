@@ -214,7 +214,7 @@ impl<Req, Resp> Held<Req, Resp> {
     pub async fn request(&mut self) -> Req {
         let what = format!("the held request to {}", self.name);
         let request = self.journal.wait_for(&what, &mut self.request).await;
-        request.unwrap_or_else(|_| panic!("the request can no longer arrive"))
+        request.unwrap_or_else(|_| panic!("the held request will never arrive"))
     }
 }
 

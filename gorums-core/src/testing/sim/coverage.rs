@@ -127,7 +127,9 @@ impl Coverage {
         let count = outages.times_to_progress.len();
         let progress = match outages.times_to_progress.iter().max() {
             Some(slowest) => {
-                format!("outages: the service made progress in {count} outages, after at most {slowest:.1?}")
+                format!(
+                    "outages: the service made progress in {count} outages, each time within {slowest:.1?}"
+                )
             }
             None => untested(
                 "the nemesis does not allow outages, or the tolerated number of nodes had already failed",
@@ -181,7 +183,7 @@ impl Coverage {
         }
         if self.budgeted_crashes > 0 && self.recoveries == 0 {
             gaps.push(
-                "no node recovered from a crash, so the nemesis did not crash the others: call \
+                "no node recovered from a crash, so the nemesis did not crash any more nodes: call \
                  `Host::recovered` in the node's program",
             );
         }
@@ -210,7 +212,10 @@ impl Coverage {
         let count = self.undecided.len();
         let seeds = names(&shown);
         (count > 0).then(|| {
-            format!("the history is undecided in {count} of the seeds ({seeds}), so it may be wrong: {UNDECIDED_ADVICE}")
+            format!(
+                "the history is undecided in {count} of the seeds ({seeds}), so a bug may have been missed: \
+                 {UNDECIDED_ADVICE}"
+            )
         })
     }
 }

@@ -60,7 +60,8 @@ impl Failure {
             remark = format!("{remark}Shrinking gave up after {attempts} attempts: {advice}.\n");
             if run.coverage.disks.torn > 0 && !runner.has_realistic_disks {
                 remark.push_str(
-                    "A crash tore a file. Such failures shrink better with `Simulation::realistic_disks`.\n",
+                    "A crash caused a torn write. Such failures shrink better with \
+                     `Simulation::realistic_disks`.\n",
                 );
             }
         }

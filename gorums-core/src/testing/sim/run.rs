@@ -132,7 +132,7 @@ fn stalled(world: &World) -> Problem {
     let advice = "look for a loop that never sleeps, or for a blocking job that waits for a task";
     Problem::new(
         Problem::TOO_SLOW,
-        format!("virtual time is not advancing, because {host} never waits; {advice}"),
+        format!("virtual time is not advancing, because {host} is never idle; {advice}"),
     )
 }
 

@@ -124,7 +124,7 @@ pub(super) fn for_webpki_error(error: &Error) -> String {
             "it has an invalid or repeated extension; reissue it with each extension listed only once"
         }
         Error::PathLenConstraintViolated => {
-            "its chain is longer than a CA's `pathlen` allows; have that CA issue it directly"
+            "its chain is longer than a CA's `pathlen` allows; have that CA issue the certificate directly"
         }
         Error::NameConstraintViolation => {
             "it has a name that its CA's `nameConstraints` forbid; use another CA"

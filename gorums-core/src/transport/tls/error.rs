@@ -103,7 +103,8 @@ pub enum TlsError {
     },
     /// These settings have no certificates to set or reload.
     #[error(
-        "these TLS settings come from pinned keys or from rustls, so they have no certificates or CA to change"
+        "these TLS settings were built from pinned keys or a rustls config, so their certificates and CA \
+         cannot be changed"
     )]
     NotFromCertificates,
 }

@@ -94,8 +94,9 @@ fn alert_received(alert: AlertDescription, role: &Role) -> String {
         | AlertDescription::AccessDenied
         | AlertDescription::DecryptError => {
             format!(
-                "the {peer} rejected this {own}'s certificate: is it for another name or node? Its issuer \
-                 must have CA:TRUE, and the certificate itself must not. The {peer} reports the exact cause"
+                "the {peer} rejected this {own}'s certificate: was it issued for another name or node? Its \
+                 issuer must have CA:TRUE, and the certificate itself must not. The {peer} reports the \
+                 exact cause"
             )
         }
         AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => {

@@ -148,7 +148,7 @@ impl KeyMap {
             }
             if let Some(first) = map.by_key.insert(key.clone(), id) {
                 return Err(format!(
-                    "nodes {first} and {id} have the same key {key}, so its owner would vote twice"
+                    "nodes {first} and {id} have the same key {key}, so one server could vote twice"
                 ));
             }
         }

@@ -26,8 +26,8 @@ impl Chain {
         let Some(lost) = self.lost(&leaf, old, &old_leaf) else { return Ok(()) };
         let replace = if self.usage == Usage::Server { "replace_pem" } else { "replace_identity_pem" };
         Err(bad(format!(
-            "unlike the certificate in use, it {lost}; if that is intended, restart, or pass it to \
-             `{replace}`"
+            "unlike the certificate in use, it {lost}; if that is intended, restart the process, or \
+             pass the new certificate to `{replace}`"
         )))
     }
 
@@ -135,7 +135,7 @@ fn explain(who: &str, error: &Error) -> String {
                 "{who} has the wrong extended key usage: servers need serverAuth, and clients need clientAuth"
             )
         }
-        Error::InvalidSignatureForPublicKey => format!("{who} did not sign it; add the CA that did"),
+        Error::InvalidSignatureForPublicKey => format!("{who} did not sign it; add the issuing CA"),
         error => format!("{who} would be rejected by peers: {}", advice::for_webpki_error(error)),
     }
 }

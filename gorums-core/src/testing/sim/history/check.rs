@@ -125,7 +125,7 @@ pub(super) fn check<M: Model>(records: &[Record<M>]) -> Result<(), NotLinearizab
             Outcome::Found => {}
             // Keep checking, because another key may have a definite violation.
             Outcome::OutOfBudget => {
-                let text = format!("undecided: the history is too hard to check: {UNDECIDED_ADVICE}");
+                let text = format!("undecided: the history is too complex to check: {UNDECIDED_ADVICE}");
                 verdict = Err(NotLinearizable { text, operation: None, is_undecided: true });
             }
             Outcome::Impossible { explained } => {

@@ -76,7 +76,8 @@ impl Tolerance {
 
         assert!(
             self.allows_outages() || !self.restarts_client,
-            "`Workload::tolerates_client_restarts` needs an outage: also call `tolerates` or `tolerates_among`"
+            "`Workload::tolerates_client_restarts` needs an outage to test: also call `tolerates` or \
+             `tolerates_among`"
         );
 
         for (tier, _) in self.limits().filter(|&(tier, limit)| tier != DEFAULT_TIER && limit > 0) {
