@@ -104,8 +104,8 @@ impl fmt::Display for Verdict {
 
         match self.current > baseline {
             _ if self.is_good() => Ok(()),
-            true => write!(f, "  TAKES MORE THAN IT DID"),
-            false => write!(f, "  takes less than it did: update the baseline"),
+            true => write!(f, "  MORE INSTRUCTIONS THAN BEFORE"),
+            false => write!(f, "  fewer instructions than before: update the baseline"),
         }
     }
 }
@@ -141,9 +141,9 @@ mod tests {
 
         let lines = [1, 3, 4].map(|index: usize| verdicts[index].to_string());
         assert!(lines[0].starts_with("encode "), "{lines:?}");
-        assert!(lines[0].ends_with(" 1101   +10.1 % of 1000  TAKES MORE THAN IT DID"), "{lines:?}");
+        assert!(lines[0].ends_with(" 1101   +10.1 % of 1000  MORE INSTRUCTIONS THAN BEFORE"), "{lines:?}");
         assert!(
-            lines[1].ends_with(" 899   -10.1 % of 1000  takes less than it did: update the baseline"),
+            lines[1].ends_with(" 899   -10.1 % of 1000  fewer instructions than before: update the baseline"),
             "{lines:?}"
         );
         assert!(lines[2].ends_with(" 7  IS NOT IN THE BASELINE"), "{lines:?}");

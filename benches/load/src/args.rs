@@ -76,7 +76,7 @@ pub(crate) enum Command {
         /// The addresses to listen on, one per node
         #[arg(required = true, value_name = "ADDRESS")]
         addresses: Vec<String>,
-        /// The contender whose servers to run
+        /// Which contender's servers to run
         #[arg(long, value_enum, default_value = "gorums")]
         contender: Kind,
         /// The number of worker threads; 0 selects a current-thread runtime [default: one per core]

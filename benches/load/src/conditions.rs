@@ -87,8 +87,8 @@ pub(crate) enum CallStyle {
     /// A quorum call with default options
     #[default]
     Plain,
-    /// `each`, with a function that makes one call to its node
+    /// Use `each` with a function that makes one call per node
     Each,
-    /// `newest()` with retries, and with metadata that an interceptor on each server checks
+    /// Use `newest()` with retries, and send metadata that a server interceptor checks
     Middleware,
 }

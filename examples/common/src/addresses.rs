@@ -30,7 +30,7 @@ pub fn warn_of_undialable<'a>(members: impl IntoIterator<Item = (u32, &'a str)>)
     for (id, address) in undialable(&Vec::from_iter(members)) {
         tracing::warn!(
             "other machines cannot dial node {id} at {address}: list it under an address that they can \
-             reach, and use this one only for its --listen"
+             reach, and use the current address only for that node's --listen"
         );
     }
 }

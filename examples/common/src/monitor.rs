@@ -103,7 +103,7 @@ impl Monitor {
         let was_missing = self.0.missing.send_replace(missing.map(Path::to_owned)).is_some();
         if was_missing != missing.is_some() {
             match self.check_present() {
-                Ok(()) => tracing::info!("the files are back in their directory"),
+                Ok(()) => tracing::info!("the missing data files have reappeared"),
                 Err(reason) => tracing::error!("{reason}"),
             }
         }

@@ -64,7 +64,7 @@ pub trait Locks {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Another client holds the lock or is competing for it, or too many nodes are unavailable.
-    #[error("no majority granted the lock")]
+    #[error("the lock was not granted by a majority")]
     NotGranted(#[from] QuorumError),
     /// The nodes took longer to reply than the lease lasts.
     #[error("the lease expired before the nodes replied")]
@@ -196,7 +196,7 @@ impl Fence {
     /// Admits an operation, unless a later holder has already used the resource.
     pub fn admit(&mut self, token: u64) -> Result<(), Status> {
         if token < self.highest {
-            return Err(Status::permission_denied("a later holder has acquired the lock"));
+            return Err(Status::permission_denied("the lock has since been acquired by another holder"));
         }
         self.highest = token;
         Ok(())

@@ -88,8 +88,8 @@ pub enum BackupError {
     /// The directory has no keys or does not belong to a member, and its backup would replace an existing
     /// one.
     #[error(
-        "refusing to overwrite this backup from a node that has no keys or was not a member: use another \
-         node's directory, or choose another name"
+        "refusing to overwrite this backup, because the source node has no keys or was not a member: use \
+         another node's directory, or choose another name"
     )]
     WouldLose,
     /// The store is empty, and its backup would replace an existing one that has keys.

@@ -430,7 +430,7 @@ impl Registers for Replica {
 /// Returns an error if a write was not stored because its entries were read too long ago. See
 /// [`collect`](crate::collect).
 fn in_time(stored: bool) -> Result<(), Status> {
-    if stored { Ok(()) } else { Err(Status::aborted("the write started too long ago")) }
+    if stored { Ok(()) } else { Err(Status::aborted("the write has expired: it started too long ago")) }
 }
 
 /// Rejects entries that are invalid or too long for a message.

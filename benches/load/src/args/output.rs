@@ -8,10 +8,10 @@ use clap::Args;
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Output")]
 pub(crate) struct OutputArgs {
-    /// Write JSON to this file; without a file, print it instead of the table
+    /// Write JSON to this file; if no file is given, print to stdout instead of showing the table
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
-    /// Write CSV to this file; without a file, print it instead of the table
+    /// Write CSV to this file; if no file is given, print to stdout instead of showing the table
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", conflicts_with = "json")]
     pub(crate) csv: Option<PathBuf>,
     /// Print the table as Markdown

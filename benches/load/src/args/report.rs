@@ -7,7 +7,7 @@ use clap::Args;
 /// Options for generating the performance report.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReportArgs {
-    /// Measure as little as possible, to check that everything works
+    /// Run minimal measurements as a smoke test
     #[arg(long)]
     pub(crate) quick: bool,
     /// Run only the named sections; each name appears in a comment above that section's table in --page

@@ -9,14 +9,14 @@ use crate::cli::error::SetupError;
 /// Options for the `recover` command.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RecoverOptions {
-    /// The node's data directory. Without --dry-run, it is modified in place.
+    /// The node's data directory. Recovery modifies it in place, unless you pass --dry-run.
     #[arg(long, value_name = "DIRECTORY")]
     pub data: PathBuf,
     /// The node's address in the new cluster. Required without --dry-run.
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
-    /// Print the term and index of the last log entry, without changing anything. The newest directory has
-    /// the highest term, and among those the highest index.
+    /// Print the term and index of the last log entry, without changing anything. The newest directory is the
+    /// one with the highest term; ties are broken by the highest index.
     #[arg(long)]
     dry_run: bool,
 }

@@ -41,16 +41,16 @@ pub(crate) enum Command {
     /// Recover from a disaster by creating a new cluster from one stopped node's directory.
     ///
     /// Use this if a majority of the nodes has changed address or is permanently lost, or to restore a
-    /// backup. Stop all old nodes first, and run it with --dry-run on each directory. Recover only the newest
-    /// directory, and keep the others. Writes that are missing from the recovered directory are lost. The
-    /// cluster gets a new id, and this node is its only member. Add the other nodes with new, empty
+    /// backup. Stop all old nodes first, and run this command with --dry-run on each directory. Recover only
+    /// the newest directory, and keep the others. Writes that are missing from the recovered directory are
+    /// lost. The cluster gets a new id, and this node is its only member. Add the other nodes with new, empty
     /// directories. Finally, restart all nodes and clients with the full list in --nodes.
     #[command(override_usage = "raft recover --data <DIRECTORY> --dry-run\n       \
                                 raft recover --data <DIRECTORY> --address <HOST:PORT>")]
     Recover(RecoverOptions),
     /// Start three nodes on this machine, and show a prompt.
     Local(LocalOptions),
-    /// Run a load of reads and writes against the cluster, and report their latency.
+    /// Run a read/write workload against the cluster, and report the latency.
     Bench(BenchOptions),
     #[command(flatten)]
     Client(ClientCommand),

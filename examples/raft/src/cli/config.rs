@@ -28,13 +28,14 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
 
-    /// Wait to be added to an existing cluster with this address, instead of starting a new cluster.
+    /// Wait to be added to an existing cluster instead of starting a new one. The value is this node's
+    /// address.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
 
-    /// Assert that this initial member has never run with another directory, if the other nodes cannot
-    /// confirm it. Pass this for one start only: on a node that has lost its data, it can lose acknowledged
-    /// writes.
+    /// Declare that this initial member is starting for the first time. Use this flag only once, and only if
+    /// the other nodes cannot confirm that the node is new. Using it on a node that has lost its data can
+    /// lose acknowledged writes.
     #[arg(long)]
     pub(crate) first_start: bool,
 

@@ -116,7 +116,7 @@ impl PeerTransport {
         }
 
         match self.peers.acknowledgements.missing_entry() {
-            Some(_) => Err(Unreachable::from_string("this node has to catch up first").into()),
+            Some(_) => Err(Unreachable::from_string("this node has not caught up yet").into()),
             None => Ok(()),
         }
     }

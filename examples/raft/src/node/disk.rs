@@ -40,8 +40,8 @@ impl Node {
         self.disk().check_present().map_err(|reason| format!("node {}: {reason}", self.id()))?;
         if free_at_followers == Some(FILES_ARE_GONE) {
             return Err(
-                "a follower's files were deleted, and there is no majority without it. Run `status` to see \
-                 which node is affected"
+                "a follower's files were deleted, and there is no majority without that follower. Run \
+                 `status` to see which node is affected"
                     .to_owned(),
             );
         }

@@ -26,8 +26,8 @@ impl Node {
     pub(super) async fn retire_old_timeout(self, log: LogStore, old: Duration) {
         let new = self.inner.options.election_timeout;
         tracing::info!(
-            "the election timeout was lowered from {old:?} to {new:?}. A leader may still rely on the old one, so this node \
-             stays out of elections for {old:?}"
+            "the election timeout was lowered from {old:?} to {new:?}. A leader may still rely on the old \
+             value, so this node will not take part in elections for {old:?}"
         );
 
         sleep_until(self.inner.votes_from).await;

@@ -57,8 +57,8 @@ impl Node {
         }
         if self.inner.options.is_first_start && standing.takes_part() {
             tracing::warn!(
-                "this node already has data: remove `--first-start`, which could hide the loss of its \
-                 directory"
+                "this node already has data: remove `--first-start`, because that flag could prevent a lost \
+                 data directory from being detected"
             );
         }
 
@@ -284,7 +284,7 @@ impl Node {
 pub(crate) fn check_replacement(old: Id, new: Id) -> Result<(), Error> {
     if old == new {
         return Err(Error::Invalid(format!(
-            "node {old} cannot replace itself: give the new node an id that was never used"
+            "node {old} cannot replace itself: give the new node an id that has never been used"
         )));
     }
     Ok(())

@@ -25,12 +25,12 @@ impl Flaw {
                 entry.index()
             ),
             Self::Diverged(entry) => format!(
-                "node {node} has diverged from its cluster: its leader never had its entry {}. This happens \
-                 when nodes are restored from copies of different ages. Keep this directory, because it may \
-                 have writes that the others lack. To continue with their data, start a node with a new id, \
-                 an empty directory and `--join <host:port>`, and run \
-                 `raft member replace {node} <new id>=<host:port>`. If they have no majority, {}. To \
-                 continue with this node's data, recover this directory even if it is not the newest",
+                "node {node} has diverged from its cluster: the leader never had this node's entry {}. This \
+                 happens when nodes are restored from copies of different ages. Keep this directory, because \
+                 it may have writes that the others lack. To continue with their data, start a node with a \
+                 new id, an empty directory and `--join <host:port>`, and run `raft member replace {node} \
+                 <new id>=<host:port>`. If they have no majority, {}. To continue with this node's data, \
+                 recover this directory even if it is not the newest",
                 entry.index(),
                 recovery_advice(program)
             ),

@@ -103,15 +103,15 @@ pub(crate) enum Command {
     Serve(Serve),
     /// Start a process for each node in --nodes, or for --size nodes on free ports, and stop them on Ctrl-C.
     Cluster(Cluster),
-    /// Write all keys to a file, while the store is in use.
+    /// Write all keys to a file. The store remains available during the backup.
     Backup {
         /// A file, or `-` for stdout.
         file: PathBuf,
         /// Replace an earlier backup even if the new one has no keys.
         #[arg(long)]
         force: bool,
-        /// Read one stopped node's directory instead, if the majority is lost; the backup lacks any writes
-        /// that the node missed.
+        /// Back up from a stopped node's directory. Use this if a majority of the nodes is lost. The backup
+        /// will not include writes that the node missed.
         #[arg(long, value_name = "DIRECTORY")]
         from: Option<PathBuf>,
     },
@@ -127,7 +127,7 @@ pub(crate) enum Command {
         /// A file, or `-` for stdin.
         file: PathBuf,
     },
-    /// Write the value of a key to a file, byte for byte; the exit code is 4 if it has none.
+    /// Write the value of a key to a file, byte for byte; the exit code is 4 if the key is not set.
     GetFile {
         /// A key.
         key: String,
@@ -158,7 +158,7 @@ pub(crate) enum StoreCommand {
         /// A value.
         value: String,
     },
-    /// Print the value of a key; the exit code is 4 if it has none.
+    /// Print the value of a key; the exit code is 4 if the key is not set.
     Get {
         /// A key.
         key: String,
@@ -175,9 +175,9 @@ pub(crate) enum StoreCommand {
     },
     /// Print the status of each node.
     Status,
-    /// Add a running node to the members, after it has copied all keys.
+    /// Copy all keys to a running node, and then make it a member.
     Join {
-        /// An id that no node has had before, and an address, as `4=host:port`.
+        /// The id and address of the new node, as `4=host:port`. The id must never have been used before.
         #[arg(value_name = "NEW NODE", value_parser = new_node)]
         node: NewNode,
     },
@@ -232,8 +232,8 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
 
-    /// The maximum rate of each repair of this node or a peer, in MiB per second. Each run of copied keys
-    /// counts as at least 8 KiB.
+    /// The rate limit for each repair of this node or a peer, in MiB per second. Each range of consecutive
+    /// keys that is copied counts as at least 8 KiB.
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..4096))]
     pub(crate) repair_rate: u32,
 

@@ -25,7 +25,7 @@ pub(crate) fn text(status: &NodeStatus, operations: &Operations) -> String {
     }
 
     for (name, help, value) in [
-        ("reads", "Key reads and page reads", status.reads),
+        ("reads", "Reads of a single key or a page of keys", status.reads),
         ("writes", "Entries received in writes", status.writes),
         ("syncs", "Commits to the disk, each with one or more writes", status.syncs),
         ("copied", "Entries copied from other nodes", status.copied),

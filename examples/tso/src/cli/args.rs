@@ -52,10 +52,11 @@ pub(crate) enum Command {
     /// Recover from a disaster by creating a new cluster from one stopped node's directory.
     ///
     /// Use this if a majority of the nodes has changed address or is permanently lost, or to restore a
-    /// backup. Stop all old nodes first, and run it with --dry-run on each directory. Recover only the newest
-    /// directory, and keep the others. Beyond the saved mark, only the clocks and --floor keep timestamps
-    /// from going backwards. The cluster gets a new id, and this node is its only member. Add the other nodes
-    /// with new, empty directories. Finally, restart all nodes and clients with the full list in --nodes.
+    /// backup. Stop all old nodes first, and run this command with --dry-run on each directory. Recover only
+    /// the newest directory, and keep the others. If the saved high-water mark is out of date, only the
+    /// clocks and --floor keep timestamps from going backwards. The cluster gets a new id, and this node is
+    /// its only member. Add the other nodes with new, empty directories. Finally, restart all nodes and
+    /// clients with the full list in --nodes.
     #[command(override_usage = "tso recover --data <DIRECTORY> --dry-run\n       \
                                 tso recover --data <DIRECTORY> --address <HOST:PORT> [--floor <TIMESTAMP>]")]
     Recover(Recover),
@@ -92,13 +93,13 @@ pub(crate) struct Serve {
     /// Serve `/health`, `/ready` and `/metrics` over HTTP on this address.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
-    /// Wait for `raft member` to add this node to an existing cluster with this address, instead of starting
-    /// a new cluster.
+    /// Wait for `raft member` to add this node to an existing cluster instead of starting a new one. The
+    /// value is this node's address.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
-    /// Assert that this initial member has never run with another directory, if the other nodes cannot
-    /// confirm it. Pass this for one start only: on a node that has lost its data, it can lose acknowledged
-    /// writes.
+    /// Declare that this initial member is starting for the first time. Use this flag only once, and only if
+    /// the other nodes cannot confirm that the node is new. Using it on a node that has lost its data can
+    /// lose acknowledged writes.
     #[arg(long)]
     pub(crate) first_start: bool,
     /// How often the leader sends heartbeats.
@@ -110,7 +111,8 @@ pub(crate) struct Serve {
     /// How far ahead of the clock the leader reserves timestamps in the log.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "3s")]
     pub(crate) window_ahead: Duration,
-    /// How far timestamps may be ahead of a clock that no other node can confirm, such as `400d`.
+    /// How far timestamps may run ahead of this node's clock when no other node can confirm the time, such as
+    /// `400d`.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "60s")]
     pub(crate) max_ahead: Duration,
     /// Stop when stdin closes, so that a node started by `local` does not outlive its parent.
@@ -130,7 +132,7 @@ pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) node: RecoverOptions,
     /// Start above this timestamp, which should be the highest that any client of the old cluster received.
-    /// You can also pass just its milliseconds.
+    /// You can also pass just the timestamp's millisecond part.
     #[arg(long, value_parser = floor, value_name = "TIMESTAMP")]
     pub(crate) floor: Option<Floor>,
 }
@@ -165,17 +167,17 @@ pub(crate) struct LocalOptions {
 pub(crate) enum Scenario {
     /// Inject no faults.
     Steady,
-    /// Clients make calls in bursts, with pauses in between.
+    /// Make the clients send calls in bursts, with pauses in between.
     Burst,
-    /// The leader is killed every 2 s.
+    /// Kill the leader every 2 s.
     KillerLoop,
-    /// Reading or raising the high-water mark fails for a while, even during elections.
+    /// Inject temporary failures into reads and updates of the high-water mark, including during elections.
     FenceFaults,
-    /// The nodes' clocks jump back and forth, even during elections.
+    /// Make the nodes' clocks jump forwards and backwards, including during elections.
     ClockJumps,
-    /// The leader is suspended to simulate a partition, and resumed after a few election timeouts.
+    /// Suspend the leader to simulate a partition, and resume it after a few election timeouts.
     Partition,
-    /// New leaders grant timestamps that earlier ones have already granted. The test has to detect this.
+    /// Make new leaders grant duplicate timestamps, to verify that the test detects them.
     InjectViolation,
     /// Check the nodes in --nodes while faults are injected externally. Ctrl-C ends the test early.
     Running,

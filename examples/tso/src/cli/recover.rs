@@ -66,13 +66,13 @@ fn warning(saved: u64, floor: Option<Floor>, now_ms: u64) -> Option<String> {
     let advice = if mark > saved {
         "Check --floor, because the mark can never be lowered"
     } else {
-        "Just after a shutdown, a lead of up to --window-ahead is normal. Otherwise, timestamps can go \
+        "Just after a shutdown, a difference of up to --window-ahead is normal. Otherwise, timestamps can go \
          backwards if this directory has missed later marks: before you start the node, run `tso recover` \
          with --floor set to the highest timestamp that any client has received"
     };
     Some(format!(
-        "warning: the mark is {ahead:?} ahead of the clock. {advice}. While the mark is more than \
-         --max-ahead ahead, the node grants no timestamps until a second node becomes a voter"
+        "warning: the mark is {ahead:?} ahead of the clock. {advice}. As long as the difference exceeds \
+         --max-ahead, the node grants no timestamps until a second node becomes a voter"
     ))
 }
 

@@ -67,7 +67,9 @@ fn print_table(filters: &[&str]) -> Result<(), String> {
     }
 
     eprintln!("{}", count::tools()?.join(", "));
-    println!("| what | N | instructions, {FACTOR} N to N | peak heap, {FACTOR} N to N |\n|---|--:|--:|--:|");
+    println!(
+        "| what | N | instruction ratio ({FACTOR}N / N) | peak heap ratio ({FACTOR}N / N) |\n|---|--:|--:|--:|"
+    );
 
     let is_chosen =
         |workload: &&Workload| filters.is_empty() || filters.iter().any(|text| workload.name.contains(text));

@@ -149,7 +149,7 @@ pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
             "the nodes are not running in this process: see their own logs".to_owned()
         }
         CallFailure::FaultElsewhere => {
-            "this works only for nodes in this process: run `storage` without --nodes".to_owned()
+            "this command works only for nodes in this process: run `storage` without --nodes".to_owned()
         }
         CallFailure::Output { file, error } => format!("cannot write {}: {error}", file.display()),
         CallFailure::Store(error) => {
