@@ -18,7 +18,7 @@ pub(super) fn check_message(ty: &Type, what: &str, errors: &mut Errors) -> Optio
         Type::Path(_) | Type::Tuple(_) | Type::Array(_) => match unnamed(ty.to_token_stream()) {
             None => return Some(ty.clone()),
             Some(Unnamed::SelfType) => {
-                errors.at(ty, format!("a {what} type cannot use `Self`; name the type instead"))
+                errors.at(ty, format!("a {what} type cannot use `Self`; name the type instead"));
             }
             Some(Unnamed::Lifetime) => {
                 let help = "must own its data; use types without lifetimes, such as `String` for `&str`";
