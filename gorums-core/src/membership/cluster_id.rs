@@ -103,7 +103,7 @@ impl Member {
                     answers.push(named);
                 }
                 Ok(named) => {
-                    failures.push(format!("node {} answered instead of node {}", named.id, reply.node))
+                    failures.push(format!("node {} answered instead of node {}", named.id, reply.node));
                 }
                 Err(error) => failures.push(error.to_string()),
             }
