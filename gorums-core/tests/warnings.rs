@@ -62,7 +62,7 @@ async fn ignored_options_warn_once_but_defaults_do_not_warn() {
 
     for expected in [1, 0] {
         fail_over(&of_b, CallOptions::new(), 0).await.unwrap();
-        assert_eq!(log.take_lines("such as `tenant`: pass the same options to the call").len(), expected);
+        assert_eq!(log.take_lines("(such as `tenant`) that was set with `with_options`").len(), expected);
         nodes.nodes()[0].work(0).retry(Retry::up_to(3)).failover(&nodes).await.unwrap();
         assert_eq!(log.take_lines("add `.rounds()`").len(), expected);
     }
