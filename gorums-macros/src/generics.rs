@@ -19,7 +19,8 @@ pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration 
                 if let Some(attribute) = attrs.first() {
                     errors.at(attribute, "a service's type parameters cannot have attributes; remove this");
                 }
-                generics.parameters.push((ident.clone(), default.as_ref().map(ToTokens::to_token_stream)));
+                let default = default.as_ref().map(|(_, ty)| ty.to_token_stream());
+                generics.parameters.push((ident.clone(), default));
                 generics.predicates.extend((!bounds.is_empty()).then(|| quote!(#ident: #bounds)));
             }
             GenericParam::Lifetime(_) => {

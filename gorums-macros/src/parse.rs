@@ -99,7 +99,7 @@ fn check_qualifiers(item: &ItemTrait, errors: &mut Errors) {
     if let Some(token) = &item.unsafety {
         errors.at(token, "a service cannot be `unsafe`; remove this");
     }
-    if let Some(token) = &item.auto_token {
+    if let Some(token) = &item.modifiers.auto_token {
         errors.at(token, "a service cannot be an auto trait; remove this");
     }
 }

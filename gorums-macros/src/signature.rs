@@ -7,7 +7,7 @@ use gorums_gen::model::CallType;
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, format_ident, quote_spanned};
 use syn::ext::IdentExt;
-use syn::{FnArg, Pat, PatType, Signature as Syntax, TraitItemFn, Type};
+use syn::{FnArg, Pat, PatType, ReceiverKind, Safety, Signature as Syntax, TraitItemFn, Type};
 
 pub(crate) use self::output::Output;
 use self::types::{check_message, is_named, last_segment, type_arguments, ungrouped};
@@ -110,7 +110,7 @@ fn check_qualifiers(syntax: &Syntax, errors: &mut Errors) {
     if let Some(token) = &syntax.constness {
         errors.at(token, "a service method cannot be `const`; remove this");
     }
-    if let Some(token) = &syntax.unsafety {
+    if let Safety::Unsafe(token) = &syntax.safety {
         errors.at(token, "a service method cannot be `unsafe`; remove this");
     }
     if let Some(abi) = &syntax.abi {
@@ -132,8 +132,7 @@ fn check_qualifiers(syntax: &Syntax, errors: &mut Errors) {
 fn check_receiver(syntax: &Syntax, errors: &mut Errors) {
     let help = "a method must take `&self`, because calls run concurrently";
     let Some(receiver) = syntax.receiver() else { return errors.at(&syntax.ident, help) };
-    let plain = matches!(&receiver.reference, Some((_, None))) && receiver.mutability.is_none();
-    if !plain || receiver.colon_token.is_some() {
+    if !matches!(receiver.kind, ReceiverKind::Reference(_, None, None)) {
         errors.at(receiver, help);
     }
 }

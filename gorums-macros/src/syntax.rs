@@ -5,7 +5,7 @@ use proc_macro2::{TokenStream, TokenTree};
 use quote::quote;
 use syn::parse::discouraged::Speculative;
 use syn::parse::{Parse, ParseStream, Parser};
-use syn::{Attribute, ItemTrait, TraitItem, TraitItemFn};
+use syn::{Attribute, FnModifiers, ItemTrait, TraitItem, TraitItemFn};
 
 use crate::errors::Errors;
 
@@ -45,6 +45,7 @@ fn methods(input: ParseStream<'_>) -> syn::Result<Vec<TraitItem>> {
 fn unfinished(input: ParseStream<'_>) -> syn::Result<TraitItemFn> {
     Ok(TraitItemFn {
         attrs: Attribute::parse_outer(input)?,
+        modifiers: FnModifiers::default(),
         sig: input.parse()?,
         default: None,
         semi_token: None,

@@ -48,7 +48,7 @@ pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
 
 fn table_within<R: AsRef<[String]>>(rows: &[R], width: Option<u16>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).add_rows(rows.iter().map(AsRef::as_ref));
+    table.load_style(presets::NOTHING).add_rows(rows.iter().map(AsRef::as_ref));
 
     let needed: usize = table.column_max_content_widths().iter().map(|width| usize::from(*width) + 2).sum();
     let mut gap = 2;

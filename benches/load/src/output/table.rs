@@ -42,7 +42,7 @@ pub(crate) fn table(rows: &[Row], baseline: Kind, style: Style) -> String {
     columns.extend(figures(rows, baseline));
 
     let mut table = Table::new();
-    table.load_preset(if style == Style::Markdown { ASCII_MARKDOWN } else { NOTHING });
+    table.load_style(if style == Style::Markdown { ASCII_MARKDOWN } else { NOTHING });
     table.set_header(columns.iter().map(|column| column.head));
     for row in rows {
         table.add_row(columns.iter().map(|column| (column.cell)(row)));

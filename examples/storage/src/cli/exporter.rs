@@ -112,7 +112,7 @@ impl<M: Metric + TypedMetric + Clone> Families<M> {
     }
 
     fn series(&self, key: &Key) -> Arc<Series<M>> {
-        let labels = key.labels().map(|label| (label.key().to_owned(), escape(label.value()))).collect();
+        let labels = key.labels().map(|label| (label.key().to_owned(), label.value().to_owned())).collect();
         Arc::new(Series(self.family(key.name(), "").get_or_create_owned(&labels)))
     }
 
@@ -126,11 +126,6 @@ impl<M: Metric + TypedMetric + Clone> Families<M> {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Described<M>>> {
         self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Escapes a label value, which `prometheus-client` writes verbatim.
-fn escape(value: &str) -> String {
-    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
 /// One time series, as a handle for the `metrics` crate.
