@@ -299,7 +299,8 @@ impl ServerBuilder {
         }
         if !self.grpc.is_empty() {
             return Err(refused(
-                "gRPC services, health checks or reflection are set up; add these to the host server instead",
+                "a mounted server cannot serve gRPC services, health checks or reflection; add these to the \
+                 host server instead",
             ));
         }
 

@@ -37,7 +37,7 @@ pub fn call_type(
                 mistakes.push((
                     "a method that replies with a stream needs a call type".to_owned(),
                     "add `option (gorums.rpc) = true;` to call one node, or `option (gorums.quorumcall) = true;` to \
-                     call all",
+                     call all nodes",
                 ));
                 CallType::Rpc
             } else {

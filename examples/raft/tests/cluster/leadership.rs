@@ -296,7 +296,7 @@ async fn writes_resume_when_old_leader_reaches_only_one_node_of_majority() {
 
 /// The leader keeps its quorum, but only one node can reach both the leader and the client.
 #[tokio::test(start_paused = true)]
-async fn client_sticks_to_only_node_that_can_forward() {
+async fn client_sticks_to_the_only_node_that_can_forward() {
     let cluster = Cluster::builder(5).start().await;
     let leader = cluster.leader().await;
     let others: Vec<_> = (1..=5).filter(|id| *id != leader).collect();

@@ -124,7 +124,7 @@ mod tests {
 
     /// A node that always fails has no latency, and would otherwise always be asked first.
     #[test]
-    fn ranks_node_that_only_fails_after_nodes_that_reply() {
+    fn always_failing_node_ranks_below_responsive_nodes() {
         let nodes = Node::detached(6);
         let fail = |index: usize, kind| nodes.nodes()[index].counters().record_failure(kind);
         let rejected = || NodeErrorKind::Status(tonic::Status::failed_precondition("no"));

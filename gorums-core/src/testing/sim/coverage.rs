@@ -117,7 +117,7 @@ impl Coverage {
 
         let untested = |advice: &str| {
             format!(
-                "outages: progress during an outage was not tested, and the longest fault lasted {longest_fault:.1?}; {advice}"
+                "outages: progress during an outage was not tested (longest fault: {longest_fault:.1?}); {advice}"
             )
         };
         let Some(outages) = &self.outages else {

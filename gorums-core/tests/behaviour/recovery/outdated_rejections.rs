@@ -59,7 +59,7 @@ async fn outdated_rejection_from_distant_node_does_not_fail_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_does_not_use_unconfirmed_stream_with_old_token() {
+async fn call_skips_stream_still_opening_with_old_token() {
     let is_main_stream_open = true;
     try_wrong_tokens_then_a_valid_one(is_main_stream_open, 1, 1).await;
 }

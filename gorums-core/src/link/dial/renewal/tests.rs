@@ -148,7 +148,7 @@ fn renewal_stays_pending_until_it_is_dialled() {
 }
 
 #[test]
-fn postponed_dial_uses_backoff_delay_first_and_refill_delay_later() {
+fn postponed_dial_waits_for_refill_only_when_failing_fast() {
     let postponement = Postponement { until_refill: 300 * MS };
 
     // Each case lists the back-off's delay, whether it fails fast, and the expected pause.
