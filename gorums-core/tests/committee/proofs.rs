@@ -111,6 +111,7 @@ async fn server_mounted_in_tls_host_accepts_claimed_id_only_if_verified_or_trust
 
 /// Returns client settings that trust `server`, present the `presented` certificate, and sign with `signer`'s
 /// key.
+#[allow(deprecated, reason = "the default provider is the one that gorums uses")]
 pub fn rustls_client(server: &Certified, presented: &Certified, signer: &Certified) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(server.der().clone()).unwrap();

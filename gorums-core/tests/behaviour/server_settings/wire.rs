@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use gorums_core::{BoxedIo, Connector};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio_util::io::{InspectReader, InspectWriter};
@@ -76,8 +76,9 @@ impl Connector for Wire {
     }
 }
 
+#[allow(deprecated, reason = "ring is the provider that the `tls` feature uses")]
 fn anonymous_tls() -> TlsConnector {
-    let builder = ClientConfig::builder_with_provider(default_provider().into());
+    let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
     let builder = builder.with_safe_default_protocol_versions().unwrap().dangerous();
     let mut config = builder.with_custom_certificate_verifier(Arc::new(AnyServer)).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];

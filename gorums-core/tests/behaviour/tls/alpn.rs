@@ -18,6 +18,7 @@ use tracing::Level;
 use crate::common::spawn;
 use crate::common::{ECHO, OnNode, Test, text};
 
+#[allow(deprecated, reason = "ring is the provider that the `tls` feature uses")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
