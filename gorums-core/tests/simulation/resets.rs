@@ -1,10 +1,9 @@
 //! Hides the extra frames that h2 sends on a slow machine.
 //!
-//! After resetting a stream, h2 ignores frames on that stream for one second of real time, and answers any
+//! After resetting a stream, h2 ignores frames on that stream for a few seconds of real time, and answers any
 //! later frame with another reset. gorums turns that timeout off in a simulation. hyper's server and tonic's
 //! client have no such setting, so their hosts filter out the extra resets instead. h2 still does the work of
-//! sending the resets, so a run with such a host can, rarely, diverge if it takes more than a second of real
-//! time.
+//! sending the resets, so a run with such a host can, rarely, diverge if it takes longer than that.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
