@@ -393,7 +393,7 @@ async fn received_waits_until_the_closure_has_finished() {
 async fn wait_timeout_lists_the_received_requests() {
     let nodes = nodes(2);
     let note = nodes[1].note.clone();
-    let text_of = |what: &str| format!("waited 60s for {what} of test.Test.");
+    let text_of = |what: &str| format!("waited 60s for {what} to test.Test.");
 
     let waits = {
         let note = note.clone();

@@ -23,12 +23,18 @@ async fn messages_are_compressed_on_the_wire() {
     assert_eq!(cluster.configuration().echo(text.clone()).all().await.unwrap(), text);
 }
 
+/// Compresses `text` into a frame that does not declare its size, as a streaming compressor does.
+fn undeclared(text: &String) -> Vec<u8> {
+    let mut compressor = ::zstd::bulk::Compressor::default();
+    compressor.include_contentsize(false).unwrap();
+    compressor.compress(&Postcard::encode(text).unwrap()).unwrap()
+}
+
 #[test]
 fn size_limit_is_enforced_at_both_ends_regardless_of_declared_size() {
     type Small = Zstd<Postcard, 100>;
 
     let decode = |bytes: &[u8]| <Small as Codec<String>>::decode(bytes).map_err(|error| error.to_string());
-    let undeclared = |text: &String| ::zstd::encode_all(&Postcard::encode(text).unwrap()[..], 0).unwrap();
     let fits = "a".repeat(99);
     let long = "a".repeat(100);
     let frame = Small::encode(&fits).unwrap();

@@ -66,8 +66,8 @@ fn rejects_server_streaming_without_suitable_call_type() {
         mistake("rpc A(M) returns (stream M);"),
         "test.proto:6:1: test.S.A: a method that replies with a stream needs a call type; add \
          `option (gorums.rpc) = true;` to call one node, or `option (gorums.quorumcall) = true;` to call \
-         all; if you cannot edit the file, set `rpc` or `quorumcall` to `.test.S.A`; if the service is plain \
-         gRPC, set `grpc_service` to `test.S` instead"
+         all nodes; if you cannot edit the file, set `rpc` or `quorumcall` to `.test.S.A`; if the service is \
+         plain gRPC, set `grpc_service` to `test.S` instead"
     );
     assert_eq!(
         mistake("rpc A(M) returns (stream M) { option (gorums.unicast) = true; }"),
