@@ -1,7 +1,8 @@
 //! Links with high latency, low bandwidth, or both.
 
 use futures_util::future::join_all;
-use gorums_core::testing::Traffic;
+use gorums_core::Server;
+use gorums_core::testing::{Network, Traffic};
 use tokio::time::sleep;
 
 use crate::world::{Counts, Log, MS, Outcome, SECOND, SERIAL, WHOLE_RUN, World, call};
@@ -17,6 +18,47 @@ async fn saturated_link_keeps_its_goodput() {
 
     eprintln!("of 11,400 possible: {:?}", log.counts(0..60));
     assert!(log.counts(0..60).succeeded >= 11_400 * 9 / 10);
+}
+
+/// Returns the MB/s that one client sends to one node over a 1 Gbit/s link with an 80 ms round trip.
+async fn throughput_of_distant_link(lean_frames: bool) -> usize {
+    // Together, the callers have more than the link's bandwidth-delay product of 10 MB in flight.
+    const CALLERS: usize = 256;
+    const WARM_UP_SECONDS: u32 = 2;
+    const MEASURED_SECONDS: u32 = 4;
+
+    let world = World::with_servers(Network::new(), 1, || Server::builder().lean_frames(lean_frames));
+    world.links[0].set_link(80 * MS, 1_000_000_000);
+    let nodes = world.client().await;
+
+    let callers = join_all((0..CALLERS).map(|_| async {
+        loop {
+            call(&nodes, &SERIAL, 0, VALUE).all().await.unwrap();
+        }
+    }));
+    let measurement = async {
+        sleep(WARM_UP_SECONDS * SECOND).await;
+        let before = world.handled()[0];
+        sleep(MEASURED_SECONDS * SECOND).await;
+        world.handled()[0] - before
+    };
+
+    let handled = tokio::select! {
+        handled = measurement => handled,
+        _ = callers => unreachable!("the callers never stop"),
+    };
+    handled * VALUE / MEASURED_SECONDS as usize / 1_000_000
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
+async fn lean_frames_fill_distant_link_that_fixed_window_cannot() {
+    let growing = throughput_of_distant_link(true).await;
+    let fixed = throughput_of_distant_link(false).await;
+
+    eprintln!("with lean frames: {growing} MB/s, without: {fixed} MB/s");
+    assert!(growing >= 120, "the link carries 125 MB/s");
+    assert!(fixed <= 53, "a 4 MiB window allows 52 MB/s");
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,7 +126,7 @@ async fn heartbeats_overtake_bulk_data_on_slow_link() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn slow_link_that_makes_progress_is_not_declared_dead() {
-    let network = gorums_core::testing::Network::new();
+    let network = Network::new();
     let world = World::on(network.clone(), 1);
     world.links[0].set_link(20 * MS, 128_000);
 

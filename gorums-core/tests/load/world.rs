@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use gorums_core::testing::{Faults, Network};
-use gorums_core::{CallType, Configuration, Method, QuorumCall, QuorumTarget, Server, Service};
+use gorums_core::{
+    CallType, Configuration, Method, QuorumCall, QuorumTarget, Server, ServerBuilder, Service,
+};
 use test_support::service_fn;
 pub use test_support::{MS, SECOND};
 use tokio::sync::Semaphore;
@@ -74,12 +76,17 @@ impl World {
     }
 
     pub fn on(network: Network, size: usize) -> Self {
+        Self::with_servers(network, size, Server::builder)
+    }
+
+    /// Like `on`, but each node's server starts from the builder that `server` returns.
+    pub fn with_servers(network: Network, size: usize, server: impl Fn() -> ServerBuilder) -> Self {
         let mut world = Self { network, links: Vec::new(), nodes: Vec::new() };
         for index in 0..size {
             let node = Arc::new(Node { workers: Semaphore::new(4), slowdown: 1.into(), handled: 0.into() });
             let listener = world.network.listen(index.to_string());
             world.links.push(listener.faults());
-            tokio::spawn(Server::builder().add_service(service(node.clone())).serve_with_incoming(listener));
+            tokio::spawn(server().add_service(service(node.clone())).serve_with_incoming(listener));
             world.nodes.push(node);
         }
         world
