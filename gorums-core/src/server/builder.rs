@@ -282,9 +282,12 @@ impl ServerBuilder {
 
     /// Sets whether Rust clients may exchange messages with this server in *lean frames*. Enabled by default.
     ///
-    /// Lean frames are an HTTP/2 extension, and are faster than standard frames. The two ends negotiate them
-    /// when they connect. Clients in other languages, and clients behind an HTTP/2 proxy, always get plain
-    /// gRPC. Turn them off to inspect traffic with a tool such as Wireshark.
+    /// Lean frames are an HTTP/2 extension that the two ends negotiate when they connect. Clients in other
+    /// languages, and clients behind an HTTP/2 proxy, always get plain gRPC.
+    ///
+    /// Turn them off to inspect traffic with a tool such as Wireshark. This costs some CPU time, and stops
+    /// flow-control windows from growing, which can cut the throughput of a fast, high-latency link to less
+    /// than a third.
     #[must_use]
     pub fn lean_frames(mut self, enabled: bool) -> Self {
         self.transport.lean_frames = enabled;
