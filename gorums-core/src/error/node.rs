@@ -333,8 +333,8 @@ mod tests {
 
         assert_eq!(
             error.to_string(),
-            "node 2 (10.0.0.2:80): no connection, never sent (is the node running, and is its address \
-             correct?)"
+            "node 2 (10.0.0.2:80): no connection, never sent (is the node up, and its address \
+             right?)"
         );
 
         let with_cause = format!("{error}: connection refused");

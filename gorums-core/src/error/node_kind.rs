@@ -100,9 +100,7 @@ impl fmt::Display for NodeErrorKind {
             Self::Status(status) => {
                 return write!(f, "the node answered {:?}: {}", status.code(), OneLine(status.message()));
             }
-            Self::Unavailable => {
-                "no connection, never sent (is the node running, and is its address correct?)"
-            }
+            Self::Unavailable => "no connection, never sent (is the node up, and its address right?)",
             Self::ConnectionLost => {
                 "the connection broke after the request was sent, so it may have taken effect"
             }

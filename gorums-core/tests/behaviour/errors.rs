@@ -33,9 +33,9 @@ async fn node_error_prints_each_cause_once() {
     assert_eq!(
         printed(error),
         [
-            "node 2 (node2:1): no connection, never sent (is the node running, and is its address correct?): nothing is listening on node2:1",
-            "node 2 (node2:1): no connection, never sent (is the node running, and is its address \
-             correct?)\n\nCaused by:\n    nothing is listening on node2:1"
+            "node 2 (node2:1): no connection, never sent (is the node up, and its address right?): nothing is listening on node2:1",
+            "node 2 (node2:1): no connection, never sent (is the node up, and its address \
+             right?)\n\nCaused by:\n    nothing is listening on node2:1"
         ]
     );
 
@@ -58,7 +58,7 @@ async fn quorum_error_prints_each_node_once() {
     let parts = [
         "test.Test.Echo: quorum out of reach: 1 of 3 nodes had succeeded",
         "node 2 (node2:1): the node answered FailedPrecondition: told to fail",
-        "node 3 (node3:1): no connection, never sent (is the node running, and is its address correct?): nothing is listening on node3:1",
+        "node 3 (node3:1): no connection, never sent (is the node up, and its address right?): nothing is listening on node3:1",
     ];
     let line = parts.join("; ");
     assert_eq!(error.to_string(), line);
@@ -123,7 +123,7 @@ async fn quorum_error_summarizes_nodes_that_were_not_called() {
 
     let lines = [
         "test.Test.Echo: quorum out of reach: 0 of 20 nodes had succeeded, 19 needed",
-        "node 15 (node15:1): no connection, never sent (is the node running, and is its address correct?): nothing is listening on node15:1",
+        "node 15 (node15:1): no connection, never sent (is the node up, and its address right?): nothing is listening on node15:1",
         "1 node: skipped: the call had no request for it",
         "18 nodes: not sent, because the call had already ended",
     ];

@@ -194,9 +194,9 @@ impl fmt::Display for UnfinishedChange {
         let Self { node, from, to } = self;
         write!(
             f,
-            "node {node} reports an unfinished voter change from {from:?} to {to:?}: the cluster needs a \
-             majority of both sets. The leader finishes the change once both majorities respond; if the \
-             leader is older than 0.1.6, repeat the `raft member` command"
+            "node {node} reports an unfinished change of the voters from {from:?} to {to:?}: the cluster \
+             needs a majority of both. The leader finishes the change once both answer; under a leader \
+             before 0.1.6, repeat the `raft member` command"
         )
     }
 }

@@ -33,10 +33,10 @@ impl Node {
         let window = self.inner.options.election_timeout * TIMEOUTS_UNTIL_UNREADY;
         match &*self.inner.leadership.borrow() {
             Leadership::Leading { .. } => Ok(()),
-            Leadership::Unconfirmed { .. } => Err("this node's leadership is not confirmed by a quorum"),
+            Leadership::Unconfirmed { .. } => Err("no quorum confirms that this node leads"),
             Leadership::Following { leader: None, .. } => Err("no leader is known"),
             Leadership::Following { .. } if self.inner.contact.is_within(window) => Ok(()),
-            Leadership::Following { .. } => Err("this node is not receiving entries from a confirmed leader"),
+            Leadership::Following { .. } => Err("this node gets no entries from a leader with a quorum"),
         }
     }
 

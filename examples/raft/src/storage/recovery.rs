@@ -47,14 +47,14 @@ impl Recovered {
         format!(
             "node {node} is now the only member of the new cluster {cluster_id}, with the writes up to \
              entry {last_index} of term {last_term}\n\
-             writes that exist only in other directories are lost: if `{program} recover --dry-run` shows \
+             writes that only other directories have are lost: if `{program} recover --dry-run` shows \
              that one of those is newer, recover the newest instead\n\
              keep the other directories until you have checked the data of the new cluster\n\
              start this node with `{program} serve --id {node} --data {} --nodes {node}={address}`\n\
              start each other node with a new, empty directory and `--join <host:port>`, and run \
              `raft member add <id>=<host:port>` and `raft member promote <id>`\n\
-             finally, restart all nodes and clients with the full list of members in --nodes; otherwise, \
-             this node will start a second cluster if it loses its directory",
+             last, restart all nodes and clients with the full list of members in --nodes; otherwise, \
+             this node founds a second cluster if it loses its directory",
             directory.display()
         )
     }

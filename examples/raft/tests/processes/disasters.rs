@@ -110,7 +110,7 @@ fn status_shows_unfinished_voter_change_until_leader_completes_it() {
     let removed = (leader + 1) % 3 + 1;
     cluster.kill(dead);
     let is_unfinished = |cluster: &Processes| {
-        cluster.ok(&["status", "--timeout=30s"]).contains("unfinished voter change from {1, 2, 3} to")
+        cluster.ok(&["status", "--timeout=30s"]).contains("unfinished change of the voters from {1, 2, 3} to")
     };
     assert!(!is_unfinished(&cluster));
 

@@ -26,7 +26,7 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
     };
 
     let nodes = node_list(processes.nodes.iter().cloned());
-    result(&format!("started three nodes; in another terminal, try: tso --nodes {nodes} get 3"));
+    result(&format!("three nodes; from another terminal: tso --nodes {nodes} get 3"));
     let client = Client::builder().nodes(processes.nodes.clone()).timeout(10 * SECOND).build()?;
 
     let start = Instant::now();

@@ -140,5 +140,5 @@ fn status_shows_unfinished_voter_change() {
 
     second.kill();
     administer(&nodes, 2 * SECOND, async |client| drop(client.with_force().remove(2).await.unwrap_err()));
-    assert!(status().contains("unfinished voter change from {1, 2} to {1}"), "{}", status());
+    assert!(status().contains("unfinished change of the voters from {1, 2} to {1}"), "{}", status());
 }
