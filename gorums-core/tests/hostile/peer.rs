@@ -64,7 +64,8 @@ impl Peer {
     pub(crate) async fn request(&mut self, method: &Method, path: &str, headers: &[(&str, &str)]) -> Stream {
         let mut request = Request::builder().method(method).uri(format!("http://x{path}"));
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            // As bytes, because `http` rejects a string that is not ASCII.
+            request = request.header(*name, value.as_bytes());
         }
 
         within("a stream", poll_fn(|cx| self.client.poll_ready(cx))).await.unwrap();
