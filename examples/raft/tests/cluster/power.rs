@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use raft::testing::Cluster;
 use raft::{Client, Consistency, Defect, Error};
+use test_support::soon;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::common::{MS, length, report};
+use crate::common::{MS, SECOND, length, report};
 use crate::disks::wait_for_all_initial_members;
 
 const SEED: u64 = 7;
@@ -50,7 +51,10 @@ async fn cluster_without_syncs() -> Cluster {
     });
 
     let mut cluster = builder.start().await;
-    wait_for_all_initial_members(&cluster).await;
+
+    // Applying the cluster id syncs the state, which would also save any write in the same batch.
+    let all_have_id = || cluster.nodes().all(|node| node.cluster_id().is_some());
+    soon("every node has the cluster id", 60 * SECOND, all_have_id).await;
     has_formed.store(true, Relaxed);
 
     for id in 1..=3 {
