@@ -24,13 +24,14 @@ const KEEPALIVE: Duration = Duration::from_secs(13);
 /// Allows for the millisecond granularity of Tokio's timers, and for tasks to finish.
 const MARGIN: Duration = Duration::from_millis(100);
 
-/// Returns the service that each client runs. It counts notes, and never answers a call.
-fn callee(notes: Arc<AtomicU64>) -> impl Service {
+/// Returns the service that each client runs. It counts notes and calls, and never answers a call.
+fn callee(notes: Arc<AtomicU64>, calls: Arc<AtomicU64>) -> impl Service {
     service_fn(move |methods| {
         methods.one_way(&NOTE, &notes, |notes, _, _| async move {
             notes.fetch_add(1, Relaxed);
         });
-        methods.two_way(&crate::common::ECHO, &notes, |_, ctx, request| async move {
+        methods.two_way(&crate::common::ECHO, &calls, |calls, ctx, request| async move {
+            calls.fetch_add(1, Relaxed);
             ctx.release();
             ctx.cancelled().await;
             Ok(request)
@@ -44,6 +45,7 @@ struct World {
     serving: JoinHandle<()>,
     links: Links,
     notes: Arc<AtomicU64>,
+    calls: Arc<AtomicU64>,
 }
 
 enum Links {
@@ -61,7 +63,8 @@ impl World {
         let server = Server::builder().add_service(Test::new(1)).with_incoming(select(near, far));
         let handle = server.handle();
         let serving = tokio::spawn(async { server.serve().await.unwrap() });
-        Self { server: handle, serving, links: Links::Memory { network, faults }, notes: Arc::default() }
+        let links = Links::Memory { network, faults };
+        Self { server: handle, serving, links, notes: Arc::default(), calls: Arc::default() }
     }
 
     async fn over_tcp() -> Self {
@@ -70,7 +73,7 @@ impl World {
         let links = Links::Tcp([proxy().await, proxy().await]);
         let handle = server.handle();
         let serving = tokio::spawn(async { server.serve().await.unwrap() });
-        Self { server: handle, serving, links, notes: Arc::default() }
+        Self { server: handle, serving, links, notes: Arc::default(), calls: Arc::default() }
     }
 
     /// Returns the fault controls for the second link.
@@ -83,8 +86,8 @@ impl World {
 
     /// Creates a client that serves callbacks and connects over the given link.
     fn client(&self, link: usize) -> Configuration {
-        let builder =
-            Configuration::builder().serve_callbacks(callee(self.notes.clone())).drain_timeout(10 * MS);
+        let service = callee(self.notes.clone(), self.calls.clone());
+        let builder = Configuration::builder().serve_callbacks(service).drain_timeout(10 * MS);
         match &self.links {
             Links::Memory { network, .. } => {
                 builder.connector(network.clone()).nodes([ADDRESSES[link]]).connect_lazy()
@@ -140,6 +143,10 @@ async fn half_vanish(world: World, count: usize) -> Duration {
     let calls: Vec<_> = everybody.iter().map(call).collect();
     assert_eq!(server.stats().calls, 1 + count);
     assert_eq!(everybody.pending(), 1 + count);
+
+    // A request that is still queued when its connection breaks would fail with `Unavailable` instead.
+    let have_arrived = || world.calls.load(Relaxed) == 2 * count as u64;
+    crate::common::soon("both calls reach every client", 10 * SECOND, have_arrived).await;
 
     world.faults().set_both(Traffic::Drop);
     let start = Instant::now();
