@@ -190,8 +190,9 @@ async fn ordinary_load_is_never_rejected_and_reaches_every_node() {
 
         let grown = take_peak_mib().map(|peak| peak.saturating_sub(before));
         report(&what, &format!("{succeeded} succeeded, {rate:.0}/s, memory grown by at most {grown:?} MiB"));
-        // The guide allows 27 MiB for each of the three nodes, in addition to what the callers hold. The
-        // nodes also run in this process.
+        // In addition to what the callers hold, each of the three nodes may use 27 MiB: 16 for its queue, 3
+        // for requests being written, 4 for its window and 4 for one message. This assumes an idle machine,
+        // where round trips are too short for the window to grow.
         let allowed = 3 * 27 + ((count * len) >> 20) as u64;
         assert!(!is_soak() || grown.is_none_or(|grown| grown <= allowed), "{what}: {grown:?} MiB");
 
