@@ -155,10 +155,13 @@ async fn script(sim: Sim) {
 /// Keeps a host busy, because the simulator may deliver a message to an idle host a few milliseconds late.
 /// Otherwise, a node that the client's calls avoid would be idle, its latency probe would measure that extra
 /// delay, and G12 would allow recovery to wait for the next probe.
+///
+/// A message can be late by up to the interval of this timer, so the interval must be below the tolerance in
+/// [`compare`].
 fn keep_awake(node: &Host) {
     node.spawn(async {
         loop {
-            sleep(10 * MS).await;
+            sleep(MS).await;
         }
     });
 }
