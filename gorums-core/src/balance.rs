@@ -87,7 +87,8 @@ pub(crate) enum Outcome {
     Replied,
     /// The node returned an error, or was late and had not replied when the call ended.
     Failed,
-    /// The call ended before the request was late, which says nothing about the node.
+    /// There was no connection, or the call ended before the request was late. Neither says how well the node
+    /// handles requests.
     Abandoned,
 }
 

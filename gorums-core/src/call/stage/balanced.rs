@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::rank::Rank;
 use super::selection::{Order, Selection};
 use crate::balance::{Balancer, Candidate, LATE_MULTIPLE, Outcome, SharedBalancer, Turns};
+use crate::error::{Fault, NodeErrorKind};
 use crate::id::NodeId;
 use crate::util::ordered::sort_by_key;
 
@@ -96,12 +97,17 @@ impl BalancedCall {
         }
     }
 
-    /// Records a node's reply or error. Does nothing if the node was not asked.
-    pub(in crate::call) fn end_request(&mut self, index: usize, has_succeeded: bool) {
+    /// Records a node's reply, or its `fault`. Does nothing if the node was not asked.
+    pub(in crate::call) fn end_request(&mut self, index: usize, fault: Option<&Fault>) {
         let request = &mut self.requests[index];
         let Some(sent_at) = request.sent_at.take() else { return };
 
-        let outcome = if has_succeeded { Outcome::Replied } else { Outcome::Failed };
+        let outcome = match fault.map(|fault| &fault.kind) {
+            None => Outcome::Replied,
+            // A node without a connection already comes last. A penalty would outlast the outage (G12).
+            Some(NodeErrorKind::Unavailable) => Outcome::Abandoned,
+            Some(_) => Outcome::Failed,
+        };
         self.balancer.lock().end_request(request.node, sent_at, outcome, Instant::now());
     }
 
