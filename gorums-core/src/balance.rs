@@ -68,6 +68,8 @@ pub(crate) struct Candidate {
     pub(crate) id: NodeId,
     /// The network's round-trip time, or zero if it is unknown.
     pub(crate) round_trip: Duration,
+    /// How many streams have been opened to the node so far.
+    pub(crate) opened_streams: u64,
 }
 
 /// A candidate's position in the round robin.
@@ -87,8 +89,7 @@ pub(crate) enum Outcome {
     Replied,
     /// The node returned an error, or was late and had not replied when the call ended.
     Failed,
-    /// There was no connection, or the call ended before the request was late. Neither says how well the node
-    /// handles requests.
+    /// The call ended before the request was late, which says nothing about the node.
     Abandoned,
 }
 
@@ -125,6 +126,7 @@ impl Balancer {
         let mut healthy_latencies = SmallVec::<[Duration; 8]>::new();
         for candidate in candidates {
             let node = self.node(candidate.id, now);
+            node.forget_failures_if_reconnected(candidate.opened_streams);
             let latency = node.expected_latency(candidate.round_trip.saturating_add(handling_time), now);
 
             turns.push(Turn { id: candidate.id, weight: node.weight(latency), due_in: 0.0 });

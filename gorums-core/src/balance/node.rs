@@ -35,6 +35,8 @@ pub(super) struct NodeLoad {
     average_latency: Option<Duration>,
     pub(super) last_reply: Option<Reply>,
     failures_in_a_row: i32,
+    /// How many streams had been opened to the node when a call last considered it.
+    opened_streams: u64,
     /// When the node last replied or failed. Initially, when this entry was created.
     measured_at: Instant,
     pending_requests: u32,
@@ -50,6 +52,7 @@ impl NodeLoad {
             average_latency: None,
             last_reply: None,
             failures_in_a_row: 0,
+            opened_streams: 0,
             measured_at: now,
             pending_requests: 0,
             pending_start_sum: Duration::ZERO,
@@ -111,6 +114,15 @@ impl NodeLoad {
     pub(super) fn record_failure(&mut self, now: Instant) {
         self.failures_in_a_row = (self.failures_in_a_row + 1).min(MAX_FAILURES);
         self.measured_at = now;
+    }
+
+    /// Forgets the node's failures if a new stream has been opened to it. Otherwise, the nodes that reply first
+    /// after an outage would get the other nodes' turns until those failures expire (G12).
+    pub(super) fn forget_failures_if_reconnected(&mut self, opened_streams: u64) {
+        if opened_streams != self.opened_streams {
+            self.opened_streams = opened_streams;
+            self.failures_in_a_row = 0;
+        }
     }
 
     /// Forgets the node's latency and failures if they have expired. Returns whether they had expired.

@@ -13,7 +13,8 @@ struct Fixture {
 impl Fixture {
     fn new(round_trips: &[Duration]) -> Self {
         let ids = (1..).filter_map(NodeId::new);
-        let candidates = ids.zip(round_trips).map(|(id, &round_trip)| Candidate { id, round_trip }).collect();
+        let candidate = |(id, &round_trip)| Candidate { id, round_trip, opened_streams: 0 };
+        let candidates = ids.zip(round_trips).map(candidate).collect();
         let now = Instant::now();
         Self { balancer: Balancer::new(fastrand::Rng::with_seed(1), now), candidates, now }
     }
@@ -100,6 +101,23 @@ fn failing_node_is_avoided_until_its_failures_expire() {
 
     fixture.now += MEASUREMENT_LIFETIME + SWEEP_INTERVAL;
     assert_close(&fixture.count_choices(1), &[CALLS / 2; 2]);
+}
+
+#[test]
+fn new_stream_clears_earlier_failures_but_not_later_ones() {
+    let mut fixture = Fixture::new(&[MS; 2]);
+    let fail_repeatedly = |fixture: &mut Fixture| {
+        for _ in 0..10 {
+            fixture.request(0, Duration::ZERO, Outcome::Failed);
+        }
+    };
+
+    fail_repeatedly(&mut fixture);
+    fixture.candidates[0].opened_streams += 1;
+    assert_close(&fixture.count_choices(1), &[CALLS / 2; 2]);
+
+    fail_repeatedly(&mut fixture);
+    assert_close(&fixture.count_choices(1)[..1], &[CALLS / 100]);
 }
 
 #[test]

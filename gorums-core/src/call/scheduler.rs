@@ -150,12 +150,12 @@ impl Scheduler {
         }
     }
 
-    /// Records that an attempt has succeeded, or failed with `fault`, and cancels its timeout.
-    pub(super) fn end_attempt(&mut self, node: usize, fault: Option<&Fault>) {
+    /// Records that an attempt has ended, and cancels its timeout.
+    pub(super) fn end_attempt(&mut self, node: usize, has_succeeded: bool) {
         if let Some(stages) = &mut self.stages
             && let Hedge::Balanced(balanced) = &mut stages.hedge
         {
-            balanced.end_request(node, fault);
+            balanced.end_request(node, has_succeeded);
         }
 
         if let Some(node) = self.nodes.get_mut(&node) {

@@ -1,6 +1,7 @@
 //! G12: once a fault is over, gorums stops acting on what it observed during the fault. The `recovery`
 //! simulation covers many more faults.
 
+mod balanced;
 mod held_requests;
 mod outdated_rejections;
 mod tokens;

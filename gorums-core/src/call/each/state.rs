@@ -237,7 +237,7 @@ impl RunState {
             node.peer.record_client_result(fault.as_ref(), since);
         }
         if let Some(scheduler) = &mut *self.scheduler {
-            scheduler.end_attempt(target, fault.as_ref());
+            scheduler.end_attempt(target, fault.is_none());
         }
 
         let error = fault.map(|fault| node.error(fault));

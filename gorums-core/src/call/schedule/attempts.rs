@@ -73,7 +73,7 @@ impl Attempts {
         let target = reply.target;
         let fault = reply.result.as_ref().err();
 
-        self.scheduler.end_attempt(target.index(), fault);
+        self.scheduler.end_attempt(target.index(), fault.is_none());
 
         if fault.is_none() && self.scheduler.is_failover() {
             flight.node(target).counters().latency.forget_unanswered_failover();

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 use super::rank::Rank;
 use super::selection::{Order, Selection};
 use crate::balance::{Balancer, Candidate, LATE_MULTIPLE, Outcome, SharedBalancer, Turns};
-use crate::error::{Fault, NodeErrorKind};
 use crate::id::NodeId;
 use crate::util::ordered::sort_by_key;
 
@@ -58,7 +57,8 @@ impl BalancedCall {
             // Connecting measures the round-trip time, so the balancer can identify distant nodes without
             // sending them a request.
             rank.connect_if_idle();
-            let node = Candidate { id: *id, round_trip: rank.round_trip() };
+            let node =
+                Candidate { id: *id, round_trip: rank.round_trip(), opened_streams: rank.opened_streams() };
             requests.push(Request { node, sent_at: None });
         }
         Self { balancer, requests, round_started_at: now, deadline }
@@ -97,17 +97,12 @@ impl BalancedCall {
         }
     }
 
-    /// Records a node's reply, or its `fault`. Does nothing if the node was not asked.
-    pub(in crate::call) fn end_request(&mut self, index: usize, fault: Option<&Fault>) {
+    /// Records a node's reply or error. Does nothing if the node was not asked.
+    pub(in crate::call) fn end_request(&mut self, index: usize, has_succeeded: bool) {
         let request = &mut self.requests[index];
         let Some(sent_at) = request.sent_at.take() else { return };
 
-        let outcome = match fault.map(|fault| &fault.kind) {
-            None => Outcome::Replied,
-            // A node without a connection already comes last. A penalty would outlast the outage (G12).
-            Some(NodeErrorKind::Unavailable) => Outcome::Abandoned,
-            Some(_) => Outcome::Failed,
-        };
+        let outcome = if has_succeeded { Outcome::Replied } else { Outcome::Failed };
         self.balancer.lock().end_request(request.node, sent_at, outcome, Instant::now());
     }
 

@@ -44,6 +44,11 @@ impl<'a> Rank<'a> {
         self.latency.map_or(ping, |latency| ping.min(latency))
     }
 
+    /// Returns how many streams have been opened to the node, or zero for one of the user's own clients.
+    pub(super) fn opened_streams(&self) -> u64 {
+        self.node.map_or(0, |node| node.channel().endpoint().opened_stream_count())
+    }
+
     pub(super) fn connect_if_idle(&self) {
         if let Some(node) = self.node.filter(|node| node.state() == NodeState::Idle) {
             node.channel().request_connection();

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use gorums_core::testing::Cluster;
-use gorums_core::{Backoff, Configuration, MetadataMap, Next, NodeState, Server, ServerCall, Stage, Status};
+use gorums_core::{Backoff, Configuration, MetadataMap, Next, NodeState, Server, ServerCall, Status};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -49,27 +49,6 @@ async fn next_call_uses_renewed_token() {
         sleep(pause).await;
         tokens.send_replace(token(2));
         echo(&nodes, order_key).await.unwrap_or_else(|error| panic!("{pause:?}, {order_key}: {error}"));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn balanced_calls_use_every_node_after_renewal() {
-    let (mut cluster, _) = token_checking_cluster().await;
-    let tokens = watch::Sender::new(token(1));
-    let nodes = cluster.configure(|builder| builder.metadata_from(tokens.subscribe())).unwrap();
-    let call = || nodes.quorum_call(&ECHO, text("x")).staged(Stage::balanced()).majority();
-
-    for _ in 0..10 {
-        call().await.unwrap_err();
-    }
-
-    tokens.send_replace(token(2));
-    for _ in 0..10 {
-        call().await.unwrap();
-    }
-
-    for node in &nodes {
-        assert!(node.stats().latency.is_some(), "node {} has never replied", node.id());
     }
 }
 

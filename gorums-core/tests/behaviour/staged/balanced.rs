@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums_core::quorum::{Grid, gather};
-use gorums_core::{Clients, Code, Node, NodeId, Retry, Stage};
+use gorums_core::testing::Cluster;
+use gorums_core::{Clients, Code, Node, NodeId, Retry, Server, Stage};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Action, MS, Nodes, READ};
-use crate::common::{MINUTE, OnConfiguration, OnNode, SECOND};
+use crate::common::{ECHO, MINUTE, OnConfiguration, OnNode, SECOND, Test, text};
 
 const READ_TIME: Duration = Duration::from_millis(10);
 /// How long a call waits before asking all remaining nodes, if it has the default timeout or no timeout.
@@ -158,6 +159,29 @@ async fn replacing_failed_nodes_does_not_use_hedge_budget() {
     for _ in 0..10 {
         assert_eq!(time_call_to_node_1(&nodes, None).await, READ_TIME);
     }
+}
+
+/// Node 1 stays connected, but has no stream to spare for the order key.
+#[tokio::test(start_paused = true)]
+async fn node_that_cannot_open_the_order_keys_stream_is_avoided() {
+    let server = |id: NodeId| {
+        let max_streams = if id.get() == 1 { 1 } else { 2 };
+        Server::builder().add_service(Test::new(1)).max_streams(max_streams)
+    };
+    let mut cluster = Cluster::in_memory(3, server).await;
+    let nodes = cluster.configuration();
+    let limited = nodes.node(1).unwrap();
+
+    // After one attempt has failed, requests with this key fail immediately.
+    limited.rpc(&ECHO, text("x")).order_key(1).await.unwrap_err();
+
+    for _ in 0..100 {
+        let call = nodes.quorum_call(&ECHO, text("x")).order_key(1);
+        call.staged(Stage::balanced()).first().await.unwrap();
+    }
+
+    let requests = limited.stats().queue.offered;
+    assert!(requests <= 10, "node 1 was asked {requests} times");
 }
 
 #[tokio::test(start_paused = true)]

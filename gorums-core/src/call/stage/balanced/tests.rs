@@ -40,7 +40,7 @@ struct LastHedge {
 }
 
 fn candidate(index: usize) -> Candidate {
-    Candidate { id: NodeId::new(index as u32 + 1).unwrap(), round_trip: Duration::ZERO }
+    Candidate { id: NodeId::new(index as u32 + 1).unwrap(), round_trip: Duration::ZERO, opened_streams: 0 }
 }
 
 fn record_reply(balancer: &mut Balancer, node: Candidate, latency: Duration, now: Instant) {
