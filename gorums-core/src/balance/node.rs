@@ -35,7 +35,8 @@ pub(super) struct NodeLoad {
     average_latency: Option<Duration>,
     pub(super) last_reply: Option<Reply>,
     failures_in_a_row: i32,
-    /// How many streams had been opened to the node when a call last considered it.
+    /// The highest stream count that a call has reported. After an address change, the old and the new
+    /// configuration report different counts for the same node.
     opened_streams: u64,
     /// When the node last replied or failed. Initially, when this entry was created.
     measured_at: Instant,
@@ -119,7 +120,7 @@ impl NodeLoad {
     /// Forgets the node's failures if a new stream has been opened to it. Otherwise, the nodes that reply first
     /// after an outage would get the other nodes' turns until those failures expire (G12).
     pub(super) fn forget_failures_if_reconnected(&mut self, opened_streams: u64) {
-        if opened_streams != self.opened_streams {
+        if opened_streams > self.opened_streams {
             self.opened_streams = opened_streams;
             self.failures_in_a_row = 0;
         }

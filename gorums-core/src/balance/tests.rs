@@ -121,6 +121,21 @@ fn new_stream_clears_earlier_failures_but_not_later_ones() {
 }
 
 #[test]
+fn alternating_between_two_addresses_of_a_node_does_not_clear_its_failures() {
+    let mut fixture = Fixture::new(&[MS; 2]);
+    fixture.candidates[0].opened_streams = 2;
+    fixture.count_choices(1);
+    for _ in 0..10 {
+        fixture.request(0, Duration::ZERO, Outcome::Failed);
+    }
+
+    for opened_streams in [1, 2] {
+        fixture.candidates[0].opened_streams = opened_streams;
+        assert_close(&fixture.count_choices(1)[..1], &[CALLS / 100]);
+    }
+}
+
+#[test]
 fn unused_nodes_are_removed() {
     let mut fixture = Fixture::new(&[MS; 100]);
     fixture.count_choices(1);

@@ -32,7 +32,7 @@ pub(crate) struct Endpoint {
     pub(crate) demand: Notify,
     straggler_ledger: CachePadded<Mutex<Ledger>>,
     connectivity: watch::Sender<Connectivity>,
-    /// The number of streams that the node has accepted, across all order keys. Modified only while
+    /// The number of streams that have been opened to the node, across all order keys. Modified only while
     /// `connectivity` is locked.
     opened_streams: AtomicU64,
     order_keys: Mutex<OrderedMap<u8, OrderKeyState>>,
