@@ -117,8 +117,8 @@ impl NodeLoad {
         self.measured_at = now;
     }
 
-    /// Forgets the node's failures if a new stream has been opened to it. Otherwise, the nodes that reply first
-    /// after an outage would get the other nodes' turns until those failures expire (G12).
+    /// Forgets the node's failures if a new stream has been opened to it. Otherwise, the nodes that reply
+    /// first after an outage would get the other nodes' turns until those failures expire (G12).
     pub(super) fn forget_failures_if_reconnected(&mut self, opened_streams: u64) {
         if opened_streams > self.opened_streams {
             self.opened_streams = opened_streams;

@@ -113,8 +113,8 @@ impl Stage {
     /// Equal nodes take turns. A node gets fewer turns if it is slower, has more requests pending, or has
     /// just failed. A node whose network round trip takes longer than a call to the fastest nodes is left out
     /// until those become busy. Up to 2% of calls still go to such nodes, and measurements expire after about
-    /// 10 s, so a node that recovers gets its share again. Each new stream to a node, for any order key, clears
-    /// its failures.
+    /// 10 s, so a node that recovers gets its share again. Each new stream to a node, for any order key,
+    /// clears its failures.
     ///
     /// Each method is measured separately, from its balanced calls only. Related configurations share the
     /// measurements. With [`each`](crate::Each), the name of the function's type takes the place of the
