@@ -30,6 +30,8 @@ const SAME_RESULTS: &str = "G12 the same results";
 const SAME_LATENCY: &str = "G12 the same latency";
 /// The time within which G12 guarantees recovery.
 const SOON: Duration = Duration::from_secs(30);
+/// The time between two latency probes of a node, according to the guide's limits.md.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of calls within which G12 guarantees that latency recovers.
 const SOON_IN_CALLS: usize = 10;
 /// G12 guarantees that this many consecutive token renewals are tried immediately.
@@ -144,15 +146,17 @@ async fn script(sim: Sim) {
     }
 
     phase.set(Phase::Recovery);
-    sleep(SOON).await;
+    // The last latency probe before the comparison decides which nodes its calls ask.
+    sleep(SOON.saturating_sub(PROBE_INTERVAL)).await;
     nodes.iter().for_each(keep_awake);
+    sleep(PROBE_INTERVAL).await;
 
     phase.set(Phase::Comparison);
     sim.join_clients().await;
     verdict.take().deliver(&sim);
 }
 
-/// Keeps a host busy, because the simulator may deliver a message to an idle host a few milliseconds late.
+/// Keeps a host busy, because the simulator may deliver a message to an idle host up to 32 ms late.
 /// Otherwise, a node that the client's calls avoid would be idle, its latency probe would measure that extra
 /// delay, and G12 would allow recovery to wait for the next probe.
 ///
