@@ -19,9 +19,12 @@ use crate::{MS, SECOND};
 
 const SUCCEEDS: &str = "G2 a balanced call succeeds";
 const NO_OVERLOAD: &str = "hedges add little work";
-/// The limit on the work that a healthy cluster does, relative to the work that the calls need. Runs are
-/// short, so the hedges that a client wastes before it has any debt weigh heavily.
-const MAX_WORK_RATIO: f64 = 1.5;
+/// The limit on the work that a healthy cluster does, as a percentage of the work that the calls need. Runs
+/// are short, so the hedges that a client wastes before it has any debt weigh heavily.
+const MAX_WORK_PERCENT: u64 = 150;
+/// The same limit for the scans of new clients. A scan takes more than three times the average that the nodes
+/// report, and only a client with debt can tell that from a hung node, so a new client hedges each scan.
+const MAX_NEW_CLIENT_SCAN_PERCENT: u64 = 200;
 
 /// The nodes form a grid with rows of [`QUORUM`] nodes.
 const NODES: u32 = 6;
@@ -114,6 +117,14 @@ impl Plan {
         }
     }
 
+    /// Returns how much work a read of `millis` may cause on healthy nodes. Only the sum over all reads is
+    /// checked.
+    fn allowed_work(self, millis: u64) -> u64 {
+        let is_new_client_scan = self.has_new_clients && millis > self.read_millis;
+        let percent = if is_new_client_scan { MAX_NEW_CLIENT_SCAN_PERCENT } else { MAX_WORK_PERCENT };
+        QUORUM as u64 * millis * percent / 100
+    }
+
     /// Draws the pause between one client's calls. Unless the clients are quiet, they offer about half of the
     /// capacity that remains if one row of the grid is unusable.
     fn draw_pause(self) -> Duration {
@@ -130,10 +141,10 @@ impl Plan {
     }
 }
 
-/// The work that the clients' calls needed, and how many of them failed.
+/// The work that the clients' calls may cause, and how many of them failed.
 #[derive(Default)]
 struct Totals {
-    needed_work: Cell<u64>,
+    allowed_work: Cell<u64>,
     failures: Cell<usize>,
 }
 
@@ -182,10 +193,11 @@ async fn script(sim: Sim) {
     if totals.failures.get() > 0 {
         verdict.add(SUCCEEDS, format_args!("{} calls failed", totals.failures.get()));
     }
-    let in_millis = Duration::from_millis;
-    let work_ratio = in_millis(work.load(Relaxed)).div_duration_f64(in_millis(totals.needed_work.get()));
-    if !plan.has_hung_node && work_ratio > MAX_WORK_RATIO {
-        verdict.add(NO_OVERLOAD, format_args!("the nodes did {work_ratio:.2} times the needed work"));
+    let done = work.load(Relaxed);
+    let allowed = totals.allowed_work.get();
+    if !plan.has_hung_node && done > allowed {
+        verdict
+            .add(NO_OVERLOAD, format_args!("the nodes worked for {done} ms, but the limit is {allowed} ms"));
     }
     verdict.deliver(&sim);
 }
@@ -207,7 +219,7 @@ async fn run_client(host: &Host, plan: Plan, totals: &Totals) -> sim::Result {
         let nodes = if plan.has_new_clients { connect().unwrap() } else { nodes.clone() };
         let has_failed = !read(&nodes, plan, millis).await && millis > 0;
         totals.failures.set(totals.failures.get() + usize::from(has_failed));
-        totals.needed_work.set(totals.needed_work.get() + QUORUM as u64 * millis);
+        totals.allowed_work.set(totals.allowed_work.get() + plan.allowed_work(millis));
     };
     join_all(reads.into_iter().map(call)).await;
     Ok(())
