@@ -160,6 +160,10 @@ impl Reporter {
         }
 
         let has_slow_methods = !report.method_latencies.is_empty();
+        if self.has_slow_pace && timeout.is_some() {
+            // An overload has begun. The caller's idle time before that must not delay its reports.
+            self.schedule = None;
+        }
         self.has_slow_pace = has_slow_methods && timeout.is_none();
         timeout = timeout.or(has_slow_methods.then_some(SLOW_METHOD_PACE));
 
