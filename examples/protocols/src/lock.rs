@@ -82,6 +82,8 @@ pub struct Client {
     nodes: Configuration,
     id: u64,
     attempts: AtomicU64,
+    /// The number of attempts whose unlock a majority has acknowledged.
+    releases: AtomicU64,
 }
 
 impl Client {
@@ -92,7 +94,7 @@ impl Client {
 
     /// Creates a client for a reproducible test. No other client, past or present, may have the same id.
     pub fn with_id(nodes: Configuration, id: u64) -> Self {
-        Self { nodes, id, attempts: AtomicU64::new(0) }
+        Self { nodes, id, attempts: AtomicU64::new(0), releases: AtomicU64::new(0) }
     }
 
     /// Makes one attempt to acquire the lock. If it fails, try again after a random delay. While a node
@@ -108,7 +110,7 @@ impl Client {
 
         // Create the guard first, so that it also releases the grants of a failed or cancelled attempt.
         let grant = Grant { token, client: self.id, attempt, lease };
-        let mut guard = Guard { nodes: &self.nodes, grant, renewed: Instant::now(), is_released: false };
+        let mut guard = Guard { client: self, grant, renewed: Instant::now(), is_released: false };
         guard.request_lease().await?;
         Ok(guard)
     }
@@ -116,7 +118,8 @@ impl Client {
     /// Waits until a majority has handled the queued unlocks, and closes the configuration. Await this before
     /// the process exits. It cannot be called while a guard exists.
     ///
-    /// This gives up after a minute, or as soon as a majority is down. The remaining nodes get only the
+    /// There is nothing to wait for if every attempt ended with a successful [`Guard::release`]. Otherwise,
+    /// this gives up after a minute, or as soon as a majority is down. The remaining nodes get only the
     /// configuration's `drain_timeout`, and a node that misses its unlock stays locked until the lease
     /// expires.
     ///
@@ -124,7 +127,7 @@ impl Client {
     ///
     /// If you drop the future and exit, a node may stay locked until its lease expires.
     pub async fn close(self) {
-        if self.attempts.into_inner() > 0 {
+        if self.attempts.into_inner() > self.releases.into_inner() {
             // Token 0 is never granted, so this unlock does nothing but queue behind the earlier ones.
             let barrier = Grant { token: 0, client: self.id, attempt: 0, lease: Duration::ZERO };
             let call = self.nodes.unlock(barrier).order_key(LOCKS).essential(true);
@@ -141,7 +144,7 @@ impl Client {
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct Guard<'a> {
-    nodes: &'a Configuration,
+    client: &'a Client,
     grant: Grant,
     /// When the last successful `lock` call began. Each node started its lease after this time, so it is safe
     /// to measure the lease from here.
@@ -168,7 +171,7 @@ impl Guard<'_> {
     /// If the call fails or you drop the future, the previous lease still applies.
     pub async fn renew(&mut self) -> Result<(), Error> {
         // If this message is lost, the next renewal repeats it.
-        _ = self.nodes.confirm(self.grant).order_key(LOCKS).send();
+        _ = self.client.nodes.confirm(self.grant).order_key(LOCKS).send();
         self.request_lease().await
     }
 
@@ -181,12 +184,15 @@ impl Guard<'_> {
     pub async fn release(mut self) -> Result<(), QuorumError> {
         let result = self.unlock().majority().await;
         self.is_released = true;
+        if result.is_ok() {
+            self.client.releases.fetch_add(1, Ordering::Relaxed);
+        }
         result
     }
 
     async fn request_lease(&mut self) -> Result<(), Error> {
         let started = Instant::now();
-        self.nodes.lock(self.grant).order_key(LOCKS).essential(true).majority().await?;
+        self.client.nodes.lock(self.grant).order_key(LOCKS).essential(true).majority().await?;
 
         self.renewed = started;
         if self.remaining().is_zero() { Err(Error::Expired) } else { Ok(()) }
@@ -194,7 +200,7 @@ impl Guard<'_> {
 
     fn unlock(&self) -> QuorumCall<Grant, ()> {
         // A node that comes back within the timeout still gets the request.
-        let call = self.nodes.unlock(self.grant).order_key(LOCKS).uncancellable();
+        let call = self.client.nodes.unlock(self.grant).order_key(LOCKS).uncancellable();
         call.wait_for_ready(true).timeout(self.grant.lease.max(MIN_UNLOCK_TIMEOUT))
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use gorums::testing::Cluster;
+use gorums::testing::{Cluster, Traffic};
 use gorums::{Next, Server, ServerCall};
 use protocols::lock::{Client, Disk, Grant, Locks, LocksClient, LocksServer, Node};
 use test_support::{HOUR, MINUTE, SECOND};
@@ -108,6 +108,22 @@ async fn close_gives_up_on_disks_that_never_recover() {
     client.close().await;
 
     assert!(started.elapsed() < 2 * MINUTE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_after_a_release_waits_only_for_the_drain_timeout() {
+    let mut cluster = start(Duration::ZERO).await;
+    let nodes = cluster.configure(|builder| builder.drain_timeout(SECOND)).unwrap();
+    let client = Client::with_id(nodes, 1);
+    client.try_acquire(HOUR).await.unwrap().release().await.unwrap();
+    for id in 1..=3 {
+        cluster.faults(id).set_both(Traffic::Hold);
+    }
+
+    let started = Instant::now();
+    client.close().await;
+
+    assert!(started.elapsed() <= SECOND, "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
