@@ -149,7 +149,7 @@ def enable_tls(machine: Machine) -> None:
 
 def certificate_expiry(machine: Machine) -> int:
     page = machine.shell(r"exec 3<>/dev/tcp/127.0.0.1/8000; printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3; cat <&3")
-    [metric] = re.findall(r"storage_certificate\w+", (DEPLOY / "alerts.yaml").read_text())
+    [metric] = set(re.findall(r"storage_certificate\w+", (DEPLOY / "alerts.yaml").read_text()))
     [value] = re.findall(rf"^{metric} (\d+)", page, re.MULTILINE)
     return int(value)
 
