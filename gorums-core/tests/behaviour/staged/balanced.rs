@@ -10,7 +10,7 @@ use gorums_core::{Clients, Code, Node, NodeId, Retry, Server, Stage};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Action, MS, Nodes, READ};
-use crate::common::{ECHO, MINUTE, OnConfiguration, OnNode, SECOND, Test, text};
+use crate::common::{ECHO, MINUTE, OnConfiguration, OnNode, SECOND, Test, connect, text};
 
 const READ_TIME: Duration = Duration::from_millis(10);
 /// The longest delay of a first hedge with the default timeout. A call without a timeout waits just as long if
@@ -431,5 +431,25 @@ async fn recent_slow_calls_do_not_prevent_the_last_hedge() {
         nodes.set(1, Action::Hang);
 
         assert!(time_call_to_node_1(&nodes, Some(SECOND)).await < SECOND, "{slow_time:?}");
+    }
+}
+
+/// G2. The cancelled request makes every node report a slow method whose hedges are wasted.
+#[tokio::test(start_paused = true)]
+async fn another_callers_slow_request_does_not_prevent_a_hedge() {
+    for slow_time in [2 * SECOND, 30 * SECOND] {
+        let mut nodes = equal_nodes(3).await;
+        let other_caller = connect(&mut nodes.cluster).await;
+        set_all(&nodes, Action::Reply(slow_time));
+        let slow_call = other_caller.quorum_call(&READ, String::new()).all();
+        tokio::time::timeout(SECOND, slow_call).await.unwrap_err();
+        sleep(slow_time).await;
+
+        set_all(&nodes, Action::Reply(READ_TIME));
+        time_call_to_node_1(&nodes, Some(5 * SECOND)).await;
+        nodes.set(1, Action::Hang);
+
+        let elapsed = time_call_to_node_1(&nodes, Some(5 * SECOND)).await;
+        assert_eq!(elapsed, LAST_HEDGE_DELAY + READ_TIME, "{slow_time:?}");
     }
 }
