@@ -77,7 +77,10 @@ impl Peer {
     pub(super) fn record_client_result(&self, fault: Option<&Fault>, started: Instant) {
         match (self, fault) {
             (Self::Node(_), _) => {}
-            (Self::Client(_, client), None) => client.counters.latency.record_success(started.elapsed()),
+            (Self::Client(_, client), None) => {
+                let now = Instant::now();
+                client.counters.latency.record_success(now - started, now);
+            }
             (Self::Client(_, client), Some(fault)) => client.counters.record_failure(fault.kind.clone()),
         }
     }

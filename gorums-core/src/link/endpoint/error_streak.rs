@@ -17,34 +17,50 @@ pub(crate) struct ErrorStreak {
     /// The number of errors since the last reply, capped at `FAILING_STREAK`.
     length: AtomicU8,
     created: Instant,
-    /// When the last error arrived, in milliseconds since `created`.
-    last_error_millis: AtomicU64,
+    /// When the streak was last extended or ended, in nanoseconds since `created`.
+    changed_nanos: AtomicU64,
 }
 
 impl Default for ErrorStreak {
     fn default() -> Self {
-        Self { length: 0.into(), created: Instant::now(), last_error_millis: 0.into() }
+        Self { length: 0.into(), created: Instant::now(), changed_nanos: 0.into() }
     }
 }
 
 impl ErrorStreak {
-    /// Counts an error that the node is to blame for.
-    pub(crate) fn extend(&self) {
-        self.last_error_millis.store(self.created.elapsed().as_millis() as u64, Relaxed);
+    /// Counts an error that the node is to blame for, unless the streak has changed since its call started.
+    ///
+    /// Concurrent calls record their errors and replies in no particular order. If each error counted, a node
+    /// that fails a few requests of a large batch, or all of them for an instant, would seem to be failing.
+    pub(crate) fn extend(&self, call_started_at: Instant) {
+        if call_started_at < self.changed_at() {
+            return;
+        }
+
+        self.record_change(Instant::now());
         let increment = |length| (length < FAILING_STREAK).then(|| length + 1);
         let _ = self.length.fetch_update(Relaxed, Relaxed, increment);
     }
 
     /// Ends the streak, because the node has replied or may have restarted.
     #[inline]
-    pub(crate) fn end(&self) {
+    pub(crate) fn end(&self, now: Instant) {
+        self.record_change(now);
         self.length.store(0, Relaxed);
     }
 
     /// Returns whether the node is failing. The streak outlasts [`FAILING_PERIOD`], so a node that has not
     /// recovered by then is failing again after one error.
     pub(crate) fn is_failing(&self) -> bool {
-        let last_error = || self.created + Duration::from_millis(self.last_error_millis.load(Relaxed));
-        self.length.load(Relaxed) == FAILING_STREAK && last_error().elapsed() < FAILING_PERIOD
+        self.length.load(Relaxed) == FAILING_STREAK && self.changed_at().elapsed() < FAILING_PERIOD
+    }
+
+    fn changed_at(&self) -> Instant {
+        self.created + Duration::from_nanos(self.changed_nanos.load(Relaxed))
+    }
+
+    #[inline]
+    fn record_change(&self, now: Instant) {
+        self.changed_nanos.store((now - self.created).as_nanos() as u64, Relaxed);
     }
 }

@@ -61,13 +61,13 @@ impl LatencyAverage {
         Some(self.average.load(Relaxed)).filter(|nanos| *nanos > 0).map(Duration::from_nanos)
     }
 
-    /// Records the latency of a successful reply.
-    pub(crate) fn record_success(&self, latency: Duration) {
+    /// Records the latency of a successful reply that arrived at `now`.
+    pub(crate) fn record_success(&self, latency: Duration, now: Instant) {
         if self.is_being_probed.load(Relaxed) {
             self.end_probe(latency);
         }
         self.record(latency);
-        self.error_streak.end();
+        self.error_streak.end(now);
     }
 
     #[cold]
@@ -141,10 +141,10 @@ mod tests {
             latency.record(80 * MS);
 
             latency.begin_probe(Instant::now());
-            latency.record_success(reply);
+            latency.record_success(reply, Instant::now());
             assert_eq!(latency.average(), Some(average));
 
-            latency.record_success(Duration::ZERO);
+            latency.record_success(Duration::ZERO, Instant::now());
             assert_eq!(latency.average(), Some(average * 7 / 8));
         }
     }

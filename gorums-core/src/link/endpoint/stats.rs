@@ -140,14 +140,14 @@ impl Counters {
     pub(crate) fn record_connection(&self) {
         self.min_ping_nanos.store(0, Relaxed);
         self.latency.forget_unanswered_failover();
-        self.latency.error_streak.end();
+        self.latency.error_streak.end(Instant::now());
         self.connections_made.fetch_add(1, Relaxed);
     }
 
     /// Records the latency of a successful reply that arrived at `now`.
     #[inline]
     pub(crate) fn record_reply(&self, request: RequestStart, now: Instant) {
-        self.latency.record_success(self.measure(request, now));
+        self.latency.record_success(self.measure(request, now), now);
     }
 
     /// Records the latency of an error reply. This can only raise the average, because a handler that fails
@@ -201,13 +201,13 @@ impl Counters {
 
     /// Records that another node has replied to the request that this node last failed. The node is then to
     /// blame for its status, unless it only lacked the data, as a cache may.
-    pub(crate) fn record_reply_from_other_node(&self) {
+    pub(crate) fn record_reply_from_other_node(&self, call_started_at: Instant) {
         let is_uncounted = |kind: NodeErrorKind| {
             matches!(&kind, NodeErrorKind::Status(status) if status.code() != tonic::Code::NotFound)
                 && !kind.blames_node()
         };
         if self.last_error().is_some_and(is_uncounted) {
-            self.latency.error_streak.extend();
+            self.latency.error_streak.extend(call_started_at);
         }
     }
 

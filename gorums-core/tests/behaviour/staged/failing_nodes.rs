@@ -1,5 +1,8 @@
 //! Tests how error replies affect a node's rank. Node `n` replies after `n` milliseconds.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use gorums_core::{CallType, Code, Method, Stage};
 use tokio::time::sleep;
 
@@ -150,6 +153,53 @@ async fn occasional_errors_do_not_change_the_order() {
 
             assert_eq!(call(&nodes, kind).await, Some(1), "{kind:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_of_concurrent_errors_does_not_change_the_order() {
+    for kind in KINDS {
+        for code in [Code::Unavailable, Code::FailedPrecondition] {
+            let nodes = start().await;
+            nodes.cluster.faults(1).set_link(2 * MS, 1_000_000_000);
+            nodes.set(1, Action::FailWith(code));
+            join_all((0..2 * STREAK).map(|_| call(&nodes, kind))).await;
+
+            nodes.set(1, Action::Reply(Duration::ZERO));
+
+            assert_eq!(call(&nodes, kind).await, Some(1), "{kind:?}, {code:?}");
+        }
+    }
+}
+
+/// The errors count only when their calls end, which is after node 1 has replied to a later call.
+#[tokio::test(start_paused = true)]
+async fn errors_that_precede_a_reply_do_not_change_the_order() {
+    let nodes = start().await;
+    nodes.set(1, Action::FailWith(Code::FailedPrecondition));
+    nodes.set(2, Action::Reply(50 * MS));
+    let rejected = join_all((0..STREAK).map(|_| call(&nodes, Kind::After)));
+    let accepted = async {
+        sleep(10 * MS).await;
+        nodes.set(1, Action::Reply(MS));
+        call(&nodes, Kind::After).await
+    };
+    tokio::join!(rejected, accepted);
+
+    assert_eq!(call(&nodes, Kind::After).await, Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_fails_every_request_is_avoided_by_concurrent_callers() {
+    const CALLERS: usize = 10;
+    for kind in KINDS {
+        let nodes = start().await;
+        nodes.set(1, Action::FailWith(Code::Unavailable));
+        for _ in 0..STREAK {
+            join_all((0..CALLERS).map(|_| call(&nodes, kind))).await;
+        }
+
+        assert_eq!(requests_to_nearest(&nodes, kind).await, 0, "{kind:?}");
     }
 }
 

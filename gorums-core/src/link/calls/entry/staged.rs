@@ -144,7 +144,7 @@ impl Entry {
 
         for (node, record) in self.target_channels().iter().zip(&self.records) {
             if record.progress == Progress::Failed {
-                node.endpoint.counters.record_reply_from_other_node();
+                node.endpoint.counters.record_reply_from_other_node(self.start_times.call_started_at);
             }
         }
     }
