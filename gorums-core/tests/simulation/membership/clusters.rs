@@ -278,26 +278,36 @@ impl World {
 
         // The client does not trust a lone reply if the view in that reply lists the other two seeds, which
         // do not respond, at different addresses from the ones that the client dialed.
-        let is_doubtful = listed.clone().any(|host| {
+        let is_doubtful_reply = |host: &Host, replying_place: u32| {
             let view = host.saved();
             let members: BTreeMap<_, _> =
                 view.members().chain(view.next_members()).map(|(id, address)| (id.get(), address)).collect();
             let is_elsewhere = |(id, place): &(u32, u32)| {
-                listed.clone().all(|host| !host.places.contains(place))
+                *place != replying_place
                     && members.contains_key(id)
                     && members.values().all(|known| *known != address(*place))
             };
-            (1..).zip(list).filter(is_elsewhere).count() == 2
-        });
+            listed.clone().count() == 1 && (1..).zip(list).filter(is_elsewhere).count() == 2
+        };
+
+        // A host that listens on two of the addresses replies only on the one that connects first.
+        let mut doubts = Vec::new();
+        for host in listed.clone() {
+            let places = host.places.iter().filter(|place| list.contains(place));
+            doubts.extend(places.map(|place| is_doubtful_reply(host, *place)));
+        }
+        let may_be_doubtful = doubts.contains(&true);
+        let is_doubtful = may_be_doubtful && !doubts.contains(&false);
 
         let result = self.members(list).refresh().await;
         let is_refused = result
             .as_ref()
             .is_err_and(|error| matches!(error.reason(), Some(gorums::quorum::Reason::Other(_))));
-        expect(
-            is_refused == (is_mixed || is_doubtful),
-            &format!("a seed list is rejected if and only if it is mixed or doubtful: {result:?}"),
-        );
+        if is_refused {
+            expect(is_mixed || may_be_doubtful, &format!("a rejected list is mixed or doubtful: {result:?}"));
+        } else {
+            expect(!is_mixed && !is_doubtful, &format!("a mixed or doubtful list is rejected: {result:?}"));
+        }
 
         sim::count("doubtful list", is_doubtful.into());
         if is_mixed {
