@@ -1,0 +1,3 @@
+fn main() -> Result<(), gorums_gen::Error> {
+    gorums_gen::configure().compile_protos(&["replica.proto"], &["."])
+}
