@@ -7,6 +7,7 @@ mod arguments;
 mod attributes;
 mod builtin;
 mod conditions;
+mod default_body;
 mod errors;
 mod generics;
 mod parse;

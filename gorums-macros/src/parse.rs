@@ -11,6 +11,7 @@ use syn::{ItemTrait, TraitItem, TraitItemFn};
 use crate::arguments::{Arguments, CodecChoice, is_proto_name};
 use crate::attributes;
 use crate::builtin::Builtin;
+use crate::default_body::rebind_arguments;
 use crate::errors::Errors;
 use crate::generics;
 use crate::recovery;
@@ -170,10 +171,7 @@ fn declared(
     if let Output::Own(output) = &signature.output {
         declared.output = Some(output.to_token_stream());
     }
-    declared.default = function
-        .default
-        .as_ref()
-        .map(|block| (function.sig.inputs.to_token_stream(), block.to_token_stream()));
+    declared.default = function.default.as_ref().map(|body| rebind_arguments(&function.sig, body));
     declared.generics = generics::needed_by(&quote!(#request, #response, #codec), generics);
     declared
 }

@@ -45,7 +45,7 @@ pub struct Signature {
     pub arguments: Vec<(Ident, TokenStream)>,
     /// The return type, if it is an alias or has a custom error type.
     pub output: Option<TokenStream>,
-    /// The default implementation: its parameters as written, including `&self`, and its body.
+    /// The default implementation: its parameters, including `&self`, and the body of its `async move` block.
     pub default: Option<(TokenStream, TokenStream)>,
     /// The trait's type parameters that are needed to call this method.
     pub generics: Generics,

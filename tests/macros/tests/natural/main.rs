@@ -4,6 +4,7 @@
 
 mod argument_names;
 mod arguments;
+mod default_bodies;
 mod errors;
 mod parallel;
 mod traits;
