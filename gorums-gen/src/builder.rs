@@ -118,8 +118,9 @@ impl Builder {
     /// fields and an enum that does not start at 0. Whether repeated enums are packed may differ from what
     /// the file says; every protobuf implementation reads both forms.
     ///
-    /// Three rare constructs also require `protoc`: reserved names that are not identifiers, surrogate pairs
-    /// in `\u` escapes, and `MessageSet` numbers above the field number limit.
+    /// A few rare constructs also require `protoc`: reserved names that are not identifiers, surrogate pairs
+    /// in `\u` escapes, `MessageSet` numbers above the field number limit, a list in an option that is not
+    /// preceded by a colon, and a field whose type is named `map`.
     pub fn compile_protos(
         self,
         protos: &[impl AsRef<Path>],
