@@ -3,7 +3,8 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use tokio::net::{TcpListener, TcpSocket, lookup_host};
+use gorums::TcpConnector;
+use tokio::net::{TcpListener, TcpSocket};
 
 /// The listen backlog, which the operating system caps at its own maximum. It is set here because gorums
 /// cannot raise it on Windows once the socket is listening.
@@ -30,7 +31,7 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
     }
 
     let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "could not resolve to any address");
-    for resolved in lookup_host(address).await? {
+    for resolved in TcpConnector::resolve(address).await? {
         match listen(resolved) {
             Ok(listener) => return Ok(listener),
             Err(error) => last_error = error,

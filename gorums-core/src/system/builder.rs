@@ -18,6 +18,7 @@ use crate::system::current::Current;
 use crate::system::loopback;
 #[cfg(feature = "testing")]
 use crate::transport::Connector;
+use crate::transport::TcpConnector;
 #[cfg(feature = "_tls")]
 use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, ServerTls};
 
@@ -143,7 +144,9 @@ impl SystemBuilder {
     pub async fn bind(self) -> Result<BoundSystem, SystemError> {
         let own = self.own_member()?;
         let address = self.listen.as_ref().unwrap_or(&own.address).clone();
-        let incoming = TcpIncoming::bind(&address, &address).await?;
+        let resolved =
+            TcpConnector::resolve(&address).await.map_err(|error| ServerError::bind(&address, error))?;
+        let incoming = TcpIncoming::bind(resolved.as_slice(), &address).await?;
         if self.listen.is_none() {
             loopback::warn_if_unintended(&address, incoming.address());
         }

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use self::lookup::Lookup;
+use self::lookup::{Lookup, ask_system_resolver};
 use crate::id::NodeId;
 use crate::transport::{TransportError, TransportOptions};
 use crate::util::ordered::sort_by_key;
@@ -110,6 +110,31 @@ where
 /// ```
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpConnector;
+
+impl TcpConnector {
+    /// Resolves a `host:port` address, as gorums does when it dials a node.
+    ///
+    /// Unlike Tokio and the standard library, this accepts an IPv6 address whose zone is an interface name. Use it
+    /// to bind a server to such an address:
+    ///
+    /// ```no_run
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let addresses = gorums::TcpConnector::resolve("[fe80::1%eth0]:8080").await?;
+    /// let server = gorums::Server::builder().bind(addresses.as_slice()).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address is invalid, or if its host or zone is unknown.
+    ///
+    /// # Cancel safety
+    ///
+    /// This function is cancel safe.
+    pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+        ask_system_resolver(address).await
+    }
+}
 
 impl Connector for TcpConnector {
     fn connect(&self, address: Arc<str>) -> BoxFuture<'static, io::Result<BoxedIo>> {

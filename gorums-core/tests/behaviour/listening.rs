@@ -27,6 +27,17 @@ async fn bind_rejects_an_empty_list_of_addresses() {
     assert_eq!(source.kind(), io::ErrorKind::InvalidInput);
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn system_binds_an_address_whose_zone_is_an_interface_name() {
+    let system = gorums_core::System::builder().own(1).nodes(["[::1%lo]:1"]).listen("[::1%lo]:0");
+
+    let result = system.bind().await.map(drop);
+
+    // A host without IPv6 cannot bind this address, however it is written.
+    assert_eq!(result.is_ok(), TcpListener::bind("[::1%1]:0").is_ok(), "{result:?}");
+}
+
 /// On Linux, the `hostile` tests check the listen backlog instead, because they can read the kernel's limit
 /// there.
 #[cfg(windows)]

@@ -35,6 +35,9 @@ impl ServerBuilder {
     /// # Ok(()) }
     /// ```
     ///
+    /// If the address may have an IPv6 zone that is an interface name, pass the result of
+    /// [`TcpConnector::resolve`](crate::TcpConnector::resolve).
+    ///
     /// # Errors
     ///
     /// [`ServerError::Bind`] if the server cannot listen on this address.

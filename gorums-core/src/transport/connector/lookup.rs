@@ -37,7 +37,7 @@ enum State {
 
 impl Default for Lookup {
     fn default() -> Self {
-        Self::new(|name| Box::pin(ask_system_resolver(name)))
+        Self::new(|name| Box::pin(async move { ask_system_resolver(&name).await }))
     }
 }
 
@@ -87,11 +87,10 @@ impl Lookup {
 }
 
 /// Resolves a `host:port` address.
-///
-/// The standard library removes the brackets around a host only if it can parse the address itself, which it
-/// cannot if the zone is a name, as in `[fe80::1%eth0]:80`.
-async fn ask_system_resolver(address: String) -> io::Result<Vec<SocketAddr>> {
-    let Some((host, port)) = split_bracketed(&address) else {
+pub(super) async fn ask_system_resolver(address: &str) -> io::Result<Vec<SocketAddr>> {
+    // The standard library removes the brackets around a host only if it can parse the address itself, which
+    // it cannot if the zone is a name.
+    let Some((host, port)) = split_bracketed(address) else {
         return Ok(lookup_host(address).await?.collect());
     };
 
