@@ -7,6 +7,7 @@ mod connection;
 mod open;
 pub(crate) mod redial;
 mod renewal;
+mod slots;
 mod stream;
 
 use std::future::{pending, poll_fn, ready};

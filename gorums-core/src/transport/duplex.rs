@@ -1,7 +1,6 @@
 //! An HTTP/2 stream that carries batches of bytes in both directions. The data travels in [lean
 //! frames](super::lean) if both ends support them.
 
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -110,17 +109,6 @@ impl Duplex {
     pub(crate) fn traced(mut self, name: Option<&http::HeaderValue>, end: crate::id::Initiator) -> Self {
         self.tap = name.and_then(|name| crate::probe::tap(name.as_bytes(), end));
         self
-    }
-
-    /// Waits until `h2` has opened this stream, or the stream has failed. This does not wait for the server
-    /// to accept it.
-    ///
-    /// `h2` assigns send capacity only to open streams. Its `SendRequest::ready` cannot be used instead,
-    /// because it overlooks a stream that was requested while earlier ones were still opening.
-    pub(crate) async fn wait_until_open(&mut self) {
-        // Ignore an error, because reading the stream reports a more specific one.
-        let _ = poll_fn(|cx| self.sink.poll_room(cx, 0, 1)).await;
-        self.sink.release_reserved_capacity();
     }
 
     /// Decides whether lean frames or HTTP/2 frames carry the data. Call this after the peer's settings have

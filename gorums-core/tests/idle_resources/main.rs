@@ -250,6 +250,7 @@ async fn runtime_goes_idle_after_every_kind_of_work() {
 
     grpc::stalled_calls(&mut violations).await;
     peers::churn(&mut violations).await;
+    peers::excess_order_key(&mut violations).await;
     shutdown::check_all(&mut violations).await;
 
     assert!(violations.0.is_empty(), "{:#?}", violations.0);

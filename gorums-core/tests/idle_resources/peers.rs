@@ -67,6 +67,20 @@ pub async fn churn(violations: &mut Violations) {
     .await;
 }
 
+/// A key beyond the server's stream limit keeps trying to open its stream for as long as its client lives.
+pub async fn excess_order_key(violations: &mut Violations) {
+    let world = World::new(Server::builder().max_streams(1));
+    let nodes = world.client().connect().await.unwrap();
+    nodes.with_options(CallOptions::new().order_key(1)).read(0).all().await.unwrap_err();
+    sleep(60 * SECOND).await;
+
+    let idle = live_bytes();
+    sleep(600 * SECOND).await;
+
+    violations.check_heap("an excess order key", idle, KEPT_BYTES);
+    world.system.stop().await.unwrap();
+}
+
 /// Runs `work` with a few peers to trigger all one-time allocations. Then runs it with many more, and checks
 /// the memory and wake-ups that remain afterwards.
 async fn after(

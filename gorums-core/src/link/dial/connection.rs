@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::error::Source;
 use crate::link::dial::claims::ServerClaim;
+use crate::link::dial::slots::StreamSlots;
 use crate::link::pool::MetadataSnapshot;
 use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
@@ -37,6 +38,7 @@ pub(super) struct SharedConnectionState {
     pub(super) retire_signal: CancellationToken,
     /// Tracks the streams of order keys other than 0, which keep the connection open.
     pub(super) secondary_streams: TaskTracker,
+    pub(super) stream_slots: StreamSlots,
     /// The error that caused the connection to be aborted.
     pub(super) failure: OnceLock<Source>,
     /// Reserves this connection's server for the node, so that no call counts the server twice. Released when

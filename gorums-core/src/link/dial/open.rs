@@ -188,20 +188,16 @@ impl Opener {
             self.main_connection.changed().await.map_err(|_| TransportError::Ended)?;
         };
 
-        let role = Role::Secondary { _token: shared.secondary_streams.token() };
+        let token = shared.secondary_streams.token();
         let limit = self.channel.pool().options().connect_timeout;
+
+        // The main stream counts towards the server's limit too.
+        let slot = timeout(limit, shared.stream_slots.acquire(streams.limit().saturating_sub(1))).await;
+        let slot = slot.map_err(|_| TransportError::NoMoreStreams(limit))?;
+        let role = Role::Secondary { _token: token, _slot: slot };
+
         let expected_server = self.node.listing.expected_server_name();
         let mut duplex = self.send_open_request(&mut streams, expected_server)?;
-
-        // `h2` queues a stream that exceeds the server's limit until another stream ends. Count the streams
-        // after sending the request, so that the count includes all that are queued ahead of this one.
-        let count_with_main = shared.secondary_streams.len() + 1;
-        if count_with_main > streams.limit() {
-            timeout(limit, duplex.wait_until_open())
-                .await
-                .map_err(|_| TransportError::NoMoreStreams(limit))?;
-        }
-
         let headers = accepted(&mut duplex, None, limit).await?;
 
         let permit = self.acquire_permit(&shared)?;

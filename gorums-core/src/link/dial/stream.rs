@@ -18,6 +18,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::link::calls::entry::Entry;
 use crate::link::dial::connection::{Connection, SharedConnectionState};
+use crate::link::dial::slots::StreamSlot;
 use crate::link::router::serving::Handling;
 use crate::link::stream::driver::{Driver, End};
 use crate::link::stream::network::Network;
@@ -39,7 +40,7 @@ pub(super) enum Role {
     /// server is expected to have.
     Main(Connection, NodeName),
     /// The stream for any other order key, which keeps the connection open.
-    Secondary { _token: TaskTrackerToken },
+    Secondary { _token: TaskTrackerToken, _slot: StreamSlot },
 }
 
 impl DialledStream {
