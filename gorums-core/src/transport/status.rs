@@ -6,9 +6,9 @@ use tonic::{Code, Status};
 use crate::transport::hop::Hop;
 use crate::wire;
 
-/// The maximum size of the status headers for a direct connection to a Rust client.
+/// The maximum size of the headers for a direct connection to a Rust client.
 const MAX_DIRECT: usize = 60 << 10;
-/// The maximum size of the status headers for any other peer. nginx accepts 4 KiB by default.
+/// The maximum size of the headers for any other peer. nginx accepts 4 KiB by default.
 const MAX_PROXIED: usize = 3 << 10;
 const DETAILS: &str = "grpc-status-details-bin";
 
@@ -19,10 +19,14 @@ pub(crate) fn grpc_response() -> Response<()> {
     response
 }
 
+/// Returns how many bytes of headers or trailers the `hop` is sure to accept.
+pub(crate) fn header_limit(hop: &Hop) -> usize {
+    if hop.is_rust_node() { MAX_DIRECT } else { MAX_PROXIED }
+}
+
 /// Adds a status to `headers`. If the peer would reject it as too large, it is truncated and marked as such.
 pub(crate) fn write_status(status: &Status, hop: &Hop, headers: &mut HeaderMap) {
-    let limit = if hop.is_rust_node() { MAX_DIRECT } else { MAX_PROXIED };
-    write_status_within(status, limit, headers);
+    write_status_within(status, header_limit(hop), headers);
 }
 
 /// Adds a status to `headers`, using at most `limit` bytes. Returns whether the whole status was added.

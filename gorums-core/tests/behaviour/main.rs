@@ -47,6 +47,7 @@ mod lagging;
 mod lean;
 mod limit_memory;
 mod listening;
+mod load_header;
 mod local;
 mod many_replies;
 mod membership;

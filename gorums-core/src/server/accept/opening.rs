@@ -6,10 +6,11 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use tonic::Status;
 
 use crate::peer::identity::ServerIdentity;
-use crate::transport::{Hop, announces, grpc_response, offered_features, write_status};
+use crate::transport::{Hop, announces, grpc_response, header_limit, offered_features, write_status};
 use crate::wire::{self, LoadReport};
 
-/// Builds the response that accepts a stream, given the stream's `request` headers.
+/// Builds the response that accepts a stream, given the stream's `request` headers. It includes the `load`
+/// report only if the caller understands it, and it fits.
 pub(crate) fn accepted(
     request: &HeaderMap,
     hop: &Hop,
@@ -21,14 +22,17 @@ pub(crate) fn accepted(
     headers.insert(wire::ACCEPTED, HeaderValue::from(1));
     server.write(headers);
 
-    if let Some(load) = load.to_header().filter(|_| announces(request, wire::FEATURE_BACKLOG)) {
-        headers.insert(wire::LOAD_HEADER, load);
-    }
-
     // Accept the stream despite its unsupported compression, because the client may still send uncompressed
     // messages.
     if wire::compression(request).is_some() {
         headers.insert(wire::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+    }
+
+    if let Some(load) = load.to_header().filter(|_| announces(request, wire::FEATURE_BACKLOG)) {
+        headers.insert(wire::LOAD_HEADER, load);
+        if wire::metadata_size(headers) > header_limit(hop) {
+            headers.remove(wire::LOAD_HEADER);
+        }
     }
 
     response

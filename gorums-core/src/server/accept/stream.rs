@@ -79,7 +79,10 @@ impl NodeStream {
         }
 
         let (load, _) = server.services.overloads.report(Instant::now());
-        let duplex = respond(opening::accepted(&headers, &origin.hop, server.registry.identity(), &load))?;
+        let response = opening::accepted(&headers, &origin.hop, server.registry.identity(), &load);
+        // A report that is not in the headers follows in the stream.
+        let reported = response.headers().contains_key(wire::LOAD_HEADER).then_some(load).unwrap_or_default();
+        let duplex = respond(response)?;
 
         let peer = Peer {
             address: origin.address,
@@ -106,7 +109,7 @@ impl NodeStream {
 
         let dispatcher = Dispatcher::new(server.services.clone(), session.clone())
             .after(after)
-            .reported(load)
+            .reported(reported)
             .with_expired_requests(fence.expired_requests());
         let passed = dispatcher.dispatched();
 
