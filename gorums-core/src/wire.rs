@@ -6,6 +6,7 @@
 //! the `grpc-timeout` metadata entry, and a stream may use any feature that both ends advertise in the
 //! [`FEATURES`] header.
 
+mod cancel;
 mod envelope;
 mod error_info;
 mod load;
@@ -15,6 +16,7 @@ pub(crate) mod signal;
 mod status;
 mod timeout;
 
+pub(crate) use self::cancel::CancelReason;
 pub use self::envelope::{DecodeError, Entry, Envelope};
 pub(crate) use self::envelope::{Outline, encode, encode_status, restamp};
 pub(crate) use self::error_info::{AMBIGUOUS, ErrorInfo, MAY_HAVE_RUN};

@@ -101,6 +101,12 @@ impl NodeErrorKind {
         }
     }
 
+    /// Returns whether the node answered with an error, other than saying that it lacks the data, as a healthy
+    /// cache may.
+    pub(crate) fn is_rejection(&self) -> bool {
+        matches!(self, Self::Status(status) if status.code() != Code::NotFound) || self.blames_node()
+    }
+
     /// Returns whether a request that was sent and then failed this way may have taken effect.
     pub(crate) fn may_have_run(&self) -> bool {
         match self {

@@ -1,5 +1,6 @@
 //! The state that all channels of a node share: its id, address, connectivity and counters.
 
+mod dial_time;
 pub(crate) mod error_streak;
 pub(crate) mod latency;
 pub(crate) mod ledger;

@@ -20,8 +20,8 @@ use crate::link::ids::Epoch;
 use crate::link::outbox::overdue::{BatchAge, GiveWay, GivenWay};
 use crate::link::queue::Buffer;
 use crate::util::sync::Mutex;
-use crate::wire;
 use crate::wire::signal::Signal;
+use crate::wire::{self, CancelReason};
 
 /// The maximum number of cancellations that can wait for the peer's headers. Beyond that, cancelled requests
 /// run until their deadlines. The limit is needed because a Go node that never replies never sends headers
@@ -66,7 +66,7 @@ struct OutboxState {
     /// Whether the peer understands cancellations; `None` until its headers arrive.
     supports_cancel: Option<bool>,
     /// The requests that were cancelled before the peer's headers arrived.
-    deferred_cancellations: Vec<MessageId>,
+    deferred_cancellations: Vec<(MessageId, CancelReason)>,
 }
 
 impl Outbox {
@@ -193,22 +193,22 @@ impl Outbox {
         let deferred = mem::take(&mut state.deferred_cancellations);
         drop(state);
 
-        for id in deferred {
-            self.cancel(id);
+        for (id, reason) in deferred {
+            self.cancel(id, reason);
         }
     }
 
     /// Asks the peer to stop working on a request. The cancellation is deferred until the peer is known to
     /// support it.
-    pub(crate) fn cancel(&self, id: MessageId) {
+    pub(crate) fn cancel(&self, id: MessageId, reason: CancelReason) {
         let mut state = self.state.lock();
         match state.supports_cancel {
             Some(true) => {
                 drop(state);
-                self.push_control(id, wire::CANCEL);
+                self.push(|buf| reason.write(id.to_wire(), buf));
             }
             None if state.deferred_cancellations.len() < MAX_DEFERRED_CANCELLATIONS => {
-                state.deferred_cancellations.push(id);
+                state.deferred_cancellations.push((id, reason));
             }
             Some(false) | None => {}
         }
@@ -216,7 +216,7 @@ impl Outbox {
 
     /// Discards a cancellation that is still waiting for the peer's headers.
     pub(crate) fn forget_deferred_cancellation(&self, id: MessageId) {
-        self.state.lock().deferred_cancellations.retain(|deferred| *deferred != id);
+        self.state.lock().deferred_cancellations.retain(|(deferred, _)| *deferred != id);
     }
 
     /// Returns the number of bytes waiting to be written.

@@ -40,7 +40,7 @@ use crate::id::{Initiator, MessageId};
 use crate::link::channel::Channel;
 use crate::link::outbox::Outbox;
 use crate::transport::announces;
-use crate::wire::{self, DecodeError, LoadReport, Message};
+use crate::wire::{self, CancelReason, DecodeError, LoadReport, Message};
 
 /// Routes the messages of one stream. Replies go to their calls without blocking; requests are queued for
 /// their handlers.
@@ -176,7 +176,9 @@ impl MessageRouter {
     #[cold]
     pub(crate) fn try_handle_control(&mut self, message: &Message<'_>) -> bool {
         match message.method() {
-            wire::CANCEL => self.cancel(MessageId::from_wire(message.id())),
+            wire::CANCEL => {
+                self.cancel(MessageId::from_wire(message.id()), CancelReason::read(&message.payload()))
+            }
             // Ignore the peer's retirement while discarding requests, because a confirmation would wrongly
             // tell the peer that all of its requests were accepted.
             wire::RETIRE if self.dropped_request_bytes.is_some() => {}
@@ -191,12 +193,12 @@ impl MessageRouter {
     }
 
     /// Cancels one of the peer's requests, because its caller has stopped waiting.
-    fn cancel(&mut self, id: MessageId) {
+    fn cancel(&mut self, id: MessageId, reason: CancelReason) {
         if let Some(flow) = self.outbox.flows().get(id.sequence()) {
             flow.cancel();
         }
         if let Some(dispatcher) = &mut self.dispatcher {
-            dispatcher.cancel(id);
+            dispatcher.cancel(id, reason);
         }
     }
 

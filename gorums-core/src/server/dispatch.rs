@@ -46,7 +46,7 @@ use crate::server::overload::reporter::Reporter;
 use crate::server::peers::fence::ExpiredRequests;
 use crate::server::session::Session;
 use crate::server::session::drain::DrainHold;
-use crate::wire::{LoadReport, Message};
+use crate::wire::{CancelReason, LoadReport, Message};
 
 pub(crate) struct Dispatcher {
     handover: StreamHandover,
@@ -220,12 +220,17 @@ impl Dispatch for Dispatcher {
         is_waiting
     }
 
-    fn cancel(&mut self, id: MessageId) {
+    fn cancel(&mut self, id: MessageId, reason: CancelReason) {
         let others = self.waiting.len().saturating_sub(1);
-        let was_waiting =
-            self.waiting.cancel(id, |request| self.reporter.record_loss(request, Instant::now(), others));
+        let record_loss = |request: &Request| {
+            if reason == CancelReason::Abandoned {
+                self.reporter.record_loss(request, Instant::now(), others);
+            }
+        };
+
+        let was_waiting = self.waiting.cancel(id, record_loss);
         if !was_waiting {
-            self.session.cancellations.cancel(id);
+            self.session.cancellations.cancel(id, reason);
         }
     }
 

@@ -9,5 +9,6 @@ mod failover;
 mod intercepted;
 mod measurements;
 mod rounds;
+mod slow_dials;
 mod stages;
 mod termination;

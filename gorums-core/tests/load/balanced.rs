@@ -2,6 +2,7 @@
 //! test with twelve shapes.
 #![allow(clippy::print_stdout, reason = "`--nocapture` shows the measured figures")]
 
+mod loads;
 mod replicas;
 
 use std::time::Duration;
@@ -16,7 +17,7 @@ const QUICK_SHAPE: Shape = Shape { needed: 2, nodes: 5, clients: 10 };
 /// The quick shape for rare requests. One client sees all of them, and has many nodes to send them to.
 const ONE_CLIENT: Shape = Shape { needed: 1, nodes: 7, clients: 1 };
 
-/// The hedge budget alone allows 1.05 reads per needed reply. The extra margin covers the hedges that each
+/// The repayment of the debt alone allows 1.05 reads per needed reply. The extra margin covers the hedges that each
 /// client wastes before it has any debt.
 const MAX_READS_PER_NEEDED_REPLY: f64 = 1.15;
 
@@ -195,8 +196,8 @@ async fn rare_scans_cause_no_overload(shape: Shape) {
 
     let run = Replicas::new(shape).await.with_reads(reads).offer(Choice::Balanced, rate, 150 * SECOND).await;
 
-    // The bound keeps the load within 90% of the capacity. The extra work can exceed the budget's 5%,
-    // which does not count a hedge that wins against a node that has already begun the scan.
+    // The bound keeps the load within 90% of the capacity. The extra work can exceed the 5% that the debt allows,
+    // because the debt does not count a hedge that wins against a node that has already begun the scan.
     let extra_load = run.reads_per_row() / shape.needed as f64;
     println!("{shape:?}: {extra_load:.2} times the needed work");
     assert_eq!(run.failures(), 0, "{shape:?}");

@@ -76,6 +76,8 @@ struct Plan {
     has_hung_node: bool,
     /// Whether each call comes from a new configuration, which has measured nothing.
     has_new_clients: bool,
+    /// Whether the calls use `balanced_after`, with a delay for each kind of read.
+    has_stated_delays: bool,
 }
 
 impl Plan {
@@ -90,10 +92,11 @@ impl Plan {
             has_timeout: chance(0.7),
             has_hung_node: chance(0.5),
             has_new_clients: chance(0.2),
+            has_stated_delays: chance(0.3),
         }
     }
 
-    fn states(self) -> [(&'static str, bool); 8] {
+    fn states(self) -> [(&'static str, bool); 9] {
         [
             ("a slow method", self.read_millis > 1_000),
             ("scans", self.has_scans),
@@ -103,6 +106,7 @@ impl Plan {
             ("no timeout", !self.has_timeout),
             ("a hung node", self.has_hung_node),
             ("new clients", self.has_new_clients),
+            ("stated delays", self.has_stated_delays),
         ]
     }
 
@@ -134,6 +138,16 @@ impl Plan {
         millis(0..=2 * mean_pause)
     }
 
+    /// A stated delay is four times the read's duration, plus the wait behind a scan if there are any.
+    fn stage(self, millis: u64) -> Stage {
+        if !self.has_stated_delays {
+            return Stage::balanced();
+        }
+
+        let queue_millis = if self.has_scans { SCAN_COST * self.read_millis } else { 0 };
+        Stage::balanced_after(Duration::from_millis(4 * millis.max(self.read_millis) + queue_millis))
+    }
+
     /// The timeout is four times the latency of a scan that waits behind another.
     fn options(self) -> CallOptions {
         let timeout = Duration::from_millis(8 * SCAN_COST * self.read_millis);
@@ -161,6 +175,7 @@ fn hedges_avoid_hung_nodes_without_overloading_healthy_ones() {
         "no timeout",
         "a hung node",
         "new clients",
+        "stated delays",
     ];
     Reach { from_seeds: 300, states: &states, at_least: 10, rules: &[SUCCEEDS, NO_OVERLOAD] }.check(&report);
 }
@@ -227,7 +242,7 @@ async fn run_client(host: &Host, plan: Plan, totals: &Totals) -> sim::Result {
 
 /// Makes one balanced read, and returns whether it succeeded.
 async fn read(nodes: &Configuration, plan: Plan, millis: u64) -> bool {
-    let call = nodes.read(millis).staged(Stage::balanced());
+    let call = nodes.read(millis).staged(plan.stage(millis));
     if !plan.uses_grid {
         return call.threshold(QUORUM).await.is_ok();
     }

@@ -16,6 +16,7 @@ use crate::link::handling;
 use crate::link::ids::Target;
 use crate::link::queue::{Awaits, UnsentRequest};
 use crate::observe::CallOutcome;
+use crate::wire::CancelReason;
 
 /// The replies that the caller had not taken when its call was closed.
 #[derive(Default)]
@@ -240,7 +241,6 @@ impl Flight {
 
         if entry.is_staged() {
             entry.record_unanswered_latencies(Instant::now());
-            entry.blame_failed_nodes();
         } else if ending == Ending::Success {
             // Move the records while holding the entry's lock, so that a concurrent reply always finds its
             // record in either the entry or the node's ledger.
@@ -286,9 +286,11 @@ impl Flight {
         let is_complete = !has_failed || records.iter().all(|record| !record.progress.is_unfinished());
         self.report_end_to_admission(last_answer_at, is_complete);
 
+        let reason =
+            if self.has_hedged && !has_failed { CancelReason::Superseded } else { CancelReason::Abandoned };
         for (target, progress) in progress_by_target(&records) {
             let disposition = call.disposition(progress);
-            self.carry_out(id, target, disposition.action);
+            self.carry_out(id, target, disposition.action, reason);
             if disposition.is_missed {
                 self.count_missed(target, progress);
             }
@@ -305,7 +307,7 @@ impl Flight {
 
     /// Performs an action, except for the move to the ledger, which was made under the entry's lock.
     #[inline]
-    fn carry_out(&mut self, id: MessageId, target: Target, action: Action) {
+    fn carry_out(&mut self, id: MessageId, target: Target, action: Action, reason: CancelReason) {
         let channel = self.node(target).channel();
         match action {
             Action::Nothing => {}
@@ -316,7 +318,7 @@ impl Flight {
             Action::Track(_) | Action::LeaveRunning => self.detach_upload(id, target),
             Action::Withdraw => _ = channel.withdraw(id, self.queue_place(target)),
             Action::WithdrawOrCancel => channel.withdraw_or_cancel(id, self.queue_place(target)),
-            Action::Cancel => channel.cancel(id),
+            Action::Cancel => channel.cancel_because(id, reason),
             Action::RemoveUploadLane => channel.uploads().remove(id),
         }
     }

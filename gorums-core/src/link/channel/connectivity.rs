@@ -27,11 +27,18 @@ impl Channel {
     /// Records that a dial has started. The channel counts as connecting until it opens a stream.
     pub(crate) fn mark_connecting(&self) {
         self.liveness.is_connecting.store(true, Relaxed);
+        if self.is_main() {
+            self.counters().record_dial_start();
+        }
     }
 
     /// Marks the channel as connected, so that its queue accepts requests again.
     pub(super) fn mark_connected(&self) {
         self.liveness.is_connecting.store(false, Relaxed);
+        if self.is_main() {
+            self.counters().record_dial_end();
+        }
+
         self.resume_accepting();
         self.set_connectivity(Connectivity::Up);
 

@@ -21,6 +21,7 @@ use crate::link::calls::pending::{LateAnswer, SentCalls};
 use crate::link::ids::{Epoch, Place};
 use crate::link::outbox::Outbox;
 use crate::link::queue::{Awaits, Holder, Outgoing, Push};
+use crate::wire::CancelReason;
 use crate::wire::signal::Signal;
 
 impl Channel {
@@ -94,9 +95,14 @@ impl Channel {
     /// Asks the node to stop working on a request. Streams that did not carry the request ignore the
     /// cancellation.
     pub(crate) fn cancel(&self, id: MessageId) {
+        self.cancel_because(id, CancelReason::Abandoned);
+    }
+
+    /// Like [`cancel`](Self::cancel), but for any reason.
+    pub(crate) fn cancel_because(&self, id: MessageId, reason: CancelReason) {
         self.uploads.remove(id);
         self.record_straggler_missed(id, &|| &"it was cancelled");
-        self.stream_outboxes().for_each(|stream| stream.cancel(id));
+        self.stream_outboxes().for_each(|stream| stream.cancel(id, reason));
         if self.is_closed() {
             // The channel is closed, and this request may have been the only thing keeping its stream open.
             self.wake_tasks();

@@ -43,10 +43,15 @@ impl ErrorStreak {
     }
 
     /// Ends the streak, because the node has replied or may have restarted.
+    ///
+    /// This runs for every reply, so it records the time only if there is a streak. At most one error that
+    /// preceded the reply can then still count.
     #[inline]
     pub(crate) fn end(&self, now: Instant) {
-        self.record_change(now);
-        self.length.store(0, Relaxed);
+        if self.length.load(Relaxed) > 0 {
+            self.record_change(now);
+            self.length.store(0, Relaxed);
+        }
     }
 
     /// Returns whether the node is failing. The streak outlasts [`FAILING_PERIOD`], so a node that has not
@@ -59,7 +64,7 @@ impl ErrorStreak {
         self.created + Duration::from_nanos(self.changed_nanos.load(Relaxed))
     }
 
-    #[inline]
+    #[cold]
     fn record_change(&self, now: Instant) {
         self.changed_nanos.store((now - self.created).as_nanos() as u64, Relaxed);
     }

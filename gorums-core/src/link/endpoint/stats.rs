@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::backlog::functions::EachStragglers;
 use crate::error::NodeErrorKind;
+use crate::link::endpoint::dial_time::DialTime;
 use crate::link::endpoint::latency::LatencyAverage;
 use crate::link::queue::QueueCounts;
 #[cfg(feature = "_metrics")]
@@ -91,6 +92,7 @@ pub(crate) struct Counters {
     /// The shortest ping time on the current connection, in nanoseconds.
     min_ping_nanos: AtomicU64,
     pub(crate) latency: LatencyAverage,
+    dial_time: DialTime,
     /// The round-trip time of the last ping in nanoseconds, or 0 before the first answer.
     last_ping_nanos: AtomicU64,
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
@@ -104,6 +106,9 @@ pub(crate) struct Counters {
 /// How long a node is considered unhealthy after a failure. Only healthy nodes count when a call decides
 /// whether it can skip a lagging node.
 const RECENT_FAILURE_PERIOD: Duration = Duration::from_secs(10);
+/// A shorter latency is recorded as it is. It cannot include a dial that matters, and skipping the check saves
+/// time where a reply's cost is noticeable.
+const MIN_LATENCY_WITH_DIAL: Duration = Duration::from_millis(1);
 
 impl Counters {
     pub(crate) fn record_late_reply(&self) {
@@ -144,6 +149,20 @@ impl Counters {
         self.connections_made.fetch_add(1, Relaxed);
     }
 
+    pub(crate) fn record_dial_start(&self) {
+        self.dial_time.begin_dial();
+    }
+
+    pub(crate) fn record_dial_end(&self) {
+        self.dial_time.end_dial();
+    }
+
+    /// Returns how long a request that began at `start`, and has been answered, waited for the connection. If
+    /// a dial is in progress, the answer came over the previous connection.
+    pub(crate) fn dial_time(&self, start: Instant) -> Duration {
+        self.dial_time.since(start).unwrap_or_default()
+    }
+
     /// Records the latency of a successful reply that arrived at `now`.
     #[inline]
     pub(crate) fn record_reply(&self, request: RequestStart, now: Instant) {
@@ -153,13 +172,17 @@ impl Counters {
     /// Records the latency of an error reply. This can only raise the average, because a handler that fails
     /// or is cancelled may have skipped its work.
     pub(crate) fn record_error_reply(&self, request: RequestStart, now: Instant) {
-        self.record_latency_lower_bound(self.measure(request, now));
+        self.raise_latency(self.measure(request, now));
     }
 
-    /// Returns the latency of a request, and adds it to the histogram if it is sampled.
-    #[cfg_attr(not(feature = "_metrics"), expect(clippy::unused_self, reason = "there are no histograms"))]
+    /// Returns the latency of a request, without its wait for a connection. Also adds the latency to the
+    /// histogram if it is sampled.
     fn measure(&self, request: RequestStart, now: Instant) -> Duration {
-        let latency = now - request.at;
+        let mut latency = now - request.at;
+        if latency >= MIN_LATENCY_WITH_DIAL {
+            latency = latency.saturating_sub(self.dial_time(request.at));
+        }
+
         #[cfg(feature = "_metrics")]
         if let Some(histogram) = self.latency_histogram.get().filter(|_| request.is_sampled) {
             histogram.record(latency);
@@ -171,8 +194,15 @@ impl Counters {
         self.latency.record(latency);
     }
 
-    /// Records that a request is still unanswered after `time`. This can only raise the average latency.
-    pub(crate) fn record_latency_lower_bound(&self, time: Duration) {
+    /// Records that a request that began at `start` is still unanswered. This can only raise the average
+    /// latency, and does nothing while the node is being dialled.
+    pub(crate) fn record_unanswered(&self, start: Instant, now: Instant) {
+        if let Some(dial_time) = self.dial_time.since(start) {
+            self.raise_latency((now - start).saturating_sub(dial_time));
+        }
+    }
+
+    fn raise_latency(&self, time: Duration) {
         if self.latency().is_none_or(|average| average < time) {
             self.record_latency(time);
         }
@@ -197,18 +227,6 @@ impl Counters {
         let mut last_error = self.last_error.lock();
         *last_error = Some((kind, Instant::now()));
         self.may_have_recent_error.store(true, Relaxed);
-    }
-
-    /// Records that another node has replied to the request that this node last failed. The node is then to
-    /// blame for its status, unless it only lacked the data, as a cache may.
-    pub(crate) fn record_reply_from_other_node(&self, call_started_at: Instant) {
-        let is_uncounted = |kind: NodeErrorKind| {
-            matches!(&kind, NodeErrorKind::Status(status) if status.code() != tonic::Code::NotFound)
-                && !kind.blames_node()
-        };
-        if self.last_error().is_some_and(is_uncounted) {
-            self.latency.error_streak.extend(call_started_at);
-        }
     }
 
     pub(crate) fn latency(&self) -> Option<Duration> {

@@ -17,7 +17,7 @@ use crate::link::outbox::Outbox;
 use crate::link::queue::LocalRequest;
 use crate::peer::access::Permit;
 use crate::transport::PeerCertificates;
-use crate::wire::{self, Message};
+use crate::wire::{self, CancelReason, Message};
 
 /// No new requests start while this many bytes of replies are waiting to be written. This applies
 /// backpressure to a client that stops reading.
@@ -88,7 +88,7 @@ pub(crate) trait Dispatch: Send {
     fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) -> bool;
 
     /// Cancels one of the peer's requests, because its caller has stopped waiting.
-    fn cancel(&mut self, id: MessageId);
+    fn cancel(&mut self, id: MessageId, reason: CancelReason);
 
     /// Records received bytes that are not part of any request. Waiting requests may keep these bytes in
     /// memory, because they share a receive buffer.

@@ -20,7 +20,7 @@ use crate::server::handler::memory::HandlerMemory;
 use crate::server::session::Session;
 use crate::util::one_line::OneLine;
 use crate::util::sync::Mutex;
-use crate::wire::{self, Message};
+use crate::wire::{self, CancelReason, Message};
 
 /// A request that is being handled.
 pub(crate) struct Active {
@@ -201,7 +201,7 @@ impl Active {
     /// Ends a streaming call with an error, and tells its handler to return.
     pub(crate) fn end_stream_with(&self, status: &Status) {
         self.cut_short.store(true, Relaxed);
-        self.session.cancellations.cancel(self.info.id);
+        self.session.cancellations.cancel(self.info.id, CancelReason::Abandoned);
         self.session.reply_status(self.info.id, self.info.method, status);
     }
 

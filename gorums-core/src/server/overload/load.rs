@@ -149,12 +149,17 @@ impl Measurement {
         *running -= 1;
 
         let was_overloaded = meter.is_overloaded();
-        if let Some(deadline) = deadline {
+
+        // The loser of a hedge has not missed a deadline. Its reply counts as if it had not been cancelled, and
+        // without a reply, it says nothing about the load.
+        let is_abandoned = is_cancelled && !attempt.is_superseded;
+        let is_sample = is_ok || !attempt.is_superseded;
+        if let Some(deadline) = deadline.filter(|_| is_sample) {
             // A successful reply to a cancelled attempt is still useful if the call is being retried. During
             // an overload, however, count the reply as late, so that the queue shrinks until calls no longer
             // need a second attempt.
             let serves_retry = is_ok && !was_overloaded && attempt.is_repeated;
-            let is_wanted = ended < deadline && (!is_cancelled || serves_retry);
+            let is_wanted = ended < deadline && (!is_abandoned || serves_retry);
             let outcome = match (is_wanted, is_ok) {
                 (true, _) => Outcome::InTime,
                 (false, true) => Outcome::Late,

@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::id::MessageId;
 use crate::util::sync::Mutex;
+use crate::wire::CancelReason;
 
 #[derive(Default)]
 pub(crate) struct Cancellations {
@@ -21,12 +22,16 @@ struct Attempt {
     turn: u64,
     /// Created on first use.
     token: Option<CancellationToken>,
+    /// The reason for the caller's first cancellation.
+    cancel_reason: Option<CancelReason>,
 }
 
 /// The state of an attempt when its handler ends.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct EndedAttempt {
     pub(crate) is_cancelled: bool,
+    /// Whether it was cancelled because its call has succeeded at other nodes.
+    pub(crate) is_superseded: bool,
     /// Whether another attempt of the same call is still running.
     pub(crate) is_repeated: bool,
 }
@@ -70,7 +75,10 @@ impl Cancellations {
         }
         drop(all);
 
-        EndedAttempt { is_cancelled: ended.is_some_and(|attempt| attempt.is_cancelled()), is_repeated }
+        let is_cancelled = ended.as_ref().is_some_and(Attempt::is_cancelled);
+        let is_superseded =
+            ended.is_some_and(|attempt| attempt.cancel_reason == Some(CancelReason::Superseded));
+        EndedAttempt { is_cancelled, is_superseded, is_repeated }
     }
 
     /// Whether the caller has cancelled this running request.
@@ -81,14 +89,19 @@ impl Cancellations {
     }
 
     /// Cancels all running attempts of a call.
-    pub(crate) fn cancel(&self, id: MessageId) {
+    pub(crate) fn cancel(&self, id: MessageId, reason: CancelReason) {
         let mut all = self.attempts.lock();
         let Some([first, others @ ..]) = all.get_mut(&id).map(SmallVec::as_mut_slice) else { return };
 
+        let record_cancellation = |attempt: &mut Attempt| {
+            attempt.cancel_reason.get_or_insert(reason);
+            attempt.token(&self.stream_ended)
+        };
+
         // Handle the first attempt separately, so that the common case of a single attempt does not allocate
         // a list.
-        let first = first.token(&self.stream_ended);
-        let others: Vec<_> = others.iter_mut().map(|attempt| attempt.token(&self.stream_ended)).collect();
+        let first = record_cancellation(first);
+        let others: Vec<_> = others.iter_mut().map(record_cancellation).collect();
         drop(all);
 
         first.cancel();
@@ -108,7 +121,7 @@ impl Cancellations {
 
 fn find_or_insert(attempts: &mut SmallVec<[Attempt; 1]>, turn: u64) -> &mut Attempt {
     let index = attempts.iter().position(|attempt| attempt.turn == turn).unwrap_or_else(|| {
-        attempts.push(Attempt { turn, token: None });
+        attempts.push(Attempt { turn, token: None, cancel_reason: None });
         attempts.len() - 1
     });
     &mut attempts[index]
@@ -128,7 +141,7 @@ mod tests {
         assert!(!cancellations.insert(id, 1));
 
         assert!(cancellations.remove(id, 0).is_repeated);
-        cancellations.cancel(id);
+        cancellations.cancel(id, CancelReason::Abandoned);
 
         assert!(cancellations.is_cancelled(id, 1));
         assert!(cancellations.token(id, 1).is_cancelled());

@@ -68,11 +68,13 @@ async fn node_that_fails_every_request_is_avoided() {
 
 #[tokio::test(start_paused = true)]
 async fn application_errors_count_if_another_node_replies() {
-    for code in [Code::FailedPrecondition, Code::PermissionDenied] {
-        let nodes = start().await;
-        nodes.set(1, Action::FailWith(code));
+    for kind in [Kind::After, Kind::Each] {
+        for code in [Code::FailedPrecondition, Code::PermissionDenied] {
+            let nodes = start().await;
+            nodes.set(1, Action::FailWith(code));
 
-        assert_eq!(requests_to_nearest(&nodes, Kind::After).await, STREAK, "{code:?}");
+            assert_eq!(requests_to_nearest(&nodes, kind).await, STREAK, "{kind:?}, {code:?}");
+        }
     }
 }
 
@@ -126,6 +128,38 @@ async fn application_errors_from_all_nodes_do_not_change_the_order() {
 
         assert_eq!(call(&nodes, kind).await, Some(1), "{kind:?}");
     }
+}
+
+/// Node 2's code never counts, so a streak would move node 1 behind it.
+#[tokio::test(start_paused = true)]
+async fn errors_do_not_count_unless_another_node_replies() {
+    for kind in KINDS {
+        for code in [Code::ResourceExhausted, Code::Unavailable] {
+            let nodes = start().await;
+            nodes.set(1, Action::FailWith(code));
+            nodes.set(2, Action::FailWith(Code::NotFound));
+            assert_eq!(requests_to_nearest(&nodes, kind).await, CALLS, "{kind:?}, {code:?}");
+
+            nodes.set(1, Action::Reply(MS));
+            nodes.set(2, Action::Reply(2 * MS));
+
+            assert_eq!(call(&nodes, kind).await, Some(1), "{kind:?}, {code:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn permanent_error_does_not_count_against_the_first_node_of_a_failover() {
+    let nodes = start().await;
+    let all = &nodes.configuration;
+    nodes.set(1, Action::FailWith(Code::Internal));
+    for _ in 0..2 * STREAK {
+        all.nodes()[0].rpc(&RPC, String::new()).failover(all).await.unwrap_err();
+    }
+
+    nodes.set(1, Action::Reply(MS));
+
+    assert_eq!(call(&nodes, Kind::After).await, Some(1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -134,21 +134,6 @@ impl Entry {
         self.start_times.staging.is_some()
     }
 
-    /// Blames the nodes that failed a staged call to which another node replied. Failovers are exempt,
-    /// because healthy followers reject them.
-    pub(crate) fn blame_failed_nodes(&self) {
-        let has_reply = self.records.iter().any(|record| record.progress == Progress::Replied);
-        if !has_reply || self.start_times.staging != Some(Staging::Quorum) {
-            return;
-        }
-
-        for (node, record) in self.target_channels().iter().zip(&self.records) {
-            if record.progress == Progress::Failed {
-                node.endpoint.counters.record_reply_from_other_node(self.start_times.call_started_at);
-            }
-        }
-    }
-
     /// Updates the latencies of the nodes that have not answered when a call ends. If a staged call had to
     /// contact additional nodes, the time spent waiting for each unanswered node is recorded as a lower bound
     /// on its latency. Without this update, a hung node would keep its old, low latency.
@@ -159,11 +144,11 @@ impl Entry {
 
         for (node, record) in self.target_channels().iter().zip(&self.records) {
             if record.progress.is_in_flight() {
-                let waited = now - self.start_times.of_request(node.ordinal).at;
+                let start = self.start_times.of_request(node.ordinal).at;
                 let counters = &node.endpoint.counters;
                 // If the caller drops the call early, that is no evidence that the node is slow.
-                let is_late = self.is_past_deadline(now) || counters.latency() < Some(waited);
-                counters.record_latency_lower_bound(waited);
+                let is_late = self.is_past_deadline(now) || counters.latency() < Some(now - start);
+                counters.record_unanswered(start, now);
                 if is_late && self.start_times.staging == Some(Staging::Failover) {
                     counters.latency.record_unanswered_failover();
                 }

@@ -124,7 +124,8 @@ impl Drop for Started {
         let info = &self.request.info;
         self.resources = None;
         if let Some(measurement) = self.measurement.take() {
-            let attempt = EndedAttempt { is_cancelled: self.request.is_cancelled(), is_repeated: false };
+            let attempt =
+                EndedAttempt { is_cancelled: self.request.is_cancelled(), ..EndedAttempt::default() };
             measurement.end(self.request.code(), info.deadline, attempt);
         }
 

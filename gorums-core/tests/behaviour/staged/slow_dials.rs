@@ -1,0 +1,68 @@
+//! The time that a request waits for its node's connection is not part of the node's latency.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use gorums_core::testing::Network;
+use gorums_core::{Configuration, Connector, Server, Stage};
+use tokio::time::sleep;
+
+use crate::common::{ECHO, MS, OnConfiguration, Test, text};
+
+const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
+const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(40);
+/// Shorter than the delay after which a new balanced call hedges.
+const DIAL_TIME: Duration = Duration::from_millis(500);
+
+/// Returns two unconnected nodes. Node 1 is the nearer one, but slow to dial.
+fn near_and_distant() -> Configuration {
+    let network = Network::new();
+    for (id, round_trip) in [(1, NEAR_ROUND_TRIP), (2, DISTANT_ROUND_TRIP)] {
+        let listener = network.listen(format!("node{id}:1"));
+        listener.faults().set_link(round_trip, 1_000_000_000);
+        tokio::spawn(Server::builder().add_service(Test::new(id)).serve_with_incoming(listener));
+    }
+
+    let connector = move |address: Arc<str>| {
+        let network = network.clone();
+        async move {
+            if &*address == "node1:1" {
+                sleep(DIAL_TIME).await;
+            }
+            network.connect(address).await
+        }
+    };
+    Configuration::builder().nodes(["node1:1", "node2:1"]).connector(connector).connect_lazy().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn latency_of_a_reply_excludes_the_dial() {
+    let nodes = near_and_distant();
+
+    nodes.quorum_call(&ECHO, text("x")).all().await.unwrap();
+
+    assert!(nodes.nodes()[0].latency().unwrap() <= 2 * NEAR_ROUND_TRIP, "{:?}", nodes.nodes()[0].latency());
+}
+
+#[tokio::test(start_paused = true)]
+async fn hedge_during_a_dial_leaves_the_node_unmeasured() {
+    let nodes = near_and_distant();
+
+    nodes.quorum_call(&ECHO, text("x")).staged(Stage::after(100 * MS)).first().await.unwrap();
+
+    assert_eq!(nodes.nodes()[0].latency(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn balanced_calls_prefer_the_near_node_after_waiting_for_its_dial() {
+    let nodes = near_and_distant();
+    let call = || nodes.quorum_call(&ECHO, text("x")).staged(Stage::balanced());
+    call().all().await.unwrap();
+
+    for _ in 0..100 {
+        call().first().await.unwrap();
+    }
+
+    let distant_requests = nodes.nodes()[1].stats().queue.offered;
+    assert!(distant_requests <= 5, "{distant_requests}");
+}
