@@ -89,7 +89,7 @@ def test_failure_prints_its_command_with_the_seeds_of_the_commit(project: Projec
 
 
 @pytest.mark.parametrize("path", ["untracked", ".gitignore"])
-def test_uncommitted_changes_neither_use_nor_make_records(project: Project, path: str) -> None:
+def test_results_with_uncommitted_changes_do_not_count_for_the_commit(project: Project, path: str) -> None:
     project.run("one")
     with (project.tree / path).open("a") as file:
         file.write("change\n")
