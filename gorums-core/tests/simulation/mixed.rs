@@ -1,4 +1,7 @@
 //! The main simulation, which runs a random subset of the API under a random subset of faults.
+//!
+//! It checks G1 to G10, that streams are complete, that missed writes are counted, that calls make progress
+//! with a minority cut off, and that nothing leaks.
 
 use std::sync::Arc;
 use std::time::Duration;
