@@ -1,5 +1,10 @@
 //! Runs async-raft on gorums. async-raft has bugs that no setting avoids, so this port has no simulation test
 //! that is expected to pass.
+//!
+//! Besides the bug that the README lists, async-raft has two that cause stale reads. First, in a three-node
+//! cluster, `client_read` does not confirm leadership with any follower. Second, `client_read` succeeds
+//! before a new leader has committed an entry. In the published crate, the listed bug masks both. To expose
+//! either one, copy the crate and fix the other two bugs. The default workload then finds the remaining one.
 
 mod network;
 mod node;
