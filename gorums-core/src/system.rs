@@ -193,6 +193,16 @@ impl System {
     ///
     /// When this returns, the listener is released, and all of the system's tasks have ended.
     ///
+    /// # Drop guards
+    ///
+    /// If a handler for the member's own request outlasts step 2, it is dropped after the configuration has
+    /// closed. Calls made by its drop guards are then not sent: even an uncancellable unlock fails with
+    /// `Closed`, and the other nodes keep the lock until it expires.
+    ///
+    /// To avoid this, have the handler also wait for a shutdown signal of your own, such as a
+    /// `CancellationToken`, and trigger that signal before you call `stop`. If the handler only needs a few
+    /// more seconds, you can instead raise the configuration's drain timeout.
+    ///
     /// # Errors
     ///
     /// Returns the server's error, if any, or else the first error from an `on_stop` future. Everything is

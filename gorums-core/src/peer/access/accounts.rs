@@ -1,5 +1,14 @@
 //! Tracks each peer's streams, rates, memory and bans. This module is pure: the caller passes in the time and
 //! wakes revoked streams.
+//!
+//! A peer's memory is the encoded size of its received data, queued requests, the requests of running
+//! handlers, unread uploads and unsent replies, plus 1 KiB per request and 32 KiB per stream. A compressed
+//! request counts at its full size once its handler starts; a custom codec reports that size with
+//! `DECOMPRESSED_LEN`. While `bytes_per_second` throttles a message, it counts up to twice, because both the
+//! throttle and the reassembly buffer hold memory for it.
+//!
+//! The largest holder is disconnected when the limit is exceeded. It is also disconnected when another peer's
+//! request does not fit, if it holds over eight times the memory that the other peer needs.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
