@@ -8,6 +8,17 @@
 //!
 //! Blocked calls do not poll. They are woken when their work is accepted or dropped, and the backlog's
 //! [timer] handles all timeouts.
+//!
+//! # Skipping a lagging node
+//!
+//! Cancellable calls skip a lagging node, which is cheaper than queueing and withdrawing a request. But a
+//! node that gets no requests cannot show that it has recovered, so one expired request stays in the node's
+//! queue as a *probe*. Once the stream has room for the probe, the node has resumed reading.
+//!
+//! Skipping is safe only while the other nodes can form a quorum. If one of three nodes lags and another is
+//! frozen, skipping would fail every majority call. Calls therefore skip a node only if enough other nodes
+//! have just answered and have had no recent errors. One risk remains: if a healthy node freezes just after a
+//! call has skipped the lagging node, that call may fail.
 
 pub(crate) mod budget;
 pub(crate) mod functions;

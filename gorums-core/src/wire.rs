@@ -67,11 +67,17 @@ pub const FEATURE_SHORT: &str = "short";
 
 /// The `window` feature: this end grants a 4 MiB stream window, so that its peer can reserve part of it for
 /// replies. The default HTTP/2 window is too small for this. [`FEATURE_BACKLOG`] makes it unnecessary.
+///
+/// The reserve is 1 MiB. Behind a proxy, the whole window may be smaller than that, which would leave no room
+/// for requests. A sender therefore reserves nothing unless it knows that the window is 4 MiB.
 pub const FEATURE_WINDOW: &str = "window";
 
 /// The header that identifies a client across connections and numbers its connection attempts:
 /// `<name>-<number>`, with increasing numbers. A server that supports this header does not serve an older
 /// stream alongside a newer one.
+///
+/// A client picks a different random name for each node. If all nodes saw the same name, one node could
+/// impersonate the client and end the client's stream to another node.
 pub const CLIENT: &str = "gorums-client";
 
 /// The header with which a client announces that it accepts callbacks. The value is its id, or 0 if it has
@@ -92,6 +98,11 @@ pub const GO_AWAY: &str = "gorums.GoAway";
 
 /// A method that no server implements, requested with id 0. The error reply confirms that a node has accepted
 /// the stream.
+///
+/// A Go server sends no response headers before its first message. If the server's HTTP/2 settings match
+/// grpc-go's, the client treats the stream as accepted once the server answers a ping. If they match neither
+/// grpc-go nor a Rust node, a proxy may have answered the ping, so a client that has not received headers
+/// calls this method.
 pub const PROBE: &str = "gorums.Probe";
 
 /// The header that a server sets to `1` when it accepts a stream.
@@ -116,6 +127,9 @@ pub const CLUSTER_ID: &str = "gorums-cluster-id";
 
 /// The header sent with [`ORDER_KEY`] to identify the client. It repeats the name from the main stream's
 /// [`CLIENT`] header.
+///
+/// Without this header, the server could not tell which streams belong to one client, because a proxy may put
+/// several clients on one connection, or spread one client over several connections.
 pub const MAIN_STREAM: &str = "gorums-main-stream";
 
 /// The header with which a client opens an additional stream for requests with the given order key.

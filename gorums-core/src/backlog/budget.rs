@@ -17,6 +17,15 @@
 //! until its budget is full again.
 //!
 //! This module is pure: it takes no locks and never reads the clock.
+//!
+//! # Limits of the rule
+//!
+//! Once callers are waiting for a slow node, they run exactly as fast as that node, so the offered load has
+//! to be measured before they start waiting. If the load rises afterwards, it may be underestimated, and
+//! calls may keep waiting for a node that is now too slow.
+//!
+//! A call made by a handler waits for at most half of the handler's remaining time, so that the handler can
+//! still reply.
 
 mod offered_load;
 mod patience;

@@ -1,4 +1,10 @@
 //! A system member that is listening but not yet serving.
+//!
+//! Services are added to a `System` after it is bound. A service needs the configuration to call the other
+//! members, and the configuration needs the services to call the local node. gorums therefore creates the
+//! configuration first, and holds requests until you have added the services. From then on, the configuration
+//! and the services refer to each other. Stopping the system removes the services, which breaks the reference
+//! cycle.
 
 use std::error::Error;
 use std::future::pending;

@@ -3,7 +3,7 @@
 //! A [`Socket`] sits between `h2` and the byte stream. Each end announces lean frames in its first SETTINGS
 //! frame. If both do, the socket itself reads and writes the data of node streams, using HTTP/2 extension
 //! [frames](frame). `h2` handles the rest: headers, end-of-stream markers, pings and gRPC calls. If either
-//! end does not, `h2` handles everything. See `docs/design.md` for the rationale and the format.
+//! end does not, `h2` handles everything. See `docs/design.md` for the rationale.
 
 pub(super) mod frame;
 #[cfg(test)]

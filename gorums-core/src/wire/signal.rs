@@ -3,6 +3,20 @@
 //!
 //! A signal carries its call's sequence number, but its *sender's* initiator bit, so it is never mistaken for
 //! a reply.
+//!
+//! Each streaming call and upload has its own window, under these rules:
+//!
+//! - Each message costs some credit beyond its size, so that even empty messages use it up. A sender with any
+//!   credit left may send one whole message, so a message that is larger than the window can still be sent.
+//! - An upload gets its first window only when its handler starts. That costs a round trip. In return, the
+//!   node receives no chunks for an upload that it rejects, or that is still waiting for its turn.
+//! - A handler that waits for credit, or for the next chunk of an upload, releases its turn. Otherwise, there
+//!   could be a deadlock: the caller might wait for the answer to its next request before it reads more
+//!   replies or sends more chunks.
+//! - A chunk that goes to all nodes is encoded once; with `scatter`, each node's chunk is encoded separately.
+//! - Chunks bypass the request queue, because they have to stay on the stream where their handler runs,
+//!   whereas queued requests move to the new stream when the old one is retired. Chunks and queued requests
+//!   take turns, so that an upload cannot starve the queue.
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};

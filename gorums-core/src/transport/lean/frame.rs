@@ -2,6 +2,16 @@
 //!
 //! Lean frames extend HTTP/2 (RFC 9113, section 5.5) with one setting and two frame types. Other peers ignore
 //! the setting, and proxies do not forward it.
+//!
+//! - The *announcement* is setting `0xf607` with value `gor1`, as the first setting of the first frame. Lean
+//!   frames are used only if both ends announce them.
+//! - A *data* frame has type `0xf6` and its stream's id, and is at most 256 KiB long. These frames are sent
+//!   only after the client's headers for that stream.
+//! - A *credit* frame has type `0xf7`, and holds a 32-bit big-endian integer: the number of additional bytes
+//!   that the peer may send on this stream. Zero grants nothing, and only shows that the receiver is alive.
+//!
+//! Both frames start with the standard nine-byte HTTP/2 frame header. Each direction of a stream starts with
+//! a window of 4 MiB.
 
 /// The length of the preface that an HTTP/2 client sends before its first frame.
 pub(crate) const PREFACE: usize = 24;

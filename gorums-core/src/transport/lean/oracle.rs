@@ -40,8 +40,8 @@ fn parse(mut input: &[u8], cuts: &[u8], mut parser: Parser<MAX>) -> Parsed {
     (frames, false)
 }
 
-/// Parses the whole input in one pass, following the format in `docs/design.md`. This deliberately avoids the
-/// parser's constants.
+/// Parses the whole input in one pass, following the format described at the top of `frame.rs`. This
+/// deliberately avoids the parser's constants.
 fn expected(input: &[u8], preface: usize, offers: bool) -> Parsed {
     let number = |bytes: &[u8]| bytes.iter().fold(0, |number, &byte| number << 8 | u32::from(byte));
     let (preface, mut rest) = input.split_at(preface.min(input.len()));
