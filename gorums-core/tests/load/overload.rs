@@ -88,7 +88,7 @@ overloads! {
 
 /// The cancelled call makes the nodes report a slow method, which they do only once per second.
 #[tokio::test(start_paused = true)]
-async fn report_of_a_slow_method_does_not_delay_that_of_an_overload() {
+async fn overload_is_reported_promptly_after_a_slow_method_report() {
     let world = World::new(3);
     let nodes = world.client().await;
     let observer = world.client().await;

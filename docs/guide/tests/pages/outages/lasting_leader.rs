@@ -103,7 +103,7 @@ fn overload_keeps_the_goodput_and_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_ids_elect_a_leader_promptly() {
+async fn leader_is_elected_promptly_even_with_large_node_ids() {
     for ids in [&[1001, 1002, 1003][..], &[7, 1_000_000, 90_000], &[5]] {
         let network = Network::new();
         let members = || ids.iter().map(|id| (*id, format!("node{id}:1")));

@@ -82,7 +82,7 @@ fn reliable_broadcast_delivers_messages_and_keeps_its_goodput() {
 }
 
 #[test]
-fn followed_streams_catch_up() {
+fn resumed_streams_deliver_the_latest_value_despite_lasting_faults() {
     harness::run_as_client(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
         let configuration = &cluster.nodes;
