@@ -4,6 +4,9 @@
 Cargo can select minimal versions only on nightly. This script instead writes a crate that depends on the published
 crates and pins each of their dependencies, as an application with an old lock file would. If Cargo cannot resolve a
 pin, that version is yanked or another dependency needs a newer one, so raise the minimum in the manifest.
+
+The crate also checks that `tls-aws-lc` prefers a post-quantum key exchange, which older versions of rustls do not do
+by default.
 """
 
 import json
@@ -18,14 +21,22 @@ WORK = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "ol
 
 Package = dict[str, Any]
 
+PROGRAM = """
+fn main() {
+    let config = gorums::PrivateKey::ed25519([1; 32]).server_config();
+    let preferred_group = config.crypto_provider().kx_groups[0].name();
+    assert_eq!(format!("{preferred_group:?}"), "X25519MLKEM768", "`tls-aws-lc` is not post-quantum");
+}
+"""
+
 
 def main() -> None:
     workspace = published_packages(ROOT)
-    check("workspace", workspace)
+    check("workspace", workspace, "run")
 
     # One lock file cannot hold both versions of openraft.
     library = [package for package in workspace if package["name"] != "gorums-openraft"]
-    check("openraft-stable", library + published_packages(ROOT / "gorums-openraft-stable"))
+    check("openraft-stable", library + published_packages(ROOT / "gorums-openraft-stable"), "check")
 
 
 def published_packages(workspace: Path) -> list[Package]:
@@ -33,17 +44,17 @@ def published_packages(workspace: Path) -> list[Package]:
     return [package for package in json.loads(metadata)["packages"] if package["publish"] != []]
 
 
-def check(name: str, packages: list[Package]) -> None:
+def check(name: str, packages: list[Package], cargo_command: str) -> None:
     print(f"-- {name}", flush=True)
     crate = WORK / name
     (crate / "src").mkdir(parents=True, exist_ok=True)
-    (crate / "src/lib.rs").touch()
+    (crate / "src/main.rs").write_text(PROGRAM)
     (crate / "Cargo.toml").write_text(manifest(packages))
     (crate / "Cargo.lock").unlink(missing_ok=True)
 
-    command = ["cargo", "check", "--quiet", "--keep-going", "--target-dir", str(WORK / "target")]
+    command = ["cargo", cargo_command, "--quiet", "--keep-going", "--target-dir", str(WORK / "target")]
     if subprocess.run(command, cwd=crate, check=False).returncode != 0:
-        raise SystemExit(f"a stated minimum version is too old: see the pins in {crate / 'Cargo.toml'}")
+        raise SystemExit(f"a stated minimum version is too old, or lacks a feature: see the pins in {crate / 'Cargo.toml'}")
 
 
 def manifest(packages: list[Package]) -> str:
