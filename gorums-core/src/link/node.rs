@@ -195,7 +195,8 @@ impl Node {
         self.channel().address()
     }
 
-    /// Returns the moving average of this node's reply latency, or `None` until the first reply.
+    /// Returns the moving average of this node's reply latency, or `None` until the first reply. Time that a
+    /// request spends waiting for a connection does not count.
     ///
     /// If a [staged](crate::QuorumCall::staged) call ends before this node replies, the time spent waiting
     /// counts as a sample, provided it exceeds the average. So does an error that arrives after its call has

@@ -95,6 +95,15 @@ loads! {
         ..LIGHT
     };
 
+    /// The figures in the guide's upgrade notes come from this row.
+    two_hung_nodes_and_a_long_timeout: NoFailures, ShortTail, Load {
+        clients: Clients::Steady(100),
+        calls_per_second: 50.0,
+        timeout: 60 * SECOND,
+        takes: |attempt| hang_after_5_s(attempt, 2),
+        ..LIGHT
+    };
+
     /// Needs the last hedge to ask the nodes that report no slow requests.
     one_fast_node_and_new_clients: NoFailures, ShortTail, Load {
         workers: 16,
