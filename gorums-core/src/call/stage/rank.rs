@@ -15,6 +15,7 @@ use crate::util::ordered::sort_by_key;
 /// A node's state and latency at the start of a call.
 pub(in crate::call) struct Rank<'a> {
     pub(super) is_unusable: bool,
+    /// Whether the node has only ever failed, or its current dial has kept a call waiting.
     has_failed_without_reply: bool,
     pub(super) latency: Option<Duration>,
     counters: &'a Counters,
@@ -32,7 +33,7 @@ impl<'a> Rank<'a> {
         let has_failed =
             || counters.last_error().is_some_and(|error| !matches!(error, NodeErrorKind::Unavailable));
         let latency = counters.latency();
-        let has_failed_without_reply = latency.is_none() && has_failed();
+        let has_failed_without_reply = latency.is_none() && has_failed() || counters.has_overdue_dial();
         Self { is_unusable: !is_usable, has_failed_without_reply, latency, counters, node: None }
     }
 

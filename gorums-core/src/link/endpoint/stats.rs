@@ -195,11 +195,16 @@ impl Counters {
     }
 
     /// Records that a request that began at `start` is still unanswered. This can only raise the average
-    /// latency, and does nothing while the node is being dialled.
+    /// latency. If the node is still being dialled, the dial is overdue instead.
     pub(crate) fn record_unanswered(&self, start: Instant, now: Instant) {
-        if let Some(dial_time) = self.dial_time.since(start) {
-            self.raise_latency((now - start).saturating_sub(dial_time));
+        match self.dial_time.since(start) {
+            Some(dial_time) => self.raise_latency((now - start).saturating_sub(dial_time)),
+            None => self.dial_time.mark_overdue(),
         }
+    }
+
+    pub(crate) fn has_overdue_dial(&self) -> bool {
+        self.dial_time.is_overdue()
     }
 
     fn raise_latency(&self, time: Duration) {
