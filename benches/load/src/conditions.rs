@@ -1,5 +1,5 @@
 //! Options that make a benchmark more like a real deployment: handlers, separate processes, TLS, metrics,
-//! simulated work, network latency and load spikes.
+//! simulated work, tail latency, network latency and load spikes.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 
 use crate::handler::Handler;
+use crate::tail::Tail;
 
 /// The conditions of a measurement. By default there are none.
 #[derive(Args, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -38,6 +39,11 @@ pub(crate) struct Conditions {
     /// for gorums and tonic
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, conflicts_with = "remotes")]
     pub(crate) work: Option<Duration>,
+    /// With `--work` and `--rate`, make some requests take much longer, and measure the extra work that
+    /// duplicate requests cause
+    #[arg(long, value_enum, value_name = "CAUSE", requires = "work", requires = "rate")]
+    #[arg(conflicts_with_all = ["processes", "local_node"])]
+    pub(crate) tail: Option<Tail>,
     /// Put the nodes behind 1 Gbit/s links with these round-trip times, such as `2ms,80ms,150ms`
     #[arg(long, value_name = "TIMES", value_parser = humantime::parse_duration, value_delimiter = ',')]
     #[arg(conflicts_with = "remotes")]

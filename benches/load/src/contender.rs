@@ -4,7 +4,9 @@ mod gorums_call;
 mod pending;
 mod raw_tcp;
 mod tarpc_call;
+mod tonic_hedge;
 mod tonic_p2c;
+mod tonic_shed;
 mod tonic_stream;
 mod tonic_transport;
 mod tonic_unary;
@@ -22,7 +24,9 @@ use tokio::net::TcpListener;
 pub(crate) use self::gorums_call::Gorums;
 pub(crate) use self::raw_tcp::RawTcp;
 pub(crate) use self::tarpc_call::Tarpc;
+pub(crate) use self::tonic_hedge::TonicHedge;
 pub(crate) use self::tonic_p2c::TonicP2c;
+pub(crate) use self::tonic_shed::TonicShed;
 pub(crate) use self::tonic_stream::TonicStream;
 pub(crate) use self::tonic_unary::Tonic;
 use crate::call_type::CallType;
@@ -37,6 +41,8 @@ pub(crate) struct Job {
     /// The number of replies to wait for.
     pub(crate) needed: usize,
     pub(crate) request: Request,
+    /// How gorums stages a `quorum-first` call; `None` sends it to all nodes.
+    pub(crate) stage: Option<Stage>,
 }
 
 /// The settings that a contender needs in order to connect.
@@ -53,8 +59,6 @@ pub(crate) struct Connect {
     pub(crate) options: HostOptions,
     /// Whether to connect lazily, because some nodes may be unreachable.
     pub(crate) lazy: bool,
-    /// How gorums stages its `quorum-first` calls; `None` sends them to all nodes.
-    pub(crate) stage: Option<Stage>,
 }
 
 /// A client and server implementation to benchmark. The server echoes requests and counts them.
@@ -75,6 +79,8 @@ pub(crate) trait Contender: Send + Sync + Sized + 'static {
 }
 
 /// Waits for the first `needed` successful replies. Used by contenders that call each node separately.
+///
+/// Returns as soon as the outcome is known, which cancels the remaining requests.
 async fn wait_for_quorum<E: fmt::Display>(
     needed: usize,
     calls: impl Iterator<Item = impl Future<Output = Result<Bytes, E>>>,
@@ -82,7 +88,6 @@ async fn wait_for_quorum<E: fmt::Display>(
 ) -> Result<()> {
     let mut replies: FuturesUnordered<_> = calls.collect();
     let mut received = 0;
-    let mut last_error = None;
 
     while received < needed {
         match replies.next().await {
@@ -90,11 +95,9 @@ async fn wait_for_quorum<E: fmt::Display>(
                 check(&reply, job)?;
                 received += 1;
             }
-            Some(Err(error)) => last_error = Some(error),
-            None => {
-                let reason = last_error.map_or_else(String::new, |error| format!(": {error}"));
-                bail!("received only {received} of {needed} replies{reason}");
-            }
+            Some(Err(_)) if received + replies.len() >= needed => {}
+            Some(Err(error)) => bail!("received only {received} of {needed} replies: {error}"),
+            None => bail!("received only {received} of {needed} replies"),
         }
     }
     Ok(())

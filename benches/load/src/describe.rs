@@ -3,6 +3,7 @@
 use crate::args::display_bytes;
 use crate::plan::Row;
 use crate::setup::{Scenario, Setup};
+use crate::tail::Tail;
 
 /// A property's name, and a function that formats its value for a setup. An empty value is not shown.
 pub(crate) type Property = (&'static str, fn(&Setup) -> String);
@@ -31,6 +32,7 @@ pub(crate) const PROPERTIES: &[Property] = &[
     ("rate", |setup| setup.rate.map_or_else(String::new, |rate| format!("{rate}/s"))),
     ("workers", |setup| setup.workers.to_string()),
     ("local node", |setup| if setup.local_node { "yes" } else { "" }.to_owned()),
+    ("tail", |setup| setup.conditions.tail.map_or("", Tail::describe).to_owned()),
     ("with", |setup| setup.conditions.describe()),
 ];
 

@@ -1,5 +1,6 @@
 //! The options and state that every contender's server uses for one node.
 
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use tokio::sync::Semaphore;
 use crate::certificates::Certificates;
 use crate::conditions::CallStyle;
 use crate::handler::{Handler, StateOwner, block, compute};
+use crate::tail::{Cost, Dice, STRAGGLER_ODDS, STRAGGLER_SLOWDOWN, Tail};
 use crate::usage::Counts;
 
 /// How many requests a node can process concurrently with `--work`.
-const WORKERS: usize = 4;
+pub(crate) const WORKERS: usize = 4;
 
 /// Server options.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -24,6 +26,8 @@ pub(crate) struct HostOptions {
     #[serde(default)]
     pub(crate) no_lean_frames: bool,
     pub(crate) work: Option<Duration>,
+    #[serde(default)]
+    pub(crate) tail: Option<Tail>,
     #[serde(default)]
     pub(crate) handler: Handler,
     #[serde(default)]
@@ -41,6 +45,10 @@ pub(crate) struct Host {
     pub(crate) options: HostOptions,
     pub(crate) counts: Arc<Counts>,
     workers: Semaphore,
+    /// The total [cost](Cost::units) of the requests that arrived, with `--work`.
+    received_units: AtomicU64,
+    is_hung: AtomicBool,
+    dice: Dice,
     /// Started lazily by the first request, because spawning the task requires a runtime.
     state_owner: OnceLock<StateOwner>,
 }
@@ -51,6 +59,9 @@ impl Host {
             options,
             counts: Arc::default(),
             workers: Semaphore::new(WORKERS),
+            received_units: AtomicU64::new(0),
+            is_hung: AtomicBool::new(false),
+            dice: Dice::default(),
             state_owner: OnceLock::new(),
         })
     }
@@ -60,8 +71,17 @@ impl Host {
         self.options.work.is_some() || self.options.handler.is_concurrent()
     }
 
+    /// Makes the simulated work of all further requests take forever.
+    pub(crate) fn hang(&self) {
+        self.is_hung.store(true, Relaxed);
+    }
+
+    pub(crate) fn received_units(&self) -> u64 {
+        self.received_units.load(Relaxed)
+    }
+
     /// Counts a unary request, and does the work that precedes its reply.
-    pub(crate) async fn handle(&self) {
+    pub(crate) async fn handle(&self, cost: Cost) {
         self.counts.request();
 
         let HostOptions { handler, work, .. } = self.options;
@@ -74,11 +94,39 @@ impl Host {
 
         if let Some(time) = work {
             // Box this future so that it does not enlarge handlers that run without `--work`.
-            Box::pin(async {
-                let _worker = self.workers.acquire().await;
-                tokio::time::sleep(time).await;
-            })
-            .await;
+            Box::pin(self.work(time, cost)).await;
         }
+    }
+
+    /// Occupies a worker for one request. `usual` is the duration of a usual request.
+    async fn work(&self, usual: Duration, cost: Cost) {
+        self.received_units.fetch_add(cost.units().into(), Relaxed);
+        if self.is_hung.load(Relaxed) {
+            return std::future::pending().await;
+        }
+
+        let straggles = self.options.tail == Some(Tail::Stragglers) && self.dice.one_in(STRAGGLER_ODDS);
+        let slowdown = if straggles { STRAGGLER_SLOWDOWN } else { cost.units() };
+
+        let _worker = self.workers.acquire().await;
+        tokio::time::sleep(usual.saturating_mul(slowdown)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::timeout;
+
+    #[tokio::test]
+    async fn hung_host_counts_requests_but_never_finishes_them() {
+        let host = Host::new(HostOptions { work: Some(Duration::ZERO), ..HostOptions::default() });
+        host.handle(Cost::Usual).await;
+
+        host.hang();
+        let result = timeout(Duration::from_millis(20), host.handle(Cost::Expensive)).await;
+
+        assert!(result.is_err());
+        assert_eq!(host.received_units(), u64::from(Cost::Usual.units() + Cost::Expensive.units()));
     }
 }

@@ -14,6 +14,9 @@ pub(crate) struct Machine {
     pub(crate) kernel: String,
     pub(crate) compiler: String,
     pub(crate) allocator: String,
+    /// The gorums version, which all crates in the workspace share.
+    #[serde(default)]
+    pub(crate) gorums: String,
 }
 
 impl Machine {
@@ -34,13 +37,14 @@ impl Machine {
             kernel: format!("{} {}", std::env::consts::OS, version.join(".")),
             compiler: env!("COMPILER").to_owned(),
             allocator: allocator::NAME.to_owned(),
+            gorums: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }
 }
 
 impl fmt::Display for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cpu, cores, kernel, compiler, allocator } = self;
+        let Self { cpu, cores, kernel, compiler, allocator, .. } = self;
         write!(f, "{cpu}, {cores} cores, {kernel}, {compiler}, allocator: {allocator}")
     }
 }

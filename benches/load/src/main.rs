@@ -34,6 +34,7 @@ mod servers;
 mod setup;
 mod statistics;
 mod stdout;
+mod tail;
 mod usage;
 
 use std::process::ExitCode;

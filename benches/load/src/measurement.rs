@@ -3,6 +3,7 @@
 mod caller;
 mod calls;
 mod connections;
+mod jobs;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -14,12 +15,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::contender::{Connect, Contender, Gorums, Job, RawTcp, Tarpc, Tonic, TonicP2c, TonicStream};
+use self::jobs::Jobs;
+use crate::contender::{
+    Connect, Contender, Gorums, Job, RawTcp, Tarpc, Tonic, TonicHedge, TonicP2c, TonicShed, TonicStream,
+};
 use crate::message::Request;
 use crate::sample::Sample;
 use crate::serve;
 use crate::servers::Servers;
 use crate::setup::{Environment, Kind, Scenario, Setup, Timing};
+use crate::tail::{Cost, Tail};
 
 /// The complete description of a measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -58,11 +63,15 @@ impl Measurement {
     /// Runs the measurement in this process.
     pub(crate) fn run_in_this_process(&self) -> Result<Sample> {
         match self.setup.contender {
-            Kind::Gorums | Kind::GorumsBalanced | Kind::GorumsAdaptive => self.run_as::<Gorums>(),
+            Kind::Gorums | Kind::GorumsBalanced | Kind::GorumsBalancedAfter | Kind::GorumsAdaptive => {
+                self.run_as::<Gorums>()
+            }
             Kind::Tonic => self.run_as::<Tonic<1>>(),
             Kind::TonicEight => self.run_as::<Tonic<8>>(),
             Kind::TonicStream => self.run_as::<TonicStream>(),
             Kind::TonicP2c => self.run_as::<TonicP2c>(),
+            Kind::TonicHedge => self.run_as::<TonicHedge>(),
+            Kind::TonicShed => self.run_as::<TonicShed>(),
             Kind::Tarpc => self.run_as::<Tarpc>(),
             Kind::RawTcp => self.run_as::<RawTcp>(),
         }
@@ -100,11 +109,24 @@ impl Measurement {
         }
     }
 
+    fn jobs(&self) -> Jobs {
+        let has_expensive_requests = self.setup.conditions.tail == Some(Tail::Expensive);
+        Jobs::new(self.job(), has_expensive_requests.then(|| self.job_with_cost(Cost::Expensive)))
+    }
+
     fn job(&self) -> Job {
+        self.job_with_cost(Cost::Usual)
+    }
+
+    fn job_with_cost(&self, cost: Cost) -> Job {
         let Setup { call, needed, request_bytes, reply_bytes, updates, .. } = self.setup;
         let payload = vec![7; request_bytes].into();
-        let request = Request { reply_bytes: reply_bytes as u32, updates: updates as u32, payload };
-        Job { call, needed, request }
+        let is_expensive = cost == Cost::Expensive;
+        let request =
+            Request { reply_bytes: reply_bytes as u32, updates: updates as u32, payload, is_expensive };
+
+        let work = self.setup.conditions.work.unwrap_or_default().saturating_mul(cost.units());
+        Job { call, needed, request, stage: self.setup.contender.stage(work) }
     }
 
     async fn client<C: Contender>(&self, servers: &Servers) -> Result<Arc<C>> {
@@ -116,7 +138,6 @@ impl Measurement {
             local: servers.local.clone(),
             options: servers.options.clone(),
             lazy: self.setup.scenario == Scenario::BlackHole,
-            stage: self.setup.contender.stage(),
         };
         Ok(Arc::new(C::connect(&connect).await.context("cannot connect")?))
     }

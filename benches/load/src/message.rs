@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::tail::Cost;
+
 /// A request.
 #[derive(Clone, PartialEq, Serialize, Deserialize, prost::Message)]
 pub(crate) struct Request {
@@ -15,6 +17,11 @@ pub(crate) struct Request {
     /// Arbitrary bytes.
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) payload: Bytes,
+    /// Whether the request takes much longer than `--work`. tarpc does not support that option, so its
+    /// encoding omits this field.
+    #[prost(bool, tag = "4")]
+    #[serde(skip)]
+    pub(crate) is_expensive: bool,
 }
 
 /// A reply.
@@ -51,6 +58,10 @@ pub(crate) struct NumberedReply {
 pub(crate) const MAX_REPLY: usize = 4 << 20;
 
 impl Request {
+    pub(crate) fn cost(&self) -> Cost {
+        if self.is_expensive { Cost::Expensive } else { Cost::Usual }
+    }
+
     /// Builds the reply to this request, without copying any bytes.
     pub(crate) fn reply(self) -> Reply {
         Reply { payload: answer(self.payload, self.reply_bytes) }
@@ -73,7 +84,7 @@ mod tests {
         for (len, reply_bytes, expected) in
             [(16, 16, 16), (16, 0, 0), (0, 1_000, 1_000), (3, u32::MAX, MAX_REPLY)]
         {
-            let request = Request { reply_bytes, updates: 0, payload: vec![1; len].into() };
+            let request = Request { reply_bytes, payload: vec![1; len].into(), ..Request::default() };
             assert_eq!(request.reply().payload.len(), expected);
         }
     }

@@ -33,6 +33,8 @@ pub(crate) struct Recorder {
     first_error: Mutex<Option<String>>,
     last_degraded: Mutex<Option<Instant>>,
     shards: Vec<Mutex<Histogram<u64>>>,
+    /// The latencies of successful calls in an open loop, where `shards` also include the failed calls.
+    paced_successes: Mutex<Histogram<u64>>,
 }
 
 impl Recorder {
@@ -44,6 +46,7 @@ impl Recorder {
             first_error: Mutex::new(None),
             last_degraded: Mutex::new(None),
             shards: (0..SHARDS).map(|_| Mutex::new(histogram())).collect(),
+            paced_successes: Mutex::new(histogram()),
         }
     }
 
@@ -65,15 +68,20 @@ impl Recorder {
         self.latency(caller, latency);
     }
 
+    /// Counts a successful call in an open loop, and records its latency apart from those of failed calls.
+    pub(crate) fn paced_call_succeeded(&self, latency: Duration) {
+        self.count();
+        record(&self.paced_successes, latency);
+    }
+
     /// Counts a successful call.
-    pub(crate) fn count(&self) {
+    fn count(&self) {
         self.done.fetch_add(1, Relaxed);
     }
 
     /// Records a call's latency, or a lower bound if the call did not finish.
     pub(crate) fn latency(&self, caller: usize, latency: Duration) {
-        let nanos = latency.min(LONGEST).as_nanos() as u64;
-        lock(&self.shards[caller % SHARDS]).saturating_record(nanos.max(1));
+        record(&self.shards[caller % SHARDS], latency);
     }
 
     /// Counts a failed call, and keeps the error if it is the first.
@@ -106,6 +114,12 @@ impl Recorder {
         lock(&self.first_error).clone()
     }
 
+    /// Returns the median latency of the successful calls in an open loop, if there were any.
+    pub(crate) fn paced_success_median(&self) -> Option<Duration> {
+        let successes = lock(&self.paced_successes);
+        (!successes.is_empty()).then(|| Duration::from_nanos(successes.value_at_quantile(0.5)))
+    }
+
     /// Merges the latencies of all callers into one histogram.
     pub(crate) fn latencies(&self) -> Histogram<u64> {
         let mut all = histogram();
@@ -122,6 +136,11 @@ fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 3).expect("the histogram bounds should be valid")
 }
 
+fn record(histogram: &Mutex<Histogram<u64>>, latency: Duration) {
+    let nanos = latency.min(LONGEST).as_nanos() as u64;
+    lock(histogram).saturating_record(nanos.max(1));
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -129,6 +148,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn success_median_ignores_failed_calls() {
+        let recorder = Recorder::new();
+        let success = Duration::from_nanos(800);
+
+        recorder.latency(0, Duration::from_nanos(5));
+        assert_eq!(recorder.paced_success_median(), None);
+
+        recorder.paced_call_succeeded(success);
+        assert_eq!(recorder.paced_success_median(), Some(success));
+        assert_eq!(recorder.done(), 1);
+    }
 
     #[test]
     fn aggregates_results_from_all_callers() {

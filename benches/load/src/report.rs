@@ -60,7 +60,8 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
 
     let written = fragments.len();
     if args.only.is_empty() {
-        fragments.extend(figures.first().map(|first| ("machine", format!("Measured on {}.", first.machine))));
+        let describe = |machine: &Machine| format!("Measured with gorums {} on {machine}.", machine.gorums);
+        fragments.extend(figures.first().map(|first| ("machine", describe(&first.machine))));
     }
 
     // Fragments without markers in the page go into separate files.

@@ -34,6 +34,13 @@ pub(crate) struct Sample {
     /// spike.
     #[serde(default)]
     pub(crate) recovery_s: f64,
+    /// The median latency of successful calls; 0 if there were none, or without `--rate`.
+    #[serde(default)]
+    pub(crate) success_p50: f64,
+    /// The cost of duplicate requests, as a fraction of the cost of the calls; 0 without `--tail`. A duplicate
+    /// counts in full even if it is cancelled.
+    #[serde(default)]
+    pub(crate) extra_work: f64,
     /// Per-second samples, which are recorded only in the black-hole scenario.
     pub(crate) seconds: Vec<Second>,
     /// The resource usage of servers in other processes.
@@ -164,6 +171,8 @@ pub(crate) fn median(samples: &[Sample]) -> Option<Sample> {
         resident_kib: of(|s| s.resident_kib),
         kib_per_node: of(|s| s.kib_per_node),
         recovery_s: of(|s| s.recovery_s),
+        success_p50: of(|s| s.success_p50),
+        extra_work: of(|s| s.extra_work),
         ..middle.clone()
     })
 }

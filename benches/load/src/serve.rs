@@ -8,7 +8,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal;
 use tokio::task::JoinSet;
 
-use crate::contender::{Contender, Gorums, RawTcp, Tarpc, Tonic, TonicStream};
+use crate::contender::{Contender, Gorums, RawTcp, Tarpc, Tonic, TonicShed, TonicStream};
 use crate::host::{Host, HostOptions};
 use crate::setup::Kind;
 use crate::stdout;
@@ -29,8 +29,13 @@ pub(crate) fn runtime(workers: Option<usize>) -> Result<Runtime> {
 /// Serves one node.
 pub(crate) async fn node(contender: Kind, listener: TcpListener, host: Arc<Host>) -> Result<()> {
     match contender {
-        Kind::Gorums | Kind::GorumsBalanced | Kind::GorumsAdaptive => Gorums::serve(listener, host).await,
-        Kind::Tonic | Kind::TonicEight | Kind::TonicP2c => Tonic::<1>::serve(listener, host).await,
+        Kind::Gorums | Kind::GorumsBalanced | Kind::GorumsBalancedAfter | Kind::GorumsAdaptive => {
+            Gorums::serve(listener, host).await
+        }
+        Kind::Tonic | Kind::TonicEight | Kind::TonicP2c | Kind::TonicHedge => {
+            Tonic::<1>::serve(listener, host).await
+        }
+        Kind::TonicShed => TonicShed::serve(listener, host).await,
         Kind::TonicStream => TonicStream::serve(listener, host).await,
         Kind::Tarpc => Tarpc::serve(listener, host).await,
         Kind::RawTcp => RawTcp::serve(listener, host).await,

@@ -18,7 +18,6 @@ use crate::handler::Handler;
 use crate::host::{Host, HostOptions};
 use crate::setup::{Environment, Scenario, Setup};
 use crate::statistics::{ServerUsage, UsageReader};
-use crate::usage::Counts;
 
 /// The servers of one measurement.
 #[derive(Default)]
@@ -28,8 +27,8 @@ pub(crate) struct Servers {
     pub(crate) options: HostOptions,
     /// The local node, if there is one.
     pub(crate) local: Option<Arc<Host>>,
-    /// The request counters of the servers in this process, except for a black-hole node.
-    counts: Vec<Arc<Counts>>,
+    /// The nodes in this process, except for a black-hole node.
+    hosts: Vec<Arc<Host>>,
     statistics: Option<UsageReader>,
     processes: Vec<NodeProcess>,
     links: Vec<Link>,
@@ -48,6 +47,7 @@ impl Servers {
             sample_histograms: conditions.sample_histograms,
             no_lean_frames: conditions.no_lean_frames,
             work: conditions.work,
+            tail: conditions.tail,
             handler: conditions.handler,
             parallel: conditions.parallel,
             style: conditions.style,
@@ -65,7 +65,7 @@ impl Servers {
             return Ok(servers);
         }
 
-        servers.counts.extend(servers.local.iter().map(|local| local.counts.clone()));
+        servers.hosts.extend(servers.local.clone());
 
         // Nodes that call one another must know all addresses when they start, so bind their listeners first.
         let mut listeners = Vec::new();
@@ -110,7 +110,7 @@ impl Servers {
             tokio::spawn(accept_only(listener));
         } else {
             let host = Host::new(self.options.clone());
-            self.counts.push(host.counts.clone());
+            self.hosts.push(host.clone());
             tokio::spawn(C::serve(listener, host));
         }
         Ok(address)
@@ -126,7 +126,20 @@ impl Servers {
 
     /// Returns how many requests each server in this process has received.
     pub(crate) fn requests(&self) -> Vec<u64> {
-        self.counts.iter().map(|counts| counts.requests()).collect()
+        self.hosts.iter().map(|host| host.counts.requests()).collect()
+    }
+
+    /// Returns the total [cost](crate::tail::Cost::units) of the requests that the servers in this process
+    /// have received.
+    pub(crate) fn received_units(&self) -> u64 {
+        self.hosts.iter().map(|host| host.received_units()).sum()
+    }
+
+    /// Makes the last node's handlers hang.
+    pub(crate) fn hang_last_node(&self) {
+        if let Some(host) = self.hosts.last() {
+            host.hang();
+        }
     }
 }
 

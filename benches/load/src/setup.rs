@@ -128,6 +128,12 @@ pub(crate) enum Kind {
     GorumsAdaptive,
     /// A tonic client behind tower's P2C balancer, which sends each call to one node; for quorum-first
     TonicP2c,
+    /// gorums with `Stage::balanced_after()`, and a delay that follows from --work; for quorum-first
+    GorumsBalancedAfter,
+    /// Like tonic-p2c, with tower's hedge layer; for quorum-first
+    TonicHedge,
+    /// Like tonic, with `load_shed` and a concurrency limit that suits --work
+    TonicShed,
 }
 
 impl Kind {
@@ -145,17 +151,22 @@ impl Kind {
             Self::GorumsBalanced => "gorums-balanced",
             Self::GorumsAdaptive => "gorums-adaptive",
             Self::TonicP2c => "tonic-p2c",
+            Self::GorumsBalancedAfter => "gorums-balanced-after",
+            Self::TonicHedge => "tonic-hedge",
+            Self::TonicShed => "tonic-shed",
         }
     }
 
     pub(crate) fn is_gorums(self) -> bool {
-        matches!(self, Self::Gorums | Self::GorumsBalanced | Self::GorumsAdaptive)
+        matches!(self, Self::Gorums | Self::GorumsBalanced | Self::GorumsBalancedAfter | Self::GorumsAdaptive)
     }
 
-    /// Returns the contender's stage, if it makes staged gorums calls.
-    pub(crate) fn stage(self) -> Option<Stage> {
+    /// Returns the contender's stage, if it makes staged gorums calls. `work` is how long the request takes on
+    /// an idle node.
+    pub(crate) fn stage(self, work: Duration) -> Option<Stage> {
         match self {
             Self::GorumsBalanced => Some(Stage::balanced()),
+            Self::GorumsBalancedAfter => Some(Stage::balanced_after(hedge_delay(work))),
             Self::GorumsAdaptive => Some(Stage::adaptive()),
             _ => None,
         }
@@ -163,11 +174,16 @@ impl Kind {
 
     /// Returns whether the contender supports the call type and conditions of `setup`.
     pub(crate) fn can_do(self, setup: &Setup) -> bool {
-        let has_deadlines =
-            self.is_gorums() || matches!(self, Self::Tonic | Self::TonicEight | Self::TonicP2c);
+        let has_deadlines = self.is_gorums()
+            || matches!(
+                self,
+                Self::Tonic | Self::TonicEight | Self::TonicShed | Self::TonicP2c | Self::TonicHedge
+            );
         let has_tls = has_deadlines || self == Self::TonicStream;
-        let meets_conditions =
-            (has_tls || !setup.conditions.tls) && (has_deadlines || setup.conditions.work.is_none());
+        let needs_work = matches!(self, Self::GorumsBalancedAfter | Self::TonicShed);
+        let suits_work = if setup.conditions.work.is_some() { has_deadlines } else { !needs_work };
+        let meets_conditions = suits_work && (has_tls || !setup.conditions.tls);
+
         let needs_gorums = setup.local_node
             || setup.conditions.handler == Handler::Forward
             || setup.conditions.style != CallStyle::Plain;
@@ -186,11 +202,23 @@ impl Kind {
         );
         match self {
             Self::Gorums => true,
-            Self::Tonic | Self::TonicEight | Self::TonicStream | Self::Tarpc => quorum,
+            Self::Tonic | Self::TonicEight | Self::TonicShed | Self::TonicStream | Self::Tarpc => quorum,
             Self::RawTcp => quorum || matches!(call, CallType::UnicastQueued | CallType::MulticastQueued),
-            Self::GorumsBalanced | Self::GorumsAdaptive | Self::TonicP2c => call == CallType::QuorumFirst,
+            Self::GorumsBalanced
+            | Self::GorumsBalancedAfter
+            | Self::GorumsAdaptive
+            | Self::TonicP2c
+            | Self::TonicHedge => call == CallType::QuorumFirst,
         }
     }
+}
+
+/// Returns the delay of gorums-balanced-after for a request that takes `work`.
+///
+/// Simulated work has a constant duration, so a request that takes a fifth longer is already late. tower's
+/// hedge layer arrives at about the same delay from its percentile.
+fn hedge_delay(work: Duration) -> Duration {
+    work.saturating_add(work / 5)
 }
 
 impl fmt::Display for Kind {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 use gorums::{
     ClientTls, Configuration, Incoming, MetadataMap, MetadataValue, Next, QuorumCall, Replies, Retry, Server,
-    ServerCall, ServerContext, ServerTls, Stage, Status, System, Updates, Versioned,
+    ServerCall, ServerContext, ServerTls, Status, System, Updates, Versioned,
 };
 use tokio::net::TcpListener;
 
@@ -78,12 +78,12 @@ impl Load for Peer {
             return Ok(Box::pin(members.store(request).majority()).await?);
         }
 
-        self.host.handle().await;
+        self.host.handle(request.cost()).await;
         Ok(request.reply())
     }
 
     async fn store(&self, _: &ServerContext, request: Request) -> Result<Reply, Status> {
-        self.host.handle().await;
+        self.host.handle(request.cost()).await;
         Ok(request.reply())
     }
 
@@ -133,7 +133,6 @@ pub(crate) struct Gorums {
     handler: Handler,
     parallel: bool,
     style: CallStyle,
-    stage: Option<Stage>,
 }
 
 impl Contender for Gorums {
@@ -193,7 +192,7 @@ impl Contender for Gorums {
 
         let configuration = if connect.lazy { builder.connect_lazy() } else { builder.connect().await };
         let HostOptions { handler, parallel, style, .. } = connect.options;
-        Ok(Self { nodes: configuration?, handler, parallel, style, stage: connect.stage })
+        Ok(Self { nodes: configuration?, handler, parallel, style })
     }
 
     fn call<'a>(&'a self, job: &'a Job) -> impl Future<Output = Result<()>> + Send + 'a {
@@ -218,7 +217,7 @@ impl Gorums {
         let all = &self.nodes;
         let reply = match job.call {
             CallType::Rpc | CallType::Local => self.first_node()?.echo(request).await?,
-            CallType::QuorumFirst => match self.stage {
+            CallType::QuorumFirst => match job.stage {
                 Some(stage) => self.ask(request).staged(stage).first().await?,
                 None => self.ask(request).first().await?,
             },

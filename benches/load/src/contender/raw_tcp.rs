@@ -20,6 +20,7 @@ use super::{Connect, Contender, Job, wait_for_quorum};
 use crate::host::Host;
 use crate::message::answer;
 use crate::setup::FullQueue;
+use crate::tail::Cost;
 
 /// The default number of messages that may be queued per node.
 const QUEUE: usize = 1_024;
@@ -143,13 +144,13 @@ async fn echo(stream: TcpStream, host: Arc<Host>) -> io::Result<()> {
             let host = host.clone();
             let replies = replies.clone();
             tokio::spawn(async move {
-                host.handle().await;
+                host.handle(Cost::Usual).await;
                 replies.send(frame).await
             });
             continue;
         }
 
-        host.handle().await;
+        host.handle(Cost::Usual).await;
         if replies.send(frame).await.is_err() {
             break;
         }

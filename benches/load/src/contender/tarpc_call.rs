@@ -24,7 +24,7 @@ struct Echo(Arc<Host>);
 
 impl Node for Echo {
     async fn echo(self, _: context::Context, request: Request) -> Reply {
-        self.0.handle().await;
+        self.0.handle(request.cost()).await;
         request.reply()
     }
 }

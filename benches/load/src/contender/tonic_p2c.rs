@@ -23,7 +23,7 @@ const DEFAULT_RTT: Duration = Duration::from_millis(30);
 /// How quickly a latency peak decays, as in tower's balancer example.
 const DECAY: Duration = Duration::from_secs(10);
 /// How many requests may wait for the balancer, as in tonic's own channels.
-const BUFFERED_REQUESTS: usize = 1024;
+pub(super) const BUFFERED_REQUESTS: usize = 1024;
 
 type HttpRequest = http::Request<Body>;
 type BalancedChannel = BoxCloneSyncService<HttpRequest, http::Response<Body>, Status>;
@@ -41,15 +41,7 @@ impl Contender for TonicP2c {
     }
 
     async fn connect(connect: &Connect) -> Result<Self> {
-        let channels = tonic_transport::channels(connect).await?;
-        let nodes = ServiceList::new::<HttpRequest>(channels);
-        let completion = CompleteOnResponse::default();
-        let measured_nodes = PeakEwmaDiscover::new::<HttpRequest>(nodes, DEFAULT_RTT, DECAY, completion);
-
-        // The buffer lets all callers share one balancer.
-        let balancer = Buffer::new(Balance::<_, HttpRequest>::new(measured_nodes), BUFFERED_REQUESTS);
-        let channel = BalancedChannel::new(balancer.map_err(Status::from_error));
-        Ok(Self { client: PeerClient::new(channel) })
+        Ok(Self { client: balanced_client(connect).await? })
     }
 
     async fn call(&self, job: &Job) -> Result<()> {
@@ -57,4 +49,17 @@ impl Contender for TonicP2c {
         let reply = client.echo(job.request.clone()).await?;
         check(&reply.into_inner().payload, job)
     }
+}
+
+/// Connects to all nodes, and returns a client that balances its calls over them.
+pub(super) async fn balanced_client(connect: &Connect) -> Result<PeerClient<BalancedChannel>> {
+    let channels = tonic_transport::channels(connect).await?;
+    let nodes = ServiceList::new::<HttpRequest>(channels);
+    let completion = CompleteOnResponse::default();
+    let measured_nodes = PeakEwmaDiscover::new::<HttpRequest>(nodes, DEFAULT_RTT, DECAY, completion);
+
+    // The buffer lets all callers share one balancer.
+    let balancer = Buffer::new(Balance::<_, HttpRequest>::new(measured_nodes), BUFFERED_REQUESTS);
+    let channel = BalancedChannel::new(balancer.map_err(Status::from_error));
+    Ok(PeerClient::new(channel))
 }

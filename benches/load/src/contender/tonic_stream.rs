@@ -40,7 +40,8 @@ pub(crate) struct TonicStream {
 impl Contender for TonicStream {
     async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
         let routes = Routes::new(RouterServer::new(Echo(host.clone())));
-        tonic_transport::serve(listener, &host.options, routes).await
+        let server = tonic_transport::builder(&host.options)?;
+        tonic_transport::serve(server, listener, routes).await
     }
 
     async fn connect(connect: &Connect) -> Result<Self> {
@@ -125,7 +126,7 @@ async fn answer(
     NumberedRequest { id, request }: NumberedRequest,
     replies: &mpsc::Sender<NumberedReply>,
 ) {
-    host.handle().await;
+    host.handle(request.cost()).await;
     // The client may have disconnected.
     let _ = replies.send(NumberedReply { id, payload: request.reply().payload }).await;
 }

@@ -17,13 +17,18 @@ const RESETS: usize = 1 << 20;
 /// Matches the default call timeout in gorums.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn serve(listener: TcpListener, options: &HostOptions, routes: Routes) -> Result<()> {
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+/// Returns a server builder with the settings that all contenders share.
+pub(super) fn builder(options: &HostOptions) -> Result<Server> {
     let mut server = Server::builder().http2_max_pending_accept_reset_streams(Some(RESETS));
     if let Some(tls) = &options.tls {
         let config = ServerTlsConfig::new().identity(Identity::from_pem(&tls.certificate, &tls.key));
         server = server.tls_config(config.client_ca_root(Certificate::from_pem(&tls.ca)))?;
     }
+    Ok(server)
+}
+
+pub(super) async fn serve(mut server: Server, listener: TcpListener, routes: Routes) -> Result<()> {
+    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     Ok(server.add_routes(routes).serve_with_incoming(incoming).await?)
 }
 

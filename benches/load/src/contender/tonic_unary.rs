@@ -33,15 +33,20 @@ struct Echo(Arc<Host>);
 #[tonic::async_trait]
 impl Peer for Echo {
     async fn echo(&self, request: tonic::Request<Request>) -> Result<tonic::Response<Reply>, tonic::Status> {
-        self.0.handle().await;
+        self.0.handle(request.get_ref().cost()).await;
         Ok(tonic::Response::new(request.into_inner().reply()))
     }
 }
 
+/// Returns the routes of a node's unary service.
+pub(super) fn routes(host: Arc<Host>) -> Routes {
+    Routes::new(PeerServer::new(Echo(host)))
+}
+
 impl<const CONNECTIONS: usize> Contender for Tonic<CONNECTIONS> {
     async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
-        let routes = Routes::new(PeerServer::new(Echo(host.clone())));
-        tonic_transport::serve(listener, &host.options, routes).await
+        let server = tonic_transport::builder(&host.options)?;
+        tonic_transport::serve(server, listener, routes(host)).await
     }
 
     async fn connect(connect: &Connect) -> Result<Self> {

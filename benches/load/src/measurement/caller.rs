@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::contender::{Contender, Job};
+use super::jobs::Jobs;
+use crate::contender::Contender;
 use crate::pace::Pace;
 use crate::recorder::{Phase, Recorder};
 
@@ -15,7 +16,7 @@ const SLOW_CALL: Duration = Duration::from_millis(100);
 /// The state of one calling task.
 pub(super) struct Caller<C> {
     pub(super) client: Arc<C>,
-    pub(super) job: Arc<Job>,
+    pub(super) jobs: Arc<Jobs>,
     pub(super) recorder: Arc<Recorder>,
     pub(super) index: usize,
 }
@@ -38,7 +39,7 @@ impl<C: Contender> Caller<C> {
     pub(super) async fn run_closed_loop(self) {
         while self.recorder.phase() != Phase::Stop {
             let start = Instant::now();
-            let result = self.client.call(&self.job).await;
+            let result = self.client.call(&self.jobs.usual).await;
             self.record_result(start, result).await;
         }
     }
@@ -48,7 +49,7 @@ impl<C: Contender> Caller<C> {
         let mut open = VecDeque::with_capacity(pipeline);
         while self.recorder.phase() != Phase::Stop {
             while open.len() < pipeline {
-                open.push_back((Instant::now(), Box::pin(self.client.call(&self.job))));
+                open.push_back((Instant::now(), Box::pin(self.client.call(&self.jobs.usual))));
             }
             if let Some((start, call)) = open.pop_front() {
                 self.record_result(start, call.await).await;
@@ -61,10 +62,12 @@ impl<C: Contender> Caller<C> {
         while let Some(intended) = pace.next().await {
             let is_measured = window.contains(intended);
             let _timed = PacedCall { recorder: &self.recorder, index: self.index, intended, is_measured };
-            match self.client.call(&self.job).await {
+            match self.client.call(self.jobs.draw()).await {
                 // Count a call towards throughput based on when it finishes. Under overload, the calls that
                 // finish during the window were scheduled long before it began.
-                Ok(()) if intended < window.until && Instant::now() >= window.from => self.recorder.count(),
+                Ok(()) if intended < window.until && Instant::now() >= window.from => {
+                    self.recorder.paced_call_succeeded(intended.elapsed());
+                }
                 Ok(()) => {}
                 Err(error) => {
                     self.recorder.failed(&error);

@@ -9,13 +9,14 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use super::Measurement;
 use super::caller::{Caller, Window};
-use super::snapshot::Snapshot;
+use super::snapshot::{Snapshot, Units};
 use crate::contender::Contender;
 use crate::pace::Pacer;
 use crate::recorder::{Phase, Recorder};
 use crate::sample::{Latency, Sample, Second};
 use crate::servers::Servers;
 use crate::setup::Scenario;
+use crate::tail::Tail;
 use crate::usage::Usage;
 
 /// How long to wait for the first call, and for calls that are still in flight at the end.
@@ -66,15 +67,15 @@ impl Measurement {
         let window = Window { from, until: from + self.timing.duration };
 
         let mut callers = JoinSet::new();
-        let job = Arc::new(self.job());
+        let jobs = Arc::new(self.jobs());
         for index in 0..self.setup.callers() {
             let client = clients[index % clients.len()].clone();
             if let Some((pacer, recorder)) = &spike {
                 let caller =
-                    Caller { client: client.clone(), job: job.clone(), recorder: recorder.clone(), index };
+                    Caller { client: client.clone(), jobs: jobs.clone(), recorder: recorder.clone(), index };
                 callers.spawn(caller.run_open_loop(pacer.pace(), window));
             }
-            let caller = Caller { client, job: job.clone(), recorder: recorder.clone(), index };
+            let caller = Caller { client, jobs: jobs.clone(), recorder: recorder.clone(), index };
             match &pacer {
                 Some(pacer) => callers.spawn(caller.run_open_loop(pacer.pace(), window)),
                 None if self.setup.pipeline > 1 => callers.spawn(caller.run_pipelined(self.setup.pipeline)),
@@ -86,8 +87,12 @@ impl Measurement {
         if let Some((pacer, _)) = &spike {
             pacer.pace().stop();
         }
+        if self.setup.conditions.tail == Some(Tail::HungNode) {
+            servers.hang_last_node();
+        }
 
         let before = Snapshot::take(servers).await?;
+        let units_before = Units::count(&jobs, servers);
         recorder.enter(Phase::Measure);
         let seconds = self.watch(recorder).await;
 
@@ -100,6 +105,7 @@ impl Measurement {
 
         let done = recorder.done();
         let after = Snapshot::take(servers).await?;
+        let extra_work = Units::count(&jobs, servers).extra_since(units_before);
         recorder.enter(Phase::Stop);
         if let Some(pacer) = &pacer {
             pacer.pace().stop();
@@ -123,6 +129,8 @@ impl Measurement {
         sample.errors = recorder.errors();
         sample.error = recorder.first_error();
         sample.latency = Latency::of(&recorder.latencies());
+        sample.success_p50 = recorder.paced_success_median().map_or(0.0, |median| median.as_secs_f64() * 1e6);
+        sample.extra_work = if self.setup.conditions.tail.is_some() { extra_work } else { 0.0 };
         sample.seconds = seconds;
         Ok(sample)
     }

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 
+use super::jobs::Jobs;
 use crate::sample::{Sample, ServerFigures};
 use crate::servers::Servers;
 use crate::setup::Setup;
@@ -93,6 +94,26 @@ impl Snapshot {
             resident_kib: now.values().map(|server| server.resident_kib as f64).sum(),
             requests,
         })
+    }
+}
+
+/// The total [cost](crate::tail::Cost::units) of all calls so far, and of the requests that they caused.
+#[derive(Clone, Copy)]
+pub(super) struct Units {
+    called: u64,
+    received: u64,
+}
+
+impl Units {
+    pub(super) fn count(jobs: &Jobs, servers: &Servers) -> Self {
+        Self { called: jobs.drawn_units(), received: servers.received_units() }
+    }
+
+    /// Returns the cost of duplicate requests since `earlier`, as a fraction of the cost of the calls.
+    pub(super) fn extra_since(self, earlier: Self) -> f64 {
+        let called = self.called - earlier.called;
+        let received = self.received - earlier.received;
+        received.saturating_sub(called) as f64 / called.max(1) as f64
     }
 }
 

@@ -5,7 +5,8 @@ use crate::conditions::Conditions;
 use crate::host::Host;
 use crate::recorder::{Phase, Recorder};
 use crate::sample::Latency;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
+use gorums::Stage;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
@@ -120,13 +121,13 @@ async fn closed_loop_percentiles_hide_a_stall() {
     const CALLS: u64 = 4_000;
 
     let client = Arc::new(StallingByCount { calls: AtomicUsize::new(0), stall: STALL });
-    let job = Arc::new(measurement(None).job());
+    let jobs = Arc::new(measurement(None).jobs());
     let recorder = Arc::new(Recorder::new());
 
     recorder.enter(Phase::Measure);
     let mut callers = JoinSet::new();
     for index in 0..CALLERS {
-        let caller = Caller { client: client.clone(), job: job.clone(), recorder: recorder.clone(), index };
+        let caller = Caller { client: client.clone(), jobs: jobs.clone(), recorder: recorder.clone(), index };
         callers.spawn(caller.run_closed_loop());
     }
     let measured = async {
@@ -209,4 +210,59 @@ async fn balancing_contenders_spread_concurrent_calls() {
     assert!(balanced.iter().all(|&requests| requests > 1), "{balanced:?}");
     assert!(p2c.iter().all(|&requests| requests > 1), "{p2c:?}");
     assert_eq!(p2c.iter().sum::<u64>(), 31, "tower never hedges");
+}
+
+#[tokio::test]
+async fn tonic_shed_rejects_a_burst_that_plain_tonic_queues() {
+    assert_eq!(errors_in_burst::<Tonic<1>>().await, Vec::<String>::new());
+
+    let errors = errors_in_burst::<TonicShed>().await;
+    assert!(!errors.is_empty());
+    for error in errors {
+        assert!(error.contains("exhausted"), "{error}");
+    }
+}
+
+/// Makes more concurrent calls to one node than tonic-shed accepts, and returns their errors.
+async fn errors_in_burst<C: Contender>() -> Vec<String> {
+    let mut measurement = measurement(None);
+    measurement.setup.nodes = 1;
+    measurement.setup.needed = 1;
+    measurement.setup.conditions.work = Some(Duration::from_millis(50));
+
+    let servers = Servers::start::<C>(&measurement.setup, &measurement.environment).await.unwrap();
+    let client = measurement.client::<C>(&servers).await.unwrap();
+    let job = measurement.job();
+
+    let results = join_all((0..24).map(|_| client.call(&job))).await;
+    results.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect()
+}
+
+#[test]
+fn hedge_delay_grows_with_the_cost_of_the_request() {
+    let mut measurement = measurement(None);
+    measurement.setup.contender = Kind::GorumsBalancedAfter;
+    measurement.setup.conditions.work = Some(Duration::from_millis(10));
+
+    let usual = measurement.job_with_cost(Cost::Usual);
+    let expensive = measurement.job_with_cost(Cost::Expensive);
+
+    assert_eq!(usual.stage, Some(Stage::balanced_after(Duration::from_millis(12))));
+    assert_eq!(expensive.stage, Some(Stage::balanced_after(Duration::from_millis(600))));
+}
+
+#[test]
+fn extra_work_counts_duplicate_requests() {
+    let mut measurement = measurement(Some(100));
+    measurement.setup.call = CallType::QuorumFirst;
+    measurement.setup.nodes = 3;
+    measurement.setup.conditions.work = Some(Duration::from_millis(1));
+    measurement.setup.conditions.tail = Some(Tail::Stragglers);
+
+    let to_all_nodes = measurement.run_as::<Gorums>().unwrap();
+    let to_one_node = measurement.run_as::<TonicP2c>().unwrap();
+
+    // The exact values are 2 and 0, but some requests are in transit when they are counted.
+    assert!(to_all_nodes.extra_work > 1.0, "{}", to_all_nodes.extra_work);
+    assert!(to_one_node.extra_work < 1.0, "{}", to_one_node.extra_work);
 }

@@ -23,8 +23,11 @@ const COLOURS: [RGBColor; 7] = [
     RGBColor(0xe6, 0x9f, 0x00),
     RGBColor(0x56, 0xb4, 0xe9),
 ];
-/// An extra colour, because there are more contenders than `COLOURS`.
+// Extra colours, because there are more contenders than `COLOURS`.
 const WINE: RGBColor = RGBColor(0x88, 0x22, 0x55);
+const INDIGO: RGBColor = RGBColor(0x33, 0x22, 0x88);
+const OLIVE: RGBColor = RGBColor(0x99, 0x99, 0x33);
+const TEAL: RGBColor = RGBColor(0x44, 0xaa, 0x99);
 
 /// Returns the colour of the row's contender. If all rows have the same contender, picks a colour by `index`
 /// instead.
@@ -46,6 +49,9 @@ pub(super) fn colour_of_kind(kind: Kind) -> RGBColor {
         Kind::GorumsBalanced => COLOURS[6],
         Kind::GorumsAdaptive => WINE,
         Kind::TonicP2c => BLACK,
+        Kind::GorumsBalancedAfter => INDIGO,
+        Kind::TonicHedge => OLIVE,
+        Kind::TonicShed => TEAL,
     }
 }
 

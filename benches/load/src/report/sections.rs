@@ -1,8 +1,8 @@
 //! The sections of the performance report.
 
 use super::summary::{
-    CPU, ERRORS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, Metric, NODE_MIB, RATE, REACHED, RECOVERY, TAIL_MS,
-    TAIL_US,
+    CPU, ERRORS, EXTRA_WORK, FAR_TAIL_MS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, Metric, NODE_MIB, RATE,
+    REACHED, RECOVERY, SUCCESS_MS, TAIL_MS, TAIL_US,
 };
 use crate::args::Axis;
 use crate::plot::Figure;
@@ -172,14 +172,16 @@ pub(super) const PAGE: &[Section] = &[
     Section {
         name: "overload",
         commands: &[
-            "sweep --axis rate --values 100,180,300,600,2000 --work 20ms --in-flight 16000 --contenders gorums,tonic",
+            "sweep --axis rate --values 100,180,300,600,2000 --work 20ms --in-flight 16000 --contenders gorums,tonic,tonic-shed",
         ],
-        table: Table::Summary(&[RATE]),
+        table: Table::Summary(&[RATE, SUCCESS_MS]),
         drawings: &[Drawing::Sweep(Figure::Rate, Axis::Rate)],
     },
     Section {
         name: "spike",
-        commands: &["run --rate 150 --spike 600 --work 20ms --in-flight 4000 --contenders gorums,tonic"],
+        commands: &[
+            "run --rate 150 --spike 600 --work 20ms --in-flight 4000 --contenders gorums,tonic,tonic-shed",
+        ],
         table: Table::Summary(&[RECOVERY, RATE]),
         drawings: &[],
     },
@@ -197,6 +199,18 @@ pub(super) const PAGE: &[Section] = &[
         ],
         table: Table::Summary(&[RATE]),
         drawings: &[Drawing::Sweep(Figure::Rate, Axis::Nodes)],
+    },
+    Section {
+        name: "tail-latency",
+        // The nodes have spare capacity for hedges, and the rate is low enough for all cells to run
+        // concurrently on two cores.
+        commands: &[
+            "run --tail stragglers --nodes 5 --rate 250 --work 10ms --in-flight 1250 --calls quorum-first --contenders gorums-balanced,gorums-balanced-after,tonic-hedge",
+            "run --tail hung-node --nodes 5 --rate 250 --work 10ms --in-flight 1250 --calls quorum-first --contenders gorums-balanced,gorums-balanced-after,tonic-hedge",
+            "run --tail expensive --nodes 5 --rate 250 --work 10ms --in-flight 1250 --calls quorum-first --contenders gorums-balanced,gorums-balanced-after,tonic-hedge",
+        ],
+        table: Table::Summary(&[ERRORS, TAIL_MS, FAR_TAIL_MS, EXTRA_WORK]),
+        drawings: &[],
     },
     Section {
         name: "regions",
@@ -314,6 +328,8 @@ impl Section {
             "spike" => "--warm-up 15s --duration 40s --rounds 1",
             "overload" => "--warm-up 30s --duration 5s --rounds 1",
             "read-scaling" => "--warm-up 10s --duration 20s --rounds 3",
+            // Of the 25,000 calls, 25 lie beyond the p99.9.
+            "tail-latency" => "--warm-up 12s --duration 100s --rounds 1",
             "regions" => "--warm-up 5s --duration 10s --rounds 1",
             // One round is enough, because memory usage does not depend on the machine's speed.
             "idle" => "--rounds 1",

@@ -10,7 +10,7 @@ use crate::sample::Sample;
 use crate::setup::Setup;
 
 /// A figure to show in a table: its name, its number of decimal places, and a function that computes its
-/// value.
+/// value. A value of NaN leaves the table cell empty.
 #[derive(Clone, Copy)]
 pub(super) struct Metric(&'static str, usize, fn(&Sample) -> f64);
 
@@ -20,6 +20,10 @@ pub(super) const MEDIAN_US: Metric = Metric("median, µs", 0, |sample| sample.la
 pub(super) const TAIL_US: Metric = Metric("p99, µs", 0, |sample| sample.latency.p99);
 pub(super) const MEDIAN_MS: Metric = Metric("median, ms", 0, |sample| sample.latency.p50 / 1e3);
 pub(super) const TAIL_MS: Metric = Metric("p99, ms", 0, |sample| sample.latency.p99 / 1e3);
+pub(super) const FAR_TAIL_MS: Metric = Metric("p99.9, ms", 0, |sample| sample.latency.p999 / 1e3);
+pub(super) const SUCCESS_MS: Metric =
+    Metric("median, ms", 0, |sample| if sample.calls == 0 { f64::NAN } else { sample.success_p50 / 1e3 });
+pub(super) const EXTRA_WORK: Metric = Metric("extra work, %", 1, |sample| 100.0 * sample.extra_work);
 pub(super) const LONGEST_MS: Metric = Metric("longest call, ms", 0, |sample| sample.latency.max / 1e3);
 pub(super) const ERRORS: Metric = Metric("failed calls", 0, |sample| sample.errors as f64);
 pub(super) const REACHED: Metric = Metric("% that reach all nodes", 0, |sample| 100.0 * sample.least_share);
@@ -58,7 +62,8 @@ pub(super) fn summary(rows: &[Row], figures: &[Metric]) -> String {
             for contender in &contenders {
                 let is_match =
                     |row: &&Row| row.setup.contender == *contender && row.setup.is_same_cell(&cell.setup);
-                let text = rows.iter().find(is_match).map(|row| number(value(&row.sample), *digits));
+                let figure = rows.iter().find(is_match).map(|row| value(&row.sample));
+                let text = figure.filter(|figure| !figure.is_nan()).map(|figure| number(figure, *digits));
                 let _ = write!(table, " {} |", text.unwrap_or_default());
             }
         }

@@ -78,3 +78,10 @@ fn rejects_invalid_remote_setups() {
     // Nothing listens on port 1.
     assert_error(&[&one[..], &["--rounds", "1"]].concat(), "all measurements failed");
 }
+
+#[test]
+fn rejects_options_that_lack_simulated_work() {
+    assert_error(&["run", "--tail", "stragglers", "--rate", "10"], "--work <TIME>");
+    assert_error(&["run", "--tail", "stragglers", "--work", "1ms"], "--rate <CALLS>");
+    assert_error(&["run", "--contenders", "tonic-shed"], "tonic-shed require --work");
+}

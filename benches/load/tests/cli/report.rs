@@ -117,3 +117,24 @@ fn unknown_section_error_lists_valid_sections() {
         "{stderr}"
     );
 }
+
+#[test]
+#[ignore = "slow: runs benchmarks"]
+fn tail_latency_has_four_figures_per_workload() {
+    let directory = tempfile::tempdir().unwrap();
+    let page = directory.path().join("no-page.md");
+    let out_name = directory.path().to_str().unwrap();
+    let page_name = page.to_str().unwrap();
+
+    let report =
+        output(&["report", "--quick", "--only", "tail-latency", "--out", out_name, "--page", page_name]);
+    assert!(report.status.success(), "{report:?}");
+
+    let table = fs::read_to_string(directory.path().join("tail-latency.md")).unwrap();
+    assert!(table.starts_with("|  | gorums-balanced | gorums-balanced-after | tonic-hedge |\n"), "{table}");
+    for workload in ["stragglers", "hung node", "expensive"] {
+        for figure in ["failed calls", "p99, ms", "p99.9, ms", "extra work, %"] {
+            assert!(table.contains(&format!("| {workload}, {figure} |")), "{table}");
+        }
+    }
+}
