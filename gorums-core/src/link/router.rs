@@ -177,7 +177,8 @@ impl MessageRouter {
     pub(crate) fn try_handle_control(&mut self, message: &Message<'_>) -> bool {
         match message.method() {
             wire::CANCEL => {
-                self.cancel(MessageId::from_wire(message.id()), CancelReason::read(&message.payload()))
+                let reason = CancelReason::read(&message.payload());
+                self.cancel(MessageId::from_wire(message.id()), reason);
             }
             // Ignore the peer's retirement while discarding requests, because a confirmation would wrongly
             // tell the peer that all of its requests were accepted.

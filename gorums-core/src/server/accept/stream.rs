@@ -81,7 +81,8 @@ impl NodeStream {
         let (load, _) = server.services.overloads.report(Instant::now());
         let response = opening::accepted(&headers, &origin.hop, server.registry.identity(), &load);
         // A report that is not in the headers follows in the stream.
-        let reported = response.headers().contains_key(wire::LOAD_HEADER).then_some(load).unwrap_or_default();
+        let is_reported = response.headers().contains_key(wire::LOAD_HEADER);
+        let reported = if is_reported { load } else { wire::LoadReport::default() };
         let duplex = respond(response)?;
 
         let peer = Peer {
