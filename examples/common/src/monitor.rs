@@ -1,6 +1,7 @@
 //! Monitors a node's disk for hung or slow writes, low free space, and missing files.
 
 mod location;
+mod space;
 mod syncs;
 
 use std::path::{Path, PathBuf};
@@ -8,13 +9,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::join;
 use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tokio::sync::{Semaphore, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::location::Location;
+use self::space::Space;
 use self::syncs::Syncs;
 use crate::directory::resolve;
 
@@ -26,6 +30,9 @@ pub const RESERVE: u64 = 16 << 20;
 const OVERHEAD: u64 = 2;
 /// How many times the monitor checks the files during the time that one write is allowed to take.
 const CHECKS: u32 = 10;
+/// How often the directory is inspected. Between syncs, space that other processes use goes unnoticed for this
+/// long, so it is short enough that they are unlikely to use up the [`RESERVE`].
+const INSPECTION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of a node's disk. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -33,12 +40,13 @@ pub struct Monitor(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    directory: Option<PathBuf>,
+    /// The space in the monitor's directory, if it has one.
+    space: Option<Arc<Space>>,
     /// Overrides the directory's real usage in tests.
     pretended: Mutex<Option<Usage>>,
     files: Mutex<Vec<Arc<Activity>>>,
-    /// While the disk is hung, holds the time limit that a write has exceeded.
-    hung: watch::Sender<Option<Duration>>,
+    /// While the disk is hung, holds the reason.
+    hung: watch::Sender<Option<String>>,
     /// The path of an open file that has been moved, deleted or replaced, if there is one.
     missing: watch::Sender<Option<PathBuf>>,
     syncs: Arc<Syncs>,
@@ -71,34 +79,78 @@ pub struct Full {
 impl Monitor {
     /// Creates a monitor for the space in `directory`. A default monitor has no directory, and is never full.
     pub fn of(directory: &Path) -> Self {
-        Self(Arc::new(Shared { directory: Some(resolve(directory)), ..Shared::default() }))
+        let space = Arc::new(Space::of(resolve(directory)));
+        Self(Arc::new(Shared { space: Some(space), ..Shared::default() }))
     }
 
     /// Checks the [monitored](crate::format::Unchecked::monitored) files until the future is dropped. The
-    /// disk counts as hung while a write or sync has been running for longer than `limit`.
+    /// disk counts as hung while a write, a sync or an inspection of the directory has been running for longer
+    /// than `limit`.
+    ///
+    /// Once this runs, the other methods use its measurements, and no longer block on the file system.
     pub async fn run(self, limit: Duration) {
-        let files = self.files();
-        let mut progress = vec![Progress::default(); files.len()];
-        loop {
-            sleep(limit / CHECKS).await;
-            self.update_missing(&files);
+        let inspections = Arc::default();
+        join(self.inspect(&inspections), self.detect_hangs(&inspections, limit)).await;
+    }
 
-            for (file, progress) in files.iter().zip(&mut progress) {
-                progress.update(file);
-            }
-            let is_hung = progress.iter().any(|progress| progress.stalled_checks >= CHECKS);
-            if is_hung != self.0.hung.borrow().is_some() {
-                self.0.hung.send_replace(is_hung.then_some(limit));
-                match self.check_responsive() {
-                    Ok(()) => tracing::info!("the disk is responding again"),
-                    Err(reason) => tracing::error!("{reason}: repair the disk, or replace the node"),
-                }
-            }
+    /// Keeps measuring the directory and looking for the files, on Tokio's blocking threads.
+    async fn inspect(&self, inspections: &Arc<Activity>) {
+        let Some(space) = &self.0.space else { return };
+        loop {
+            let monitor = self.clone();
+            let space = space.clone();
+            let inspections = inspections.clone();
+            let inspection = spawn_blocking(move || {
+                inspections.during(|| {
+                    space.refresh();
+                    monitor.update_missing();
+                });
+            });
+
+            // This fails only if the runtime is shutting down.
+            let _ = inspection.await;
+            sleep(INSPECTION_INTERVAL).await;
         }
     }
 
-    /// Records whether any of `files` is missing, and logs when that changes.
-    fn update_missing(&self, files: &[Arc<Activity>]) {
+    async fn detect_hangs(&self, inspections: &Activity, limit: Duration) {
+        let files = self.files();
+        let mut file_progress = vec![Progress::default(); files.len()];
+        let mut inspection_progress = Progress::default();
+
+        loop {
+            sleep(limit / CHECKS).await;
+            // Without a directory, the files are in memory. Another thread would make simulations irreproducible.
+            if self.0.space.is_none() {
+                self.update_missing();
+            }
+
+            let mut stuck = inspection_progress.update(inspections).then_some("a file system call");
+            for (file, progress) in files.iter().zip(&mut file_progress) {
+                if progress.update(file) {
+                    stuck = Some("a write");
+                }
+            }
+            self.set_hung(stuck.map(|call| format!("the disk hangs: {call} has taken more than {limit:?}")));
+        }
+    }
+
+    /// Records why the disk is hung, if it is, and logs when that changes.
+    fn set_hung(&self, reason: Option<String>) {
+        if reason == *self.0.hung.borrow() {
+            return;
+        }
+
+        self.0.hung.send_replace(reason);
+        match self.check_responsive() {
+            Ok(()) => tracing::info!("the disk is responding again"),
+            Err(reason) => tracing::error!("{reason}: repair the disk, or replace the node"),
+        }
+    }
+
+    /// Records whether any of the files is missing, and logs when that changes.
+    fn update_missing(&self) {
+        let files = self.files();
         let missing = files.iter().find_map(|file| file.location.get()?.missing_path());
         let was_missing = self.0.missing.send_replace(missing.map(Path::to_owned)).is_some();
         if was_missing != missing.is_some() {
@@ -150,14 +202,14 @@ impl Monitor {
 
     /// Returns an error with the reason while the disk is hung.
     pub fn check_responsive(&self) -> Result<(), String> {
-        self.0.hung.borrow().map_or(Ok(()), |limit| Err(describe_hang(limit)))
+        self.0.hung.borrow().clone().map_or(Ok(()), Err)
     }
 
     /// Waits until the disk hangs, and returns the reason.
     pub async fn hung(&self) -> String {
         let mut hung = self.0.hung.subscribe();
-        let limit = hung.wait_for(Option::is_some).await.ok().and_then(|limit| *limit);
-        describe_hang(limit.unwrap_or_default())
+        let reason = hung.wait_for(Option::is_some).await;
+        reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
     /// Reserves space for `bytes` of new values until the reservation is dropped. Set `is_urgent` for values
@@ -208,17 +260,13 @@ impl Monitor {
     /// Returns the free bytes on the file system, or `None` if there is no directory or the system does not
     /// report them.
     pub fn free(&self) -> Option<u64> {
-        self.pretended().map(|usage| usage.free).or_else(|| free_space(self.0.directory.as_ref()?))
+        self.pretended().map(|usage| usage.free).or_else(|| self.0.space.as_ref()?.free())
     }
 
     /// Returns the directory's disk usage, or `None` if there is no directory or the system does not report
     /// it.
     pub fn usage(&self) -> Option<Usage> {
-        self.pretended().or_else(|| {
-            let entries = self.0.directory.as_ref()?.read_dir().ok()?;
-            let files = entries.filter_map(|entry| entry.ok()?.metadata().ok());
-            Some(Usage { size: files.map(|file| allocated(&file)).sum(), free: self.free()? })
-        })
+        self.pretended().or_else(|| self.0.space.as_ref()?.usage())
     }
 
     /// Returns the disk's metrics in the `OpenMetrics` text format, without the `# EOF` marker. Their names
@@ -274,6 +322,9 @@ impl Monitor {
 
     pub(crate) fn add_file(&self, activity: Arc<Activity>) {
         activity.syncs.get_or_init(|| self.0.syncs.clone());
+        if let Some(space) = &self.0.space {
+            activity.space.get_or_init(|| space.clone());
+        }
         self.0.files.lock().unwrap_or_else(PoisonError::into_inner).push(activity);
     }
 
@@ -292,11 +343,13 @@ struct Progress {
 }
 
 impl Progress {
-    fn update(&mut self, file: &Activity) {
+    /// Records a check of `file`, and returns whether it is hung.
+    fn update(&mut self, file: &Activity) -> bool {
         let ended = file.ended.load(Relaxed);
         let is_stalled = ended == self.ended && file.begun.load(Relaxed) > ended;
         self.stalled_checks = if is_stalled { self.stalled_checks + 1 } else { 0 };
         self.ended = ended;
+        self.stalled_checks >= CHECKS
     }
 }
 
@@ -324,6 +377,8 @@ pub struct Activity {
     location: OnceLock<Location>,
     /// The monitor's sync statistics, which are set when the file is added to a monitor.
     syncs: OnceLock<Arc<Syncs>>,
+    /// The monitor's space, which is set at the same time if it has a directory.
+    space: OnceLock<Arc<Space>>,
 }
 
 impl Default for Activity {
@@ -334,6 +389,7 @@ impl Default for Activity {
             gate: Semaphore::new(1),
             location: OnceLock::new(),
             syncs: OnceLock::new(),
+            space: OnceLock::new(),
         }
     }
 }
@@ -362,10 +418,16 @@ impl Activity {
     }
 
     pub(crate) fn during_sync<T>(&self, sync: impl FnOnce() -> T) -> T {
-        self.during(|| match self.syncs.get() {
+        let result = self.during(|| match self.syncs.get() {
             Some(syncs) => syncs.measure(sync),
             None => sync(),
-        })
+        });
+
+        // The free space must reflect a write before that write's reservation is dropped.
+        if let Some(space) = self.space.get() {
+            self.during(|| space.refresh_free());
+        }
+        result
     }
 
     pub(crate) fn during<T>(&self, operation: impl FnOnce() -> T) -> T {
@@ -374,30 +436,6 @@ impl Activity {
         self.ended.fetch_add(1, Relaxed);
         result
     }
-}
-
-fn describe_hang(limit: Duration) -> String {
-    format!("the disk hangs: a write has taken more than {limit:?}")
-}
-
-#[cfg(unix)]
-fn free_space(directory: &Path) -> Option<u64> {
-    // Some file systems do not report block counts.
-    let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0)?;
-    Some(space.f_bavail.saturating_mul(space.f_frsize))
-}
-
-#[cfg(not(unix))]
-fn free_space(_: &Path) -> Option<u64> {
-    None
-}
-
-/// Returns the space allocated to a file. Database files are sparse, so their length overstates it.
-fn allocated(file: &std::fs::Metadata) -> u64 {
-    #[cfg(unix)]
-    return std::os::unix::fs::MetadataExt::blocks(file) * 512;
-    #[cfg(not(unix))]
-    file.len()
 }
 
 #[cfg(test)]

@@ -56,6 +56,25 @@ fn reports_directory_size_and_free_space() {
 
 #[tokio::test(start_paused = true)]
 #[cfg(unix)]
+async fn running_monitor_measures_free_space_after_syncs_instead_of_on_demand() {
+    let directory = tempfile::tempdir().unwrap();
+    let monitor = Monitor::of(directory.path());
+    let file = Arc::<Activity>::default();
+    monitor.add_file(file.clone());
+    tokio::spawn(monitor.clone().run(SECOND));
+    sleep(INSPECTION_INTERVAL / 2).await;
+
+    // From now on, measurements fail.
+    directory.close().unwrap();
+    assert!(monitor.free().is_some());
+    assert!(monitor.usage().is_some());
+
+    file.during_sync(|| ());
+    assert_eq!(monitor.free(), None);
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg(unix)]
 async fn moved_file_is_reported_missing_until_moved_back() {
     let directory = tempfile::tempdir().unwrap();
     let [path, aside] = ["data", "aside"].map(|name| directory.path().join(name));
