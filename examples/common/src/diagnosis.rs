@@ -9,13 +9,14 @@ use std::time::{Duration, SystemTime};
 use der::DateTime;
 use futures_util::future::join_all;
 use gorums::{Configuration, ConfigurationBuilder, Node, NodeError, NodeErrorKind, Service, Status};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::Tls;
 pub use crate::advice::describe;
 use crate::advice::one_line;
 use crate::monitor::Monitor;
-use crate::tls::SharedValidity;
+use crate::tls::Condition;
 
 /// The largest clock offset that is not reported. NTP keeps clocks far closer than this.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
@@ -43,13 +44,13 @@ struct Findings {
 #[derive(Clone, Debug)]
 pub struct Checks {
     disk: Monitor,
-    certificate: SharedValidity,
+    tls: Option<watch::Receiver<Condition>>,
 }
 
 impl Checks {
-    /// Creates the checks. They follow certificate renewals if `tls` is [watched](Tls::watch).
+    /// Creates the checks. They follow certificate renewals if `tls` is [watched](Tls::watch_as).
     pub fn new(disk: &Monitor, tls: Option<&Tls>) -> Self {
-        Self { disk: disk.clone(), certificate: tls.map(Tls::validity).unwrap_or_default() }
+        Self { disk: disk.clone(), tls: tls.map(Tls::condition) }
     }
 
     /// Returns the service that [`problems`] queries.
@@ -58,7 +59,7 @@ impl Checks {
     }
 
     /// Logs warnings about slow syncs and certificate validity until the future is dropped. The [`Monitor`]
-    /// logs other disk problems.
+    /// logs other disk problems, and [`Tls`] logs rejected files.
     pub async fn log(&self) -> Infallible {
         loop {
             let mut pause = CHECK_EVERY;
@@ -70,32 +71,52 @@ impl Checks {
         }
     }
 
-    /// Returns the certificate chain's expiry times in the `OpenMetrics` text format, without the `# EOF`
-    /// marker. The result is empty without TLS.
+    /// Returns the TLS metrics in the `OpenMetrics` text format, without the `# EOF` marker. The result is
+    /// empty without TLS.
     pub fn metrics(&self, prefix: &str) -> String {
-        let Some(certificate) = self.certificate.get() else { return String::new() };
-        let gauge = |name: &str, help: &str, time: DateTime| {
-            let name = format!("{prefix}_{name}_timestamp_seconds");
-            let seconds = time.unix_duration().as_secs();
-            format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {seconds}\n")
-        };
+        let Condition { validity, flaw, rejection } = self.tls_condition();
+        let Some(validity) = validity else { return String::new() };
+        let seconds = |time: DateTime| time.unix_duration().as_secs();
 
-        gauge("certificate_expiry", "When the node's certificate or its CA expires.", certificate.not_after)
-            + &gauge(
-                "chain_expiry",
+        let gauges = [
+            (
+                "certificate_expiry_timestamp_seconds",
+                "When the node's certificate or its CA expires.",
+                seconds(validity.not_after),
+            ),
+            (
+                "chain_expiry_timestamp_seconds",
                 "When peers start to reject the node's certificate.",
-                certificate.accepted_until,
-            )
+                seconds(validity.accepted_until),
+            ),
+            (
+                "tls_files_rejected",
+                "1 if the node has rejected its new TLS files, or started with files that peers reject.",
+                u64::from(rejection.is_some() || flaw.is_some()),
+            ),
+        ];
+        let encode = |(name, help, value)| {
+            let name = format!("{prefix}_{name}");
+            format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}\n")
+        };
+        gauges.map(encode).concat()
     }
 
     fn certificate_problem(&self) -> Option<String> {
-        self.certificate.get()?.problem(now())
+        self.tls_condition().validity?.problem(now())
+    }
+
+    fn tls_condition(&self) -> Condition {
+        self.tls.as_ref().map(|condition| condition.borrow().clone()).unwrap_or_default()
     }
 }
 
 impl Diagnosis for Checks {
     async fn diagnose(&self, (): ()) -> Result<Findings, Status> {
-        let problems = self.disk.problems().into_iter().chain(self.certificate_problem()).collect();
+        let Condition { flaw, rejection, .. } = self.tls_condition();
+        let mut problems = self.disk.problems();
+        problems.extend([self.certificate_problem(), flaw, rejection].into_iter().flatten());
+
         Ok(Findings { problems, time_ms: now().as_millis() as u64 })
     }
 }

@@ -1,6 +1,7 @@
 //! TLS with certificates from files.
 
-mod certificate;
+mod files;
+mod handshake;
 mod renewal;
 mod validity;
 
@@ -8,10 +9,13 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use gorums::{ClientTls, ConfigurationBuilder, ServerBuilder, ServerTls, TlsError};
+use gorums::{ClientTls, ConfigurationBuilder, NodeId, ServerBuilder, ServerTls, TlsError};
+use tokio::sync::watch;
 
-use self::renewal::{Files, InUse, Watcher};
-pub(crate) use self::validity::SharedValidity;
+use self::files::{Contents, Files};
+use self::renewal::Watcher;
+use self::validity::Validity;
+use crate::addresses::is_wildcard;
 
 /// Command-line options for a process's TLS certificates.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -86,6 +90,9 @@ impl Tls {
     /// to every server and configuration that is set up with the returned value. It has no effect on a `Tls`
     /// without a certificate.
     ///
+    /// New files are adopted only if peers with the old files and peers with the new ones would both accept
+    /// them as those of node `id` at `address`, and if they still trust the old certificate.
+    ///
     /// # Errors
     ///
     /// A file cannot be read, or is invalid.
@@ -93,22 +100,51 @@ impl Tls {
     /// # Panics
     ///
     /// Panics if called outside a Tokio runtime.
-    pub fn watch(mut self) -> Result<Self, TlsError> {
-        if let Some(files) = self.files() {
-            let watcher = Watcher::new(files)?;
-            self.in_use = Some(watcher.in_use.clone());
-            watcher.spawn();
-        }
-        Ok(self)
+    pub fn watch_as(self, id: u32, address: Option<&str>) -> Result<Self, TlsError> {
+        self.start_watcher(NodeId::new(id), address)
     }
 
-    /// Returns the validity of this process's certificate chain, which follows reloads if the files are
-    /// watched.
-    pub(crate) fn validity(&self) -> SharedValidity {
-        match &self.in_use {
-            Some(in_use) => in_use.validity.clone(),
-            None => SharedValidity::new(self.files().and_then(|files| files.read().validity())),
+    /// Like [`watch_as`](Self::watch_as), but for a process that does not know its id or address. A new
+    /// certificate must keep the id and one of the host names of the certificate in use.
+    ///
+    /// # Errors
+    ///
+    /// A file cannot be read, or is invalid.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called outside a Tokio runtime.
+    pub fn watch(self) -> Result<Self, TlsError> {
+        self.start_watcher(None, None)
+    }
+
+    /// Sets the address at which peers reach a [watched](Self::watch_as) node. A wildcard address is ignored.
+    pub fn set_address(&self, address: &str) {
+        if let Some(in_use) = self.in_use.as_ref().filter(|_| !is_wildcard(address)) {
+            in_use.address.send_replace(Some(address.to_owned()));
         }
+    }
+
+    /// Returns the condition of this process's files, which follows reloads if they are watched.
+    pub(crate) fn condition(&self) -> watch::Receiver<Condition> {
+        if let Some(in_use) = &self.in_use {
+            return in_use.condition.subscribe();
+        }
+
+        let condition = self.files().map(|files| Condition::of(&files.read()));
+        watch::Sender::new(condition.unwrap_or_default()).subscribe()
+    }
+
+    fn start_watcher(mut self, id: Option<NodeId>, address: Option<&str>) -> Result<Self, TlsError> {
+        let Some(files) = self.files() else { return Ok(self) };
+        let watcher = Watcher::new(files, id)?;
+        self.in_use = Some(watcher.in_use.clone());
+        if let Some(address) = address {
+            self.set_address(address);
+        }
+
+        watcher.spawn();
+        Ok(self)
     }
 
     fn files(&self) -> Option<Files> {
@@ -180,5 +216,51 @@ impl Tls {
             arguments.extend(["--tls-key".into(), key.clone().into()]);
         }
         arguments
+    }
+}
+
+/// The certificates that all of a node's connections use.
+#[derive(Debug)]
+struct InUse {
+    server: ServerTls,
+    client: ClientTls,
+    /// The address at which peers reach the node, if it is known.
+    address: watch::Sender<Option<String>>,
+    condition: watch::Sender<Condition>,
+}
+
+impl InUse {
+    fn new(contents: &Contents) -> Result<Self, TlsError> {
+        let (server, client) = contents.settings()?;
+        let condition = watch::Sender::new(Condition::of(contents));
+        Ok(Self { server, client, address: watch::Sender::new(None), condition })
+    }
+
+    /// Uses `contents` for new connections.
+    fn replace(&self, contents: &Contents) -> Result<(), TlsError> {
+        let Contents { ca, certificate, key } = contents;
+        self.server.replace_client_ca_pem(ca)?;
+        self.server.replace_pem(certificate, key)?;
+        self.client.replace_ca_pem(ca)?;
+        self.client.replace_identity_pem(certificate, key)?;
+
+        self.condition.send_replace(Condition::of(contents));
+        Ok(())
+    }
+}
+
+/// What a node reports about its TLS files.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Condition {
+    pub(crate) validity: Option<Validity>,
+    /// Why peers would reject the files in use.
+    pub(crate) flaw: Option<String>,
+    /// Why the files on disk have not replaced those in use.
+    pub(crate) rejection: Option<String>,
+}
+
+impl Condition {
+    fn of(contents: &Contents) -> Self {
+        Self { validity: Validity::of(contents), flaw: None, rejection: None }
     }
 }

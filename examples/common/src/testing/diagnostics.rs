@@ -6,12 +6,15 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant, SystemTime};
 
+use rcgen::SanType;
 use tempfile::TempDir;
+use test_support::Polling;
 
 use super::{Certificates, MS, Process, SECOND, http, limited};
 use crate::processes::free_addresses;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const POLLING: Polling = Polling { interval: MS.saturating_mul(50), limit: SECOND.saturating_mul(60) };
 
 /// A single-node cluster of an example program, with a temporary data directory.
 #[derive(Debug)]
@@ -113,6 +116,35 @@ impl SingleNode {
         }
     }
 
+    /// Hangs the node's `stat` calls, as a lost network volume does, and checks that it reports this and still
+    /// answers. Needs `strace`.
+    pub fn hang_file_system(&self) {
+        let calls = "statx,newfstatat,statfs";
+        let mut strace = Command::new("strace");
+        strace.args([
+            "-f",
+            "-o/dev/null",
+            &format!("-etrace={calls}"),
+            &format!("-einject={calls}:delay_enter=300s"),
+        ]);
+        strace.arg("-P").arg(&self.data).arg(format!("-p{}", self.process.child.id()));
+        let mut strace = Process::spawn_piped(&mut strace);
+        strace.wait_for_log("attached");
+
+        assert!(self.wait_for_page("/ready", 503).contains("the disk hangs"));
+        assert!(self.wait_for_page("/metrics", 200).contains("_disk_hung 1\n"));
+        self.wait_for_page("/live", 200);
+
+        drop(strace);
+        self.wait_for_page("/ready", 200);
+    }
+
+    fn wait_for_metric(&self, sample: &str) {
+        POLLING.until_blocking(sample, || {
+            self.wait_for_page("/metrics", 200).lines().any(|line| line == sample)
+        });
+    }
+
     fn wait_for_page(&self, path: &str, expected: u16) -> String {
         let started = Instant::now();
         loop {
@@ -163,4 +195,29 @@ pub fn check_certificates(program: fn() -> Command, prefix: &str) {
     assert_eq!(sample("certificate_expiry_timestamp_seconds"), expiry.as_secs());
     assert_eq!(sample("chain_expiry_timestamp_seconds"), expiry.as_secs());
     assert!(sample("disk_sync_seconds_count") > 0);
+}
+
+/// Checks that `status` and the metrics report TLS files that peers would reject, whether they are renewed or
+/// used at startup. `prefix` is the program's metric prefix.
+pub fn check_rejected_files(program: fn() -> Command, prefix: &str) {
+    let directory = TempDir::new().unwrap();
+    let issuer = Certificates::new(directory.path());
+    let client = issuer.options("client", None);
+    let rejected = |value| format!("{prefix}_tls_files_rejected {value}");
+
+    // Clients accept a certificate without an id, but peers do not.
+    let node = SingleNode::start(program, &issuer.options("node", None));
+    node.wait_for_metric(&rejected(1));
+    node.assert_status(&client, "does not name node 1");
+
+    let other_host = SanType::DnsName("other-host".try_into().unwrap());
+    issuer.options_with("node", Some(1), |params| params.subject_alt_names.push(other_host.clone()));
+    node.wait_for_metric(&rejected(0));
+
+    issuer.options_with("node", Some(1), |params| params.subject_alt_names[0] = other_host);
+    node.wait_for_metric(&rejected(1));
+    node.assert_status(&client, "cannot reload the TLS files");
+
+    issuer.options("node", Some(1));
+    node.wait_for_metric(&rejected(0));
 }

@@ -1,95 +1,47 @@
 //! Reloads a node's certificates when their files change, and on SIGHUP.
 
 use std::error::Error;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
-use gorums::{ClientTls, ServerTls, TlsError};
-use tracing::{Dispatch, dispatcher};
+use gorums::{NodeId, ServerTls, TlsError};
 
 use crate::advice::describe;
 use crate::terminate::Hangups;
-use crate::tls::validity::{SharedValidity, Validity};
+use crate::tls::InUse;
+use crate::tls::files::{Contents, Files};
+use crate::tls::handshake::{handshake, silently};
 
 /// How often the files are read. A change is loaded once two consecutive reads agree, which gives a renewal
 /// tool this long to write all the files.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The start of the library's advice to call a method, which an operator cannot follow.
 const ADVICE_FOR_PROGRAMMERS: &str = ", or pass the new certificate to";
-
-/// The certificates that all of a node's connections use.
-#[derive(Debug)]
-pub(super) struct InUse {
-    pub(super) server: ServerTls,
-    pub(super) client: ClientTls,
-    pub(super) validity: SharedValidity,
-}
-
-/// The paths of a node's TLS files.
-pub(super) struct Files {
-    pub(super) ca: PathBuf,
-    pub(super) certificate: PathBuf,
-    pub(super) key: PathBuf,
-}
-
-impl Files {
-    pub(super) fn read(&self) -> Contents {
-        let [ca, certificate, key] = [&self.ca, &self.certificate, &self.key].map(|path| fs::read(path).ok());
-        Contents { ca, certificate, key }
-    }
-}
-
-/// The contents of the [`Files`], with `None` for an unreadable file. Unlike modification times, they reveal
-/// every change, including a swapped symbolic link.
-#[derive(PartialEq)]
-pub(super) struct Contents {
-    ca: Option<Vec<u8>>,
-    certificate: Option<Vec<u8>>,
-    key: Option<Vec<u8>>,
-}
-
-impl Contents {
-    pub(super) fn validity(&self) -> Option<Validity> {
-        Validity::of_files(self.certificate.as_ref()?, self.ca.as_ref()?)
-    }
-}
+/// The advice that follows each rejection of well-formed files.
+const FORCE: &str = "if that is intended, restart the process";
 
 /// Keeps the certificates in use up to date with their files.
 pub(super) struct Watcher {
     files: Files,
     pub(super) in_use: Arc<InUse>,
-    /// Client settings that no connection uses. Reloading them first keeps the server from adopting a
-    /// certificate that the client side then rejects.
-    trial_client: ClientTls,
+    id: Option<NodeId>,
+    loaded: Contents,
+    /// Settings with the loaded certificate, which no connection uses.
+    baseline: ServerTls,
     last_read: Contents,
-    state: State,
-}
-
-/// The state of the contents that were last read.
-enum State {
-    Loaded,
-    /// They are new, and may still be changing.
-    Pending,
-    Rejected,
+    /// Whether `last_read` is new, and may still be changing.
+    is_pending: bool,
 }
 
 impl Watcher {
-    /// Loads the files for the first time.
-    pub(super) fn new(files: Files) -> Result<Self, TlsError> {
-        // Read the files before the library does, so that the first poll notices a change in between.
-        let last_read = files.read();
-
-        let Files { ca, certificate, key } = &files;
-        let new_client = || ClientTls::from_ca_file(ca)?.identity_files(certificate, key);
-        let client = new_client()?;
-        let trial_client = new_client()?;
-        let server = ServerTls::from_files(certificate, key)?.client_ca_file(ca)?;
-
-        let in_use = Arc::new(InUse { server, client, validity: SharedValidity::new(last_read.validity()) });
-        Ok(Self { files, in_use, trial_client, last_read, state: State::Loaded })
+    /// Loads the files for the first time, whether or not peers would accept them.
+    pub(super) fn new(files: Files, id: Option<NodeId>) -> Result<Self, TlsError> {
+        let loaded = files.read();
+        let baseline = files.parse()?;
+        let in_use = Arc::new(silently(|| InUse::new(&loaded))?);
+        Ok(Self { files, in_use, id, last_read: loaded.clone(), loaded, baseline, is_pending: false })
     }
 
     /// Watches the files until the Tokio runtime shuts down.
@@ -111,7 +63,14 @@ impl Watcher {
     }
 
     fn run(mut self, requests: &Receiver<()>) {
+        let mut address = self.in_use.address.subscribe();
+        address.mark_changed();
         loop {
+            // A flaw can disappear by itself, for example when the certificate becomes valid.
+            if address.borrow_and_update().has_changed() || self.in_use.condition.borrow().flaw.is_some() {
+                self.check_loaded();
+            }
+
             match requests.recv_timeout(POLL_INTERVAL) {
                 Ok(()) => self.reload_now(),
                 Err(RecvTimeoutError::Timeout) => self.poll(),
@@ -120,68 +79,108 @@ impl Watcher {
         }
     }
 
+    /// Records whether peers would reject the files in use, and warns if that is new.
+    fn check_loaded(&self) {
+        let flaw = self.check_alone(&self.loaded).err();
+        let had_flaw = self.in_use.condition.borrow().flaw.is_some();
+        if !had_flaw && let Some(flaw) = &flaw {
+            tracing::warn!("{flaw}");
+        }
+        self.in_use.condition.send_modify(|condition| condition.flaw = flaw);
+    }
+
     fn reload_now(&mut self) {
         self.last_read = self.files.read();
+        self.is_pending = false;
         let result = self.load();
         self.report(result);
     }
 
     fn poll(&mut self) {
         let contents = self.files.read();
+        let was_rejected = self.in_use.condition.borrow().rejection.is_some();
+
         if contents != self.last_read {
             self.last_read = contents;
-            self.state = State::Pending;
-            return;
-        }
-
-        match self.state {
-            State::Loaded => {}
-            State::Pending => self.reload_now(),
-            // The same files can be accepted later, for example once the certificate becomes valid. The first
-            // attempt has logged every warning about them, so silence the library's.
-            State::Rejected => {
-                if dispatcher::with_default(&Dispatch::none(), || self.load()).is_ok() {
-                    self.report(Ok(()));
-                }
-            }
+            self.is_pending = true;
+        } else if self.is_pending {
+            self.reload_now();
+        } else if was_rejected && silently(|| self.load()).is_ok() {
+            // The same files can be accepted later, for example once the certificate becomes valid.
+            self.report(Ok(()));
         }
     }
 
-    fn load(&self) -> Result<(), Box<dyn Error>> {
-        self.trial_client.reload()?;
-
-        // A file that is cut between two certificates still parses.
-        let validity = self.last_read.validity();
-        let was_trusted = self.in_use.validity.get().is_some_and(|old| old.is_trusted);
-        if was_trusted && validity.is_some_and(|new| !new.is_trusted) {
-            let ca = self.files.ca.display();
-            let certificate = self.files.certificate.display();
-            return Err(format!(
-                "no CA in {ca} has issued {certificate}: add the missing CA or intermediate"
-            )
-            .into());
+    fn load(&mut self) -> Result<(), Box<dyn Error>> {
+        let baseline = self.files.parse()?;
+        if self.last_read == self.loaded {
+            return Ok(());
         }
+        self.check_renewal()?;
 
-        self.in_use.server.reload()?;
-        self.in_use.client.reload()?;
-        self.in_use.validity.set(validity);
+        // Install the bytes that were checked, because the files may have changed again.
+        silently(|| self.in_use.replace(&self.last_read))?;
+        self.loaded = self.last_read.clone();
+        self.baseline = baseline;
         Ok(())
     }
 
-    fn report(&mut self, result: Result<(), Box<dyn Error>>) {
-        if let Err(error) = result {
-            self.state = State::Rejected;
-            let reason = describe(&*error);
-            let reason = reason.split(ADVICE_FOR_PROGRAMMERS).next().unwrap_or_default();
-            tracing::warn!("cannot reload the TLS files, so the old ones stay in use: {reason}");
-            return;
+    /// Checks that the node can switch to the new files, whether or not its peers have switched yet.
+    fn check_renewal(&self) -> Result<(), Box<dyn Error>> {
+        let old = &self.loaded;
+        let new = &self.last_read;
+        let trusts = |peer: &Contents, node: &Contents| {
+            handshake(&Contents { ca: peer.ca.clone(), ..node.clone() }, None, None).is_ok()
+        };
+        let ca = self.files.ca.display();
+        let certificate = self.files.certificate.display();
+
+        self.check_alone(new).map_err(|reason| format!("{reason}; {FORCE}"))?;
+
+        // If the old certificate has expired, or was never trusted, no peer relies on the old files.
+        if !trusts(old, old) {
+            return Ok(());
+        }
+        if !trusts(old, new) {
+            let reason = format!("peers with the old {ca} would reject {certificate}");
+            return Err(format!("{reason}: first add its CA on every node; {FORCE}").into());
+        }
+        if !trusts(new, old) {
+            let reason = format!("{ca} does not trust the certificate in use");
+            return Err(format!("{reason}: keep its CA until every node has renewed; {FORCE}").into());
         }
 
-        self.state = State::Loaded;
-        let validity = self.in_use.validity.get();
+        // Without an address, let the library check that the certificate keeps one of its host names.
+        if self.in_use.address.borrow().is_none() && self.check_alone(old).is_ok() {
+            silently(|| self.baseline.reload())?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a peer with the same CA file would accept the node under its id and address.
+    fn check_alone(&self, contents: &Contents) -> Result<(), String> {
+        let address = self.in_use.address.borrow().clone();
+        let ca = self.files.ca.display();
+        let certificate = self.files.certificate.display();
+        handshake(contents, self.id, address.as_deref())
+            .map_err(|reason| format!("peers that trust {ca} would reject {certificate}: {reason}"))
+    }
+
+    fn report(&self, result: Result<(), Box<dyn Error>>) {
+        let rejection = result.err().map(|error| {
+            let reason = describe(&*error);
+            let reason = reason.split(ADVICE_FOR_PROGRAMMERS).next().unwrap_or_default();
+            format!("cannot reload the TLS files, so the old ones stay in use: {reason}")
+        });
+        self.in_use.condition.send_modify(|condition| condition.rejection.clone_from(&rejection));
+
+        let validity = self.in_use.condition.borrow().validity;
         let expiry =
             validity.map(|validity| format!("; the certificate is valid until {}", validity.accepted_until));
-        tracing::info!("reloaded the TLS files{}", expiry.unwrap_or_default());
+        match rejection {
+            Some(rejection) => tracing::warn!("{rejection}"),
+            None => tracing::info!("reloaded the TLS files{}", expiry.unwrap_or_default()),
+        }
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let stop_requested = terminate::requested_of_node().map_err(Failure::Runtime)?;
     let address = connection.node_address(options.id, options.join.as_deref())?;
     let tls = connection.tls.of_node().map_err(SetupError::Usage)?;
-    let tls = tls.map(Tls::watch).transpose().map_err(SetupError::Tls)?;
+    let tls = tls.map(|tls| tls.watch_as(options.id, Some(address))).transpose().map_err(SetupError::Tls)?;
     let connect = Tls::connector(tls.as_ref()).map_err(SetupError::Tls)?;
 
     let cannot_start = |reason: String| Failure::Start { data: options.data.clone(), reason };
@@ -51,7 +51,7 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     }
 }
 
-/// Adds the certificate's expiry time to the node's metrics.
+/// Adds the TLS metrics to the node's metrics.
 fn extras(checks: Checks) -> Extras {
     Extras { metrics: Box::new(move || checks.metrics("raft")), ..Extras::default() }
 }

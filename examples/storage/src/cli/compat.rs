@@ -91,17 +91,21 @@ pub(crate) async fn run(args: &Args) -> Result<ExitCode, Failure> {
 async fn serve(address: &str, args: &Args) -> Result<ExitCode, Failure> {
     let requested = terminate::requested_of_node()?;
 
+    let tls = args.connection.tls.of_node().map_err(Failure::usage)?;
+    let listener = listen(address).await?;
+    let local = listener.local_addr()?;
+    let (own, members) = args.compat.members(address, local)?;
+
     let mut server = interceptors::add(Server::builder(), &args.interceptors);
     let mut configuration = Configuration::builder().timeout(args.connection.timeout);
-    if let Some(tls) = args.connection.tls.of_node().map_err(Failure::usage)? {
-        let tls = tls.watch()?;
+    if let Some(tls) = tls {
+        // A server without peers needs no id in its certificate, and only its clients know its address.
+        let own_address = members.get(own as usize - 1).map(String::as_str);
+        let tls = if members.len() > 1 { tls.watch_as(own, own_address)? } else { tls.watch()? };
         server = tls.accept(server)?;
         configuration = tls.connect(configuration)?;
     }
 
-    let listener = listen(address).await?;
-    let local = listener.local_addr()?;
-    let (own, members) = args.compat.members(address, local)?;
     let system = System::builder().own(own).nodes(members).server(server).configuration(configuration);
     let bound = system.with_listener(listener)?;
     let service = StorageServer::new(Replica::new(bound.id(), bound.configuration().clone()));

@@ -42,7 +42,7 @@ pub(crate) async fn run(
         return Err(Failure::Usage(format!("node {id} is not in --nodes, so it needs --listen")));
     };
 
-    let tls = tls.map(Tls::watch).transpose()?;
+    let tls = tls.map(|tls| tls.watch_as(options.id, own.as_deref())).transpose()?;
     let disk = match &options.data {
         Some(directory) => Disk::open(directory, id)?,
         None => Disk::in_memory(id)?,
@@ -98,7 +98,7 @@ pub(crate) async fn run(
     let measured = MeasuredStore { store: store.clone(), operations: operations.clone() };
     let server = server.add_grpc_service(KeyValueServer::new(measured));
     let mut server = interceptors::add(server, interceptors);
-    if let Some(tls) = tls {
+    if let Some(tls) = &tls {
         server = tls.accept(server)?;
         configuration = tls.connect(configuration)?;
     }
@@ -118,7 +118,7 @@ pub(crate) async fn run(
         () = requested => None,
         () = terminate::stdin_closed(), if options.until_stdin_closes => None,
         () = report_peers(&member.system, sizes(&member)) => None,
-        () = follow(&store, &member) => None,
+        () = follow(&store, tls.as_ref(), &member) => None,
         () = http => None,
         never = checks.log() => match never {},
         reason = member.node.failed() => Some(Failure::Stopped(reason)),
@@ -135,11 +135,19 @@ pub(crate) async fn run(
 
 /// Keeps the gateway's membership view in sync with this node's. The gateway then always uses the store that
 /// this node belongs to, even if other nodes answer at the addresses in `--nodes`.
-async fn follow(store: &Store, member: &Member) {
+///
+/// Also passes the node's address in the view to `tls`, because a node that joins has no other way to learn it.
+async fn follow(store: &Store, tls: Option<&Tls>, member: &Member) {
     let mut views = member.node.members().changes();
     while let Some(view) = views.next().await {
         // The node has already validated the addresses, so this cannot fail.
         let _ = store.members().adopt(&view);
+
+        let own =
+            view.members().chain(view.next_members()).filter(|(id, _)| *id == member.system.id()).last();
+        if let (Some(tls), Some((_, address))) = (tls, own) {
+            tls.set_address(address);
+        }
     }
 }
 

@@ -20,6 +20,17 @@ fn status_and_metrics_report_certificate_expiry() {
 }
 
 #[test]
+fn status_and_metrics_report_rejected_tls_files() {
+    diagnostics::check_rejected_files(program, "storage");
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn node_answers_while_stat_hangs_on_a_real_disk() {
+    SingleNode::start(program, &[]).hang_file_system();
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn host_name_that_resolves_to_loopback_is_reported() {
     ::common::testing::loopback::check_warning(program);

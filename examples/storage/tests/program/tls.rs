@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use ::common::testing::{Certificates, renewal};
+use rcgen::SanType;
 
 use crate::common::{Run, Server, free_addresses, program, run};
 
@@ -52,4 +53,32 @@ fn mutual_tls_accepts_only_trusted_peers() {
 #[test]
 fn certificates_are_renewed_and_ca_is_rotated_under_load() {
     renewal::renew_under_load(program, &["put", "k", "v"]);
+}
+
+#[test]
+fn joined_node_checks_renewals_against_its_address_in_the_store() {
+    let certificates = issuer("joined");
+    let [first] = free_addresses(1).try_into().unwrap();
+    let start = |id: usize, listen: &str, tls: &[String]| {
+        let id = format!("--id={id}");
+        let mut options = vec![id.as_str(), "--nodes", &first, "--listen", listen];
+        options.extend(tls.iter().map(String::as_str));
+        Server::start(&options)
+    };
+    let localhost = || SanType::DnsName("localhost".try_into().unwrap());
+    let tls =
+        certificates.options_with("node2", Some(2), |params| params.subject_alt_names.push(localhost()));
+    let _first = start(1, &first, &certificates.options("node1", Some(1)));
+    let mut second = start(2, "127.0.0.1:0", &tls);
+
+    let client = certificates.options("client", None);
+    let member = format!("2={}", second.address);
+    let mut join = vec!["--nodes", &first, "--timeout=60s", "join", &member];
+    join.extend(client.iter().map(String::as_str));
+    let joined = run(&join);
+    assert_eq!(joined.code, Some(0), "{joined:?}");
+
+    // The new certificate shares a host name with the old one, but peers do not use that name.
+    certificates.options_with("node2", Some(2), |params| params.subject_alt_names[0] = localhost());
+    second.process.wait_for_log("would reject");
 }

@@ -162,6 +162,11 @@ fn status_and_metrics_report_certificate_expiry() {
 }
 
 #[test]
+fn status_and_metrics_report_rejected_tls_files() {
+    diagnostics::check_rejected_files(program, "raft");
+}
+
+#[test]
 fn certificates_are_renewed_and_ca_is_rotated_under_load() {
     renewal::renew_under_load(program, &["get"]);
 }

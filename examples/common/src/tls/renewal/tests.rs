@@ -1,19 +1,26 @@
+use std::fs;
+use std::path::PathBuf;
 use std::time::SystemTime;
 
-use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
+    KeyPair, NameConstraints, SanType, date_time_ymd,
+};
 use tempfile::TempDir;
 use test_support::{Ca, Issued, Log, MS, Polling, SECOND, node_uri};
 use tracing::Level;
 
 use super::*;
+use crate::tls::Condition;
 
 const FIRST_YEAR: u16 = 2090;
 const SECOND_YEAR: u16 = 2091;
+const ADDRESS: &str = "127.0.0.1:8080";
 
 /// Makes one of the files unusable.
 type Fault<'a> = &'a dyn Fn(&Files, &Ca);
 
-/// A watcher of node 1's files, whose certificate expires in [`FIRST_YEAR`].
+/// A watcher of node 1's files.
 struct Fixture {
     watcher: Watcher,
     ca: Ca,
@@ -21,7 +28,12 @@ struct Fixture {
 }
 
 impl Fixture {
+    /// Starts at [`ADDRESS`], with a certificate that expires in [`FIRST_YEAR`].
     fn new() -> Self {
+        Self::start(Some(ADDRESS), |ca| issue(ca, 1, FIRST_YEAR))
+    }
+
+    fn start(address: Option<&str>, first: impl FnOnce(&Ca) -> Issued) -> Self {
         let directory = TempDir::new().unwrap();
         let [ca, certificate, key] =
             ["ca.pem", "node.pem", "node.key"].map(|name| directory.path().join(name));
@@ -29,9 +41,12 @@ impl Fixture {
 
         let ca = Ca::new("ca");
         fs::write(&files.ca, &ca.pem).unwrap();
-        install(&files, &issue(&ca, 1, FIRST_YEAR));
+        install(&files, &first(&ca));
 
-        Self { watcher: Watcher::new(files).unwrap(), ca, _directory: directory }
+        let watcher = Watcher::new(files, NodeId::new(1)).unwrap();
+        watcher.in_use.address.send_replace(address.map(str::to_owned));
+        watcher.check_loaded();
+        Self { watcher, ca, _directory: directory }
     }
 
     /// Polls often enough to load a change, and to retry it a few times.
@@ -39,8 +54,78 @@ impl Fixture {
         (0..5).for_each(|_| self.watcher.poll());
     }
 
+    /// Replaces all the files, and returns the reason if they are rejected.
+    fn offer(&mut self, issued: &Issued, trusted: &str) -> Result<(), String> {
+        let before = self.watcher.loaded.clone();
+        fs::write(&self.watcher.files.ca, trusted).unwrap();
+        install(&self.watcher.files, issued);
+        self.settle();
+
+        let rejection = self.condition().rejection;
+        let expected = if rejection.is_some() { before } else { self.watcher.files.read() };
+        assert!(self.watcher.loaded == expected, "the wrong files are in use: {rejection:?}");
+        rejection.map_or(Ok(()), Err)
+    }
+
+    /// Like [`offer`](Self::offer), with a certificate that is derived from the fixture's CA.
+    fn renew(&mut self, renewed: impl FnOnce(&Ca) -> Issued) -> Result<(), String> {
+        self.offer(&renewed(&self.ca), &self.ca.pem.clone())
+    }
+
+    fn condition(&self) -> Condition {
+        self.watcher.in_use.condition.borrow().clone()
+    }
+
     fn expiry_year(&self) -> u16 {
-        self.watcher.in_use.validity.get().unwrap().not_after.year()
+        self.condition().validity.unwrap().not_after.year()
+    }
+}
+
+/// A CA's name and key, for which several certificates can be issued.
+struct Authority {
+    params: CertificateParams,
+    key: KeyPair,
+}
+
+impl Authority {
+    fn new(name: &str) -> Self {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Self { params, key: KeyPair::generate().unwrap() }
+    }
+
+    /// Returns a certificate for `subject`, after `adjust` has changed its parameters.
+    fn certify(&self, subject: &Self, adjust: impl FnOnce(&mut CertificateParams)) -> String {
+        let mut params = subject.params.clone();
+        adjust(&mut params);
+        params.signed_by(&subject.key, &Issuer::from_params(&self.params, &self.key)).unwrap().pem()
+    }
+
+    fn root(&self) -> String {
+        self.certify(self, |_| ())
+    }
+
+    /// Returns a certificate for node 1, followed by `intermediates`.
+    fn issue(&self, intermediates: &str) -> Issued {
+        let mut params =
+            CertificateParams::new(["127.0.0.1".to_owned(), "db1.example.org".to_owned()]).unwrap();
+        params.subject_alt_names.push(SanType::URI(node_uri(1).try_into().unwrap()));
+
+        let node = Self { params, key: KeyPair::generate().unwrap() };
+        Issued { certificate: self.certify(&node, |_| ()) + intermediates, key: node.key.serialize_pem() }
+    }
+
+    /// Returns a fixture that has rotated to this CA.
+    fn fixture(&self) -> Fixture {
+        let mut fixture = Fixture::new();
+        let both = self.root() + &fixture.ca.pem;
+        let issued = self.issue("");
+
+        fixture.offer(&issue(&fixture.ca, 1, FIRST_YEAR), &both).unwrap();
+        fixture.offer(&issued, &both).unwrap();
+        fixture.offer(&issued, &self.root()).unwrap();
+        fixture
     }
 }
 
@@ -53,6 +138,13 @@ fn issue(ca: &Ca, node: u32, expiry_year: u16) -> Issued {
 fn install(files: &Files, issued: &Issued) {
     fs::write(&files.certificate, &issued.certificate).unwrap();
     fs::write(&files.key, &issued.key).unwrap();
+}
+
+#[track_caller]
+fn assert_rejected(result: Result<(), String>, cause: &str) {
+    let reason = result.expect_err(cause);
+    assert!(reason.contains(cause), "{reason}");
+    assert!(reason.ends_with("if that is intended, restart the process"), "{reason}");
 }
 
 #[test]
@@ -118,21 +210,149 @@ fn unusable_file_is_reported_once_and_loaded_when_fixed() {
 }
 
 #[test]
-fn server_does_not_adopt_certificate_that_clients_cannot_use() {
-    let (log, _guard) = Log::capture(Level::WARN);
+fn certificate_must_be_valid_for_servers_and_clients() {
+    for usage in [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth] {
+        let restrict = |params: &mut CertificateParams| params.extended_key_usages = vec![usage];
+
+        let result = Fixture::new().renew(|ca| ca.issue_with(&["127.0.0.1", &node_uri(1)], restrict));
+
+        assert_rejected(result, "extended key usage");
+    }
+}
+
+#[test]
+fn certificate_must_keep_the_nodes_address_and_id() {
+    let id = node_uri(1);
+    let mut fixture =
+        Fixture::start(Some("db1.example.org:1"), |ca| ca.issue(&["db1.example.org", "localhost", &id]));
+
+    assert_rejected(fixture.renew(|ca| ca.issue(&["localhost", &id])), "db1.example.org");
+    assert_rejected(fixture.renew(|ca| ca.issue(&["db1.example.org"])), "does not name node 1");
+    assert_eq!(fixture.renew(|ca| ca.issue(&["*.example.org", &id])), Ok(()));
+}
+
+#[test]
+fn without_an_address_certificate_must_keep_one_of_its_hosts() {
+    let id = node_uri(1);
+    let mut fixture = Fixture::start(None, |ca| ca.issue(&["first", &id]));
+
+    assert_rejected(fixture.renew(|ca| ca.issue(&["second", &id])), "is not valid for any of");
+    assert_eq!(fixture.renew(|ca| ca.issue(&["first", "second", &id])), Ok(()));
+    assert_eq!(fixture.renew(|ca| ca.issue(&["second", &id])), Ok(()));
+}
+
+#[test]
+fn ca_rotation_cannot_skip_a_step() {
     let mut fixture = Fixture::new();
-    let server_only = fixture.ca.issue_with(&["127.0.0.1", "new-host", &node_uri(1)], |params| {
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    });
+    let new_ca = Ca::new("ca");
+    let both = fixture.ca.pem.clone() + &new_ca.pem;
+    let from_old = issue(&fixture.ca, 1, FIRST_YEAR);
+    let from_new = issue(&new_ca, 1, SECOND_YEAR);
 
-    install(&fixture.watcher.files, &server_only);
-    fixture.settle();
-    assert_eq!(log.take_lines("wrong extended key usage").len(), 1);
+    assert_rejected(fixture.offer(&from_new, &new_ca.pem), "peers with the old");
+    assert_rejected(fixture.offer(&from_new, &both), "peers with the old");
+    assert_eq!(fixture.offer(&from_old, &both), Ok(()));
 
-    // The server would accept this host name only if its certificate already had it.
-    install(&fixture.watcher.files, &fixture.ca.issue(&["new-host", &node_uri(1)]));
-    fixture.settle();
-    assert_eq!(log.take_lines("is not valid for any of").len(), 1);
+    assert_rejected(fixture.offer(&from_new, &new_ca.pem), "does not trust the certificate in use");
+    assert_eq!(fixture.offer(&from_new, &both), Ok(()));
+    assert_eq!(fixture.offer(&from_new, &new_ca.pem), Ok(()));
+}
+
+#[test]
+fn issuer_must_be_allowed_to_issue_the_certificate() {
+    let [root, middle] = ["root", "middle"].map(Authority::new);
+    let mut fixture = root.fixture();
+    let restrictions: [&dyn Fn(&mut CertificateParams); 4] = [
+        &|params| params.is_ca = IsCa::ExplicitNoCa,
+        &|params| params.not_after = date_time_ymd(2020, 1, 1),
+        &|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth],
+        &|params| {
+            let excluded_subtrees = vec![GeneralSubtree::DnsName("example.org".to_owned())];
+            params.name_constraints =
+                Some(NameConstraints { permitted_subtrees: Vec::new(), excluded_subtrees });
+        },
+    ];
+
+    for restrict in restrictions {
+        let renewed = middle.issue(&root.certify(&middle, restrict));
+        assert_rejected(fixture.offer(&renewed, &root.root()), "would reject");
+    }
+    assert_rejected(fixture.offer(&middle.issue(""), &root.root()), "intermediate");
+
+    let not_a_ca = root.certify(&root, restrictions[0]);
+    assert_rejected(fixture.offer(&root.issue(""), &not_a_ca), "CA:TRUE");
+}
+
+#[test]
+fn adopts_new_intermediates_and_extended_and_cross_signed_cas() {
+    let [root, middle, next] = ["root", "middle", "next"].map(Authority::new);
+    let mut fixture = root.fixture();
+    let intermediate = root.certify(&middle, |_| ());
+    let extended = root.certify(&root, |params| params.not_after = date_time_ymd(5000, 1, 1));
+    let cross_signed = root.certify(&next, |_| ());
+
+    for (step, renewed, trusted) in [
+        ("intermediate", middle.issue(&intermediate), root.root()),
+        ("trusted intermediate", middle.issue(&intermediate), root.root() + &intermediate),
+        ("shorter chain", middle.issue(""), root.root() + &intermediate),
+        ("extended", root.issue(""), extended.clone() + &intermediate),
+        ("cross-signed", next.issue(&cross_signed), extended),
+        ("new root", next.issue(&cross_signed), next.root()),
+    ] {
+        assert_eq!(fixture.offer(&renewed, &trusted), Ok(()), "{step}");
+    }
+}
+
+#[test]
+fn expired_certificate_can_be_replaced_from_any_ca_but_not_by_another_nodes() {
+    let mut fixture = Fixture::start(Some(ADDRESS), |ca| ca.issue_expired(&["127.0.0.1", &node_uri(1)]));
+    let new_ca = Ca::new("new");
+
+    assert_rejected(fixture.renew(|ca| issue(ca, 2, SECOND_YEAR)), "does not name node 1");
+    assert_eq!(fixture.offer(&issue(&new_ca, 1, SECOND_YEAR), &new_ca.pem), Ok(()));
+}
+
+#[test]
+fn node_that_starts_with_wrong_certificate_warns_once_and_adopts_the_right_one() {
+    let (log, _guard) = Log::capture(Level::WARN);
+    let mistakes: [fn(&Ca) -> Issued; 3] = [
+        |ca| ca.issue(&["other-host", &node_uri(2)]),
+        |ca| ca.issue(&["127.0.0.1"]),
+        |_| issue(&Ca::new("other"), 1, FIRST_YEAR),
+    ];
+
+    for address in [Some(ADDRESS), None] {
+        for mistake in mistakes {
+            let mut fixture = Fixture::start(address, mistake);
+            fixture.watcher.check_loaded();
+            assert_eq!(log.take_lines("would reject").len(), 1);
+            assert!(fixture.condition().flaw.is_some());
+
+            assert_eq!(fixture.renew(|ca| issue(ca, 1, SECOND_YEAR)), Ok(()));
+            assert_eq!(fixture.condition().flaw, None);
+        }
+    }
+}
+
+#[test]
+fn files_in_use_are_checked_against_the_latest_address() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.condition().flaw, None);
+
+    fixture.watcher.in_use.address.send_replace(Some("db1:8080".to_owned()));
+    fixture.watcher.check_loaded();
+
+    assert!(fixture.condition().flaw.unwrap().contains("db1"));
+}
+
+#[test]
+fn restoring_the_files_in_use_clears_the_rejection() {
+    let expired = Ca::new("other").issue_expired(&["127.0.0.1"]);
+    let mut fixture = Fixture::start(Some(ADDRESS), |_| expired.clone());
+    fixture.renew(|ca| issue(ca, 2, SECOND_YEAR)).unwrap_err();
+
+    assert_eq!(fixture.renew(|_| expired), Ok(()));
+    assert!(fixture.condition().flaw.is_some());
 }
 
 #[test]
@@ -164,14 +384,12 @@ fn certificate_from_the_future_is_loaded_once_it_is_valid() {
 }
 
 #[test]
-fn node_that_started_without_its_own_ca_can_renew() {
-    let (_log, _guard) = Log::capture(Level::WARN);
-    let mut fixture = Fixture::new();
-    fs::write(&fixture.watcher.files.ca, Ca::new("clients").pem).unwrap();
-    fixture.watcher = Watcher::new(fixture.watcher.files).unwrap();
+fn node_that_started_without_its_own_ca_renews_once_it_is_added() {
+    let servers = Ca::new("servers");
+    let mut fixture = Fixture::start(Some(ADDRESS), |_| issue(&servers, 1, FIRST_YEAR));
+    let renewed = issue(&servers, 1, SECOND_YEAR);
+    let clients = fixture.ca.pem.clone();
 
-    install(&fixture.watcher.files, &issue(&fixture.ca, 1, SECOND_YEAR));
-    fixture.settle();
-
-    assert_eq!(fixture.expiry_year(), SECOND_YEAR);
+    assert_rejected(fixture.offer(&renewed, &clients), "would reject");
+    assert_eq!(fixture.offer(&renewed, &(clients + &servers.pem)), Ok(()));
 }
