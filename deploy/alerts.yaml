@@ -58,7 +58,7 @@ groups:
             unless ignoring (outcome) rate(gorums_client_calls_total{outcome="ok"}[1m]) > 0
           )
 
-      # These five use what the example programs report about themselves; `tso` exports the `raft_` metrics.
+      # These six use what the example programs report about themselves; `tso` exports the `raft_` metrics.
       # Substitute your application's.
       - record: instance:gorums:not_ready
         expr: |
@@ -82,6 +82,8 @@ groups:
             storage_chain_expiry_timestamp_seconds or raft_chain_expiry_timestamp_seconds
             or storage_certificate_expiry_timestamp_seconds or raft_certificate_expiry_timestamp_seconds
           ) <= time()
+      - record: instance:gorums_tls_files:rejected
+        expr: (storage_tls_files_rejected or raft_tls_files_rejected) == 1
 
       # Covers servers, and every job that has exported client metrics within the last day.
       - record: instance:gorums:down
@@ -205,6 +207,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} or its CA expires within 14 days, or has expired"
+
+      # A node also rejects files that are only partly replaced, so allow time to finish.
+      - alert: GorumsTlsFilesRejected
+        expr: instance:gorums_tls_files:rejected
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The TLS files of {{ $labels.instance }} are unusable: run `status`, and fix them before any restart"
 
       # There is no `for`, because a single missed write may need repair.
       - alert: GorumsNodeMissedRequests

@@ -25,6 +25,7 @@ class Node:
     certificate_days: int = 90
     # `None` for a 0.1.8 node, which reports only its certificate.
     ca_days: int | None = 900
+    has_rejected_files: bool = False
 
 
 @dataclass(frozen=True)
@@ -67,6 +68,7 @@ def server_series(own: int, nodes: list[Node]) -> Iterator[tuple[str, str, str]]
         earliest_days = min(earliest_days, node.ca_days)
         yield "storage_chain_expiry_timestamp_seconds", "", gauge(node.certificate_days * DAY)
     yield "storage_certificate_expiry_timestamp_seconds", "", gauge(earliest_days * DAY)
+    yield "storage_tls_files_rejected", "", gauge(int(node.has_rejected_files))
     for number, peer in enumerate(nodes):
         yield from link_series(number, number == own or can_reach(node, peer))
 

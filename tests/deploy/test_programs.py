@@ -163,13 +163,13 @@ def test_the_model_matches_a_cluster_that_never_forms(program: str, spawn: Spawn
     assert_model_matches(Cluster(spawn, tmp_path, program, absent=[2, 3]), [STARTING, DOWN, DOWN])
 
 
-def test_the_model_has_every_program_metric_in_the_rules() -> None:
+def test_the_model_covers_the_metrics_that_the_rules_use() -> None:
     modelled = {name for program in PROGRAMS for name, _, _ in scrape(program, 1, [OK, OK, OK])}
     used = set(re.findall(r"\b(?:storage|raft|tso)_\w+", RULES.read_text()))
 
     # The programs' own tests check these, because they need TLS.
-    names = ["storage_certificate", "storage_chain", "raft_certificate", "raft_chain"]
-    assert used - modelled == {f"{name}_expiry_timestamp_seconds" for name in names}
+    names = ["certificate_expiry_timestamp_seconds", "chain_expiry_timestamp_seconds", "tls_files_rejected"]
+    assert used - modelled == {f"{prefix}_{name}" for prefix in ["storage", "raft"] for name in names}
 
 
 def promtool_test(series: list[dict[str, str]], timeline: Timeline, checks: dict[str, bool]) -> dict[str, object]:

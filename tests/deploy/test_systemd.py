@@ -43,7 +43,7 @@ def test_the_command_line_starts_a_cluster(spawn: Spawn, tmp_path: Path) -> None
         processes.append(spawn(*shlex.split(command)))
     wait_for(lambda: all(is_ok(f"http://{ip}:8000/ready") for ip in ips.values()))
 
-    # A reload stops no node, even without TLS.
+    # The nodes must survive the reload command's SIGHUP, although they have no TLS files to reload.
     [reload] = re.findall(r"^ExecReload=(.*)", unit_in(tmp_path), re.MULTILINE)
     for process in processes:
         run("env", f"MAINPID={process.pid}", *shlex.split(reload))

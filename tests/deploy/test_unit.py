@@ -136,6 +136,20 @@ def test_the_node_reloads_a_key_that_its_group_can_read(machine: Machine) -> Non
     machine.shell(f"{CLIENT} put color blue")
 
 
+def test_the_unit_restarts_a_node_that_dies_of_an_early_reload(machine: Machine) -> None:
+    # This stand-in is killed by SIGHUP once, like a node that has not installed its handler yet.
+    programs = machine.root / "programs"
+    (programs / "storage").rename(programs / "node")
+    script = 'if mkdir /var/lib/storage/killed; then kill -HUP $$; fi; exec /usr/local/bin/node "$@"'
+    (programs / "storage").write_text(f'#!/bin/sh\n[ "$1" = serve ] || exec /usr/local/bin/node "$@"\n{script}\n')
+    (programs / "storage").chmod(0o755)
+    machine.install_unit(DEPLOY)
+
+    machine.restart()
+
+    assert machine.shell("systemctl show --property=NRestarts storage") == "NRestarts=1\n"
+
+
 def enable_tls(machine: Machine) -> None:
     machine.shell(NEW_CA)
     machine.shell(new_node_certificate(days=30))
