@@ -18,9 +18,7 @@ use crate::tls::handshake::{handshake, silently};
 /// tool this long to write all the files.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The start of the library's advice to call a method, which an operator cannot follow.
-const ADVICE_FOR_PROGRAMMERS: &str = ", or pass the new certificate to";
-/// The advice that follows each rejection of well-formed files.
-const FORCE: &str = "if that is intended, restart the process";
+const ADVICE_FOR_PROGRAMMERS: &str = "; if that is intended";
 
 /// Keeps the certificates in use up to date with their files.
 pub(super) struct Watcher {
@@ -116,7 +114,8 @@ impl Watcher {
         if self.last_read == self.loaded {
             return Ok(());
         }
-        self.check_renewal()?;
+        self.check_renewal()
+            .map_err(|reason| format!("{reason}; fix the files, or restart the node to load them anyway"))?;
 
         // Install the bytes that were checked, because the files may have changed again.
         silently(|| self.in_use.replace(&self.last_read))?;
@@ -126,7 +125,7 @@ impl Watcher {
     }
 
     /// Checks that the node can switch to the new files, whether or not its peers have switched yet.
-    fn check_renewal(&self) -> Result<(), Box<dyn Error>> {
+    fn check_renewal(&self) -> Result<(), String> {
         let old = &self.loaded;
         let new = &self.last_read;
         let trusts = |peer: &Contents, node: &Contents| {
@@ -135,24 +134,25 @@ impl Watcher {
         let ca = self.files.ca.display();
         let certificate = self.files.certificate.display();
 
-        self.check_alone(new).map_err(|reason| format!("{reason}; {FORCE}"))?;
+        self.check_alone(new)?;
 
         // If the old certificate has expired, or was never trusted, no peer relies on the old files.
         if !trusts(old, old) {
             return Ok(());
         }
         if !trusts(old, new) {
-            let reason = format!("peers with the old {ca} would reject {certificate}");
-            return Err(format!("{reason}: first add its CA on every node; {FORCE}").into());
+            return Err(format!("peers with the old {ca} would reject {certificate} (add its CA first)"));
         }
         if !trusts(new, old) {
-            let reason = format!("{ca} does not trust the certificate in use");
-            return Err(format!("{reason}: keep its CA until every node has renewed; {FORCE}").into());
+            return Err(format!("{ca} does not trust the certificate in use (remove the old CA last)"));
         }
 
         // Without an address, let the library check that the certificate keeps one of its host names.
         if self.in_use.address.borrow().is_none() && self.check_alone(old).is_ok() {
-            silently(|| self.baseline.reload())?;
+            silently(|| self.baseline.reload()).map_err(|error| {
+                let reason = describe(&error);
+                reason.split(ADVICE_FOR_PROGRAMMERS).next().unwrap_or_default().to_owned()
+            })?;
         }
         Ok(())
     }
@@ -163,14 +163,12 @@ impl Watcher {
         let ca = self.files.ca.display();
         let certificate = self.files.certificate.display();
         handshake(contents, self.id, address.as_deref())
-            .map_err(|reason| format!("peers that trust {ca} would reject {certificate}: {reason}"))
+            .map_err(|reason| format!("peers that trust {ca} would reject {certificate} ({reason})"))
     }
 
     fn report(&self, result: Result<(), Box<dyn Error>>) {
         let rejection = result.err().map(|error| {
-            let reason = describe(&*error);
-            let reason = reason.split(ADVICE_FOR_PROGRAMMERS).next().unwrap_or_default();
-            format!("cannot reload the TLS files, so the old ones stay in use: {reason}")
+            format!("cannot reload the TLS files, so the old ones stay in use: {}", describe(&*error))
         });
         self.in_use.condition.send_modify(|condition| condition.rejection.clone_from(&rejection));
 

@@ -144,7 +144,7 @@ fn install(files: &Files, issued: &Issued) {
 fn assert_rejected(result: Result<(), String>, cause: &str) {
     let reason = result.expect_err(cause);
     assert!(reason.contains(cause), "{reason}");
-    assert!(reason.ends_with("if that is intended, restart the process"), "{reason}");
+    assert!(reason.ends_with("restart the node to load them anyway"), "{reason}");
 }
 
 #[test]
