@@ -171,14 +171,15 @@ impl Watcher {
             format!("cannot reload the TLS files, so the old ones stay in use: {}", describe(&*error))
         });
         self.in_use.condition.send_modify(|condition| condition.rejection.clone_from(&rejection));
+        if let Some(rejection) = rejection {
+            tracing::warn!("{rejection}");
+            return;
+        }
 
         let validity = self.in_use.condition.borrow().validity;
         let expiry =
             validity.map(|validity| format!("; the certificate is valid until {}", validity.accepted_until));
-        match rejection {
-            Some(rejection) => tracing::warn!("{rejection}"),
-            None => tracing::info!("reloaded the TLS files{}", expiry.unwrap_or_default()),
-        }
+        tracing::info!("reloaded the TLS files{}", expiry.unwrap_or_default());
     }
 }
 
