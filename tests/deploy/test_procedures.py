@@ -71,17 +71,29 @@ def test_the_gateway_for_plain_grpc_uses_reloaded_certificates(spawn: Spawn, tmp
     ip = loopback_ip()
     ca, certificate, key = (tmp_path / name for name in ["ca.pem", "node1.pem", "node1.key"])
 
-    def issue(days: int) -> None:
-        run("sh", "-ec", f'cd "$0"; {NEW_CA}; {new_node_certificate(days, ip)}', tmp_path)
+    old, new = tmp_path / "old", tmp_path / "new"
+    for directory in [old, new]:
+        run("sh", "-ec", f'mkdir "$0"; cd "$0"; {NEW_CA}', directory)
+
+    def install(issuer: Path, trusted: list[Path], days: int) -> None:
+        run("sh", "-ec", f'cd "$0"; {new_node_certificate(days, ip)}; mv node1.* ..', issuer)
+        ca.write_text("".join((directory / "ca.pem").read_text() for directory in trusted))
 
     def expiry() -> list[str]:
         return re.findall(r"^storage_certificate.*", get(f"{node.url}/metrics"), re.MULTILINE)
 
-    issue(days=30)
+    def renew(issuer: Path, trusted: list[Path], days: int) -> None:
+        before = expiry()
+        install(issuer, trusted, days)
+        wait_for(lambda: expiry() != before)
+
+    install(old, [old], days=30)
     node = Node(spawn, tmp_path, ip, f"--tls-ca={ca}", f"--tls-cert={certificate}", f"--tls-key={key}")
-    first_expiry = expiry()
-    issue(days=60)
-    wait_for(lambda: expiry() != first_expiry)
+
+    # After a CA rotation, the first files no longer work.
+    renew(old, [old, new], days=40)
+    renew(new, [old, new], days=50)
+    renew(new, [new], days=60)
 
     # The gateway connects to the node on its first call.
     credentials = grpc.ssl_channel_credentials(ca.read_bytes(), key.read_bytes(), certificate.read_bytes())
