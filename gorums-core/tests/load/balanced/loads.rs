@@ -188,14 +188,13 @@ loads! {
 }
 
 /// Makes one attempt in 40 take `time`, whatever its node and its request.
-fn straggle(attempt: Attempt<'_>, time: Duration) -> Duration {
+fn straggle(attempt: &mut Attempt<'_>, time: Duration) -> Duration {
     if attempt.rng.u32(..40) == 0 { time } else { attempt.cost }
 }
 
 /// Makes the first `count` nodes hang, once the clients have had time to measure them.
-fn hang_after_5_s(attempt: Attempt<'_>, count: u32) -> Duration {
-    let Attempt { node, time, cost, .. } = attempt;
-    if node <= count && time > 5 * SECOND { HANGS } else { cost }
+fn hang_after_5_s(attempt: &Attempt<'_>, count: u32) -> Duration {
+    if attempt.node <= count && attempt.time > 5 * SECOND { HANGS } else { attempt.cost }
 }
 
 fn check(load: &Load, goals: [(Policy, Goal); 2]) {

@@ -35,7 +35,7 @@ pub struct Load {
     /// Draws the time that a request usually takes, on any node. Its caller knows this.
     pub cost: fn(&mut Rng) -> Duration,
     /// Returns the time that one attempt really takes.
-    pub takes: fn(Attempt<'_>) -> Duration,
+    pub takes: fn(&mut Attempt<'_>) -> Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -75,7 +75,7 @@ pub struct Figures {
 
 /// The state that all nodes share.
 struct Backend {
-    takes: fn(Attempt<'_>) -> Duration,
+    takes: fn(&mut Attempt<'_>) -> Duration,
     started_at: Instant,
     rng: Rng,
     work: Duration,
@@ -84,7 +84,7 @@ struct Backend {
 impl Backend {
     fn begin_attempt(&mut self, node: NodeId, cost: Duration) -> Duration {
         let time = self.started_at.elapsed();
-        let duration = (self.takes)(Attempt { node: node.get(), time, cost, rng: &mut self.rng });
+        let duration = (self.takes)(&mut Attempt { node: node.get(), time, cost, rng: &mut self.rng });
         if duration != HANGS {
             self.work += duration;
         }
