@@ -24,7 +24,6 @@ pub mod terminate;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod tls;
-mod transport;
 
 use futures_util::future::BoxFuture;
 

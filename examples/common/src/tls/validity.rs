@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use der::{DateTime, Decode, Tag, Tagged};
+use gorums::ServerTls;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{
     ALL_VERIFICATION_ALGS as ALGORITHMS, EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert,
 };
 
 use crate::tls::files::Contents;
-use crate::transport::tls::certificates;
 
 /// How long before its expiry a certificate is reported, unless it is short-lived.
 const NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
@@ -37,8 +37,8 @@ impl Validity {
     /// Returns the validity of the longest-lasting path from the node's certificate to the CA file. If there
     /// is no path, it uses the whole certificate file.
     pub(super) fn of(contents: &Contents) -> Option<Self> {
-        let chain = certificates(&contents.certificate);
-        let trusted = certificates(&contents.ca);
+        let chain = ServerTls::parse_certificates(&contents.certificate).ok()?;
+        let trusted = ServerTls::parse_certificates(&contents.ca).unwrap_or_default();
         let expiry = |path: &[_]| Some(Self::of_path(path, &trusted)?.not_after);
 
         // Peers stop at the first trusted certificate. Other clients continue to a root, or as far as they can.

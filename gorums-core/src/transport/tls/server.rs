@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, ProducesTickets, WebPkiClientVerifier};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
@@ -74,6 +75,14 @@ impl ServerTls {
     /// Like [`from_pem`](Self::from_pem), but reads files using blocking I/O.
     pub fn from_files(certificates: impl AsRef<Path>, key: impl AsRef<Path>) -> Result<Self, TlsError> {
         Self::new(Material { identity: Identity::files(certificates, key), client_ca: None }, None)
+    }
+
+    /// Returns the certificates in a chain or a CA file, in order, as [`from_pem`](Self::from_pem) reads them.
+    /// Use this to inspect exactly what gorums loads, for example to monitor when it expires.
+    ///
+    /// Fails if a certificate is malformed. The list is empty if there are no certificates.
+    pub fn parse_certificates(pem: impl AsRef<[u8]>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        Source::bytes("the certificates", pem).contents()?.certificates().collect()
     }
 
     /// Authenticates with `own`, and identifies each client as the node its key is pinned for. Other clients

@@ -124,7 +124,7 @@ fn reads_der_and_every_certificate_label() {
         assert_eq!(expiry_year(&[&relabel(&leaf)], &[&relabel(&trusted)]), 2040, "{label}");
     }
 
-    let [leaf, trusted] = [leaf, trusted].map(|pem| certificates(pem.as_bytes()).remove(0));
+    let [leaf, trusted] = [leaf, trusted].map(|pem| ServerTls::parse_certificates(pem).unwrap().remove(0));
     assert_eq!(of_files(&leaf, &trusted).unwrap().not_after.year(), 2040);
 }
 
