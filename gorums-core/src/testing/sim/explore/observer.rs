@@ -8,7 +8,7 @@ use futures_util::future::OptionFuture;
 
 use super::Context;
 use super::pacer::{Outcome, Pacer};
-use super::plan::{Cue, Moment, Operation, Stage, Topic};
+use super::plan::{Cue, Milestone, Moment, Operation, Topic};
 use crate::testing::sim::activity::{Action, Subscription};
 use crate::testing::sim::trace::{HostId, Message};
 use crate::testing::sim::world::derive_seed;
@@ -36,7 +36,7 @@ pub(super) struct Round {
 
 /// One server's part in a call.
 pub(super) struct Call {
-    pub(super) stage: Stage,
+    pub(super) milestone: Milestone,
     pub(super) caller: HostId,
     pub(super) server: HostId,
     pub(super) topic: Topic,
@@ -54,8 +54,8 @@ pub(super) struct Observer<'a> {
     /// The operation that each busy client is running.
     running: BTreeMap<HostId, usize>,
     last_operation: usize,
-    /// How many events each operation has had, by stage, host and topic.
-    counts: BTreeMap<(usize, Stage, HostId, Topic), usize>,
+    /// How many events each operation has had, by milestone, host and topic.
+    counts: BTreeMap<(usize, Milestone, HostId, Topic), usize>,
 }
 
 impl<'a> Observer<'a> {
@@ -112,13 +112,13 @@ impl<'a> Observer<'a> {
         let Some((from, to)) = message.from.zip(message.to) else { return };
         let topic = derive_seed(0, message.topic()) as Topic;
 
-        let (stage, caller, server) = match (matches!(action, Action::Sent(_)), message.is_reply) {
+        let (milestone, caller, server) = match (matches!(action, Action::Sent(_)), message.is_reply) {
             (true, false) => return self.add_request(message, from, topic, kinds),
-            (false, false) => (Stage::RequestReceived, from, to),
-            (true, true) => (Stage::ReplySent, to, from),
-            (false, true) => (Stage::ReplyReceived, to, from),
+            (false, false) => (Milestone::RequestReceived, from, to),
+            (true, true) => (Milestone::ReplySent, to, from),
+            (false, true) => (Milestone::ReplyReceived, to, from),
         };
-        kinds.push(EventKind::Call(Call { stage, caller, server, topic, action: action.clone() }));
+        kinds.push(EventKind::Call(Call { milestone, caller, server, topic, action: action.clone() }));
     }
 
     fn add_request(
@@ -144,21 +144,21 @@ impl<'a> Observer<'a> {
     }
 
     fn assign_cue(&mut self, kind: &EventKind) -> Cue {
-        let (stage, caller, host, topic) = match kind {
+        let (milestone, caller, host, topic) = match kind {
             EventKind::Start => return Cue::default(),
             EventKind::Ended(Outcome { operation, .. }) => {
                 self.running.remove(&operation.client);
                 return Cue { operation: operation.number, moment: Moment::End };
             }
-            EventKind::Round(round) => (Stage::RoundSent, round.caller, round.caller, round.topic),
-            EventKind::Call(call) => (call.stage, call.caller, call.server, call.topic),
+            EventKind::Round(round) => (Milestone::RoundSent, round.caller, round.caller, round.topic),
+            EventKind::Call(call) => (call.milestone, call.caller, call.server, call.topic),
         };
 
         let operation = self.running.get(&caller).copied().unwrap_or(self.last_operation);
-        let count = self.counts.entry((operation, stage, host, topic)).or_default();
+        let count = self.counts.entry((operation, milestone, host, topic)).or_default();
         let skips = *count;
         *count += 1;
-        Cue { operation, moment: Moment::Call { stage, host, topic, skips } }
+        Cue { operation, moment: Moment::Call { milestone, host, topic, skips } }
     }
 }
 

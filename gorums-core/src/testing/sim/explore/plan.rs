@@ -105,14 +105,14 @@ pub(super) enum Moment {
     Start,
     /// The operation ends.
     End,
-    /// A call reaches a stage, after `skips` others within the operation have reached it with the same host
-    /// and topic. `host` is the caller of a round, and the server in all later stages.
-    Call { stage: Stage, host: HostId, topic: Topic, skips: usize },
+    /// A call reaches a milestone, after `skips` others within the operation have reached it with the same host
+    /// and topic. `host` is the caller of a round, and the server in all later milestones.
+    Call { milestone: Milestone, host: HostId, topic: Topic, skips: usize },
 }
 
 /// How far a call has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
+pub(super) enum Milestone {
     RoundSent,
     RequestReceived,
     ReplySent,

@@ -6,7 +6,7 @@
 //! | module | move |
 //! |---|---|
 //! | [`rounds`] | lets only a bare majority hear a round, or too few hosts |
-//! | [`traps`] | hits a server at one stage of a call |
+//! | [`traps`] | hits a server at one milestone of a call |
 //! | [`support`] | takes away the servers that a successful operation relied on |
 //! | [`splits`] | interrupts one leader after another; in some runs, it replaces the three moves above |
 //! | [`focus`] | hides a server that may differ from the others, and then exposes it to other clients |
@@ -43,7 +43,7 @@ use self::traps::Trap;
 use self::twins::Scenario;
 use super::observer::{Event, EventKind};
 use super::pacer::Outcome;
-use super::plan::{Cue, Effect, Fault, Stage};
+use super::plan::{Cue, Effect, Fault, Milestone};
 use super::{Context, Decisions, Next, Strategy};
 use crate::testing::sim::host::Host;
 use crate::testing::sim::nemesis::{FaultKind, Kind, duration_between, whole_ms};
@@ -267,7 +267,7 @@ impl Strategy for Policy<'_> {
             }
             EventKind::Call(call) => {
                 self.topology.record_call(call, self.now);
-                if call.stage == Stage::ReplySent {
+                if call.milestone == Milestone::ReplySent {
                     self.crash_if_unsynced(call.server, &[call.caller].into(), call.topic);
                 }
                 self.contain(call);

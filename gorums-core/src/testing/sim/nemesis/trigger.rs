@@ -25,7 +25,7 @@ const CALLS_PER_WRITE: usize = 3;
 #[derive(Clone, Copy)]
 pub(super) struct Trigger {
     topic: Topic,
-    stage: Stage,
+    milestone: Milestone,
     /// The number of matching events to skip. Skipping lets a fault hit the reply that completes a larger
     /// quorum.
     skips: usize,
@@ -48,7 +48,7 @@ enum Topic {
 
 /// How far a call has progressed.
 #[derive(Clone, Copy, PartialEq)]
-enum Stage {
+enum Milestone {
     RequestSent,
     RequestReceived,
     ReplySent,
@@ -74,12 +74,16 @@ impl Trigger {
     /// Returns a trigger that fires while a reply to a routine call is in flight. The caller is probably the
     /// leader, if there is one.
     pub(super) fn routine_reply() -> Self {
-        Self { topic: Topic::Routine, stage: Stage::ReplySent, skips: SETTLING_REPLIES }
+        Self { topic: Topic::Routine, milestone: Milestone::ReplySent, skips: SETTLING_REPLIES }
     }
 
     /// Draws a trigger that fires when one of the next few calls made for writes first reaches a node.
     pub(super) fn write_arrives(rng: &mut Rng) -> Self {
-        Self { topic: Topic::Write, stage: Stage::RequestReceived, skips: rng.usize(..CALLS_PER_WRITE) }
+        Self {
+            topic: Topic::Write,
+            milestone: Milestone::RequestReceived,
+            skips: rng.usize(..CALLS_PER_WRITE),
+        }
     }
 
     /// Draws a trigger for a system that is reacting to an earlier fault.
@@ -89,15 +93,19 @@ impl Trigger {
     }
 
     fn draw(rng: &mut Rng, topics: &[(u32, Topic)]) -> Self {
-        // Favour the last stage, because callers make most of their decisions when a reply arrives.
-        let stages = [
-            (2, Stage::RequestSent),
-            (1, Stage::RequestReceived),
-            (2, Stage::ReplySent),
-            (4, Stage::ReplyReceived),
+        // Favour the last milestone, because callers make most of their decisions when a reply arrives.
+        let milestones = [
+            (2, Milestone::RequestSent),
+            (1, Milestone::RequestReceived),
+            (2, Milestone::ReplySent),
+            (4, Milestone::ReplyReceived),
         ];
         let skips = [(7, 0), (2, 1), (1, 2)];
-        Self { topic: *weighted(rng, topics), stage: *weighted(rng, &stages), skips: *weighted(rng, &skips) }
+        Self {
+            topic: *weighted(rng, topics),
+            milestone: *weighted(rng, &milestones),
+            skips: *weighted(rng, &skips),
+        }
     }
 
     pub(super) fn on_any_topic(self) -> Self {
@@ -108,16 +116,18 @@ impl Trigger {
     pub(super) async fn wait(self, sim: &Sim, hosts: &[Host], patience: Duration) -> Option<Cue> {
         let nodes_talk = sim.world.nodes_talk();
         let is_one_way = nodes_talk && !sim.world.activity.lock().have_nodes_replied;
-        let wanted = match self.stage {
-            Stage::ReplySent if is_one_way => Stage::RequestSent,
-            Stage::ReplyReceived if is_one_way => Stage::RequestReceived,
-            stage => stage,
+        let wanted = match self.milestone {
+            Milestone::ReplySent if is_one_way => Milestone::RequestSent,
+            Milestone::ReplyReceived if is_one_way => Milestone::RequestReceived,
+            milestone => milestone,
         };
 
         let mut skips = self.skips;
         let mut calls = BTreeSet::new();
         let event = sim.next_action(|action| {
-            if stage_of(action).is_some_and(|stage| stage != wanted) || !self.has_topic(sim, action) {
+            if milestone_of(action).is_some_and(|milestone| milestone != wanted)
+                || !self.has_topic(sim, action)
+            {
                 return None;
             }
 
@@ -188,11 +198,13 @@ impl Cue {
     }
 }
 
-fn stage_of(action: &Action) -> Option<Stage> {
+fn milestone_of(action: &Action) -> Option<Milestone> {
     match action {
-        Action::Sent(message) => Some(if message.is_reply { Stage::ReplySent } else { Stage::RequestSent }),
+        Action::Sent(message) => {
+            Some(if message.is_reply { Milestone::ReplySent } else { Milestone::RequestSent })
+        }
         Action::Received(message) => {
-            Some(if message.is_reply { Stage::ReplyReceived } else { Stage::RequestReceived })
+            Some(if message.is_reply { Milestone::ReplyReceived } else { Milestone::RequestReceived })
         }
         Action::Stored(_) | Action::Returned { .. } => None,
     }

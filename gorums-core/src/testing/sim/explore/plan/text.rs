@@ -11,12 +11,13 @@
 
 use std::time::Duration;
 
-use super::{Cue, Direction, Effect, Fault, Hold, Moment, Operation, Plan, Stage};
+use super::{Cue, Direction, Effect, Fault, Hold, Milestone, Moment, Operation, Plan};
 use crate::testing::sim::trace::HostId;
 
 /// The variants, in the order in which they are declared.
 const DIRECTIONS: [Direction; 3] = [Direction::Outgoing, Direction::Incoming, Direction::Both];
-const STAGES: [Stage; 4] = [Stage::RoundSent, Stage::RequestReceived, Stage::ReplySent, Stage::ReplyReceived];
+const MILESTONES: [Milestone; 4] =
+    [Milestone::RoundSent, Milestone::RequestReceived, Milestone::ReplySent, Milestone::ReplyReceived];
 
 /// The first number of an effect.
 const HOLD: usize = 0;
@@ -123,8 +124,8 @@ impl Cue {
     fn write(self) -> String {
         match self.moment {
             Moment::Start | Moment::End => join([self.operation]),
-            Moment::Call { stage, host, topic, skips } => {
-                join([self.operation, stage as usize, host.0, topic.into(), skips])
+            Moment::Call { milestone, host, topic, skips } => {
+                join([self.operation, milestone as usize, host.0, topic.into(), skips])
             }
         }
     }
@@ -133,10 +134,10 @@ impl Cue {
         Some(match split(text)?[..] {
             [0] => Self::default(),
             [operation] => Self { operation, moment: Moment::End },
-            [operation, stage, host, topic, skips] => {
-                let stage = *STAGES.get(stage)?;
+            [operation, milestone, host, topic, skips] => {
+                let milestone = *MILESTONES.get(milestone)?;
                 let topic = topic.try_into().ok()?;
-                Self { operation, moment: Moment::Call { stage, host: HostId(host), topic, skips } }
+                Self { operation, moment: Moment::Call { milestone, host: HostId(host), topic, skips } }
             }
             _ => return None,
         })

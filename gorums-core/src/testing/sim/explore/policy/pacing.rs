@@ -25,7 +25,8 @@ const OPERATIONS_PER_SUCCESS: usize = 3;
 const MESSAGES_PER_SUCCESS: usize = 50;
 /// An operation that has taken this long is stuck, and no longer keeps others from starting.
 const STUCK: Duration = Duration::from_millis(200);
-/// The same for a stranded client, whose round has by then reached the servers that may hear it.
+/// A stranded client's operation counts as stuck after this long. By then, the requests that were not held have
+/// arrived.
 const STRANDED: Duration = Duration::from_millis(12);
 /// The range for the time between the starts of concurrent operations, which is about one round trip.
 const SHORTEST_GAP: Duration = Duration::from_millis(1);
@@ -137,7 +138,7 @@ impl Policy<'_> {
         let goal = self.context.permissions.duration().as_millis() / TIME_PER_SUCCESS.as_millis();
         let goal = usize::try_from(goal).unwrap_or(usize::MAX).clamp(*SUCCESSES.start(), *SUCCESSES.end());
 
-        // Finish what the last faults have prepared.
+        // If suspects are still being hidden or exposed, continue so that a client can observe their state.
         let is_done = self.successes >= goal && (!self.focus.is_set() || self.successes >= 2 * goal);
         is_done
             || self.pacing.started >= goal * OPERATIONS_PER_SUCCESS

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Hosts, Policy};
 use crate::testing::sim::explore::observer::Call;
-use crate::testing::sim::explore::plan::{Direction, Effect, Hold, Stage};
+use crate::testing::sim::explore::plan::{Direction, Effect, Hold, Milestone};
 use crate::testing::sim::nemesis::FaultKind;
 use crate::testing::sim::trace::HostId;
 
@@ -95,7 +95,7 @@ impl Policy<'_> {
     }
 
     pub(super) fn release_behind_rival(&mut self, call: &Call) {
-        for open in self.holds.iter_mut().filter(|_| call.stage == Stage::RequestReceived) {
+        for open in self.holds.iter_mut().filter(|_| call.milestone == Milestone::RequestReceived) {
             if let Until::Rival { left } = &mut open.until {
                 *left -= u32::from(open.hold.host != call.caller && open.hold.peers.contains(&call.server));
             }

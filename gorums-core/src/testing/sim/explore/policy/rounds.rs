@@ -99,7 +99,8 @@ impl Policy<'_> {
         } else if self.focus.is_exposing() {
             is_first
         } else {
-            // A server sends many more rounds than a client, and should keep its majority for a few of them.
+            // A server sends many more rounds than a client. Redraw its majority less often, so that the same
+            // peers miss several rounds in a row.
             self.dice.chance(self.rates.new_majority * if is_client { 1.0 } else { weight / 2.0 })
         }
     }

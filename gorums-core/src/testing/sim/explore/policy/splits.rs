@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::{Hosts, Policy, is_crash};
 use crate::testing::sim::explore::observer::{Call, Round};
-use crate::testing::sim::explore::plan::{Direction, Effect, Stage, Topic};
+use crate::testing::sim::explore::plan::{Direction, Effect, Milestone, Topic};
 use crate::testing::sim::nemesis::{FaultKind, Kind, part_of};
 use crate::testing::sim::trace::HostId;
 
@@ -85,7 +85,7 @@ impl Policy<'_> {
 
     /// Keeps an informed server from passing on what it has just heard.
     pub(super) fn contain(&mut self, call: &Call) {
-        let is_news = call.stage == Stage::RequestReceived && call.topic == self.split.topic;
+        let is_news = call.milestone == Milestone::RequestReceived && call.topic == self.split.topic;
         if is_news && self.split.informed.contains(&call.server) {
             self.silence(call.server);
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Hosts;
 use crate::testing::sim::activity::Action;
 use crate::testing::sim::explore::observer::{Call, Round};
-use crate::testing::sim::explore::plan::{Stage, Topic};
+use crate::testing::sim::explore::plan::{Milestone, Topic};
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::HostId;
@@ -79,18 +79,18 @@ impl Topology {
     }
 
     pub(super) fn record_call(&mut self, call: &Call, now: Duration) {
-        match (call.stage, &call.action) {
-            (Stage::RequestReceived, Action::Received(request)) => {
+        match (call.milestone, &call.action) {
+            (Milestone::RequestReceived, Action::Received(request)) => {
                 self.messages += 1;
                 self.arrivals.insert((call.server, call.topic), now);
                 let latest = self.latest_calls.entry(call.server).or_default();
                 *latest = request.call.max(*latest);
             }
-            (Stage::ReplySent, _) => {
+            (Milestone::ReplySent, _) => {
                 let arrived = self.arrivals.get(&(call.server, call.topic)).copied().unwrap_or(now);
                 self.topics.entry(call.topic).or_default().handler_time = Some(now.saturating_sub(arrived));
             }
-            (Stage::ReplyReceived, _) => {
+            (Milestone::ReplyReceived, _) => {
                 self.messages += 1;
                 self.last_replies.insert(call.server, now);
             }

@@ -1,10 +1,10 @@
-//! Hits a server at one stage of a call: inside the handler, as it replies, or once the reply has arrived.
+//! Hits a server at one milestone of a call: inside the handler, as it replies, or once the reply has arrived.
 
 use std::time::Duration;
 
 use super::{Hosts, Policy, is_crash};
 use crate::testing::sim::explore::observer::{Call, Round};
-use crate::testing::sim::explore::plan::{Effect, Stage, Topic};
+use crate::testing::sim::explore::plan::{Effect, Milestone, Topic};
 use crate::testing::sim::nemesis::{FaultKind, Kind, part_of, weighted};
 use crate::testing::sim::trace::HostId;
 
@@ -21,11 +21,11 @@ const SUSPECTED_SHARE: f64 = 0.7;
 const SHORTEST_FAULT: Duration = Duration::from_millis(20);
 const LONGEST_FAULT: Duration = Duration::from_millis(1_500);
 
-/// Faults that wait for a round to reach a stage.
+/// Faults that wait for a round to reach a milestone.
 pub(super) struct Trap {
     caller: HostId,
     topic: Topic,
-    stage: Stage,
+    milestone: Milestone,
     /// The servers that it has yet to hit.
     victims: Hosts,
     /// The index of the kind of fault.
@@ -54,15 +54,18 @@ impl Policy<'_> {
             Some(Duration::ZERO) => [0, 3, 8],
             Some(_) => [16, 3, 8],
         };
-        let stages =
-            [(received, Stage::RequestReceived), (sent, Stage::ReplySent), (replied, Stage::ReplyReceived)];
-        let stage = *weighted(&mut self.dice.0, &stages);
+        let milestones = [
+            (received, Milestone::RequestReceived),
+            (sent, Milestone::ReplySent),
+            (replied, Milestone::ReplyReceived),
+        ];
+        let milestone = *weighted(&mut self.dice.0, &milestones);
 
         self.setbacks += 1;
         self.traps.push(Trap {
             caller,
             topic: round.topic,
-            stage,
+            milestone,
             victims,
             kind,
             expires: self.now + LIFETIME,
@@ -72,9 +75,10 @@ impl Policy<'_> {
     pub(super) fn spring_trap(&mut self, call: &Call) {
         self.traps.retain(|trap| trap.expires > self.now && !trap.victims.is_empty());
 
-        let Call { stage, caller, server, topic, .. } = *call;
+        let Call { milestone, caller, server, topic, .. } = *call;
         let is_due = |trap: &&mut Trap| {
-            (trap.caller, trap.topic, trap.stage) == (caller, topic, stage) && trap.victims.contains(&server)
+            (trap.caller, trap.topic, trap.milestone) == (caller, topic, milestone)
+                && trap.victims.contains(&server)
         };
         let Some(trap) = self.traps.iter_mut().find(is_due) else { return };
         trap.victims.remove(&server);
@@ -85,7 +89,7 @@ impl Policy<'_> {
             return;
         };
 
-        let is_in_handler = stage == Stage::RequestReceived && !kind.is(FaultKind::DiskStall);
+        let is_in_handler = milestone == Milestone::RequestReceived && !kind.is(FaultKind::DiskStall);
         let handler_time = self.topology.handler_time(topic).unwrap_or(ONE_WAY_HANDLER);
         let handler_time = if is_in_handler { handler_time } else { Duration::ZERO };
         let delay = part_of(&mut self.dice.0, handler_time.min(LIFETIME));
