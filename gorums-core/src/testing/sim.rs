@@ -73,6 +73,7 @@
 mod activity;
 mod agreement;
 mod clock;
+mod cost;
 mod coverage;
 mod diagram;
 mod disk;

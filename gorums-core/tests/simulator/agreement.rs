@@ -85,3 +85,31 @@ fn reports_after_a_crash_are_ignored() {
 fn runs_do_not_share_reports() {
     one_seed().fixed_seeds(1..4).run(async |sim| sim::agree("seed", sim.seed()));
 }
+
+#[test]
+fn failure_shows_only_the_difference_between_long_values() {
+    let result = one_seed().try_run(async |_| {
+        let padding = "é".repeat(50_000);
+        sim::agree(&padding, format!("{padding}first{padding}"));
+        sim::agree(&padding, format!("{padding}second{padding}"));
+    });
+
+    let failure = result.unwrap_err();
+    let reason = failure.reason();
+    assert!(reason.chars().count() < 1_000, "{} bytes", reason.len());
+    assert!(reason.contains("éfirsté"), "{reason}");
+    assert!(reason.contains("ésecondé"), "{reason}");
+    assert!(reason.contains("at character 50002"), "{reason}");
+}
+
+#[test]
+fn summary_says_if_nothing_was_compared() {
+    let summary = |keys: &'static [u32]| {
+        let report = one_seed().run(async move |_| keys.iter().for_each(|key| sim::agree(key, "value")));
+        report.to_string()
+    };
+
+    assert!(summary(&[1, 2]).contains("agreement: nothing was compared"));
+    assert!(!summary(&[1, 2, 1]).contains("agreement:"));
+    assert!(!summary(&[]).contains("agreement:"));
+}

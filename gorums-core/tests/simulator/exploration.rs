@@ -1,13 +1,15 @@
 //! Tests for `Simulation::explore`: its runs, its reports, and the limits that it obeys.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gorums::Server;
-use gorums::testing::sim::{self, Failure, FaultKind, Host, Nemesis, Sim, Simulation, Workload};
+use gorums::testing::sim::{self, Failure, FaultKind, Host, Model, Nemesis, Sim, Simulation, Workload};
 use tokio::time::sleep;
 
 use crate::register::{self, Bug, Disk, OneCopy, Op, RegisterServer, add_node, execute};
@@ -18,6 +20,17 @@ use crate::{MS, SECOND, one_seed};
 const FAULTY_TIME: Duration = Duration::from_secs(3);
 /// The environment variable that marks a child process.
 const CHILD: &str = "GORUMS_REPEAT_EXPLORATION";
+
+/// Tells a seed's exploring runs from its ordinary run, which comes first.
+#[derive(Default)]
+pub struct RunKinds(Mutex<BTreeSet<u64>>);
+
+impl RunKinds {
+    /// Call it once per run. It mistakes a repetition of the ordinary run for an exploring one.
+    pub fn is_exploring(&self, sim: &Sim) -> bool {
+        !self.0.lock().unwrap().insert(sim.seed())
+    }
+}
 
 fn workload(nemesis: Nemesis) -> Workload<OneCopy> {
     Workload::new().read(|_| Op::Read).write(Op::Write).nemesis(nemesis)
@@ -342,4 +355,60 @@ fn workload_is_explored_after_another_nemesis() {
 fn summary_says_if_there_was_nothing_to_explore() {
     let report = one_seed().explore().run(async |_| {});
     assert!(report.to_string().contains("exploration: nothing was explored"), "{report}");
+}
+
+#[test]
+fn summary_says_if_the_nemesis_forbids_holding_or_losing_messages() {
+    let summary = |kinds: &'static [FaultKind]| {
+        let report = one_seed().explore().run(async move |sim| {
+            add_nodes(&sim);
+            sim.nemesis(Nemesis::during(100 * MS).only(kinds.iter().copied())).await;
+        });
+        report.to_string()
+    };
+
+    assert!(summary(&[FaultKind::Crash, FaultKind::Partition]).contains("could not hold or lose messages"));
+    assert!(summary(&[FaultKind::Cut]).contains("could not hold messages"));
+    assert!(summary(&[FaultKind::Hold]).contains("could not lose messages"));
+    assert!(!summary(&[FaultKind::Hold, FaultKind::Cut]).contains("could not"));
+}
+
+/// How many operations the checks have applied to a [`Digest`].
+static APPLIED: AtomicUsize = AtomicUsize::new(0);
+
+/// A model in which every order of the operations leads to a different state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Digest(u64);
+
+impl Model for Digest {
+    type Op = u64;
+    type Output = u64;
+
+    fn apply(&mut self, number: &u64) -> u64 {
+        APPLIED.fetch_add(1, Relaxed);
+        self.0 = self.0.wrapping_mul(1_000_003).wrapping_add(*number);
+        self.0
+    }
+}
+
+#[test]
+fn checking_a_history_counts_towards_the_budget() {
+    let kinds = RunKinds::default();
+
+    let report = one_seed().explore().run(async move |sim| {
+        add_nodes(&sim);
+        sim.nemesis(Nemesis::during(SECOND)).await;
+
+        // No order explains the last result, but a check cannot try them all.
+        let history = sim.history::<Digest>();
+        history.invoke(1).returned(1);
+        if kinds.is_exploring(&sim) {
+            (2..30).for_each(|number| history.invoke(number).ambiguous("timed out"));
+            history.invoke(1).returned(0);
+        }
+    });
+
+    // An unlimited check applies several hundred thousand operations.
+    assert!(APPLIED.load(Relaxed) < 20_000, "{APPLIED:?}");
+    assert!(report.to_string().contains("is undecided"), "{report}");
 }

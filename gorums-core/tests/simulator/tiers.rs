@@ -1,6 +1,6 @@
 //! Tests for `Workload::tolerates_among`, which takes down hosts from several tiers at the same time.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use gorums::testing::sim::{self, FaultKind, Host, Model, Nemesis, Sim, Simulation, Workload};
@@ -160,6 +160,30 @@ fn exploration_also_takes_out_each_tier_alone() {
 
         let failure = run(one_seed().explore(), fragile).unwrap_err();
         assert!(failure.reason().contains("made no progress"), "{failure}");
+    }
+}
+
+#[test]
+fn each_tier_also_gets_a_long_outage_alone() {
+    for fragile in ["node1, node2", "a, b"] {
+        let simulation = Simulation::new().fixed_seeds(1..11).explore().shrink(false);
+        let result = simulation.try_run(async move |sim| {
+            let hosts = [idle_node(&sim, 1), idle_node(&sim, 2), idle_host(&sim, "a"), idle_host(&sim, "b")];
+            let workload = workload(crashes()).tolerates_among(1, &hosts[2..]);
+            let renewed = Cell::new(Duration::ZERO);
+
+            // A lease of 5 s runs out while one tier has an outage and the other is healthy.
+            run_gated(&sim, workload, async move |_, _| {
+                if !matches!(taken_out(&hosts)[..], [only] if fragile.contains(only)) {
+                    renewed.set(sim::elapsed());
+                }
+                if sim::elapsed() < renewed.get() + 5 * SECOND { Ok(()) } else { Err("no lease".into()) }
+            })
+            .await;
+        });
+
+        let failure = result.unwrap_err();
+        assert!(failure.reason().contains("no lease"), "{failure}");
     }
 }
 

@@ -1,7 +1,8 @@
 //! Checks that hosts agree on the values that they report.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Debug};
+use std::collections::btree_map::Entry;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,15 +10,20 @@ use super::host::Host;
 use super::world::{Problem, World};
 use crate::util::one_line::OneLine;
 
+/// A failure shows keys and values in full if they have at most this many characters, or about two lines.
+const SHOWN_CHARS: usize = 240;
+
 /// Fails the run if an honest host has already reported a different value for this key. Does nothing outside
 /// a simulation.
 ///
 /// Replicas can diverge without any client noticing, so call this wherever a replica decides something for
-/// good, such as the entry at a log index. A host must also agree with itself, even after a restart. Reports
-/// from either copy of a node that has [twins](super::Sim::twins) are ignored.
+/// good, such as the entry at a log index. Report intermediate decisions too, such as each view's certified
+/// block, because a bug may rarely get as far as a commit. A host must also agree with itself, even after a
+/// restart. Reports from either copy of a node that has [twins](super::Sim::twins) are ignored.
 ///
 /// Keys and values are compared by their `Debug` output. It must show everything that matters, and be the
-/// same for equal values, which rules out a `HashMap`. All keys in a run share one namespace.
+/// same for equal values, which rules out a `HashMap`. All keys in a run share one namespace. If the
+/// values are long, the failure only shows the part around their first difference.
 ///
 /// ```
 /// use gorums::testing::sim::{self, Simulation};
@@ -45,7 +51,6 @@ pub fn agree(key: impl Debug, value: impl Debug) {
 pub(super) struct Agreements(BTreeMap<String, Claim>);
 
 /// A value, with who reported it and when.
-#[derive(Clone)]
 struct Claim {
     value: String,
     reporter: String,
@@ -61,6 +66,7 @@ impl World {
             return;
         }
 
+        self.state.lock().coverage.has_agreements = true;
         let host = self.running_host();
         if host.as_ref().is_some_and(|host| !host.is_up() || self.links.lock().twin_of(host.id).is_some()) {
             return;
@@ -70,21 +76,61 @@ impl World {
         let starts = host.as_ref().map_or(0, Host::starts);
         let claim = Claim { value, reporter, starts, at: self.now() };
 
-        let first = self.state.lock().agreements.0.entry(key.to_owned()).or_insert(claim.clone()).clone();
+        let state = &mut *self.state.lock();
+        let first = match state.agreements.0.entry(key.to_owned()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                entry.insert(claim);
+                return;
+            }
+        };
+
+        state.coverage.has_compared_reports = true;
         if first.value != claim.value {
-            let text = format!("there is no agreement on {}:\n  {first}\n  {claim}", OneLine(key));
-            self.fail(Problem::new("disagreement", text));
+            self.fail(Problem::new("disagreement", describe_disagreement(key, first, &claim)));
         }
     }
 }
 
-impl fmt::Display for Claim {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Claim {
+    /// Describes the report, with the part of its value that is around the character at `position`.
+    fn describe(&self, position: usize) -> String {
         let Self { value, reporter, starts, at } = self;
-        write!(f, "at {:.3} s, {}", at.as_secs_f64(), OneLine(reporter))?;
-        if *starts > 1 {
-            write!(f, " (after restart {})", starts - 1)?;
-        }
-        write!(f, " reported {}", OneLine(value))
+        let restart = if *starts > 1 { format!(" (after restart {})", starts - 1) } else { String::new() };
+        let value = excerpt(value, position);
+        format!("at {:.3} s, {}{restart} reported {}", at.as_secs_f64(), OneLine(reporter), OneLine(value))
     }
+}
+
+fn describe_disagreement(key: &str, first: &Claim, second: &Claim) -> String {
+    let pairs = first.value.chars().zip(second.value.chars());
+    let position = pairs.take_while(|(one, other)| one == other).count();
+
+    let key = OneLine(excerpt(key, 0));
+    let reports = [first, second].map(|claim| claim.describe(position));
+    let text = format!("there is no agreement on {key}:\n  {}", reports.join("\n  "));
+
+    if is_short(&first.value) && is_short(&second.value) {
+        return text;
+    }
+    format!("{text}\nThe values first differ at character {} of their `Debug` output.", position + 1)
+}
+
+fn is_short(text: &str) -> bool {
+    text.chars().count() <= SHOWN_CHARS
+}
+
+/// Shortens a long text to the part around the character at `position`, and marks each cut with an ellipsis.
+fn excerpt(text: &str, position: usize) -> String {
+    if is_short(text) {
+        return text.to_owned();
+    }
+
+    let start = position.saturating_sub(SHOWN_CHARS / 2);
+    let mut rest = text.chars().skip(start);
+    let shown: String = rest.by_ref().take(SHOWN_CHARS).collect();
+
+    let before = if start > 0 { "…" } else { "" };
+    let after = if rest.next().is_some() { "…" } else { "" };
+    format!("{before}{shown}{after}")
 }

@@ -39,6 +39,9 @@ pub(super) struct Coverage {
     /// `None` unless a workload tolerates failures.
     pub(super) outages: Option<OutageCoverage>,
     pub(super) exploration: ExplorationCoverage,
+    /// Whether [`agree`](super::agree) was called, and whether it ever had an earlier report to compare with.
+    pub(super) has_agreements: bool,
+    pub(super) has_compared_reports: bool,
 }
 
 /// Coverage totals for a workload's outages. An outage is not counted if it ended without progress because
@@ -143,6 +146,15 @@ impl Coverage {
             .collect()
     }
 
+    /// Returns a line for each feature that the test uses, but that could not do all of its job.
+    pub(super) fn describe_omissions(&self) -> Vec<String> {
+        let agreement = (self.has_agreements && !self.has_compared_reports).then(|| {
+            "agreement: nothing was compared, because no key of `sim::agree` had two reports from honest hosts"
+                .to_owned()
+        });
+        self.exploration.describe_limits().into_iter().chain(agreement).collect()
+    }
+
     pub(super) fn add(&mut self, other: &Self) {
         for (name, count) in &other.counts {
             *self.counts.entry(name.clone()).or_default() += count;
@@ -164,6 +176,8 @@ impl Coverage {
 
         self.undecided.extend(&other.undecided);
         self.has_history |= other.has_history;
+        self.has_agreements |= other.has_agreements;
+        self.has_compared_reports |= other.has_compared_reports;
         self.has_nemesis_without_hosts |= other.has_nemesis_without_hosts;
 
         if let Some(returned) = other.returned_under_faults {
@@ -207,7 +221,8 @@ impl Coverage {
         let failing = self.operations.iter().filter(|(_, outcomes)| outcomes.returned == 0);
         let failing = failing
             .map(|(kind, _)| format!("no {kind} ever returned: run with GORUMS_SEED=1 to see its errors"));
-        self.gaps().into_iter().map(str::to_owned).chain(failing).chain(self.describe_undecided()).collect()
+        let gaps = self.gaps().into_iter().map(str::to_owned);
+        gaps.chain(failing).chain(self.describe_undecided()).chain(self.exploration.warning()).collect()
     }
 
     pub(super) fn describe_undecided(&self) -> Option<String> {

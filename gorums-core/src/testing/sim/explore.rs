@@ -12,6 +12,7 @@
 //! decisions within the limits of the nemesis, and records them as a [`Plan`]. A [replay] makes the same
 //! decisions from that plan alone, which produces the same run. Shrinking removes steps from the plan.
 
+mod causes;
 mod coverage;
 mod executor;
 mod holds;

@@ -82,7 +82,12 @@ impl Sim {
             let coverage = checked.coverage();
             world.state.lock().coverage.add(&coverage);
 
-            let NotLinearizable { text, operation, is_undecided } = checked.check().err()?;
+            let affordable = world.affordable_check_steps();
+            let mut steps_left = affordable;
+            let verdict = check::check(&checked.0.lock().operations, &mut steps_left);
+            world.state.lock().check_steps += affordable - steps_left;
+
+            let NotLinearizable { text, operation, is_undecided } = verdict.err()?;
             if is_undecided {
                 // A seed has many exploring runs, so one of them does not make the whole seed undecided.
                 let coverage = &mut world.state.lock().coverage;
@@ -190,7 +195,8 @@ impl<M: Model> History<M> {
     /// after five million steps or about 128 MiB of states per key, so the verdict does not depend on machine
     /// speed.
     pub fn check(&self) -> Result<(), NotLinearizable> {
-        check::check(&self.0.lock().operations)
+        let mut unlimited = usize::MAX;
+        check::check(&self.0.lock().operations, &mut unlimited)
     }
 }
 

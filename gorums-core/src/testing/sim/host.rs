@@ -9,7 +9,7 @@ use std::{fmt, io};
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
-use super::stepper::Stepper;
+use super::stepper::{Stepper, TaskOrder};
 use super::trace::HostId;
 use super::world::{Command, HostState, Role, Status, World, derive_seed};
 use crate::configuration::{Configuration, ConfigurationBuilder};
@@ -262,7 +262,7 @@ impl Host {
     fn build_runtime(&self, start: u32) -> Stepper {
         let seed = derive_seed(self.world.seed, ("runtime", self.name(), start));
         let world = Arc::downgrade(&self.world);
-        Stepper::new(seed, move || {
+        Stepper::new(seed, TaskOrder::Interleaved, move || {
             World::set_current(world.upgrade());
             fastrand::seed(seed);
         })

@@ -15,7 +15,9 @@ use super::world::derive_seed;
 /// Printing it gives the [summary](Self::summary), the [counts](Self::count), and a line saying how many
 /// crashes hit unsynced data, or that no simulated file was used. For a workload, it also says whether
 /// progress during an outage was tested, which servers no outage took out, and whether a client restarted
-/// during one. With [exploration](super::Simulation::explore), a further line says what that did.
+/// during one. With [exploration](super::Simulation::explore), a further line says what that did. The
+/// report also says if the explorer could not hold or lose messages, or if [`agree`](super::agree) never had two
+/// values to compare.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     fingerprints: BTreeMap<u64, u64>,
@@ -43,22 +45,28 @@ impl Report {
         }
     }
 
-    /// Returns the lines that describe exploration, outage and disk coverage.
+    /// Returns the lines that describe exploration, agreement, outage and disk coverage.
     fn details(&self) -> impl Iterator<Item = String> {
         let disks = self.coverage.describe_disks(self.has_realistic_disks);
         let exploration = self.explores.then(|| self.coverage.exploration.to_string());
-        exploration.into_iter().chain(self.coverage.describe_outages(self.longest_fault)).chain([disks])
+        let outages = self.coverage.describe_outages(self.longest_fault);
+        exploration.into_iter().chain(self.coverage.describe_omissions()).chain(outages).chain([disks])
+    }
+
+    /// Returns whether the sweep tested less than its author probably expects.
+    pub(super) fn has_caveats(&self) -> bool {
+        !self.warnings().is_empty() || !self.coverage.describe_omissions().is_empty()
     }
 
     /// Prints the summary, details and warnings. The test harness hides `eprintln!` output from passing
-    /// tests, so a report with warnings or a workload is written directly to stderr.
+    /// tests, so a report with warnings, omissions or a workload is written directly to stderr.
     pub(super) fn print(&self, test: &str) {
         let warnings: Vec<_> =
             self.warnings().iter().map(|warning| format!("{test}: warning: {warning}\n")).collect();
         let details: Vec<_> = self.details().map(|line| format!("{test}: {line}\n")).collect();
         let lines = format!("{test}: {}\n{}{}", self.summary(), details.concat(), warnings.concat());
 
-        if warnings.is_empty() && !self.coverage.has_workload() {
+        if !self.has_caveats() && !self.coverage.has_workload() {
             eprint!("{lines}");
         } else {
             // A closed stderr should not fail the test.

@@ -15,7 +15,7 @@ use super::nemesis::Timeline;
 use super::reduction::Reduction;
 use super::scheduler::Scheduler;
 use super::script::{DynAsyncFn, Sim};
-use super::stepper::Stepper;
+use super::stepper::{Stepper, TaskOrder};
 use super::trace::{HostId, Trace};
 use super::world::{FaultRecord, Problem, World, derive_seed};
 use crate::server::handler::replier::panic_text;
@@ -25,10 +25,6 @@ const STACK_SIZE: usize = 32 << 20;
 /// A run is abandoned if its virtual time does not advance for this long in real time. The limit is generous,
 /// because it also covers the history check, and the machine may be busy.
 const STALL_LIMIT: Duration = Duration::from_secs(90);
-/// The CPU time of one connection, and of one virtual second on one host, relative to that of a trace event.
-/// They are fitted to the running times of the example protocols.
-const COST_PER_CONNECTION: usize = 64;
-const COST_PER_HOST_SECOND: usize = 10;
 
 type Script = Arc<dyn Fn(Sim) -> LocalBoxFuture<'static, ()> + Send + Sync>;
 
@@ -59,8 +55,10 @@ pub(super) struct Run {
     pub(super) nemeses: usize,
     /// The two copies of each node that has twins.
     pub(super) twins: Vec<[HostId; 2]>,
-    /// An estimate of the run's CPU time, in arbitrary units. Unlike a measurement, it is reproducible.
+    /// An [estimate](super::cost) of the run's CPU time.
     pub(super) cost: usize,
+    /// The part of `cost` that the run would not have had without exploration.
+    pub(super) added_cost: usize,
 }
 
 impl Run {
@@ -92,11 +90,18 @@ impl Runner {
     }
 
     /// Runs the script for `seed`, restricted to the parts that `reduction` keeps.
+    pub(super) fn run(&self, seed: u64, reduction: Reduction) -> Run {
+        self.run_within(seed, reduction, usize::MAX)
+    }
+
+    /// Like [`run`](Self::run), but leaves a history undecided if checking it would raise the run's cost above
+    /// `budget`. Any other verdict is the same as without a budget.
     ///
     /// Each run gets a new thread, so that thread-local state from an earlier run cannot affect it.
-    pub(super) fn run(&self, seed: u64, reduction: Reduction) -> Run {
+    pub(super) fn run_within(&self, seed: u64, reduction: Reduction, budget: usize) -> Run {
         let latency = self.latency.clone();
-        let world = Arc::new(World::new(seed, latency, reduction, self.has_realistic_disks, self.explores));
+        let world = World::new(seed, latency, reduction, self.has_realistic_disks, self.explores, budget);
+        let world = Arc::new(world);
 
         let (done, ended) = sync_channel::<()>(0);
         let runner = self.clone();
@@ -118,6 +123,7 @@ impl Runner {
             }
         }
 
+        let cost = world.cost();
         let trace = world.trace.lock().clone();
         let twins = world.links.lock().twins();
         let state = world.state.lock();
@@ -125,11 +131,6 @@ impl Runner {
         if let Some(recording) = &state.recording {
             recording.explain(&mut faults, &trace);
         }
-
-        let host_seconds = trace.hosts.len() * trace.now.as_millis() as usize / 1_000;
-        let cost = trace.events.len()
-            + state.connections * COST_PER_CONNECTION
-            + host_seconds * COST_PER_HOST_SECOND;
 
         Run {
             seed,
@@ -143,13 +144,18 @@ impl Runner {
             nemeses: state.nemeses,
             twins,
             cost,
+            added_cost: state.added_cost,
         }
     }
 
     fn run_here(&self, world: &Arc<World>) {
+        // An explorer's policy wakes this runtime at times at which its replay does not.
+        let is_exploring = world.reduction.exploration.is_some();
+        let order = if is_exploring { TaskOrder::RemoteFirst } else { TaskOrder::Interleaved };
+
         let seed = derive_seed(world.seed, "runtime");
         let weak_world = Arc::downgrade(world);
-        let stepper = Stepper::new(seed, move || World::set_current(weak_world.upgrade()));
+        let stepper = Stepper::new(seed, order, move || World::set_current(weak_world.upgrade()));
         world.runtime.get_or_init(|| stepper.handle().clone());
         World::set_current(Some(world.clone()));
 

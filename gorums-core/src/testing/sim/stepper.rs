@@ -33,16 +33,32 @@ pub(super) struct Stepper {
     has_due_tasks: bool,
 }
 
+/// The order in which a runtime polls the tasks that it has woken itself, and those that other runtimes have.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum TaskOrder {
+    /// Tokio's default, which depends on how many steps the runtime has taken, even if they ran no task.
+    Interleaved,
+    /// The other runtimes' wakeups come first, so an idle step changes nothing.
+    RemoteFirst,
+}
+
 impl Stepper {
     /// Creates a runtime with its clock at zero. `on_thread_start` runs on each thread that executes blocking
     /// jobs.
     #[cfg_attr(not(tokio_unstable), expect(unused_variables, reason = "stable Tokio takes no seed"))]
-    pub(super) fn new(seed: u64, on_thread_start: impl Fn() + Send + Sync + 'static) -> Self {
+    pub(super) fn new(
+        seed: u64,
+        order: TaskOrder,
+        on_thread_start: impl Fn() + Send + Sync + 'static,
+    ) -> Self {
         let signals = Arc::<Signals>::default();
         let blocking = Arc::<BlockingJobs>::default();
 
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
+        if order == TaskOrder::RemoteFirst {
+            builder.global_queue_interval(1);
+        }
         #[cfg(tokio_unstable)]
         builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
         signals.install(&mut builder);
@@ -312,5 +328,37 @@ impl BlockingJobs {
 
     fn wait_while(&self, phase: Phase) {
         self.changed.wait_while(&mut self.phase.lock(), |current| *current == phase);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes some idle steps, and returns the order in which a local and a remote task then run.
+    fn order_after(idle_steps: usize) -> Vec<&'static str> {
+        let mut stepper = Stepper::new(1, TaskOrder::RemoteFirst, || {});
+        for _ in 0..idle_steps {
+            stepper.run_until_idle(&mut None);
+        }
+
+        let order = Arc::new(Mutex::new(Vec::new()));
+        let task = |name| {
+            let order = order.clone();
+            async move { order.lock().push(name) }
+        };
+        let local = task("local");
+        stepper.handle().spawn(task("remote"));
+        stepper.run_until_idle(&mut Some(async { drop(tokio::spawn(local)) }.boxed_local()));
+
+        order.lock().clone()
+    }
+
+    #[test]
+    fn idle_steps_do_not_change_the_remote_first_order() {
+        // By default, Tokio prefers a remote task once in 31 ticks.
+        for idle_steps in 0..64 {
+            assert_eq!(order_after(idle_steps), ["remote", "local"], "after {idle_steps} idle steps");
+        }
     }
 }

@@ -229,7 +229,7 @@ impl Simulation {
             return Err(Failure::of_sweep(coverage.describe_undecided().unwrap_or_default()));
         }
 
-        if coverage.has_history || !report.warnings().is_empty() || report.seeds() > 1 {
+        if coverage.has_history || report.has_caveats() || report.seeds() > 1 {
             report.print(selection.test.as_deref().unwrap_or("simulation"));
         }
         Ok(report)

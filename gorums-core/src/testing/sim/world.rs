@@ -46,6 +46,8 @@ pub(super) struct World {
     pub(super) has_realistic_disks: bool,
     /// Whether the simulation explores. This is also set in a seed's ordinary run.
     pub(super) explores: bool,
+    /// The [cost](super::cost) at which a history check gives up.
+    pub(super) budget: usize,
     /// See [`runs_crashed_host`](Self::runs_crashed_host). Kept outside the locks, because the panic hook
     /// reads it.
     runs_crashed_host: AtomicBool,
@@ -73,6 +75,10 @@ pub(super) struct State {
     pub(super) recording: Option<Recording>,
     /// How many connections have been opened.
     pub(super) connections: usize,
+    /// How many steps the history checks have taken.
+    pub(super) check_steps: usize,
+    /// The [cost](super::cost) of the outages that exploration adds to an ordinary run.
+    pub(super) added_cost: usize,
     /// How many faults the nemesis has drawn.
     pub(super) faults_drawn: usize,
     /// The faults that the nemesis has injected, by fault number.
@@ -200,6 +206,7 @@ impl World {
         reduction: Reduction,
         has_realistic_disks: bool,
         explores: bool,
+        budget: usize,
     ) -> Self {
         Self {
             seed,
@@ -209,6 +216,7 @@ impl World {
             reduction,
             has_realistic_disks,
             explores,
+            budget,
             runs_crashed_host: AtomicBool::new(false),
             state: Mutex::default(),
             trace: Mutex::default(),

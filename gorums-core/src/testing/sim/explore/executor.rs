@@ -14,8 +14,9 @@ use futures_util::stream::FuturesUnordered;
 use tokio_util::sync::CancellationToken;
 
 use super::coverage::ExplorationCoverage;
-use super::holds::Holds;
+use super::holds::{HoldRecord, Holds};
 use super::observer::{Event, EventKind};
+use super::pacer::Outcome;
 use super::plan::{Cue, Effect, Fault, Operation, Plan};
 use super::{Context, Decisions};
 use crate::testing::sim::activity::Action;
@@ -33,8 +34,8 @@ pub(in crate::testing::sim) struct Recording {
     pub(in crate::testing::sim) starts: BTreeMap<usize, Duration>,
     /// The workload's clients, in order.
     pub(in crate::testing::sim) clients: Vec<HostId>,
-    /// The requests of the round that each hold was aimed at, by fault number.
-    pub(super) rounds: BTreeMap<usize, Vec<Arc<Message>>>,
+    /// The messages that each hold has stopped, by fault number.
+    pub(super) holds: BTreeMap<usize, HoldRecord>,
 }
 
 pub(super) struct Executor<'a> {
@@ -49,6 +50,7 @@ pub(super) struct Executor<'a> {
     last_operation: usize,
     /// When an operation last started or ended.
     last_change: Duration,
+    is_finished: bool,
 }
 
 struct Scheduled {
@@ -89,14 +91,18 @@ impl<'a> Executor<'a> {
             host_faults: FuturesUnordered::new(),
             last_operation: 0,
             last_change: world.now(),
+            is_finished: false,
         };
 
-        // If the run fails before the exploration ends, its replay must not end any earlier.
-        executor.record(|recording| recording.plan.tail = context.patience);
         if let Some(pacer) = &context.pacer {
             executor.record(|recording| recording.clients.extend(pacer.clients.keys()));
         }
-        executor.count(|coverage| coverage.runs += 1);
+        executor.count(|coverage| {
+            coverage.runs += 1;
+            coverage.idle_runs += usize::from(context.pacer.is_some());
+            coverage.may_hold |= context.permissions.allows_anywhere(FaultKind::Hold);
+            coverage.may_lose |= context.permissions.allows_anywhere(FaultKind::Cut);
+        });
         executor
     }
 
@@ -111,7 +117,7 @@ impl<'a> Executor<'a> {
     pub(super) fn apply(&mut self, event: &Event, Decisions { begin, mut end }: Decisions) {
         let now = self.world.now();
         match &event.kind {
-            EventKind::Ended(outcome) => self.record_end(outcome.operation.number),
+            EventKind::Ended(outcome) => self.record_end(outcome),
             EventKind::Round(_) => self.count(|coverage| coverage.rounds += 1),
             EventKind::Start | EventKind::Call(_) => {}
         }
@@ -121,8 +127,10 @@ impl<'a> Executor<'a> {
             if fault.delay.is_zero() {
                 self.begin(&fault, &Trigger::of(event));
             } else {
+                // By then, the round has probably arrived, so the fault is not aimed at it.
+                let trigger = Trigger { round: Vec::new(), ..Trigger::of(event) };
                 let due = now + fault.delay;
-                self.scheduled.insert(fault.number, Scheduled { fault, due, trigger: Trigger::of(event) });
+                self.scheduled.insert(fault.number, Scheduled { fault, due, trigger });
             }
         }
 
@@ -178,6 +186,7 @@ impl<'a> Executor<'a> {
     pub(super) async fn finish(mut self) {
         let tail = self.world.now().saturating_sub(self.last_change);
         self.record(|recording| recording.plan.tail = tail);
+        self.is_finished = true;
 
         self.end_where(|_| true);
         while self.host_faults.next().await.is_some() {}
@@ -215,7 +224,7 @@ impl<'a> Executor<'a> {
             }
             Effect::Host { kind, host } => {
                 let end = CancellationToken::new();
-                let trigger = trigger.action.as_ref();
+                let trigger = trigger.action.as_ref().map(|action| (action, now.saturating_sub(fault.delay)));
                 let order = HostFault { number, kind: *kind, host: *host, limit, trigger, end: end.clone() };
                 let Some(future) = permissions.inject(sim, &order) else { return };
                 self.host_faults.push(future);
@@ -300,7 +309,12 @@ impl<'a> Executor<'a> {
         self.world.state.lock().faults.entry(number).and_modify(|record| record.end = now);
     }
 
-    fn record_end(&mut self, number: usize) {
+    fn record_end(&mut self, outcome: &Outcome) {
+        if outcome.has_succeeded {
+            self.count(|coverage| coverage.idle_runs = 0);
+        }
+
+        let number = outcome.operation.number;
         self.last_change = self.world.now();
         self.record(|recording| {
             if let Some(operation) =
@@ -327,6 +341,16 @@ impl<'a> Executor<'a> {
     /// Updates the coverage. `change` runs under the world's lock.
     fn count(&self, change: impl FnOnce(&mut ExplorationCoverage)) {
         change(&mut self.world.state.lock().coverage.exploration);
+    }
+}
+
+/// If the run fails before the exploration ends, its replay must not end any earlier.
+impl Drop for Executor<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            let idle = self.world.now().saturating_sub(self.last_change);
+            self.record(|recording| recording.plan.tail = idle + self.context.patience);
+        }
     }
 }
 

@@ -18,11 +18,13 @@ use crate::testing::sim::world::{FaultRecord, World};
 /// The active holds of a run.
 pub(super) struct Holds<'a> {
     sim: &'a Sim,
-    active: BTreeMap<usize, ActiveHold>,
+    active: BTreeMap<usize, HoldRecord>,
     in_flight: Vec<Arc<Message>>,
 }
 
-struct ActiveHold {
+/// A hold, and the messages that it has blocked.
+#[derive(Clone)]
+pub(super) struct HoldRecord {
     number: usize,
     hold: Hold,
     /// The requests of the round that the hold is aimed at. It is empty unless the hold blocks some of them.
@@ -50,7 +52,7 @@ impl<'a> Holds<'a> {
 
         let is_aimed = trigger.round.iter().any(|request| hold.blocks(request));
         let round = if is_aimed { trigger.round.clone() } else { Vec::new() };
-        let mut active = ActiveHold { number, hold: hold.clone(), round, blocked: Vec::new() };
+        let mut active = HoldRecord { number, hold: hold.clone(), round, blocked: Vec::new() };
         for message in &self.in_flight {
             active.record_sent(message);
         }
@@ -66,7 +68,7 @@ impl<'a> Holds<'a> {
         }
     }
 
-    /// Keeps the descriptions up to date, because the run may fail at any moment.
+    /// Keeps the recording up to date, because the run may fail at any moment.
     pub(super) fn observe(&mut self, action: &Action) {
         for active in self.active.values_mut() {
             let has_changed = match action {
@@ -86,8 +88,8 @@ impl<'a> Holds<'a> {
     }
 }
 
-impl ActiveHold {
-    /// Marks the message if the hold blocks it. Returns whether the description has changed.
+impl HoldRecord {
+    /// Marks the message if the hold blocks it. Returns whether the record has changed.
     fn record_sent(&mut self, message: &Arc<Message>) -> bool {
         let is_blocked = message.fate.get().is_none() && self.hold.blocks(message);
         if is_blocked {
@@ -115,53 +117,68 @@ impl ActiveHold {
         message.held_by.compare_exchange(self.number, 0, Relaxed, Relaxed).is_ok()
     }
 
-    /// Updates the fault's description and its round.
+    /// Copies this record to the run's recording.
     fn publish(&self, world: &World) {
-        let text = self.describe(&world.trace.lock());
-        let mut state = world.state.lock();
-        state.faults.entry(self.number).and_modify(|record| record.text = text);
-        state.recording.get_or_insert_default().rounds.insert(self.number, self.round.clone());
+        world.state.lock().recording.get_or_insert_default().holds.insert(self.number, self.clone());
     }
 
-    fn describe(&self, trace: &Trace) -> String {
-        let round = self.round.first().map(|request| name_of(request, trace));
-        let others: BTreeSet<_> = self.blocked.iter().map(|message| name_of(message, trace)).collect();
-        let mark_repeated =
-            |name| if round.as_ref() == Some(&name) { format!("a later {name}") } else { name };
-        let blocked = names(&others.into_iter().map(mark_repeated).collect::<Vec<_>>());
-
+    /// Describes the hold. Its round comes first only if the hold has stopped nothing else, because any of the
+    /// other messages may be the one that matters.
+    fn describe(&self, end: Duration, trace: &Trace) -> String {
         let cause = self.hold.describe(trace);
-        match round {
-            _ if blocked.is_empty() => cause,
-            Some(_) => format!("{cause}, which also stops {blocked}"),
-            None => format!("{cause}, including {blocked}"),
+        let others: BTreeSet<_> =
+            self.blocked.iter().map(|message| self.name_blocked(message, trace)).collect();
+
+        let Some(request) = self.round.first() else {
+            let others = names(&Vec::from_iter(others));
+            return if others.is_empty() { cause } else { format!("{cause}, including {others}") };
+        };
+
+        let round = name_of(request, trace);
+        let reached = self.describe_reach(end, trace);
+        if others.is_empty() {
+            return format!("{round} from {} reached {reached}: {cause}", trace.name(request.from));
+        }
+
+        let mark_repeated = |name| if name == round { format!("a later {name}") } else { name };
+        let others = names(&others.into_iter().map(mark_repeated).collect::<Vec<_>>());
+        format!("{cause}, including {round} (which reached {reached}) and {others}")
+    }
+
+    /// Names a blocked message. One that was already under way survives a loss if nothing else is sent on its
+    /// connection.
+    fn name_blocked(&self, message: &Message, trace: &Trace) -> String {
+        let name = name_of(message, trace);
+        let has_survived = self.hold.is_lost && matches!(message.fate.get(), Some(Fate::Arrived(_)));
+        if has_survived { format!("{name} (only delayed)") } else { name }
+    }
+
+    /// Names the hosts that the round has reached, leaving out held requests that arrived after `end`.
+    fn describe_reach(&self, end: Duration, trace: &Trace) -> String {
+        let has_arrived = |request: &&Arc<Message>| match request.fate.get() {
+            Some(Fate::Arrived(at)) => !request.was_held() || *at < end,
+            Some(Fate::Lost) | None => false,
+        };
+
+        let hosts: BTreeSet<_> =
+            self.round.iter().filter(has_arrived).filter_map(|request| request.to).collect();
+        if hosts.is_empty() {
+            "no other host".to_owned()
+        } else if self.round.iter().all(|request| has_arrived(&request)) {
+            host_names(&hosts, trace)
+        } else {
+            format!("only {}", host_names(&hosts, trace))
         }
     }
 }
 
 impl Recording {
-    /// Begins the description of each hold with the hosts that its round has reached. This is only known at
-    /// the end of the run, because a request that was not held may arrive after the hold has ended.
+    /// Describes each hold by the messages that it has stopped. Their fate is only known at the end of the run.
     pub(in crate::testing::sim) fn explain(&self, faults: &mut BTreeMap<usize, FaultRecord>, trace: &Trace) {
-        for (number, round) in &self.rounds {
-            let Some((first, fault)) = round.first().zip(faults.get_mut(number)) else { continue };
-            let has_arrived = |request: &&Arc<Message>| match request.fate.get() {
-                Some(Fate::Arrived(at)) => !request.was_held() || *at < fault.end,
-                Some(Fate::Lost) | None => false,
-            };
-
-            let hosts: BTreeSet<_> =
-                round.iter().filter(has_arrived).filter_map(|request| request.to).collect();
-            let reached = if hosts.is_empty() {
-                "no other host".to_owned()
-            } else if round.iter().all(|request| has_arrived(&request)) {
-                host_names(&hosts, trace)
-            } else {
-                format!("only {}", host_names(&hosts, trace))
-            };
-
-            let caller = trace.name(first.from);
-            fault.text = format!("{} from {caller} reached {reached}: {}", name_of(first, trace), fault.text);
+        for (number, hold) in &self.holds {
+            if let Some(fault) = faults.get_mut(number) {
+                fault.text = hold.describe(fault.end, trace);
+            }
         }
     }
 }

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 
 use super::Context;
+use super::causes::Causes;
 use super::pacer::{Outcome, Pacer};
 use super::plan::{Cue, Milestone, Moment, Operation, Topic};
 use crate::testing::sim::activity::{Action, Subscription};
+use crate::testing::sim::host::Host;
 use crate::testing::sim::trace::{HostId, Message};
-use crate::testing::sim::world::derive_seed;
+use crate::testing::sim::world::{World, derive_seed};
 
 pub(super) struct Event {
     pub(super) cue: Cue,
@@ -32,6 +34,8 @@ pub(super) struct Round {
     pub(super) topic: Topic,
     /// Never empty. A request that waits for its connection is sent later, and is not included.
     pub(super) requests: Vec<Arc<Message>>,
+    /// Whether an operation has [prompted](super::causes) the round.
+    pub(super) is_prompted: bool,
 }
 
 /// One server's part in a call.
@@ -41,10 +45,14 @@ pub(super) struct Call {
     pub(super) server: HostId,
     pub(super) topic: Topic,
     pub(super) action: Action,
+    /// Whether an operation has [prompted](super::causes) the action's message.
+    pub(super) is_prompted: bool,
 }
 
 pub(super) struct Observer<'a> {
+    world: &'a Arc<World>,
     pacer: Option<&'a Pacer>,
+    causes: Causes,
     subscription: Subscription,
     /// The action that ended the last wait.
     received: Option<Action>,
@@ -61,7 +69,9 @@ pub(super) struct Observer<'a> {
 impl<'a> Observer<'a> {
     pub(super) fn new(context: &'a Context<'_>) -> Self {
         Self {
+            world: &context.sim.world,
             pacer: context.pacer.as_deref(),
+            causes: Causes::default(),
             subscription: context.sim.world.activity.lock().subscribe(),
             received: None,
             has_started: false,
@@ -108,17 +118,31 @@ impl<'a> Observer<'a> {
     }
 
     fn add(&mut self, action: &Action, kinds: &mut Vec<EventKind>) {
+        // Without a workload, operations are invisible, so a client is assumed to always have one.
+        let has_operation = |host| match self.pacer {
+            Some(_) => self.running.contains_key(&host),
+            None => Host::new(self.world, host).is_client(),
+        };
+        let is_prompted = self.causes.record(action, self.world.now(), has_operation);
+
         let (Action::Sent(message) | Action::Received(message)) = action else { return };
         let Some((from, to)) = message.from.zip(message.to) else { return };
         let topic = derive_seed(0, message.topic()) as Topic;
 
         let (milestone, caller, server) = match (matches!(action, Action::Sent(_)), message.is_reply) {
-            (true, false) => return self.add_request(message, from, topic, kinds),
+            (true, false) => return self.add_request(message, from, topic, is_prompted, kinds),
             (false, false) => (Milestone::RequestReceived, from, to),
             (true, true) => (Milestone::ReplySent, to, from),
             (false, true) => (Milestone::ReplyReceived, to, from),
         };
-        kinds.push(EventKind::Call(Call { milestone, caller, server, topic, action: action.clone() }));
+        kinds.push(EventKind::Call(Call {
+            milestone,
+            caller,
+            server,
+            topic,
+            action: action.clone(),
+            is_prompted,
+        }));
     }
 
     fn add_request(
@@ -126,6 +150,7 @@ impl<'a> Observer<'a> {
         request: &Arc<Message>,
         caller: HostId,
         topic: Topic,
+        is_prompted: bool,
         kinds: &mut Vec<EventKind>,
     ) {
         let is_new_call = self.calls.insert(request.call);
@@ -137,7 +162,12 @@ impl<'a> Observer<'a> {
         match round {
             Some(round) => round.requests.push(request.clone()),
             None if is_new_call => {
-                kinds.push(EventKind::Round(Round { caller, topic, requests: vec![request.clone()] }));
+                kinds.push(EventKind::Round(Round {
+                    caller,
+                    topic,
+                    requests: vec![request.clone()],
+                    is_prompted,
+                }));
             }
             None => {}
         }

@@ -16,6 +16,7 @@
 //! A stuck service shows no safety bugs, so only a few *setbacks* are allowed between two successful
 //! operations. A setback is any fault other than a bare majority. Splits have a limit of their own.
 
+mod background;
 mod focus;
 mod pacing;
 mod rates;
@@ -33,6 +34,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use self::background::Background;
 use self::focus::Focus;
 use self::pacing::Pacing;
 use self::rates::Rates;
@@ -41,7 +43,7 @@ use self::splits::Split;
 use self::topology::Topology;
 use self::traps::Trap;
 use self::twins::Scenario;
-use super::observer::{Event, EventKind};
+use super::observer::{Call, Event, EventKind, Round};
 use super::pacer::Outcome;
 use super::plan::{Cue, Effect, Fault, Milestone};
 use super::{Context, Decisions, Next, Strategy};
@@ -63,7 +65,7 @@ const SHORTEST_ASSUMED_OPERATION: Duration = Duration::from_millis(50);
 const SKEW_SHARE: f64 = 0.5;
 /// The share of runs in which messages that arrive together are handled in any order.
 const REORDER_SHARE: f64 = 0.5;
-/// The share of runs that use splits, if the servers call one another.
+/// The share of runs that use splits, if the servers call one another to carry out operations.
 const SPLIT_SHARE: f64 = 0.6;
 /// Keeps a fault's limit within the range that a plan's text can express.
 const LONGEST_FAULT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -91,6 +93,7 @@ pub(super) struct Policy<'a> {
     next_assumed_success: Duration,
 
     topology: Topology,
+    background: Background,
     holds: Vec<OpenHold>,
     /// The servers that the last bare majority left out.
     last_left_out: Hosts,
@@ -115,6 +118,7 @@ impl<'a> Policy<'a> {
             patience: dice.time(context.patience / PATIENCE_RANGE, context.patience),
             prefers_splits: dice.chance(SPLIT_SHARE),
             split: Split::default(),
+            background: Background::draw(&mut dice),
             dice,
             cue: Cue::default(),
             now,
@@ -142,6 +146,35 @@ impl<'a> Policy<'a> {
             hosts.into_iter().find_map(|host| self.hit(host, is_reorder, LONGEST_FAULT));
         }
         self.skew_clocks();
+    }
+
+    fn on_round(&mut self, round: &Round) {
+        if self.background.record_round(round, &self.topology.servers, self.successes, self.now) {
+            return;
+        }
+
+        self.topology.record_round(round);
+        self.crash_if_unsynced(round.caller, &round.recipients(), round.topic);
+        if self.uses_splits() {
+            self.maybe_split(round);
+        } else {
+            self.aim_at_round(round);
+        }
+    }
+
+    fn on_call(&mut self, call: &Call) {
+        self.pacing.record_call(call);
+        if self.background.ignores(call) {
+            return;
+        }
+
+        self.topology.record_call(call, self.now);
+        if call.milestone == Milestone::ReplySent {
+            self.crash_if_unsynced(call.server, &[call.caller].into(), call.topic);
+        }
+        self.contain(call);
+        self.spring_trap(call);
+        self.release_behind_rival(call);
     }
 
     fn on_end(&mut self, Outcome { operation, has_succeeded }: &Outcome) {
@@ -191,7 +224,7 @@ impl<'a> Policy<'a> {
     }
 
     fn uses_splits(&self) -> bool {
-        self.prefers_splits && !self.topology.peers.is_empty()
+        self.prefers_splits && !self.topology.peers.is_empty() && !self.background.ignores_peers()
     }
 
     /// Returns whether there is room for another setback.
@@ -256,24 +289,8 @@ impl Strategy for Policy<'_> {
         match &event.kind {
             EventKind::Start => self.on_start(),
             EventKind::Ended(outcome) => self.on_end(outcome),
-            EventKind::Round(round) => {
-                self.topology.record_round(round);
-                self.crash_if_unsynced(round.caller, &round.recipients(), round.topic);
-                if self.uses_splits() {
-                    self.maybe_split(round);
-                } else {
-                    self.on_round(round);
-                }
-            }
-            EventKind::Call(call) => {
-                self.topology.record_call(call, self.now);
-                if call.milestone == Milestone::ReplySent {
-                    self.crash_if_unsynced(call.server, &[call.caller].into(), call.topic);
-                }
-                self.contain(call);
-                self.spring_trap(call);
-                self.release_behind_rival(call);
-            }
+            EventKind::Round(round) => self.on_round(round),
+            EventKind::Call(call) => self.on_call(call),
         }
 
         self.assume_success_if_due();

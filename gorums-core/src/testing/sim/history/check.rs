@@ -6,7 +6,7 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use super::explain;
-use super::search::{MAX_STEPS, Outcome, search};
+use super::search::{Outcome, search, search_within};
 use crate::testing::sim::coverage::UNDECIDED_ADVICE;
 use crate::testing::sim::trace::{HostId, OperationId};
 
@@ -107,7 +107,9 @@ impl Debug for NotLinearizable {
     }
 }
 
-pub(super) fn check<M: Model>(records: &[Record<M>]) -> Result<(), NotLinearizable> {
+/// Checks each key, and subtracts the steps that this takes from `steps_left`. Once they run out, the history is
+/// undecided. Explaining a violation is free.
+pub(super) fn check<M: Model>(records: &[Record<M>], steps_left: &mut usize) -> Result<(), NotLinearizable> {
     let mut by_key = BTreeMap::<u64, Vec<usize>>::new();
     for (index, record) in records.iter().enumerate() {
         by_key.entry(M::key(&record.op)).or_default().push(index);
@@ -121,7 +123,10 @@ pub(super) fn check<M: Model>(records: &[Record<M>]) -> Result<(), NotLinearizab
         ends.sort_unstable();
         let Some((last_end, _)) = ends.last() else { continue };
 
-        match search(&key_records, *last_end, MAX_STEPS) {
+        let (outcome, steps) = search_within(&key_records, *last_end, *steps_left);
+        *steps_left = steps_left.saturating_sub(steps);
+
+        match outcome {
             Outcome::Found => {}
             // Keep checking, because another key may have a definite violation.
             Outcome::OutOfBudget => {
@@ -131,8 +136,7 @@ pub(super) fn check<M: Model>(records: &[Record<M>]) -> Result<(), NotLinearizab
             Outcome::Impossible { explained } => {
                 // The search may have stopped early because of a result later in the history. Search
                 // truncated histories to find the first result that cannot be explained.
-                let is_wrong =
-                    |(end, _): &&(i64, usize)| search(&key_records, *end, MAX_STEPS) != Outcome::Found;
+                let is_wrong = |(end, _): &&(i64, usize)| search(&key_records, *end) != Outcome::Found;
                 let (_, wrong) = ends[explained..].iter().find(is_wrong).unwrap_or(&ends[explained]);
 
                 let lines = explain::lines(records, *wrong);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::check::{Access, End, Model, Record};
-use super::search::{Outcome, search};
+use super::search::{Outcome, search_within};
 
 /// How many operations are listed before and after the operation with the wrong result.
 const NEIGHBOURS: usize = 12;
@@ -66,7 +66,8 @@ fn failed_writes_that_took_effect<M: Model>(records: &[&Record<M>], until: i64) 
     let is_explained_by = |suspects: &[&Record<M>]| {
         let mut history = [records, suspects].concat();
         history.sort_by_key(|record| record.start);
-        search(&history, until, MAX_STEPS) == Outcome::Found
+        let (outcome, _) = search_within(&history, until, MAX_STEPS);
+        outcome == Outcome::Found
     };
     // The first wrong result usually follows its cause closely, so start with the latest writes, and double
     // their number each time.

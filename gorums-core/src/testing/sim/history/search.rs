@@ -15,7 +15,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::check::{Access, End, Model, Record};
 
 /// The maximum number of operations that a search may apply to the model. This bounds the running time.
-pub(super) const MAX_STEPS: usize = 5_000_000;
+const MAX_STEPS: usize = 5_000_000;
 /// The memory budget for prefixes, in bytes. A model's size is estimated as the number of bytes that it feeds
 /// to a hasher.
 const MAX_MEMORY: usize = 128 << 20;
@@ -43,7 +43,17 @@ pub(super) enum Outcome {
 
 /// Searches the history up to position `until`. Operations that end later are treated as having an unknown
 /// outcome.
-pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64, max_steps: usize) -> Outcome {
+pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64) -> Outcome {
+    let (outcome, _) = search_within(records, until, MAX_STEPS);
+    outcome
+}
+
+/// Like [`search`], but also gives up after about `max_steps`. Returns the outcome and the number of steps.
+pub(super) fn search_within<M: Model>(
+    records: &[&Record<M>],
+    until: i64,
+    max_steps: usize,
+) -> (Outcome, usize) {
     let mut known = Vec::new();
     let mut unknown = Vec::new();
     for record in records.iter().copied().filter(|record| record.start < until) {
@@ -62,7 +72,7 @@ pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64, max_steps: us
         known[first..=index].iter_mut().for_each(|other| other.overlapping.push(index));
     }
 
-    let search = Search {
+    let mut search = Search {
         known: &known,
         unknown: &unknown,
         prefixes: Vec::new(),
@@ -72,7 +82,8 @@ pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64, max_steps: us
         steps: 0,
         memory: 0,
     };
-    search.run(max_steps)
+    let outcome = search.run(max_steps.min(MAX_STEPS));
+    (outcome, search.steps)
 }
 
 /// An operation that has returned.
@@ -131,7 +142,7 @@ enum Choice {
 }
 
 impl<M: Model> Search<'_, M> {
-    fn run(mut self, max_steps: usize) -> Outcome {
+    fn run(&mut self, max_steps: usize) -> Outcome {
         self.add(Prefix { position: Position::default(), model: M::default(), used: Vec::new(), cost: 0 });
         while self.furthest < self.known.len() {
             let Some((_, parent, choice)) = self.queue.pop() else {

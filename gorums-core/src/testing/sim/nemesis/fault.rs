@@ -389,7 +389,7 @@ impl Fault {
     fn record(&self, sim: &Sim, text: &str) {
         let now = sim.world.now();
         let text =
-            self.cue.as_ref().map_or_else(|| text.to_owned(), |cue| format!("{text}, just as {}", cue.text));
+            self.cue.as_ref().map_or_else(|| text.to_owned(), |cue| format!("{text}, {}", cue.describe(now)));
         let end = now.saturating_add(self.duration);
         let record = FaultRecord { start: now, end, text, kind: self.kind.built_in() };
         sim.world.state.lock().record_fault(self.number, record, self.cue.is_some());

@@ -23,8 +23,8 @@ use crate::testing::sim::world::{Status, derive_rng};
 /// The number of outages per run. One of them targets a different host in each seed, in round-robin order.
 /// The other two hit the busiest host, so that a leader's successor fails too.
 const OUTAGES_PER_RUN: usize = 3;
-/// An extended outage takes longer to simulate than the rest of a run, so only one in this many seeds
-/// includes one.
+/// An extended outage takes longer to simulate than the rest of a run, so an outage is only extended in one of
+/// this many seeds.
 const SEEDS_PER_EXTENDED_OUTAGE: u64 = 10;
 /// One fault takes the host out, and another may skew its clock.
 const FAULTS_PER_HOST: usize = 2;
@@ -121,8 +121,7 @@ impl<'a> Outage<'a> {
                 tolerance,
                 is_round_robin: index == round_robin || (only_tier.is_some() && rng.bool()),
                 only_tier,
-                is_extended: index + 1 == OUTAGES_PER_RUN
-                    && sim.seed().is_multiple_of(SEEDS_PER_EXTENDED_OUTAGE),
+                is_extended: is_extended(index, sim.seed()),
                 numbers: first..first + reserved,
                 restart_number: tolerance.restarts_client.then_some(first + reserved),
                 rng: rng.fork(),
@@ -281,6 +280,11 @@ impl<'a> Outage<'a> {
         Mode::ALL.into_iter().filter(applies).filter(|mode| !mode.kinds(self.nemesis).is_empty()).collect()
     }
 
+    /// Returns whether this outage only occurs with exploration.
+    pub(in crate::testing::sim) fn is_single_tier(&self) -> bool {
+        self.only_tier.is_some()
+    }
+
     pub(in crate::testing::sim) fn victims(&self) -> impl Iterator<Item = ServerId> {
         self.victims.iter().map(ServerId::of)
     }
@@ -357,4 +361,11 @@ impl<'a> Outage<'a> {
     pub(in crate::testing::sim) fn end(&self) {
         self.end.cancel();
     }
+}
+
+/// Returns whether the outage with this index is extended. The last outage of all tiers and the outages of single
+/// tiers that follow it are each extended in different seeds.
+fn is_extended(index: usize, seed: u64) -> bool {
+    let Some(offset) = index.checked_sub(OUTAGES_PER_RUN - 1) else { return false };
+    seed.wrapping_add(offset as u64).is_multiple_of(SEEDS_PER_EXTENDED_OUTAGE)
 }

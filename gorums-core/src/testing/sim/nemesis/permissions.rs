@@ -32,7 +32,8 @@ pub(in crate::testing::sim) struct HostFault<'a> {
     pub(in crate::testing::sim) kind: usize,
     pub(in crate::testing::sim) host: HostId,
     pub(in crate::testing::sim) limit: Duration,
-    pub(in crate::testing::sim) trigger: Option<&'a Action>,
+    /// The action that triggered the fault, and its time.
+    pub(in crate::testing::sim) trigger: Option<(&'a Action, Duration)>,
     /// Ends the fault early, unless it is a custom fault or a disk stall.
     pub(in crate::testing::sim) end: CancellationToken,
 }
@@ -63,6 +64,11 @@ impl Permissions {
         Target::find(&self.targets, kind).is_some_and(|target| target.includes(host))
     }
 
+    /// Returns whether this kind of fault may hit any host.
+    pub(in crate::testing::sim) fn allows_anywhere(&self, kind: FaultKind) -> bool {
+        Target::find(&self.targets, kind).is_some_and(|target| !target.candidates.is_empty())
+    }
+
     /// Returns whether this kind of network fault may hit the link between two hosts.
     pub(in crate::testing::sim) fn allows_link(&self, kind: FaultKind, one: HostId, other: HostId) -> bool {
         one.max(other).0 < self.hosts && (self.allows(kind, one) || self.allows(kind, other))
@@ -87,7 +93,7 @@ impl Permissions {
 
         let mut fault = Fault::new(target, victim, order.limit, &mut rng);
         fault.number = order.number;
-        fault.cue = order.trigger.and_then(|action| Cue::of(sim, action));
+        fault.cue = order.trigger.and_then(|(action, at)| Some(Cue { at, ..Cue::of(sim, action)? }));
         fault.early_end = (!target.kind.is(FaultKind::DiskStall)).then(|| order.end.clone());
         Some(Box::pin(fault.run(sim, &self.nemesis)))
     }

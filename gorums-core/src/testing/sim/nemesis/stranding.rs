@@ -99,6 +99,7 @@ impl Stranding {
             }
             join(join_all(crashes.into_iter().map(|fault| fault.run(sim, nemesis))), sleep(outage)).await;
             cue.text = format!("the outage ends (it began as {})", cue.text);
+            cue.at = sim.world.now();
         } else if sim.world.nodes_talk() {
             // The receiving node forwards the write, so it acts as the coordinator.
             separation.victim = Victim::Coordinator;

@@ -62,6 +62,8 @@ pub(super) struct Cue {
     pub(super) server: Host,
     /// A description, such as `node1 receives the reply to Vote from node2`.
     pub(super) text: String,
+    /// When the event happened.
+    pub(super) at: Duration,
 }
 
 impl Trigger {
@@ -172,10 +174,11 @@ impl Trigger {
 
 impl Cue {
     pub(super) fn of(sim: &Sim, action: &Action) -> Option<Self> {
+        let at = sim.world.now();
         if let Action::Stored(id) = action {
             let host = Host::new(&sim.world, *id);
             let text = format!("{host} works on its disk");
-            return Some(Self { caller: host.clone(), server: host, text });
+            return Some(Self { caller: host.clone(), server: host, text, at });
         }
 
         let (Action::Sent(message) | Action::Received(message)) = action else { return None };
@@ -189,7 +192,15 @@ impl Cue {
         };
 
         let (caller, server) = if message.is_reply { (to, from) } else { (from, to) };
-        Some(Self { caller, server, text })
+        Some(Self { caller, server, text, at })
+    }
+
+    /// Describes `time` relative to the event.
+    pub(super) fn describe(&self, time: Duration) -> String {
+        match time.saturating_sub(self.at).as_millis() {
+            0 => format!("just as {}", self.text),
+            delay => format!("{delay} ms after {}", self.text),
+        }
     }
 
     /// Treats the server as the caller, for a node that forwards a client's request.

@@ -56,6 +56,7 @@ impl<M: Model> OutagePhase<'_, M> {
         let checks = 1 + u32::from(workload.tolerance.restarts_client);
         let mut rest = SHORTEST_REST;
         for mut outage in outages {
+            let cost_before = self.sim.world.cost();
             self.wait_for_recovery(&outage).await?;
             let sent = self.count_messages_for(rest).await;
             let writer = self.clients_with(Access::Write).chain(self.clients_with(Access::Read)).next();
@@ -76,6 +77,11 @@ impl<M: Model> OutagePhase<'_, M> {
                 // Wait at least as long as the outage took, because a service that is slow to notice a
                 // failure may be just as slow to notice that the node is back.
                 rest = rest.max(ended.saturating_sub(began));
+            }
+
+            if outage.is_single_tier() {
+                let cost = self.sim.world.cost().saturating_sub(cost_before);
+                self.sim.world.state.lock().added_cost += cost;
             }
         }
         sleep(SHORTEST_REST).await;

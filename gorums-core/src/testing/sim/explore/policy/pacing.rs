@@ -11,8 +11,9 @@ use super::focus::Focus;
 use super::release::Until;
 use super::{Hosts, Policy};
 use crate::testing::sim::explore::Next;
+use crate::testing::sim::explore::observer::Call;
 use crate::testing::sim::explore::pacer::Pacer;
-use crate::testing::sim::explore::plan::Operation;
+use crate::testing::sim::explore::plan::{Milestone, Operation};
 use crate::testing::sim::trace::HostId;
 
 /// A run aims for one successful operation per this much of the nemesis's duration.
@@ -20,7 +21,7 @@ const TIME_PER_SUCCESS: Duration = Duration::from_millis(300);
 /// Bounds that number. Several short runs find more than one long run, and shrink better.
 const SUCCESSES: RangeInclusive<usize> = 10..=40;
 /// A run also ends once it has started this many operations, or delivered this many messages, for each
-/// success that it aims for.
+/// success that it aims for. See [`Policy::counted_messages`].
 const OPERATIONS_PER_SUCCESS: usize = 3;
 const MESSAGES_PER_SUCCESS: usize = 50;
 /// An operation that has taken this long is stuck, and no longer keeps others from starting.
@@ -57,6 +58,13 @@ pub(super) struct Pacing {
     /// How many reads and how many writes have failed in a row. They are counted separately, because a lease
     /// may keep reads working during a failover.
     failures: [u32; 2],
+    /// When the exploration began, and when an operation first succeeded.
+    began: Duration,
+    first_success: Option<Duration>,
+    /// How many messages have arrived.
+    messages: usize,
+    /// How many of them operations have prompted since the first success. A slow start does not count.
+    prompted_messages: usize,
 }
 
 struct Running {
@@ -73,6 +81,10 @@ impl Pacing {
             next_start: now + LONGEST_GAP,
             last_writer: None,
             failures: [0; 2],
+            began: now,
+            first_success: None,
+            messages: 0,
+            prompted_messages: 0,
         }
     }
 
@@ -81,6 +93,13 @@ impl Pacing {
         self.running
             .get_mut(&caller)
             .is_some_and(|running| !std::mem::replace(&mut running.has_sent_round, true))
+    }
+
+    pub(super) fn record_call(&mut self, call: &Call) {
+        if matches!(call.milestone, Milestone::RequestReceived | Milestone::ReplyReceived) {
+            self.messages += 1;
+            self.prompted_messages += usize::from(call.is_prompted && self.first_success.is_some());
+        }
     }
 
     pub(super) fn is_writing(&self, client: HostId) -> bool {
@@ -118,6 +137,10 @@ impl Policy<'_> {
 
     /// Schedules the next operation, and returns when the one that has ended began.
     pub(super) fn record_end(&mut self, operation: &Operation, has_succeeded: bool) -> Duration {
+        if has_succeeded {
+            self.pacing.first_success.get_or_insert(self.now);
+        }
+
         let failures = &mut self.pacing.failures[usize::from(operation.is_write)];
         *failures = if has_succeeded { 0 } else { *failures + 1 };
 
@@ -142,7 +165,15 @@ impl Policy<'_> {
         let is_done = self.successes >= goal && (!self.focus.is_set() || self.successes >= 2 * goal);
         is_done
             || self.pacing.started >= goal * OPERATIONS_PER_SUCCESS
-            || self.topology.messages >= goal * MESSAGES_PER_SUCCESS
+            || self.counted_messages() >= goal * MESSAGES_PER_SUCCESS
+    }
+
+    /// Returns the number of messages that count towards the run's limit. Unprompted ones only count once the
+    /// service has been up for as long as the nemesis would last, because an ordinary run has as many.
+    fn counted_messages(&self) -> usize {
+        let Pacing { began, first_success, messages, prompted_messages, .. } = self.pacing;
+        let elapsed = self.now.saturating_sub(first_success.unwrap_or(began));
+        if elapsed < self.context.permissions.duration() { prompted_messages } else { messages }
     }
 
     fn has_room(&self) -> bool {
@@ -195,7 +226,10 @@ impl Policy<'_> {
 
     fn write_share(&self) -> f64 {
         match self.focus {
-            _ if self.pacing.failures(true) >= WRITE_ATTEMPTS => FAILING_WRITE_SHARE,
+            // If reads fail too, the service is probably down, and writes get rarer for as long as it is.
+            _ if self.pacing.failures(true) >= WRITE_ATTEMPTS => {
+                FAILING_WRITE_SHARE / f64::from(self.pacing.failures(false).max(1))
+            }
             Focus::Hide { .. } => HIDING_WRITE_SHARE,
             Focus::Expose { .. } => EXPOSING_WRITE_SHARE,
             Focus::None => self.rates.write,

@@ -40,7 +40,7 @@ const MAX_FAILURES: u32 = 3;
 const HIGH_LOSS: f64 = 0.9;
 
 impl Policy<'_> {
-    pub(super) fn on_round(&mut self, round: &Round) {
+    pub(super) fn aim_at_round(&mut self, round: &Round) {
         let caller = round.caller;
         let is_first = self.pacing.record_round(caller);
         if !self.topology.hosts.contains(&caller) || self.is_stranded(caller) || self.is_resting() {

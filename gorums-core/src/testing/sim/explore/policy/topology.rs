@@ -37,8 +37,6 @@ pub(super) struct Topology {
     last_replies: BTreeMap<HostId, Duration>,
     /// When each server last received a request with each topic.
     arrivals: BTreeMap<(HostId, Topic), Duration>,
-    /// How many requests and replies have arrived.
-    pub(super) messages: usize,
 }
 
 #[derive(Default)]
@@ -81,7 +79,6 @@ impl Topology {
     pub(super) fn record_call(&mut self, call: &Call, now: Duration) {
         match (call.milestone, &call.action) {
             (Milestone::RequestReceived, Action::Received(request)) => {
-                self.messages += 1;
                 self.arrivals.insert((call.server, call.topic), now);
                 let latest = self.latest_calls.entry(call.server).or_default();
                 *latest = request.call.max(*latest);
@@ -91,7 +88,6 @@ impl Topology {
                 self.topics.entry(call.topic).or_default().handler_time = Some(now.saturating_sub(arrived));
             }
             (Milestone::ReplyReceived, _) => {
-                self.messages += 1;
                 self.last_replies.insert(call.server, now);
             }
             _ => {}
