@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use gorums::testing::sim::{self, Failure, Model, Report, Sim, Simulation, Workload};
 use gorums::{Configuration, Server, Status, quorum};
+use test_support::BugRates;
 
 use self::bugs::{BUGS, Bug};
 use self::store::{Entry, KEYS, Store};
@@ -102,8 +103,7 @@ fn the_store_passes_reproducibly_without_planted_bugs() {
     sweep(&Simulation::new().realistic_disks().seeds(1).check_repeats(), None).unwrap();
 }
 
-/// Prints the first seed that finds each bug. The guide quotes how many bugs are found within 20 and 150
-/// seeds.
+/// Prints the first seed that finds each bug.
 #[test]
 #[ignore = "slow: up to 150 seeds for each of ten bugs"]
 fn most_of_the_ten_bugs_are_found() {
@@ -141,6 +141,16 @@ fn default_exploring_sweep_finds_most_of_the_ten_bugs() {
     };
 
     assert!(BUGS.iter().filter(is_found).count() >= 8);
+}
+
+#[test]
+#[ignore = "slow: two sweeps for each of ten bugs"]
+fn bug_rates() {
+    let is_wrong = |_, reason: &str| reason.contains("not linearizable");
+
+    let mut rates = BugRates::default();
+    rates.measure(&Simulation::new().realistic_disks(), &BUGS, is_wrong, script);
+    rates.print("durability bugs");
 }
 
 #[test]

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 pub mod blocking;
+mod bug_rates;
 #[cfg(feature = "tls")]
 mod ca;
 mod log;
@@ -19,6 +20,7 @@ pub mod tonic_client;
 mod units;
 mod wait;
 
+pub use self::bug_rates::BugRates;
 #[cfg(feature = "tls")]
 pub use self::ca::{Ca, Issued, node_uri};
 pub use self::log::{Log, allow_scoped_subscribers};

@@ -7,49 +7,41 @@
 mod kafka;
 mod qbft;
 
-use std::fmt::Debug;
-use std::ops::Range;
+use gorums::testing::sim::Simulation;
+use test_support::BugRates;
 
-use gorums::testing::sim::{Sim, Simulation};
-
-/// The seeds of a default sweep.
-const SEEDS: Range<u64> = 1..21;
+/// The fewest bugs that a sweep may find. Any change to the simulator changes which rare bugs its seeds happen
+/// to find, so these are well below the usual rates. They catch a broken search, and are not a target.
+const FEWEST_WITHOUT_EXPLORATION: usize = 6;
+const FEWEST_WITH_EXPLORATION: usize = 8;
 
 fn simulation() -> Simulation {
     Simulation::new().realistic_disks()
 }
 
-/// Prints how each bug is first found, and returns the bugs that the sweep misses.
-fn missed<B: Copy + Debug + Send + Sync + 'static>(
-    simulation: &Simulation,
-    bugs: &[B],
-    script: impl AsyncFn(Sim, Option<B>) + Copy + Send + Sync + 'static,
-) -> Vec<B> {
-    let is_missed = |&bug: &B| {
-        let sweep = simulation.clone().fixed_seeds(SEEDS).shrink(false);
-        let Err(failure) = sweep.try_run(async move |sim| script(sim, Some(bug)).await) else { return true };
+/// Returns whether a run has failed because clients or replicas saw conflicting values.
+fn is_safety_violation(reason: &str) -> bool {
+    reason.contains("not linearizable") || reason.contains("no agreement")
+}
 
-        let reason = failure.reason().lines().next().unwrap_or_default();
-        eprintln!("{bug:?}: seed {}: {reason}", failure.seed().unwrap());
-        false
+/// Returns whether a run has failed because operations stopped succeeding.
+fn is_stall(reason: &str) -> bool {
+    reason.contains("no progress") || reason.contains("not recovered")
+}
+
+#[test]
+#[ignore = "slow: takes minutes"]
+fn bug_rates() {
+    let in_kafka = |_, reason: &str| is_safety_violation(reason);
+    let in_qbft = |bug: qbft::Bug, reason: &str| {
+        if bug.stalls() { is_stall(reason) } else { is_safety_violation(reason) }
     };
-    bugs.iter().copied().filter(is_missed).collect()
-}
 
-#[test]
-#[ignore = "slow: takes minutes"]
-fn plain_sweep_finds_nine_bugs() {
-    let missed_in_kafka = missed(&simulation(), kafka::BUGS, kafka::script);
-    let missed_in_qbft = missed(&simulation(), qbft::BUGS, qbft::script);
+    let mut rates = BugRates::default();
+    rates.measure(&simulation(), kafka::BUGS, in_kafka, kafka::script);
+    rates.measure(&simulation(), qbft::BUGS, in_qbft, qbft::script);
+    rates.print("publicly reported bugs");
 
-    assert!(missed_in_kafka.len() + missed_in_qbft.len() <= 7, "{missed_in_kafka:?}, {missed_in_qbft:?}");
-}
-
-#[test]
-#[ignore = "slow: takes minutes"]
-fn exploring_sweep_finds_eleven_bugs() {
-    let missed_in_kafka = missed(&simulation().explore(), kafka::BUGS, kafka::script);
-    let missed_in_qbft = missed(&simulation().explore(), qbft::BUGS, qbft::script);
-
-    assert!(missed_in_kafka.len() + missed_in_qbft.len() <= 5, "{missed_in_kafka:?}, {missed_in_qbft:?}");
+    assert!(rates.plain >= FEWEST_WITHOUT_EXPLORATION, "{rates:?}");
+    assert!(rates.exploring >= FEWEST_WITH_EXPLORATION, "{rates:?}");
 }

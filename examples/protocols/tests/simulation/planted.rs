@@ -12,6 +12,7 @@ use std::fmt::Debug;
 use gorums::testing::sim::{File, Sim, Simulation, Workload};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use test_support::BugRates;
 
 use crate::abd::{Op, Register};
 
@@ -160,6 +161,39 @@ fn registers_pass_exploration_without_planted_bugs() {
     Simulation::new().explore().run(async |sim| commit::script(sim, None).await);
     Simulation::new().explore().run(async |sim| primary_backup::script(sim, None).await);
     Simulation::new().explore().run(async |sim| failover::script(sim, None).await);
+}
+
+#[test]
+#[ignore = "slow: takes minutes"]
+fn protocol_bug_rates() {
+    let sweep = &Simulation::new();
+    let mut rates = BugRates::default();
+
+    rates.measure(sweep, &[abd::BUGS, abd::HARD_BUGS].concat(), is_wrong, abd::script);
+    rates.measure(sweep, &[caspaxos::BUGS, caspaxos::HARD_BUGS].concat(), is_wrong, caspaxos::script);
+    rates.measure(sweep, commit::BUGS, is_wrong, commit::script);
+    let bugs = [primary_backup::BUGS, primary_backup::HARD_BUGS].concat();
+    rates.measure(sweep, &bugs, is_wrong, primary_backup::script);
+
+    rates.print("protocol bugs");
+}
+
+#[test]
+#[ignore = "slow: takes minutes"]
+fn failover_bug_rates() {
+    let bugs = [failover::LEASE_BUGS, failover::LIVENESS_BUGS].concat();
+    let has_symptom = |bug, reason: &str| {
+        let is_stalled = reason.contains("no progress") || reason.contains("not recovered");
+        if failover::LIVENESS_BUGS.contains(&bug) { is_stalled } else { is_wrong(bug, reason) }
+    };
+
+    let mut rates = BugRates::default();
+    rates.measure(&Simulation::new(), &bugs, has_symptom, failover::script);
+    rates.print("liveness and failover bugs");
+}
+
+fn is_wrong<B>(_: B, reason: &str) -> bool {
+    reason.contains("not linearizable")
 }
 
 #[test]

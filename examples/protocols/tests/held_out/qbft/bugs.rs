@@ -54,6 +54,13 @@ pub enum Bug {
     RoundMovesBackwards,
 }
 
+impl Bug {
+    /// Returns whether the bug stalls the validators. The others make them fork.
+    pub fn stalls(self) -> bool {
+        matches!(self, Self::LockNeverReleased | Self::DuplicatePrepares | Self::PastRoundDecisionRejected)
+    }
+}
+
 pub const BUGS: &[Bug] = &[
     Bug::LockNeverReleased,
     Bug::RoundStateNotStored,

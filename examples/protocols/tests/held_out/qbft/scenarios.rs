@@ -28,10 +28,7 @@ fn each_scenario_fails_only_with_its_bug() {
         // The seed decides whether a power loss destroys unsynced data, so that scenario gets several.
         let seeds = if bug == Bug::SendsBeforeSync { 1..5 } else { 1..2 };
         let simulation = simulation().fixed_seeds(seeds).latency(MS..=MS).shrink(false);
-        let expected = match bug {
-            Bug::LockNeverReleased | Bug::DuplicatePrepares | Bug::PastRoundDecisionRejected => STALLED,
-            _ => FORKED,
-        };
+        let expected = if bug.stalls() { STALLED } else { FORKED };
 
         simulation.run(async move |sim| scenario(sim, bug, None).await);
         let result = simulation.try_run(async move |sim| scenario(sim, bug, Some(bug)).await);
