@@ -11,6 +11,8 @@
 //! The [policy] is the only part with heuristics and random choices. The [executor] carries out its
 //! decisions within the limits of the nemesis, and records them as a [`Plan`]. A [replay] makes the same
 //! decisions from that plan alone, which produces the same run. Shrinking removes steps from the plan.
+//!
+//! A policy wakes up at times at which its replay does not, so an idle wakeup must not affect the run.
 
 mod causes;
 mod coverage;

@@ -145,9 +145,10 @@ impl Simulation {
     /// - starts a workload's operations, a few at a time, so that they go through different quorums;
     /// - lets hosts hear both copies of a node that has [twins](Sim::twins).
     ///
-    /// It only uses the kinds of faults and the hosts that the nemesis allows. A workload's exploring run
-    /// lasts for a few dozen operations, whatever the nemesis's duration, and has a calm phase but no outages.
-    /// If a workload has several tiers, the ordinary run also takes them out one at a time.
+    /// It only uses the kinds of faults and the hosts that the nemesis allows, and mostly leaves heartbeats
+    /// alone. A workload's exploring run lasts for a few dozen operations, whatever the nemesis's duration, and
+    /// has a calm phase but no outages. Its history is left undecided if checking it would take too much of the
+    /// sweep's time. If a workload has several tiers, the ordinary run also takes them out one at a time.
     pub fn explore(mut self) -> Self {
         self.explores = true;
         self

@@ -3,15 +3,17 @@
 //! Random faults rarely decide which quorum hears what, and the next write usually repairs their damage. The
 //! policy therefore combines these moves:
 //!
-//! | module | move |
-//! |---|---|
-//! | [`rounds`] | lets only a bare majority hear a round, or too few hosts |
-//! | [`traps`] | hits a server at one milestone of a call |
-//! | [`support`] | takes away the servers that a successful operation relied on |
-//! | [`splits`] | interrupts one leader after another; in some runs, it replaces the three moves above |
-//! | [`focus`] | hides a server that may differ from the others, and then exposes it to other clients |
-//! | [`pacing`] | starts the operations, a few at a time |
-//! | [`twins`] | chooses who hears which copy of a node |
+//! | module | move | what it finds |
+//! |---|---|---|
+//! | [`rounds`] | lets a round reach a bare majority, too few servers or none, and later delivers or loses the rest | partial writes, stale requests, and quorums that do not intersect |
+//! | [`traps`] | hits a server at one milestone of a call, or as it sends a message while it has unsynced data | promises that are not durable |
+//! | [`support`] | cuts off a minority of the servers that an operation has relied on, and restarts the rest | acknowledged writes that a failover or a restart loses |
+//! | [`splits`] | interrupts one leader after another; in some runs, it replaces the three moves above | bugs in elections and view changes |
+//! | [`focus`] | hides a server that may differ from the others, and then exposes it to other clients | damage that the next write would repair |
+//! | [`pacing`] | starts the operations, a few at a time | wrong results that overlapping operations would excuse |
+//! | [`twins`] | chooses who hears which copy of a node | double votes, conflicting proposals, and a node that forgets its lock |
+//!
+//! In most runs, the moves ignore [`background`] traffic such as heartbeats.
 //!
 //! A stuck service shows no safety bugs, so only a few *setbacks* are allowed between two successful
 //! operations. A setback is any fault other than a bare majority. Splits have a limit of their own.
