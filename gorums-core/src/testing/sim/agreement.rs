@@ -66,7 +66,7 @@ impl World {
             return;
         }
 
-        self.state.lock().coverage.has_agreements = true;
+        self.state.lock().coverage.reports += 1;
         let host = self.running_host();
         if host.as_ref().is_some_and(|host| !host.is_up() || self.links.lock().twin_of(host.id).is_some()) {
             return;
@@ -85,7 +85,7 @@ impl World {
             }
         };
 
-        state.coverage.has_compared_reports = true;
+        state.coverage.compared_reports += 1;
         if first.value != claim.value {
             self.fail(Problem::new("disagreement", describe_disagreement(key, first, &claim)));
         }

@@ -39,9 +39,9 @@ pub(super) struct Coverage {
     /// `None` unless a workload tolerates failures.
     pub(super) outages: Option<OutageCoverage>,
     pub(super) exploration: ExplorationCoverage,
-    /// Whether [`agree`](super::agree) was called, and whether it ever had an earlier report to compare with.
-    pub(super) has_agreements: bool,
-    pub(super) has_compared_reports: bool,
+    /// How often [`agree`](super::agree) was called, and how often it had an earlier report to compare with.
+    pub(super) reports: usize,
+    pub(super) compared_reports: usize,
 }
 
 /// Coverage totals for a workload's outages. An outage is not counted if it ended without progress because
@@ -148,7 +148,7 @@ impl Coverage {
 
     /// Returns a line for each feature that the test uses, but that could not do all of its job.
     pub(super) fn describe_omissions(&self) -> Vec<String> {
-        let agreement = (self.has_agreements && !self.has_compared_reports).then(|| {
+        let agreement = (self.reports > 0 && self.compared_reports == 0).then(|| {
             "agreement: nothing was compared, because no key of `sim::agree` had two reports from honest hosts"
                 .to_owned()
         });
@@ -176,8 +176,8 @@ impl Coverage {
 
         self.undecided.extend(&other.undecided);
         self.has_history |= other.has_history;
-        self.has_agreements |= other.has_agreements;
-        self.has_compared_reports |= other.has_compared_reports;
+        self.reports += other.reports;
+        self.compared_reports += other.compared_reports;
         self.has_nemesis_without_hosts |= other.has_nemesis_without_hosts;
 
         if let Some(returned) = other.returned_under_faults {
