@@ -349,6 +349,7 @@ mod tests {
         };
         let local = task("local");
         stepper.handle().spawn(task("remote"));
+        stepper.main_waker.wake_by_ref();
         stepper.run_until_idle(&mut Some(async { drop(tokio::spawn(local)) }.boxed_local()));
 
         order.lock().clone()
