@@ -40,7 +40,7 @@ const MAX_FAILURES: u32 = 3;
 const HIGH_LOSS: f64 = 0.9;
 
 impl Policy<'_> {
-    pub(super) fn on_round(&mut self, round: &Round) {
+    pub(super) fn aim_at_round(&mut self, round: &Round) {
         let caller = round.caller;
         let is_first = self.pacing.record_round(caller);
         if !self.topology.hosts.contains(&caller) || self.is_stranded(caller) || self.is_resting() {
@@ -99,7 +99,8 @@ impl Policy<'_> {
         } else if self.focus.is_exposing() {
             is_first
         } else {
-            // A server sends many more rounds than a client, and should keep its majority for a few of them.
+            // A server sends many more rounds than a client. Redraw its majority less often, so that the same
+            // peers miss several rounds in a row.
             self.dice.chance(self.rates.new_majority * if is_client { 1.0 } else { weight / 2.0 })
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Hosts;
 use crate::testing::sim::activity::Action;
 use crate::testing::sim::explore::observer::{Call, Round};
-use crate::testing::sim::explore::plan::{Stage, Topic};
+use crate::testing::sim::explore::plan::{Milestone, Topic};
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::trace::HostId;
@@ -37,8 +37,6 @@ pub(super) struct Topology {
     last_replies: BTreeMap<HostId, Duration>,
     /// When each server last received a request with each topic.
     arrivals: BTreeMap<(HostId, Topic), Duration>,
-    /// How many requests and replies have arrived.
-    pub(super) messages: usize,
 }
 
 #[derive(Default)]
@@ -79,19 +77,17 @@ impl Topology {
     }
 
     pub(super) fn record_call(&mut self, call: &Call, now: Duration) {
-        match (call.stage, &call.action) {
-            (Stage::RequestReceived, Action::Received(request)) => {
-                self.messages += 1;
+        match (call.milestone, &call.action) {
+            (Milestone::RequestReceived, Action::Received(request)) => {
                 self.arrivals.insert((call.server, call.topic), now);
                 let latest = self.latest_calls.entry(call.server).or_default();
                 *latest = request.call.max(*latest);
             }
-            (Stage::ReplySent, _) => {
+            (Milestone::ReplySent, _) => {
                 let arrived = self.arrivals.get(&(call.server, call.topic)).copied().unwrap_or(now);
                 self.topics.entry(call.topic).or_default().handler_time = Some(now.saturating_sub(arrived));
             }
-            (Stage::ReplyReceived, _) => {
-                self.messages += 1;
+            (Milestone::ReplyReceived, _) => {
                 self.last_replies.insert(call.server, now);
             }
             _ => {}
