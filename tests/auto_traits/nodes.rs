@@ -24,6 +24,7 @@ has_traits! {
     ConfigurationExt::new_connections(any()) => Send + Sync + Unpin;
     Node::states(any()) => Send + Sync + Unpin;
     TcpConnector::connect(any(), any()) => Send + Unpin;
+    TcpConnector::resolve("") => Send + Sync;
     Members::change(any(), any(), any()) => Send;
     Members::changes(any()) => Send + Sync + Unpin;
     Members::refresh(any()) => Send;

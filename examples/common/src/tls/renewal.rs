@@ -13,6 +13,7 @@ use crate::terminate::Hangups;
 use crate::tls::InUse;
 use crate::tls::files::{Contents, Files};
 use crate::tls::handshake::{handshake, silently};
+use crate::tls::validity::keeps_trust_anchor;
 
 /// How often the files are read. A change is loaded once two consecutive reads agree, which gives a renewal
 /// tool this long to write all the files.
@@ -145,6 +146,9 @@ impl Watcher {
         }
         if !trusts(new, old) {
             return Err(format!("{ca} does not trust the certificate in use (remove the old CA last)"));
+        }
+        if !keeps_trust_anchor(old, &new.ca) {
+            return Err(format!("{ca} has an intermediate in place of its CA, which others may still need"));
         }
 
         // Without an address, let the library check that the certificate keeps one of its host names.

@@ -86,6 +86,17 @@ impl Validity {
     }
 }
 
+/// Returns whether `new_ca` still trusts a CA that made `old` trusted, and not only one of its subordinates.
+pub(super) fn keeps_trust_anchor(old: &Contents, new_ca: &[u8]) -> bool {
+    let parse = |pem| ServerTls::parse_certificates(pem).unwrap_or_default();
+    let paths_to = |ca| paths(&parse(&old.certificate[..]), &parse(ca));
+    let key = |ca| anchor_from_trusted_cert(ca).ok().map(|ca| ca.subject_public_key_info);
+
+    let old_anchors: Chain = paths_to(&old.ca).iter_mut().filter_map(Vec::pop).collect();
+    let still_trusted = paths_to(new_ca).concat();
+    still_trusted.iter().any(|ca| old_anchors.iter().any(|anchor| key(anchor) == key(ca)))
+}
+
 /// Returns the paths from the first certificate in `chain` to a trusted one that webpki accepts at any time.
 fn paths(chain: &[CertificateDer<'static>], trusted: &Chain) -> Vec<Chain> {
     let Some(Ok(leaf)) = chain.first().map(EndEntityCert::try_from) else { return Vec::new() };

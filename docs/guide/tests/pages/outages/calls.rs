@@ -155,3 +155,28 @@ mod upload {
         });
     }
 }
+
+#[test]
+fn reads_with_a_stated_delay_succeed() {
+    use gorums::Stage;
+
+    /// The delay of a lookup's hedge, postponed by the other callers' hedges, plus a few round trips.
+    const HEDGED_LOOKUP: Duration = Duration::from_millis(500);
+
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(3, place).await;
+        let configuration = &cluster.nodes;
+        configuration.write(Value { version: 7, ..Value::default() }).all().await.unwrap();
+
+        let read = async |_| {
+            let is_scan = false;
+            recipe!("calls.md#choosing-when-to-hedge");
+            assert_eq!(value.version, 7);
+            Ok(())
+        };
+
+        for outage in cluster.outages() {
+            cluster.run_during(outage, || &read).await.assert_at_most(0, HEDGED_LOOKUP);
+        }
+    });
+}

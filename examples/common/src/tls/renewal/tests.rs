@@ -393,3 +393,31 @@ fn node_that_started_without_its_own_ca_renews_once_it_is_added() {
     assert_rejected(fixture.offer(&renewed, &clients), "would reject");
     assert_eq!(fixture.offer(&renewed, &(clients + &servers.pem)), Ok(()));
 }
+
+/// Other nodes and clients may have certificates from the root, or from its other intermediates.
+#[test]
+fn root_is_not_replaced_by_its_intermediate_in_one_step() {
+    let root = Authority::new("root");
+    let middle = Authority::new("middle");
+    let intermediate = root.certify(&middle, |_| ());
+    let issued = middle.issue(&intermediate);
+    let mut fixture = root.fixture();
+    fixture.offer(&issued, &root.root()).unwrap();
+
+    let rejection = fixture.offer(&issued, &intermediate).unwrap_err();
+
+    assert!(rejection.contains("an intermediate in place of its CA"), "{rejection}");
+}
+
+#[test]
+fn trust_can_be_narrowed_in_two_steps_and_widened_in_one() {
+    let root = Authority::new("root");
+    let middle = Authority::new("middle");
+    let intermediate = root.certify(&middle, |_| ());
+    let issued = middle.issue(&intermediate);
+    let mut fixture = root.fixture();
+
+    for trusted in [root.root(), root.root() + &intermediate, intermediate.clone(), root.root()] {
+        assert_eq!(fixture.offer(&issued, &trusted), Ok(()));
+    }
+}
