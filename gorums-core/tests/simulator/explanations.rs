@@ -1,7 +1,7 @@
 //! Tests that the faults in an exploring run's failure report agree with its trace.
 
 use gorums::Server;
-use gorums::testing::sim::{Failure, Nemesis, Simulation};
+use gorums::testing::sim::{Failure, FaultKind, Nemesis, Simulation};
 use tokio::time::sleep;
 
 use crate::exploration::RunKinds;
@@ -10,6 +10,10 @@ use crate::{MS, SECOND};
 
 /// Explores three nodes that write to one another, and fails at the end, so that the report lists every fault.
 fn explore(seed: u64) -> Failure {
+    explore_with(seed, || Nemesis::during(3 * SECOND))
+}
+
+fn explore_with(seed: u64, nemesis: fn() -> Nemesis) -> Failure {
     let kinds = RunKinds::default();
     let simulation = Simulation::new().fixed_seeds(seed..seed + 1).explore().shrink(false);
 
@@ -28,7 +32,7 @@ fn explore(seed: u64) -> Failure {
             });
         }
 
-        sim.nemesis(Nemesis::during(3 * SECOND)).await;
+        sim.nemesis(nemesis()).await;
         assert!(!is_exploring, "the exploring run has ended");
     });
     result.unwrap_err()
@@ -97,4 +101,27 @@ fn hold_only_begins_with_a_round_if_it_stopped_that_round_alone() {
     }
 
     assert!(headlines > 0, "no hold began with its round");
+}
+
+/// With only these faults, a message that is under way for long has been stopped by an earlier one.
+#[test]
+fn trace_names_the_first_fault_that_stopped_a_message() {
+    const MAX_LATENCY_MS: u64 = 50;
+    let nemesis = || Nemesis::during(3 * SECOND).only([FaultKind::Hold, FaultKind::Cut]);
+    let mut marked = 0;
+
+    for failure in (1..=20).map(|seed| explore_with(seed, nemesis)) {
+        let trace = failure.trace().to_string();
+        for fault in failure.faults() {
+            let (start, _) = parse(fault);
+            let (number, _) = fault.split_once(' ').unwrap();
+
+            for (sent, line) in find(&trace, &format!("(held by fault {number},")) {
+                assert!(start <= sent + MAX_LATENCY_MS, "{fault}\n{line}");
+                marked += 1;
+            }
+        }
+    }
+
+    assert!(marked > 0, "no message was stopped");
 }

@@ -93,7 +93,8 @@ impl HoldRecord {
     fn record_sent(&mut self, message: &Arc<Message>) -> bool {
         let is_blocked = message.fate.get().is_none() && self.hold.blocks(message);
         if is_blocked {
-            message.held_by.store(self.number, Relaxed);
+            // If an earlier hold has stopped the message, that one is the cause.
+            let _ = message.held_by.compare_exchange(0, self.number, Relaxed, Relaxed);
         }
 
         // A request that had to wait for its connection still belongs to its round.
