@@ -86,7 +86,7 @@ impl Validity {
     }
 }
 
-/// Returns whether `new_ca` still trusts a CA that made `old` trusted, and not only one of its subordinates.
+/// Returns whether `new_ca` trusts `old` through a root or the same CA as before, not just an intermediate.
 pub(super) fn keeps_trust_anchor(old: &Contents, new_ca: &[u8]) -> bool {
     let parse = |pem| ServerTls::parse_certificates(pem).unwrap_or_default();
     let paths_to = |ca| paths(&parse(&old.certificate[..]), &parse(ca));
@@ -94,7 +94,7 @@ pub(super) fn keeps_trust_anchor(old: &Contents, new_ca: &[u8]) -> bool {
 
     let old_anchors: Chain = paths_to(&old.ca).iter_mut().filter_map(Vec::pop).collect();
     let still_trusted = paths_to(new_ca).concat();
-    still_trusted.iter().any(|ca| old_anchors.iter().any(|anchor| key(anchor) == key(ca)))
+    still_trusted.iter().any(|ca| is_root(ca) || old_anchors.iter().any(|anchor| key(anchor) == key(ca)))
 }
 
 /// Returns the paths from the first certificate in `chain` to a trusted one that webpki accepts at any time.
