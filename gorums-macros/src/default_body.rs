@@ -22,7 +22,11 @@ pub(crate) fn rebind_arguments(signature: &Signature, body: &Block) -> (TokenStr
         if let Pat::Ident(PatIdent { by_ref: None, subpat: None, ident, .. }) = &**pattern {
             // Keep the name, because rustdoc and editors show it.
             parameters.push(quote!(#ident: #ty));
-            bindings.push(quote!(let #pattern = #ident;));
+            // The name has the user's span, so clippy would blame them for this statement.
+            bindings.push(quote! {
+                #[allow(clippy::shadow_same, clippy::used_underscore_binding, clippy::no_effect_underscore_binding)]
+                let #pattern = #ident;
+            });
         } else {
             // The variable keeps the parts alive that the pattern does not move.
             let name = Ident::new(&format!("__argument{index}"), Span::mixed_site());

@@ -74,6 +74,15 @@ twice! {
     }
 }
 
+/// Clippy must not report the statements that move the arguments into a default body.
+#[gorums::service(codec = "cbor")]
+trait Linted {
+    #[deny(clippy::shadow_same, clippy::pedantic)]
+    async fn length(&self, key: String, _hint: u8) -> Result<usize, Status> {
+        Ok(key.len())
+    }
+}
+
 /// Calls each method, and returns its result and its events.
 async fn observe(service: impl Jobs) -> Vec<(u8, Vec<u8>)> {
     let job = || Job { number: 7, first: Guard(1), second: Guard(2) };
