@@ -155,6 +155,8 @@ impl Counters {
 
     pub(crate) fn record_dial_end(&self) {
         self.dial_time.end_dial();
+        // A wait for the dial has not raised the average latency, so faster replies would never clear this.
+        self.latency.forget_unanswered_failover();
     }
 
     /// Returns how long a request that began at `start`, and has been answered, waited for the connection. If

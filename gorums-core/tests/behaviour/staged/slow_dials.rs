@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use gorums_core::testing::Network;
-use gorums_core::{Configuration, Connector, Server, Stage};
+use gorums_core::testing::{Network, Traffic};
+use gorums_core::{CallType, Code, Configuration, Connector, Method, Server, Stage};
 use tokio::time::sleep;
 
-use crate::common::{ECHO, MS, OnConfiguration, Test, text};
+use crate::common::{ECHO, MS, OnConfiguration, OnNode, SECOND, Test, text};
+use crate::staged::cluster::{Action, Nodes};
 
 const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
 const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(40);
@@ -80,4 +81,24 @@ async fn balanced_calls_prefer_the_near_node_after_waiting_for_its_dial() {
 
     let distant_requests = nodes.nodes()[1].stats().queue.offered;
     assert!(distant_requests <= 5, "{distant_requests}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failovers_return_to_a_node_that_was_slow_to_accept_its_stream() {
+    const RPC: Method<String, u64> = Method::prost("test.Staged.Read", CallType::Rpc).idempotent();
+    let mut nodes = Nodes::unmeasured(3).await;
+    nodes.set(3, Action::FailWith(Code::Unavailable));
+    nodes.cluster.faults(1).set_both(Traffic::Hold);
+    nodes.configuration = nodes.cluster.configuration();
+    let all = &nodes.configuration;
+    let failover = || all.nodes()[2].rpc(&RPC, String::new()).timeout(SECOND).failover(all);
+    assert_eq!(failover().await.unwrap(), 2);
+
+    nodes.cluster.faults(1).set_link(MS, 1_000_000_000);
+    nodes.set(2, Action::Reply(DISTANT_ROUND_TRIP));
+    for _ in 0..20 {
+        nodes.call().majority().await.unwrap();
+    }
+
+    assert_eq!(failover().await.unwrap(), 1);
 }
