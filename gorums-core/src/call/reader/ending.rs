@@ -67,6 +67,13 @@ impl Reader {
     /// still count, so that none is lost between two polls (I6).
     #[cold]
     pub(super) fn expire(&mut self, decoder: &mut dyn AnyDecoder, reason: QuorumErrorKind) {
+        if reason == QuorumErrorKind::DeadlineExceeded
+            && let Some(Schedule::Attempts(attempts)) = self.schedule.as_deref()
+            && let Some(stages) = &attempts.scheduler.stages
+        {
+            stages.record_timeout(&|index| self.flight.node(Target::at(index)).counters());
+        }
+
         self.close(decoder);
 
         let (_, unanswered_kind) = reason.given(&[]);

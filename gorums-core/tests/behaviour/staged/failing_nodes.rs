@@ -12,6 +12,7 @@ use crate::staged::cluster::{Action, MS, Nodes};
 const RPC: Method<String, u64> = Method::prost("test.Staged.Read", CallType::Rpc).idempotent();
 
 const CALLS: usize = 100;
+const TIMEOUT: Duration = SECOND;
 /// The number of consecutive errors after which a node is ranked below the others.
 const STREAK: usize = 5;
 
@@ -38,9 +39,12 @@ async fn call(nodes: &Nodes, kind: Kind) -> Option<u64> {
     let all = &nodes.configuration;
     let after = Stage::after(100 * MS);
     match kind {
-        Kind::Adaptive => nodes.call().staged(Stage::adaptive()).first().await.ok(),
-        Kind::After => nodes.call().staged(after).first().await.ok(),
-        Kind::Each => all.each(|node| node.rpc(&RPC, String::new())).staged(after).first().await.ok(),
+        Kind::Adaptive => nodes.call().timeout(TIMEOUT).staged(Stage::adaptive()).first().await.ok(),
+        Kind::After => nodes.call().timeout(TIMEOUT).staged(after).first().await.ok(),
+        Kind::Each => {
+            let each = all.each(|node| node.rpc(&RPC, String::new()));
+            each.timeout(TIMEOUT).staged(after).first().await.ok()
+        }
         Kind::Failover => all.nodes()[2].rpc(&RPC, String::new()).failover(all).await.ok(),
     }
 }
@@ -130,21 +134,56 @@ async fn application_errors_from_all_nodes_do_not_change_the_order() {
     }
 }
 
-/// Node 2's code never counts, so a streak would move node 1 behind it.
+/// Node 3 never answers in time, so a streak would move the other nodes behind it.
 #[tokio::test(start_paused = true)]
-async fn errors_do_not_count_unless_another_node_replies() {
-    for kind in KINDS {
+async fn errors_that_several_nodes_return_do_not_change_the_order() {
+    for kind in [Kind::Adaptive, Kind::After, Kind::Each] {
         for code in [Code::ResourceExhausted, Code::Unavailable] {
             let nodes = start().await;
             nodes.set(1, Action::FailWith(code));
-            nodes.set(2, Action::FailWith(Code::NotFound));
-            assert_eq!(requests_to_nearest(&nodes, kind).await, CALLS, "{kind:?}, {code:?}");
+            nodes.set(2, Action::FailWith(code));
+            nodes.set(3, Action::Reply(2 * TIMEOUT));
+            for _ in 0..2 * STREAK {
+                call(&nodes, kind).await;
+            }
 
             nodes.set(1, Action::Reply(MS));
-            nodes.set(2, Action::Reply(2 * MS));
+            nodes.set(3, Action::Reply(3 * MS));
 
-            assert_eq!(call(&nodes, kind).await, Some(1), "{kind:?}, {code:?}");
+            assert_eq!(requests_to_nearest(&nodes, kind).await, CALLS, "{kind:?}, {code:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_count_if_another_node_lacks_the_key() {
+    for kind in KINDS {
+        let nodes = start().await;
+        nodes.set(1, Action::FailWith(Code::Unavailable));
+        nodes.set(2, Action::FailWith(Code::NotFound));
+        for _ in 0..STREAK {
+            call(&nodes, kind).await;
+        }
+
+        nodes.set(1, Action::Reply(MS));
+        nodes.set(2, Action::Reply(2 * MS));
+
+        assert_eq!(call(&nodes, kind).await, Some(2), "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_count_if_they_leave_no_time_for_another_node() {
+    for kind in [Kind::After, Kind::Each] {
+        let nodes = Nodes::measured(2).await;
+        nodes.cluster.faults(1).set_link(20 * MS, 1_000_000_000);
+        nodes.set(1, Action::FailWith(Code::Unavailable));
+        nodes.set(2, Action::Reply(TIMEOUT - 10 * MS));
+        for _ in 0..STREAK {
+            assert_eq!(call(&nodes, kind).await, None, "{kind:?}");
+        }
+
+        assert_eq!(call(&nodes, kind).await, Some(2), "{kind:?}");
     }
 }
 
