@@ -67,13 +67,7 @@ impl Reader {
     /// still count, so that none is lost between two polls (I6).
     #[cold]
     pub(super) fn expire(&mut self, decoder: &mut dyn AnyDecoder, reason: QuorumErrorKind) {
-        if reason == QuorumErrorKind::DeadlineExceeded
-            && let Some(Schedule::Attempts(attempts)) = self.schedule.as_deref()
-            && let Some(stages) = &attempts.scheduler.stages
-        {
-            stages.record_timeout(&|index| self.flight.node(Target::at(index)).counters());
-        }
-
+        self.record_abandonment();
         self.close(decoder);
 
         let (_, unanswered_kind) = reason.given(&[]);
@@ -82,6 +76,17 @@ impl Reader {
 
         self.expiry_reason = Some(reason);
         self.has_call_ended = true;
+    }
+
+    /// Tells a staged call or a failover that it is ending early, unless it is no longer waiting for any node.
+    #[inline(never)]
+    fn record_abandonment(&self) {
+        if let Some(Schedule::Attempts(attempts)) = self.schedule.as_deref()
+            && let Some(stages) = &attempts.scheduler.stages
+            && self.flight.has_unfinished_requests()
+        {
+            stages.record_abandonment(&|index| self.flight.node(Target::at(index)).counters());
+        }
     }
 
     /// Passes the errors of nodes that have not answered through the interceptors, and buffers the results.
@@ -104,5 +109,14 @@ impl Reader {
             let Schedule::Attempts(attempts) = self.schedule.as_deref()? else { return None };
             attempts.fault_of_held_request(target)
         })
+    }
+}
+
+impl Drop for Reader {
+    #[inline]
+    fn drop(&mut self) {
+        if self.schedule.is_some() {
+            self.record_abandonment();
+        }
     }
 }

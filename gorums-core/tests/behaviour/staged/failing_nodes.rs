@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums_core::{CallType, Code, Method, Stage};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::common::{OnNode, SECOND};
 use crate::staged::cluster::{Action, MS, Nodes};
@@ -178,13 +178,68 @@ async fn errors_count_if_they_leave_no_time_for_another_node() {
         let nodes = Nodes::measured(2).await;
         nodes.cluster.faults(1).set_link(20 * MS, 1_000_000_000);
         nodes.set(1, Action::FailWith(Code::Unavailable));
-        nodes.set(2, Action::Reply(TIMEOUT - 10 * MS));
+        nodes.set(2, Action::Reply(TIMEOUT.saturating_sub(10 * MS)));
         for _ in 0..STREAK {
             assert_eq!(call(&nodes, kind).await, None, "{kind:?}");
         }
 
         assert_eq!(call(&nodes, kind).await, Some(2), "{kind:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_count_if_the_caller_stops_waiting_for_another_node() {
+    for kind in [Kind::After, Kind::Each, Kind::Failover] {
+        let nodes = start().await;
+        nodes.set(1, Action::FailWith(Code::Unavailable));
+        nodes.set(2, Action::Hang);
+        nodes.set(3, Action::Hang);
+        if matches!(kind, Kind::Failover) {
+            nodes.set(3, Action::FailWith(Code::Unavailable));
+        }
+        for _ in 0..STREAK {
+            timeout(MS, call(&nodes, kind)).await.unwrap_err();
+        }
+
+        nodes.set(2, Action::Reply(2 * MS));
+
+        assert_eq!(requests_to_nearest(&nodes, kind).await, 0, "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn application_errors_do_not_count_without_a_reply() {
+    for kind in [Kind::After, Kind::Each] {
+        for other_node in [Action::Hang, Action::FailWith(Code::NotFound)] {
+            let nodes = Nodes::measured(2).await;
+            nodes.set(1, Action::FailWith(Code::InvalidArgument));
+            nodes.set(2, other_node);
+            for _ in 0..STREAK {
+                call(&nodes, kind).await;
+            }
+
+            nodes.set(1, Action::Reply(MS));
+            nodes.set(2, Action::Reply(2 * MS));
+
+            assert_eq!(call(&nodes, kind).await, Some(1), "{kind:?}, {other_node:?}");
+        }
+    }
+}
+
+/// The first error fails the call, so it ends without waiting for node 2.
+#[tokio::test(start_paused = true)]
+async fn error_that_rules_out_a_quorum_does_not_count() {
+    let nodes = Nodes::measured(2).await;
+    nodes.set(1, Action::FailWith(Code::Unavailable));
+    nodes.set(2, Action::Fail(10 * MS));
+    for _ in 0..STREAK {
+        nodes.call().staged(Stage::adaptive()).majority().await.unwrap_err();
+    }
+
+    nodes.set(1, Action::Reply(MS));
+    nodes.set(2, Action::Reply(2 * MS));
+
+    assert_eq!(call(&nodes, Kind::After).await, Some(1));
 }
 
 #[tokio::test(start_paused = true)]
