@@ -67,7 +67,7 @@ impl Reader {
     /// still count, so that none is lost between two polls (I6).
     #[cold]
     pub(super) fn expire(&mut self, decoder: &mut dyn AnyDecoder, reason: QuorumErrorKind) {
-        self.record_abandonment();
+        self.record_end();
         self.close(decoder);
 
         let (_, unanswered_kind) = reason.given(&[]);
@@ -78,14 +78,13 @@ impl Reader {
         self.has_call_ended = true;
     }
 
-    /// Tells a staged call or a failover that it is ending early, unless it is no longer waiting for any node.
+    /// Tells a staged call or a failover that it has ended.
     #[inline(never)]
-    fn record_abandonment(&self) {
-        if let Some(Schedule::Attempts(attempts)) = self.schedule.as_deref()
-            && let Some(stages) = &attempts.scheduler.stages
-            && self.flight.has_unfinished_requests()
+    fn record_end(&mut self) {
+        if let Some(Schedule::Attempts(attempts)) = self.schedule.as_deref_mut()
+            && let Some(stages) = &mut attempts.scheduler.stages
         {
-            stages.record_abandonment(&|index| self.flight.node(Target::at(index)).counters());
+            stages.record_end(&|index| self.flight.node(Target::at(index)).counters());
         }
     }
 
@@ -116,7 +115,7 @@ impl Drop for Reader {
     #[inline]
     fn drop(&mut self) {
         if self.schedule.is_some() {
-            self.record_abandonment();
+            self.record_end();
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use gorums_core::{CallType, Code, Method, Stage};
+use gorums_core::{CallType, Code, Method, ReplySet, Stage};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{OnNode, SECOND};
@@ -226,20 +226,72 @@ async fn application_errors_do_not_count_without_a_reply() {
     }
 }
 
-/// The first error fails the call, so it ends without waiting for node 2.
 #[tokio::test(start_paused = true)]
-async fn error_that_rules_out_a_quorum_does_not_count() {
-    let nodes = Nodes::measured(2).await;
+async fn errors_count_if_the_calls_inside_each_time_out() {
+    let nodes = start().await;
     nodes.set(1, Action::FailWith(Code::Unavailable));
-    nodes.set(2, Action::Fail(10 * MS));
+    nodes.set(2, Action::Hang);
+    nodes.set(3, Action::Hang);
     for _ in 0..STREAK {
-        nodes.call().staged(Stage::adaptive()).majority().await.unwrap_err();
+        let each = nodes.configuration.each(|node| node.rpc(&RPC, String::new()).timeout(MS));
+        each.staged(Stage::after(100 * MS)).first().await.unwrap_err();
     }
 
-    nodes.set(1, Action::Reply(MS));
     nodes.set(2, Action::Reply(2 * MS));
 
-    assert_eq!(call(&nodes, Kind::After).await, Some(1));
+    assert_eq!(requests_to_nearest(&nodes, Kind::After).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_count_if_the_quorum_function_decides_on_them() {
+    let nodes = start().await;
+    nodes.set(1, Action::FailWith(Code::Unavailable));
+    let has_failed = |replies: &mut ReplySet<u64>| (!replies.failures().is_empty()).then_some(());
+    for _ in 0..STREAK {
+        nodes.call().staged(Stage::after(100 * MS).size(1)).quorum(has_failed).await.unwrap();
+    }
+
+    assert_eq!(requests_to_nearest(&nodes, Kind::After).await, 0);
+}
+
+/// Three errors rule out a majority, so the call fails without waiting for nodes 4 and 5.
+#[tokio::test(start_paused = true)]
+async fn errors_count_if_another_node_returns_an_application_error() {
+    let nodes = Nodes::measured(5).await;
+    nodes.set(1, Action::FailWith(Code::Internal));
+    nodes.set(2, Action::FailWith(Code::Internal));
+    nodes.set(3, Action::Fail(3 * MS));
+    for _ in 0..STREAK {
+        nodes.call().staged(Stage::after(100 * MS)).majority().await.unwrap_err();
+    }
+
+    assert_eq!(requests_to_nearest(&nodes, Kind::After).await, 0);
+}
+
+/// The impatient callers hear only node 1, so the other callers must count the errors of the other nodes.
+#[tokio::test(start_paused = true)]
+async fn outage_of_all_nodes_does_not_change_the_order() {
+    for kind in KINDS {
+        for has_dead_node in [false, true] {
+            let mut nodes = Nodes::measured(3).await;
+            nodes.cluster.faults(2).set_link(20 * MS, 1_000_000_000);
+            nodes.cluster.faults(3).set_link(20 * MS, 1_000_000_000);
+            (1..=3).for_each(|id| nodes.set(id, Action::FailWith(Code::Unavailable)));
+            if has_dead_node {
+                nodes.cluster.kill(3).await;
+            }
+            for _ in 0..STREAK {
+                call(&nodes, kind).await;
+                let _ = timeout(10 * MS, call(&nodes, kind)).await;
+                sleep(100 * MS).await;
+            }
+
+            nodes.set(1, Action::Reply(MS));
+            nodes.set(2, Action::Reply(2 * MS));
+
+            assert_eq!(call(&nodes, kind).await, Some(1), "{kind:?}, dead node: {has_dead_node}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
