@@ -78,7 +78,7 @@ impl Reader {
         self.has_call_ended = true;
     }
 
-    /// Tells a staged call or a failover that it has ended.
+    /// Tells a staged call that it has ended.
     #[inline(never)]
     fn record_end(&mut self) {
         if let Some(Schedule::Attempts(attempts)) = self.schedule.as_deref_mut()

@@ -1,4 +1,5 @@
-//! Decides which of a call's errors count towards their nodes' [streaks](crate::link::endpoint::error_streak).
+//! Decides which of a staged call's errors count towards their nodes'
+//! [streaks](crate::link::endpoint::error_streak).
 //!
 //! An error may be the request's fault, so it is held back until another node's answer shows that it is not, or
 //! until the call ends.

@@ -295,17 +295,52 @@ async fn outage_of_all_nodes_does_not_change_the_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn permanent_error_does_not_count_against_the_first_node_of_a_failover() {
+async fn failover_avoids_a_node_that_has_failed_the_failovers_that_began_there() {
     let nodes = start().await;
     let all = &nodes.configuration;
     nodes.set(1, Action::FailWith(Code::Internal));
-    for _ in 0..2 * STREAK {
+    for _ in 0..STREAK {
         all.nodes()[0].rpc(&RPC, String::new()).failover(all).await.unwrap_err();
     }
 
-    nodes.set(1, Action::Reply(MS));
+    assert_eq!(call(&nodes, Kind::Failover).await, Some(2));
+}
 
-    assert_eq!(call(&nodes, Kind::After).await, Some(1));
+/// A failover stops at `PERMISSION_DENIED`, so it depends on other calls to count that error.
+#[tokio::test(start_paused = true)]
+async fn failover_avoids_a_node_that_has_rejected_balanced_calls() {
+    let nodes = Nodes::measured(3).await;
+    nodes.set(1, Action::FailWith(Code::PermissionDenied));
+    nodes.clear_requests();
+    let reject_five_calls = async {
+        while nodes.peers[0].asked.lock().unwrap().len() < STREAK {
+            nodes.call().staged(Stage::balanced()).first().await.unwrap();
+        }
+    };
+    timeout(60 * SECOND, reject_five_calls).await.unwrap();
+
+    nodes.set(3, Action::FailWith(Code::Unavailable));
+
+    assert_eq!(call(&nodes, Kind::Failover).await, Some(2));
+}
+
+/// The failovers overlap, and are all still waiting for node 2.
+#[tokio::test(start_paused = true)]
+async fn errors_count_before_their_failovers_end() {
+    let nodes = start().await;
+    nodes.set(1, Action::FailWith(Code::Unavailable));
+    nodes.set(2, Action::Reply(500 * MS));
+    nodes.set(3, Action::FailWith(Code::Unavailable));
+    nodes.clear_requests();
+
+    let nodes = &nodes;
+    let staggered = (0..2 * STREAK as u32).map(|index| async move {
+        sleep(index * 10 * MS).await;
+        call(nodes, Kind::Failover).await
+    });
+    join_all(staggered).await;
+
+    assert_eq!(nodes.peers[0].asked.lock().unwrap().len(), STREAK);
 }
 
 #[tokio::test(start_paused = true)]
