@@ -54,7 +54,9 @@ def check(name: str, packages: list[Package], cargo_command: str) -> None:
 
     command = ["cargo", cargo_command, "--quiet", "--keep-going", "--target-dir", str(WORK / "target")]
     if subprocess.run(command, cwd=crate, check=False).returncode != 0:
-        raise SystemExit(f"a stated minimum version is too old, or lacks a feature: see the pins in {crate / 'Cargo.toml'}")
+        raise SystemExit(
+            f"a stated minimum version is too old, or lacks a feature: see the pins in {crate / 'Cargo.toml'}"
+        )
 
 
 def manifest(packages: list[Package]) -> str:
