@@ -14,7 +14,6 @@ mod scale;
 mod service;
 #[path = "../../../gorums-core/tests/codecs/round_trip/shapes.rs"]
 mod shapes;
-#[cfg(stable_openraft)]
 mod simulation;
 mod snapshots;
 #[cfg(stable_openraft)]

@@ -1,13 +1,15 @@
-//! Checks that a register backed by one group is linearizable under all host and link faults. `examples/raft`
-//! runs the equivalent test with openraft's alpha release.
+//! Checks that a register backed by one group is linearizable under all host and link faults.
 
+use std::cell::Cell;
 use std::error::Error;
+use std::rc::Rc;
 use std::time::Duration;
 
-use gorums::testing::sim::{self, Host, Model, Simulation, Workload, random, reached};
+use gorums::testing::sim::{self, Host, Model, Sim, Simulation, Workload, random, reached};
 use gorums::{Configuration, Next, NodeErrorKind, Server, ServerCall, Status};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, Config, ReadPolicy, SnapshotPolicy};
+use test_support::delay_replies;
 use tokio::time::sleep;
 
 use crate::cluster::{Groups, Replica, config};
@@ -35,10 +37,7 @@ fn check_register(simulation: Simulation) {
         methods.map(|method| format!("openraft.Raft.{method}")).into_iter().chain([INSTALLED.to_owned()]);
 
     simulation.must_reach(states).run(async |sim| {
-        for id in 1..=3 {
-            let store = Store::default();
-            sim.node(id, async move |host| node(host, store.clone()).await);
-        }
+        add_nodes(&sim);
         let workload = Workload::<OneCopy>::new().read(|_| None).write(Some).tolerates(1);
         sim.workload(workload, async |client| {
             let nodes = client.host().configuration().timeout(SECOND).connect_lazy()?;
@@ -48,7 +47,70 @@ fn check_register(simulation: Simulation) {
     });
 }
 
+/// A deposed leader must not mistake replies from before the election for a confirmation of a later read.
+/// Each client calls only one node, because a client that looks for the leader soon leaves the old one.
+#[test]
+fn reads_are_fresh_when_replies_arrive_after_an_election() {
+    Simulation::new().seeds(10).must_reach([DEPOSED]).run(async |sim| {
+        let hosts = add_nodes(&sim);
+        let history = sim.history::<OneCopy>();
+        let writes = Rc::new(Cell::new(0));
+        let last_writer = Rc::new(Cell::new(0));
+        let is_over = Rc::new(Cell::new(false));
+
+        for (index, is_writer) in (0..3).flat_map(|index| [(index, true), (index, false)]) {
+            let history = history.clone();
+            let writes = writes.clone();
+            let last_writer = last_writer.clone();
+            let is_over = is_over.clone();
+            let role = if is_writer { "writer" } else { "reader" };
+
+            sim.client(format!("{role}{}", index + 1), async move |host| {
+                // A writer waits until the old leader's lease has expired, so that its log stops growing. A reader
+                // gives up sooner, so that it starts a read after the new leader's first write.
+                let timeout = if is_writer { SECOND } else { 200 * MS };
+                let nodes = host.configuration().timeout(timeout).connect_lazy()?;
+                while !is_over.get() {
+                    let op = is_writer.then(|| writes.replace(writes.get() + 1));
+                    let invoked = history.invoke(op);
+                    match nodes.nodes()[index].execute(op).await {
+                        Ok(Some(value)) => {
+                            invoked.returned(value);
+                            if is_writer {
+                                last_writer.set(index);
+                            }
+                        }
+                        Ok(None) => invoked.failed("not the leader"),
+                        Err(error) => invoked.ambiguous(error),
+                    }
+                    sleep(Duration::from_millis(random(20..80))).await;
+                }
+                Ok(())
+            });
+        }
+
+        for _ in 0..3 {
+            sleep(1_500 * MS).await;
+            let leader = last_writer.get();
+            delay_replies(&sim, &hosts[leader], Duration::from_millis(random(1_000..2_500))).await;
+            if last_writer.get() != leader {
+                reached(DEPOSED);
+            }
+        }
+        is_over.set(true);
+    });
+}
+
 const INSTALLED: &str = "a snapshot was sent";
+const DEPOSED: &str = "a new leader wrote before the old one received its replies";
+
+fn add_nodes(sim: &Sim) -> Vec<Host> {
+    let add = |id| {
+        let store = Store::default();
+        sim.node(id, async move |host| node(host, store.clone()).await)
+    };
+    (1..=3_u32).map(add).collect()
+}
 
 async fn node(host: Host, store: Store) -> sim::Result {
     let connector = host.clone();

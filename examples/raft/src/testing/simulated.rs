@@ -5,7 +5,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use common::testing::{Disk, MS, MachineFaults, exit_if_disk_failed};
+use common::testing::{Disk, MS, MachineFaults, delay_replies, exit_if_disk_failed};
 use gorums::testing::sim::{Host, Nemesis, Result, Sim, chance, random, reached};
 use gorums::{ConfigurationBuilder, Server, ServerBuilder};
 use tokio::time::sleep;
@@ -22,6 +22,7 @@ const LONG_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// The nodes of a simulated cluster.
 #[derive(Debug)]
 pub struct Simulated {
+    sim: Sim,
     hosts: Vec<Host>,
     kept: Vec<Rc<Kept>>,
 }
@@ -55,7 +56,7 @@ impl Simulated {
                 exit_if_disk_failed(&host, program(Machine { host: host.clone(), kept: kept.clone() }).await)
             })
         });
-        Rc::new(Self { hosts: hosts.collect(), kept })
+        Rc::new(Self { sim: sim.clone(), hosts: hosts.collect(), kept })
     }
 
     /// Returns the nodes' hosts.
@@ -75,7 +76,15 @@ impl Simulated {
     /// leader. For a third of the seeds, most faults come in bursts.
     pub fn nemesis(self: &Rc<Self>, duration: Duration) -> Nemesis {
         let cluster = self.clone();
-        let nemesis = Nemesis::during(duration).aim(move || cluster.leader());
+        let sim = self.sim.clone();
+        let nemesis = Nemesis::during(duration).aim(move || cluster.leader()).custom(
+            "late replies",
+            async move |host, duration| {
+                // The second half lets the delayed messages drain.
+                delay_replies(&sim, &host, duration / 2).await;
+                sleep(duration / 2).await;
+            },
+        );
         if chance(1.0 / 3.0) { nemesis.mostly_bursts() } else { nemesis }
     }
 
@@ -89,17 +98,22 @@ impl Simulated {
         self.leader().filter(|_| chance(0.5)).unwrap_or(any)
     }
 
+    /// Waits until there is a confirmed leader, and returns its host.
+    pub async fn wait_for_leader(&self) -> Host {
+        loop {
+            match self.leader() {
+                Some(leader) => return leader,
+                None => sleep(50 * MS).await,
+            }
+        }
+    }
+
     /// Cuts the leader off from the other nodes, but not from clients, and returns it. The followers restart
     /// one at a time before the partition if `restarts_first` is set, and otherwise all together just after
     /// it.
     pub async fn isolate_leader_amid_restarts(&self, sim: &Sim, restarts_first: bool) -> Host {
         self.settled_victim().await;
-        let leader = loop {
-            match self.leader() {
-                Some(leader) => break leader,
-                None => sleep(50 * MS).await,
-            }
-        };
+        let leader = self.wait_for_leader().await;
 
         let followers = || self.hosts.iter().filter(|host| **host != leader);
         for host in followers().filter(|_| restarts_first) {

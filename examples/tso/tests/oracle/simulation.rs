@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::testing::{MS, SECOND, report};
+use common::testing::{MS, SECOND, delay_replies, report};
 use gorums::Configuration;
 use gorums::testing::sim::{self, Host, Model, Result, Sim, Simulation, Workload, elapsed, random};
 use raft::testing::{Machine, Simulated};
@@ -100,6 +100,29 @@ fn deposed_leader_grants_nothing_while_restarts_change_election_timeouts() {
             assert!(matches!(granted, Err(Error::NotServing { .. })), "two nodes are serving: {granted:?}");
         });
     }
+}
+
+#[test]
+fn deposed_leader_grants_nothing_when_replies_arrive_after_an_election() {
+    Simulation::new().realistic_disks().seeds(3).run(async |sim| {
+        let oracle = Oracle::start(&sim);
+        let leader = oracle.serving(None).await;
+        let old = oracle.nodes[leader.id().get() as usize - 1].borrow().clone().unwrap();
+
+        // The delay outlasts most elections, but not the leader's keepalive.
+        let delay = Duration::from_millis(random(1_100..1_400));
+        let last_reply = elapsed() + delay + 200 * MS;
+        let ask_old_leader = async {
+            oracle.serving(Some(&leader)).await;
+            while elapsed() < last_reply {
+                let old = old.clone();
+                let granted = leader.spawn(async move { old.grant(1) }).await.unwrap();
+                assert!(granted.is_err(), "two nodes are serving: {granted:?}");
+                sleep(2 * MS).await;
+            }
+        };
+        tokio::join!(delay_replies(&sim, &leader, delay), ask_old_leader);
+    });
 }
 
 #[test]
