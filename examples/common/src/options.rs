@@ -166,9 +166,7 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
             command = command.mut_subcommand(name, |_| subcommand);
         } else {
             let has_name = |arg: &Arg| arg.get_long() == Some(name);
-            // Hidden top-level flags are deprecated, and were never supported in files.
-            let is_allowed = |arg: &Arg| !(arg.is_hide_set() && command.has_subcommands());
-            let Some(arg) = command.get_arguments().find(|arg| has_name(arg) && is_allowed(arg)) else {
+            let Some(arg) = command.get_arguments().find(|arg| has_name(arg)) else {
                 let owner = command.get_subcommands().find(|command| command.get_arguments().any(has_name));
                 let advice = owner.map(|owner| format!(" here: move it under `[{}]`", owner.get_name()));
                 return Err(format!("unknown option `{name}`{}", advice.unwrap_or_default()));

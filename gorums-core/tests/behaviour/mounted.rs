@@ -209,10 +209,8 @@ async fn busy_handler_applies_backpressure_and_is_cancelled_on_disconnect() {
     assert_eq!(test.seen.cancelled.load(SeqCst), 1);
 }
 
-/// The response must not advertise a window. If it did, version 0.1.1 clients that serve callbacks would
-/// reserve 1 MiB, which is the entire window that tonic grants.
 #[tokio::test(start_paused = true)]
-async fn response_advertises_no_window_and_non_grpc_requests_are_rejected() {
+async fn response_lists_features_and_non_grpc_requests_are_rejected() {
     let mounted = Server::builder().mount().unwrap();
     let ask = async |method: &str, kind: &str| {
         let request =

@@ -1,7 +1,7 @@
-//! Tests the current client and server against the recorded traffic of every release, which is stored in
+//! Tests the current client and server against the recorded traffic of the last release, which is stored in
 //! `recorded/<release>/`.
 //!
-//! To add a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test --test releases --
+//! To record a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test --test releases --
 //! --ignored`.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "only tests use this")]
 
@@ -18,12 +18,12 @@ use crate::recording::Side;
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/recorded");
 
 #[tokio::test(start_paused = true)]
-async fn server_replies_match_every_release() {
+async fn server_replies_match_last_release() {
     replay_all(Side::Server).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_requests_match_every_release() {
+async fn client_requests_match_last_release() {
     replay_all(Side::Client).await;
 }
 

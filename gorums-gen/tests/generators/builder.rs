@@ -54,8 +54,7 @@ fn output_without_package_is_named_after_proto_file() {
     let project = Project::new(&[("store.proto", &store), ("used.proto", &imported)]);
 
     project.compile_files(configure(), &["store.proto"]).unwrap();
-    assert_eq!(project.outputs(), ["_.rs", "store.rs"]);
-    assert!(project.output("_.rs").ends_with("include!(\"store.rs\");\n"));
+    assert_eq!(project.outputs(), ["store.rs"]);
     assert!(project.output("store.rs").contains("struct Used"));
     assert!(project.output("store.rs").contains("struct User"));
 
@@ -64,14 +63,6 @@ fn output_without_package_is_named_after_proto_file() {
     let project = Project::new(&[("store.proto", &store), ("used.proto", &packaged)]);
     project.compile_files(configure(), &["store.proto"]).unwrap();
     assert_eq!(project.outputs(), ["_.rs", "store.rs"]);
-}
-
-#[test]
-fn legacy_file_name_does_not_overwrite_code_from_same_build() {
-    let project = Project::new(&[("a.proto", "message A {}"), ("b.proto", "message B {}")]);
-    project.compile_files(configure().config(prost_build::Config::new()), &["a.proto"]).unwrap();
-    project.compile_files(configure(), &["b.proto"]).unwrap();
-    assert!(project.output("_.rs").contains("struct A"));
 }
 
 /// A file with a gorums service and two plain gRPC services, all of which share one message.

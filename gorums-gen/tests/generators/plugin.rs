@@ -208,7 +208,7 @@ fn warns_about_reply_type_on_unicast() {
     let source = "syntax = \"proto3\"; import \"gorums.proto\"; message M {}
 service S { rpc A(M) returns (M) { option (gorums.unicast) = true; } }";
     let request = Request::new(&[("test.proto", source)], &["test.proto"], "");
-    assert_eq!(request.files().len(), 2, "expected test.rs and the _.rs that includes it");
+    assert_eq!(request.files().len(), 1);
     assert_eq!(
         plugin::run(&request.encode_to_vec()).warnings,
         ["test.proto:2:13: S.A: a unicast has no reply, so `M` is never sent; \

@@ -38,8 +38,8 @@ pub(crate) enum Failure {
     Listen { address: String, error: io::Error },
     #[error("cannot read from the terminal: {0}")]
     Prompt(#[from] rustyline::error::ReadlineError),
-    #[error("the {noun} at {address} did not start: {reason}")]
-    Spawn { noun: &'static str, address: String, reason: String },
+    #[error("the node at {address} did not start: {reason}")]
+    Spawn { address: String, reason: String },
     #[error("all nodes have exited")]
     NoneLeft,
 }

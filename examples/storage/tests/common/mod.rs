@@ -48,7 +48,7 @@ pub fn run(arguments: &[&str]) -> Run {
 
 /// Runs `commands` against the given servers.
 pub fn run_on(servers: &[&str], commands: &str) -> Run {
-    run(&["--connect", &servers.join(","), "-e", commands])
+    run(&["--nodes", &servers.join(","), "-e", commands])
 }
 
 /// Runs a script from stdin against four in-process servers.

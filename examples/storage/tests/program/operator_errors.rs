@@ -238,7 +238,7 @@ fn accepts_loosely_formatted_node_lists_and_tilde_paths() {
     assert!(home.path().join("data/storage.redb").exists());
 
     let _second = Server::start(&["--id", "2", "--nodes", &list]);
-    assert_eq!(run(&[&format!("--connect={list}"), "-t", "20s", "put", "--", "--nodes", "a b"]).out, "OK\n");
+    assert_eq!(run(&[&format!("--nodes={list}"), "-t", "20s", "put", "--", "--nodes", "a b"]).out, "OK\n");
 
     let scan = program().env("STORAGE_NODES", addresses.join(" ")).args(["scan", "-t", "20s"]).output();
     assert_eq!(Run::from(scan.unwrap()).out, "--nodes = a b\n");

@@ -67,7 +67,7 @@ fn client_keeps_working_when_servers_die() {
     let mut servers = Server::cluster(3);
     let addresses: Vec<_> = servers.iter().map(|server| server.address.clone()).collect();
 
-    let mut client = spawn_program(&["--connect", &addresses.join(",")]);
+    let mut client = spawn_program(&["--nodes", &addresses.join(",")]);
     let mut stdin = client.child.stdin.take().unwrap();
     let mut ask = |command: &str| {
         std::io::Write::write_all(&mut stdin, command.as_bytes()).unwrap();
@@ -108,7 +108,7 @@ fn calls_to_unresponsive_server_time_out() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
 
-    let run = run(&["--connect", &address, "--timeout", "200ms", "-e", "qc read k; rpc 1 read k"]);
+    let run = run(&["--nodes", &address, "--timeout", "200ms", "-e", "qc read k; rpc 1 read k"]);
 
     assert_eq!(run.code, Some(1));
     assert!(

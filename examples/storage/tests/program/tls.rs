@@ -12,7 +12,7 @@ fn issuer(name: &str) -> Certificates {
 }
 
 fn run_with_tls(addresses: &str, tls: &[String], commands: &str) -> Run {
-    let mut arguments = vec!["--connect", addresses, "--timeout", "20s", "-e", commands];
+    let mut arguments = vec!["--nodes", addresses, "--timeout", "20s", "-e", commands];
     arguments.extend(tls.iter().map(String::as_str));
     run(&arguments)
 }
