@@ -16,13 +16,13 @@ pub enum SetupError {
     /// A certificate or key file is unreadable or invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The gorums server cannot listen on its address.
+    /// The gorums server cannot start.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// The HTTP server cannot listen on its address.
+    /// An address cannot be bound.
     #[error("cannot listen on {address}: {error}")]
-    Http {
-        /// The value of `--http`.
+    Listen {
+        /// The address, as the user gave it.
         address: String,
         /// The error from binding the socket.
         error: io::Error,

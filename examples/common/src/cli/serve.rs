@@ -9,7 +9,7 @@ use crate::addresses::warn_of_hidden_loopback;
 use crate::cli::error::SetupError;
 use crate::diagnosis::Checks;
 use crate::http::{self, Pages};
-use crate::{Tls, descriptors, output, terminate};
+use crate::{Tls, descriptors, listener, output, terminate};
 
 /// Returns a server builder with the diagnosis service and a connection limit that fits the open file limit.
 pub fn server_builder(checks: &Checks) -> ServerBuilder {
@@ -48,15 +48,17 @@ impl Listeners {
             builder = tls.accept(builder)?;
         }
 
-        let server = builder.bind(addresses.listen.unwrap_or(addresses.advertised)).await?;
+        let cannot_listen = |address: &str, error| SetupError::Listen { address: address.to_owned(), error };
+        let address = addresses.listen.unwrap_or(addresses.advertised);
+        let listener = listener::bind(address).await.map_err(|error| cannot_listen(address, error))?;
+        let server = builder.with_listener(listener)?;
         if addresses.listen.is_none() {
             warn_of_hidden_loopback(addresses.advertised, server.local_addr());
         }
 
         let http = match addresses.http {
             Some(address) => {
-                let cannot_listen = |error| SetupError::Http { address: address.to_owned(), error };
-                Some(http::listen(address).await.map_err(cannot_listen)?)
+                Some(http::listen(address).await.map_err(|error| cannot_listen(address, error))?)
             }
             None => None,
         };

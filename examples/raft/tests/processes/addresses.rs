@@ -164,3 +164,18 @@ fn cluster_recovers_after_all_nodes_move() {
         assert!(output.out.contains(expected), "{command}: {output:?}");
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn node_listens_on_zone_that_is_an_interface_name() {
+    // Without IPv6, the bind fails after the name has been resolved, so the test compares two spellings.
+    let listens = |zone: &str| {
+        let data = ::common::Directory::new(None, "raft-zone");
+        let mut command = program();
+        command.args(["--nodes=1=127.0.0.1:1", "serve", "--id=1", "--until-stdin-closes"]);
+        command.arg(format!("--listen=[::1%{zone}]:0")).arg("--data").arg(data.path());
+        crate::cluster::run_command(&mut command).out.starts_with("listening on")
+    };
+
+    assert_eq!(listens("lo"), listens("1"));
+}
