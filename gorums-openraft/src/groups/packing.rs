@@ -37,11 +37,11 @@ pub struct Unsendable {
     reason: String,
 }
 
-/// Checks that a command can be sent to other nodes. Call it before `client_write` if your command's
-/// `Serialize` or `Deserialize` implementation can fail: once such a command is in the leader's log, it takes
-/// an election to drop it.
+/// Checks that a command can be sent to other nodes. It cannot if its `Serialize` or `Deserialize`
+/// implementation fails, or if followers would decode it as a different variant of an untagged enum.
 ///
-/// It also rejects a command that followers would decode as a different variant of an untagged enum.
+/// The leader never sends such a command before it is committed, but it takes an election to drop it from the
+/// log. Call this function before `client_write` to avoid that election.
 ///
 /// ```
 /// # #[cfg(unix)] {
@@ -52,12 +52,7 @@ pub struct Unsendable {
 /// # }
 /// ```
 pub fn check_command<D: Serialize + DeserializeOwned>(command: &D) -> Result<(), Unsendable> {
-    if Trial::ranked(command)?[0].difference.changes_type {
-        let reason =
-            "it deserializes as a different variant of an untagged enum; reorder the variants, or add a tag";
-        return Err(Unsendable { name: type_name::<D>(), reason: reason.to_owned() });
-    }
-    Ok(())
+    Trial::ranked(command)?[0].difference.check::<D>()
 }
 
 /// An encoded value.

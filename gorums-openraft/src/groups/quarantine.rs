@@ -1,4 +1,4 @@
-//! Lets a group recover from a log entry that cannot be encoded.
+//! Lets a group recover from a log entry that cannot be encoded, or that followers would misread.
 //!
 //! The network layer sees an entry only after it is in the leader's log, and an unsendable entry blocks all
 //! later commits. No other node has the entry, though, so the leader stops sending, and the others elect a
@@ -44,6 +44,11 @@ impl<C: RaftTypeConfig> Quarantine<C> {
         let pack = |entry: &C::Entry| {
             let (packed, difference) =
                 Packed::new(entry).map_err(|error| self.record(request, entry.log_id(), error))?;
+
+            // A committed entry is sent regardless, because no election can drop it.
+            if !is_committed(request, &entry.log_id()) {
+                difference.check::<C::D>().map_err(|error| self.record(request, entry.log_id(), error))?;
+            }
             if !difference.is_none() {
                 let cause =
                     "it does not round-trip through any encoding; check the serde attributes on its type";

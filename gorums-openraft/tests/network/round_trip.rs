@@ -3,9 +3,10 @@
 use gorums_openraft::check_command;
 use openraft::{EntryPayload, RaftLogReader};
 use serde::{Deserialize, Serialize};
-use test_support::seeds;
+use test_support::{SECOND, seeds};
+use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, member};
+use crate::cluster::{Cluster, config, member};
 use crate::command::{Command, SHAPE};
 use crate::shapes::{Sample, assert_none};
 use crate::store::Store;
@@ -41,6 +42,49 @@ async fn any_command_round_trips_or_is_rejected() {
         }
     }
     assert_none(violations);
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_that_would_change_its_variant_is_dropped() {
+    for command in commands_that_change_their_variant() {
+        let cluster = Cluster::new();
+        let replicas = cluster.group(0, 1, config()).await;
+        replicas[0].write("before").await;
+
+        let written = timeout(60 * SECOND, replicas[0].raft.client_write(command)).await.unwrap();
+        sleep(5 * SECOND).await;
+
+        assert!(written.is_err());
+        for replica in &replicas {
+            assert_eq!(replica.store.value(), "before");
+        }
+    }
+}
+
+/// A single voter commits a command without sending it, so its learners cannot be spared.
+#[tokio::test(start_paused = true)]
+async fn committed_command_reaches_learner_even_if_it_changes_its_variant() {
+    let cluster = Cluster::new();
+    let leader = cluster.replica(0, 1, Store::default()).await;
+    let learner = cluster.replica(0, 2, Store::default()).await;
+    leader.lead([(1, member(1))]).await;
+    leader.raft.add_learner(2, member(2), true).await.unwrap();
+
+    for command in commands_that_change_their_variant() {
+        let index = leader.raft.client_write(command).await.unwrap().log_id.index;
+        learner.applied(index).await;
+    }
+}
+
+fn commands_that_change_their_variant() -> Vec<Command> {
+    let commands = (0..1_000).map(|seed| Command(SHAPE.to_owned(), Some(Sample::draw(seed).sent)));
+    let changes_variant = |command: &Command| {
+        check_command(command).is_err_and(|error| error.to_string().contains("a different variant"))
+    };
+
+    let found: Vec<_> = commands.filter(changes_variant).take(5).collect();
+    assert_eq!(found.len(), 5);
+    found
 }
 
 #[test]

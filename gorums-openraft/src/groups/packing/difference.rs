@@ -1,16 +1,18 @@
 //! Measures how a decoded copy differs from the original value.
 
+use std::any::type_name;
 use std::collections::{HashMap, HashSet};
 
 use serde::Serialize;
 
+use super::Unsendable;
 use super::walk::{Form, Part, UNIT, walk};
 
 /// The difference between a value and its decoded copy. A smaller difference means a closer copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Difference {
     /// Whether any part changed its type, as when an untagged enum is decoded as a different variant.
-    pub(super) changes_type: bool,
+    changes_type: bool,
     /// The number of places in which the values differ.
     places: usize,
 }
@@ -50,6 +52,15 @@ impl Difference {
         };
 
         Self { changes_type: !paths(1).is_disjoint(&paths(-1)), places: balances.len() }
+    }
+
+    /// Fails if the copy of a `T` is too different to stand in for the original.
+    pub(crate) fn check<T>(self) -> Result<(), Unsendable> {
+        if self.changes_type {
+            let reason = "it deserializes as a different variant of an untagged enum; reorder the variants, or add a tag";
+            return Err(Unsendable { name: type_name::<T>(), reason: reason.to_owned() });
+        }
+        Ok(())
     }
 
     pub(crate) fn is_none(self) -> bool {
