@@ -8,17 +8,13 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
-#[cfg(not(stable_openraft))]
-use crate::pipeline::pipeline;
-#[cfg(stable_openraft)]
 use crate::probe::pipeline;
 use crate::transport::{Call, Lane, Transport};
-use crate::version::{AppendReply, StreamResult};
 
 /// The client that openraft obtains from a [`Network`](crate::Network) to call one peer.
 #[derive(Debug)]
@@ -55,7 +51,7 @@ impl<C: RaftTypeConfig, T: Transport<C>> RaftNetworkV2<C> for Client<C, T> {
         &mut self,
         request: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendReply<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         self.transport()?.append(request, self.append_call(&option)).await
     }
 
@@ -63,7 +59,7 @@ impl<C: RaftTypeConfig, T: Transport<C>> RaftNetworkV2<C> for Client<C, T> {
         &mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'_, Result<BoxStream<'_, Result<StreamResult<C>, RPCError<C>>>, RPCError<C>>>
+    ) -> BoxFuture<'_, Result<BoxStream<'_, Result<AppendResult<C>, RPCError<C>>>, RPCError<C>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {

@@ -9,8 +9,8 @@ mod quarantine;
 mod route;
 mod service;
 mod snapshot;
+mod stall;
 mod transport;
-#[cfg(stable_openraft)]
 mod vote;
 mod wire;
 
@@ -28,6 +28,7 @@ use self::quarantine::Quarantine;
 use self::route::Route;
 use self::service::{RaftService, Replica, Replicas};
 pub use self::snapshot::SnapshotData;
+use self::stall::StallTimeout;
 pub use self::transport::GroupTransport;
 pub use self::wire::GroupId;
 use crate::network::Network;
@@ -105,7 +106,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         raft: Raft<C, SM>,
         destination: <SM::SnapshotData as SnapshotData>::Destination,
     ) -> Option<Raft<C, SM>> {
-        let replica = Replica { raft, destination, changed: ChangedEntries::default() };
+        let replica = Replica {
+            raft,
+            destination,
+            changed: ChangedEntries::default(),
+            stall_timeout: StallTimeout::default(),
+        };
         self.replicas.insert(group, replica).map(|replica| replica.raft.clone())
     }
 

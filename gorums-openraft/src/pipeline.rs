@@ -9,11 +9,10 @@ use openraft::RaftTypeConfig;
 use openraft::base::BoxStream;
 use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::alias::LogIdOf;
 
 use crate::transport::{Call, Transport};
-use crate::version::{self, AppendEntriesResponse, StreamResult};
 
 const APPENDS_IN_FLIGHT: usize = 8;
 /// The maximum number of unacknowledged bytes. This bounds how much one group can queue ahead of other
@@ -23,13 +22,15 @@ const BYTES_IN_FLIGHT: usize = 2 << 20;
 /// default.
 const BYTES_PER_APPEND: usize = 1 << 20;
 
+pub(crate) const CONFLICT_BEFORE_FIRST_ENTRY: &str = "the peer reported a conflict before the first entry";
+
 /// Sends the appends from `input`. The returned stream ends after the first result that is not a full
 /// success.
 pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
     transport: &T,
     input: impl Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     call: Call,
-) -> BoxStream<'_, Result<StreamResult<C>, RPCError<C>>> {
+) -> BoxStream<'_, Result<AppendResult<C>, RPCError<C>>> {
     let mut input = input.flat_map(|request| stream::iter(split(request, transport))).fuse();
     let mut in_flight = FuturesOrdered::new();
     let mut bytes = 0;
@@ -52,8 +53,7 @@ pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
 
         match in_flight.poll_next_unpin(cx) {
             Poll::Ready(Some((sent, reply))) => {
-                let result =
-                    reply.and_then(|reply| version::checked(reply, |response| sent.result(response)));
+                let result = reply.and_then(|reply| sent.check(reply));
                 bytes -= sent.size;
                 has_ended = !matches!(&result, Ok(Ok(matching)) if *matching == sent.last);
                 Poll::Ready(Some(result))
@@ -96,13 +96,8 @@ fn split<C: RaftTypeConfig>(
     parts
 }
 
-/// Returns the log id up to which a peer's log matches once the peer accepts `request`.
-pub(crate) fn last_log_id<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> Option<LogIdOf<C>> {
-    request.entries.last().map(RaftEntry::log_id).or_else(|| request.prev_log_id.clone())
-}
-
 /// An append in flight.
-pub(crate) struct Sent<C: RaftTypeConfig> {
+struct Sent<C: RaftTypeConfig> {
     previous: Option<LogIdOf<C>>,
     last: Option<LogIdOf<C>>,
     size: usize,
@@ -111,34 +106,24 @@ pub(crate) struct Sent<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Sent<C> {
-    pub(crate) fn of(request: &AppendEntriesRequest<C>, size: usize, is_pipelined: bool) -> Self {
-        Self { previous: request.prev_log_id.clone(), last: last_log_id(request), size, is_pipelined }
+    fn of(request: &AppendEntriesRequest<C>, size: usize, is_pipelined: bool) -> Self {
+        Self { previous: request.prev_log_id.clone(), last: request.last_log_id(), size, is_pipelined }
     }
 
-    /// Checks that a response is consistent with this append, and returns how far the peer's log matches.
-    pub(crate) fn result(
-        &self,
-        response: AppendEntriesResponse<C>,
-    ) -> Result<StreamAppendResult<C>, RPCError<C>> {
-        let error = |reason| Err(NetworkError::from_string(reason).into());
-        match response {
-            AppendEntriesResponse::Success => Ok(Ok(self.last.clone())),
-            AppendEntriesResponse::PartialSuccess(last) if self.previous <= last && last <= self.last => {
-                Ok(Ok(last))
-            }
-            AppendEntriesResponse::PartialSuccess(_) => {
-                error("the peer acknowledged entries that were not sent")
+    /// Checks that a reply is consistent with this append, and returns it unchanged.
+    fn check(&self, reply: AppendResult<C>) -> Result<AppendResult<C>, RPCError<C>> {
+        let reason = match &reply {
+            Ok(matching) if *matching < self.previous || *matching > self.last => {
+                "the peer acknowledged entries that were not sent"
             }
             // Do not report the conflict: openraft would conclude that the peer lost acknowledged entries,
             // and panic. If it really did lose them, the retry will reveal that.
-            AppendEntriesResponse::Conflict if self.is_pipelined => {
-                error("an append may have overtaken the previous one")
+            Err(AppendError::Conflict { .. }) if self.is_pipelined => {
+                "an append may have overtaken the previous one"
             }
-            AppendEntriesResponse::Conflict => match self.previous.clone() {
-                Some(previous) => Ok(Err(StreamAppendError::Conflict(previous))),
-                None => error("the peer reported a conflict before the first entry"),
-            },
-            AppendEntriesResponse::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
-        }
+            Err(AppendError::Conflict { .. }) if self.previous.is_none() => CONFLICT_BEFORE_FIRST_ENTRY,
+            _ => return Ok(reply),
+        };
+        Err(NetworkError::from_string(reason).into())
     }
 }

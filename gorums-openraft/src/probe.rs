@@ -1,6 +1,6 @@
 //! Checks that a peer's log matches before sending it a large batch of entries.
 //!
-//! Stable openraft initially assumes that a peer has all entries from earlier terms, and sends it a full
+//! openraft initially assumes that a peer has all entries from earlier terms, and sends it a full
 //! batch. A new member rejects that batch, which must then be sent again. An empty append gets the same
 //! rejection, and costs only one round trip.
 

@@ -6,12 +6,10 @@ use gorums::{CallOptions, ErrorClass, NodeError, NodeErrorKind};
 use openraft::RaftTypeConfig;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
-
-use crate::version::AppendReply;
 
 /// Sends openraft's messages to one peer through your own gorums service.
 ///
@@ -37,13 +35,11 @@ pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
 
     /// Sends entries, or a heartbeat. Start the call before you await anything else, so that appends keep
     /// their order.
-    ///
-    /// The reply has the type that `Raft::append_entries` returns.
     fn append(
         &self,
         request: AppendEntriesRequest<C>,
         call: Call,
-    ) -> impl Future<Output = Result<AppendReply<C>, RPCError<C>>> + Send;
+    ) -> impl Future<Output = Result<AppendResult<C>, RPCError<C>>> + Send;
 
     /// Requests a vote.
     fn vote(
@@ -67,7 +63,8 @@ pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
     ) -> impl Future<Output = Result<TransferLeaderResponse<C>, RPCError<C>>> + Send;
 
     /// Sends a snapshot, and waits until the peer has installed it or reported a higher vote. The timeout in
-    /// `call` is sized for one chunk, not the whole snapshot.
+    /// `call` is sized for one chunk, not the whole snapshot. Return an error if the transfer stalls, because
+    /// openraft does not time it out.
     fn snapshot(
         &self,
         vote: VoteOf<C>,

@@ -39,13 +39,13 @@ pub(crate) fn file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
     options.read(true).write(true).create(true).truncate(false);
 
     let file = options.open(path).map_err(|error| DatabaseError::Storage(error.into()))?;
-    Ok(Checked::new(FileBackend::new(file)?))
+    Ok(Checked::new(FileBackend::new(file)))
 }
 
 /// Like [`file()`], but opens an existing file without write access.
 pub(crate) fn read_only_file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
     let file = File::open(path).map_err(|error| DatabaseError::Storage(error.into()))?;
-    Ok(Checked::new(ReadOnly(FileBackend::new(file)?)))
+    Ok(Checked::new(ReadOnly(FileBackend::new(file))))
 }
 
 /// Opens or creates a database on a custom storage backend.
@@ -75,7 +75,7 @@ pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> 
         return Ok(());
     }
     if len < PAGE_BYTES as u64 {
-        return disk.set_len(0);
+        return Ok(disk.set_len(0)?);
     }
     if len % PAGE_BYTES as u64 != 0 || is_zero(0, PAGE_BYTES)? {
         return Ok(());
@@ -86,7 +86,7 @@ pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> 
             return Ok(());
         }
     }
-    disk.set_len(0)
+    Ok(disk.set_len(0)?)
 }
 
 /// Checks that there is enough free space for a node, and syncs the directory so that new files survive a

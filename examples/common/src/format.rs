@@ -241,7 +241,7 @@ impl Unchecked {
 
         if self.monitor.is_low() {
             tracing::info!("the disk is nearly full: compacting a {} file", format.name);
-            self.database.compact().map_err(redb::Error::from)?;
+            self.database.compact(redb::CompactionMode::Balanced).map_err(redb::Error::from)?;
         }
         Ok(self.database)
     }

@@ -1,8 +1,6 @@
 //! How the cluster id is stored in the log and in the state machine.
 //!
-//! The id is stored under a reserved key with a compare-and-swap, so the first assignment wins. Nodes running
-//! older releases apply that write, keep it in their snapshots, and find the id once they are upgraded. They
-//! would have dropped a new kind of entry.
+//! The id is stored under a reserved key with a compare-and-swap, so the first assignment wins.
 
 use bytes::Bytes;
 use gorums::ClusterId;
@@ -22,8 +20,8 @@ pub(crate) fn decode(value: &[u8]) -> Option<ClusterId> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Assignment {
     pub(crate) id: ClusterId,
-    /// Whether the assignment increments the revision, like any other write. Older releases always increment
-    /// the revision, so if this is false, nodes that run them must receive a snapshot instead of the entry.
+    /// Whether the assignment increments the revision, like any other write. New assignments never do, but
+    /// stored logs contain ones that do.
     pub(crate) takes_revision: bool,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftVote;
 
@@ -123,32 +123,33 @@ impl TryFrom<proto::AppendRequest> for AppendEntriesRequest<Types> {
     }
 }
 
-impl From<AppendEntriesResponse<Types>> for proto::AppendReply {
-    fn from(response: AppendEntriesResponse<Types>) -> Self {
-        use append_reply::Result::{Conflict, Higher, Partial, Success};
-        let appended = |last: Option<LogId>| proto::Appended { last: to_proto(last.as_ref()) };
-        let result = match response {
-            AppendEntriesResponse::Success => Success(appended(None)),
-            AppendEntriesResponse::PartialSuccess(last) => Partial(appended(last)),
-            AppendEntriesResponse::Conflict => Conflict(proto::Conflict {}),
-            AppendEntriesResponse::HigherVote(vote) => Higher((&vote).into()),
-        };
-        Self { result: Some(result), free_bytes: None, election_timeout_ms: None }
+/// Converts the result of an append that ends at `last`. The conflict hint is dropped.
+pub(crate) fn append_reply(result: &AppendResult<Types>, last: Option<LogId>) -> append_reply::Result {
+    use append_reply::Result::{Conflict, Higher, Partial, Success};
+    match result {
+        Ok(matching) if *matching == last => Success(proto::Appended { last: None }),
+        Ok(matching) => Partial(proto::Appended { last: to_proto(matching.as_ref()) }),
+        Err(AppendError::Conflict { log_id: _, hint: _ }) => Conflict(proto::Conflict {}),
+        Err(AppendError::HigherVote(vote)) => Higher(vote.into()),
     }
 }
 
-impl TryFrom<proto::AppendReply> for AppendEntriesResponse<Types> {
-    type Error = Malformed;
-
-    fn try_from(reply: proto::AppendReply) -> Result<Self, Malformed> {
-        use append_reply::Result::{Conflict, Higher, Partial, Success};
-        Ok(match required(reply.result, "append result")? {
-            Success(_) => Self::Success,
-            Partial(appended) => Self::PartialSuccess(appended.last.map(Into::into)),
-            Conflict(_) => Self::Conflict,
-            Higher(vote) => Self::HigherVote(vote.into()),
-        })
-    }
+/// Converts the reply to an append that follows `previous` and ends at `last`.
+pub(crate) fn append_result(
+    reply: Option<append_reply::Result>,
+    previous: Option<LogId>,
+    last: Option<LogId>,
+) -> Result<AppendResult<Types>, Malformed> {
+    use append_reply::Result::{Conflict, Higher, Partial, Success};
+    Ok(match required(reply, "append result")? {
+        Success(_) => Ok(last),
+        Partial(appended) => Ok(appended.last.map(Into::into)),
+        Conflict(_) => {
+            let log_id = required(previous, "conflict (no entry precedes the append)")?;
+            Err(AppendError::Conflict { log_id, hint: None })
+        }
+        Higher(vote) => Err(AppendError::HigherVote(vote.into())),
+    })
 }
 
 /// Builds a vote request, or a pre-vote request if `trial` is set.
@@ -156,20 +157,25 @@ pub(crate) fn vote_request(request: &VoteRequest<Types>, trial: bool) -> proto::
     proto::VoteRequest {
         candidate: Some((&request.vote).into()),
         last: to_proto(request.last_log_id.as_ref()),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
         trial,
     }
 }
 
-impl TryFrom<proto::VoteRequest> for VoteRequest<Types> {
-    type Error = Malformed;
+/// Converts a vote request for a voter whose current vote is `own`.
+///
+/// A term has at most one leader, so a transfer to a candidate in the next term comes from the leader that
+/// this voter follows. Any other transfer may be a delayed one, and must not override that leader's lease.
+pub(crate) fn received_vote_request(
+    request: proto::VoteRequest,
+    own: Vote,
+) -> Result<VoteRequest<Types>, Malformed> {
+    let candidate: Vote = required(request.candidate, "candidate")?.into();
+    let is_next_term = own.leader_id.term.checked_add(1) == Some(candidate.leader_id.term);
 
-    fn try_from(request: proto::VoteRequest) -> Result<Self, Malformed> {
-        let candidate = required(request.candidate, "candidate")?.into();
-        let mut vote = Self::new(candidate, request.last.map(Into::into));
-        vote.leadership_transfer = request.transfer;
-        Ok(vote)
-    }
+    let mut received = VoteRequest::new(candidate, request.last.map(Into::into));
+    received.leadership_transfer_from = (request.transfer && is_next_term).then_some(own);
+    Ok(received)
 }
 
 impl From<VoteResponse<Types>> for proto::VoteReply {

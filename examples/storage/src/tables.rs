@@ -89,7 +89,8 @@ pub(crate) fn has_begun(transaction: &ReadTransaction) -> Result<bool> {
 
 /// Returns the number stored under `name`, or 0 if it was never set.
 pub(crate) fn number(transaction: &ReadTransaction, name: &str) -> Result<u64> {
-    let number = transaction.open_table(NUMBERS)?.get(name)?;
+    let numbers = transaction.open_table(NUMBERS)?;
+    let number = numbers.get(name)?;
     Ok(number.map_or(0, |number| number.value()))
 }
 
@@ -118,7 +119,8 @@ pub(crate) fn count_change(transaction: &WriteTransaction) -> Result<()> {
 
 /// Returns the message stored under `name`, if any.
 pub(crate) fn message<M: Message + Default>(transaction: &ReadTransaction, name: &str) -> Result<Option<M>> {
-    let bytes = transaction.open_table(MESSAGES)?.get(name.as_bytes())?;
+    let messages = transaction.open_table(MESSAGES)?;
+    let bytes = messages.get(name.as_bytes())?;
     let message = bytes.map(|bytes| M::decode(bytes.value())).transpose();
     message.map_err(|error| redb::Error::Corrupted(format!("{name}: {error}")))
 }
@@ -170,7 +172,7 @@ pub(crate) fn visit(
         return Ok(false);
     }
 
-    for row in transaction.open_table(ENTRIES)?.range::<&[u8]>((Bound::Included(&*range.start), end))? {
+    for row in transaction.open_table(ENTRIES)?.range((Bound::Included(&*range.start), end))? {
         let (key, row) = row?;
         let (generation, number, writer, value) = row.value();
         let value = value.map(|inline| Value::new(transaction, key.value(), inline)).transpose()?;

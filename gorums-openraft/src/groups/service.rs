@@ -17,13 +17,13 @@ use openraft::storage::{RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::type_config::alias::VoteOf;
 use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{Raft, RaftTypeConfig};
+use tokio::sync::Notify;
 
 use super::changed::ChangedEntries;
 use super::snapshot::SnapshotData;
-use super::wire::{GroupId, PackedAppend, RaftMethods, Recipient, SnapshotPart};
-use crate::pipeline::last_log_id;
+use super::stall::StallTimeout;
+use super::wire::{AppendReply, GroupId, PackedAppend, RaftMethods, Recipient, SnapshotPart};
 use crate::turn::in_turn;
-use crate::version::{self, AppendEntriesResponse};
 
 pub(super) struct RaftService<R>(pub(super) Arc<R>);
 
@@ -57,17 +57,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
 
         methods.two_way(RaftMethods::<C>::VOTE, replicas, |replicas, ctx, (to, request)| async move {
             let replica = replicas.find(&to)?;
-            #[cfg(stable_openraft)]
             let request = request.for_voter(&replica.raft);
             answer(&ctx, &to, replica.raft.vote(request)).await
         });
         methods.two_way(RaftMethods::<C>::PRE_VOTE, replicas, |replicas, ctx, (to, request)| async move {
             let replica = replicas.find(&to)?;
-            #[cfg(stable_openraft)]
             let request = request.for_voter(&replica.raft);
             answer(&ctx, &to, replica.raft.pre_vote(request)).await
         });
-        #[cfg(stable_openraft)]
         methods.two_way(
             RaftMethods::<C>::TRANSFER_VOTE,
             replicas,
@@ -95,6 +92,41 @@ pub(super) struct Replica<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotDat
     pub(super) raft: Raft<C, SM>,
     pub(super) destination: <SM::SnapshotData as SnapshotData>::Destination,
     pub(super) changed: ChangedEntries,
+    pub(super) stall_timeout: StallTimeout,
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Replica<C, SM> {
+    /// Receives the chunks that follow a snapshot's header.
+    async fn receive_snapshot(
+        &self,
+        group: GroupId,
+        parts: Requests<SnapshotPart<C>>,
+    ) -> Result<SM::SnapshotData, Status> {
+        let progress = Notify::new();
+        let chunks = parts.into_stream().inspect(|_| progress.notify_one()).map(|part| match part {
+            Ok(SnapshotPart::Chunk(chunk)) => Ok(chunk.0),
+            Ok(_) => Err(io::Error::other("the stream contains a second header")),
+            Err(status) => Err(io::Error::other(status)),
+        });
+
+        let receiving = SM::SnapshotData::from_chunks(&self.destination, chunks);
+        let configured = self.raft.config().install_snapshot_timeout();
+        let received = self.stall_timeout.watch(configured, &progress, receiving).await.map_err(|limit| {
+            let message = format!(
+                "a snapshot of group {group} made no progress for {limit:?}: check the leader's \
+                 `into_chunks`, the link, and the follower's `from_chunks`"
+            );
+            tracing::warn!("{message}");
+            Status::deadline_exceeded(message)
+        })?;
+
+        received.map_err(|error| {
+            // Preserve the status code, which tells the sender whether a chunk was too long.
+            let code =
+                error.get_ref().and_then(|cause| cause.downcast_ref()).map_or(Code::Internal, Status::code);
+            Status::new(code, format!("could not receive a snapshot of group {group}: {error}"))
+        })
+    }
 }
 
 pub(super) struct Replicas<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>>(
@@ -144,7 +176,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         ctx: &ServerContext,
         to: &Recipient<C>,
         packed: PackedAppend<C>,
-    ) -> Result<AppendEntriesResponse<C>, Status> {
+    ) -> Result<AppendReply<C>, Status> {
         let request = packed.unpack(to.group, &self.find(to)?.changed).map_err(undecodable)?;
         self.append(ctx, to, request).await
     }
@@ -154,7 +186,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         ctx: &ServerContext,
         to: &Recipient<C>,
         request: AppendEntriesRequest<C>,
-    ) -> Result<AppendEntriesResponse<C>, Status> {
+    ) -> Result<AppendReply<C>, Status> {
         if !is_well_formed(&request) {
             let group = to.group;
             return Err(Status::invalid_argument(format!(
@@ -163,9 +195,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
             )));
         }
 
-        let last = last_log_id(&request);
+        let last = request.last_log_id();
         let reply = answer(ctx, to, in_turn(ctx, self.find(to)?.raft.append_entries(request))).await?;
-        Ok(version::to_wire(reply, last.as_ref()))
+        Ok(AppendReply::new(reply, last.as_ref()))
     }
 
     async fn install(
@@ -195,18 +227,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
             return Ok(local_vote);
         }
 
-        let chunks = parts.into_stream().map(|part| match part {
-            Ok(SnapshotPart::Chunk(chunk)) => Ok(chunk.0),
-            Ok(_) => Err(io::Error::other("the stream contains a second header")),
-            Err(status) => Err(io::Error::other(status)),
-        });
-        let data = SM::SnapshotData::from_chunks(&replica.destination, chunks).await.map_err(|error| {
-            // Preserve the status code, which tells the sender whether a chunk was too long.
-            let code =
-                error.get_ref().and_then(|cause| cause.downcast_ref()).map_or(Code::Internal, Status::code);
-            Status::new(code, format!("could not receive a snapshot of group {}: {error}", to.group))
-        })?;
-
+        let data = replica.receive_snapshot(to.group, parts).await?;
         let snapshot = Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot: data };
         Ok(answer(ctx, &to, replica.raft.install_full_snapshot(vote, snapshot)).await?.vote)
     }

@@ -25,7 +25,7 @@ pub trait SnapshotData: Send + Sized + 'static {
     ///
     /// # Cancel safety
     ///
-    /// The future is dropped if the server shuts down.
+    /// The future is dropped if the server shuts down, or if it takes no chunk for a minute.
     fn from_chunks(
         destination: &Self::Destination,
         chunks: impl Stream<Item = io::Result<Bytes>> + Send,

@@ -10,8 +10,8 @@ use gorums::{Code, Method, NodeError, NodeTarget};
 use openraft::RaftTypeConfig;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
@@ -20,9 +20,8 @@ use super::quarantine::Quarantine;
 use super::route::Route;
 use super::snapshot::SnapshotData;
 use super::wire::{Chunk, GroupId, RaftMethods, Recipient, SnapshotPart};
-use super::{append, packing};
+use super::{append, packing, vote};
 use crate::transport::{Call, Transport, rpc_error};
-use crate::version::AppendReply;
 
 /// Chunks are large enough to make the per-message overhead negligible, but small enough not to starve other
 /// lanes.
@@ -73,23 +72,20 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
         &self,
         request: AppendEntriesRequest<C>,
         call: Call,
-    ) -> Result<AppendReply<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let packed = self.quarantine.pack(&request)?;
-        #[cfg(stable_openraft)]
-        let sent = crate::pipeline::Sent::of(&request, 0, false);
-        let response = append::send(&*self.route.connection()?, &self.to, request, packed, call).await?;
-        #[cfg(stable_openraft)]
-        let response = sent.result(response)?.map_err(Into::into);
-        Ok(response)
+        let previous = request.prev_log_id.clone();
+        let last = request.last_log_id();
+
+        let reply = append::send(&*self.route.connection()?, &self.to, request, packed, call).await?;
+        Ok(reply.into_result(previous, last)?)
     }
 
     async fn vote(&self, request: VoteRequest<C>, call: Call) -> Result<VoteResponse<C>, RPCError<C>> {
         self.quarantine.check_vote(&request)?;
 
-        #[cfg(stable_openraft)]
         if let Some(result) =
-            super::vote::send_with_consent(&self.route.connection()?.node, &self.to, &request, call.options())
-                .await
+            vote::send_with_consent(&self.route.connection()?.node, &self.to, &request, call.options()).await
         {
             return result.map_err(|error| rpc_error(&error));
         }
@@ -126,12 +122,17 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
         let parts = stream::once(ready(Ok::<_, std::io::Error>(header))).chain(chunks);
 
         let upload = NodeTarget::upload(&connection.node, RaftMethods::<C>::SNAPSHOT, parts);
-        // Use no timeout, because none suits every snapshot size, and a retry would start over. Keepalive
-        // detects a dead peer.
+        // Use no timeout, because none suits every snapshot size. Keepalive detects a dead peer, and the
+        // peer fails a transfer that stalls.
         match upload.order_key(call.lane.order_key()).no_timeout().await {
             Ok(vote) => Ok(SnapshotResponse::new(vote)),
             Err(error) if is_too_long(&error) => Err(shorten(&connection, size, &error)),
-            Err(error) => Err(rpc_error(&error)),
+            Err(error) => {
+                if append::has_code(&error, Code::DeadlineExceeded) {
+                    tracing::warn!("sending the snapshot again: {error}");
+                }
+                Err(rpc_error(&error))
+            }
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Keeps stable openraft's vote requests wire-compatible with the alpha release.
+//! The wire formats of a vote request.
 //!
-//! During a leadership transfer, the candidate may override the old leader's lease. The alpha signals this
-//! with a flag, and stable openraft with the old leader's vote. That vote is sent through a separate method,
-//! and peers that lack the method get the flag instead.
+//! During a leadership transfer, the candidate may override the old leader's lease. openraft signals this
+//! with the old leader's vote, which is sent through a separate method. Peers that run gorums-openraft 0.1.10
+//! lack that method, and get a flag instead.
 
 use gorums::{CallOptions, Code, NodeError, NodeTarget};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::append::has_code;
 use super::wire::{RaftMethods, Recipient};
 
-/// A copy of the `VoteRequest` type from openraft's alpha release.
+/// A vote request that only says whether it belongs to a leadership transfer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) struct FlaggedVoteRequest<C: RaftTypeConfig> {
@@ -49,7 +49,7 @@ impl<C: RaftTypeConfig> FlaggedVoteRequest<C> {
 }
 
 /// Sends a vote request that carries the old leader's consent. Returns `None` if this is not a leadership
-/// transfer, or if the peer runs the alpha release.
+/// transfer, or if the peer lacks the method.
 pub(super) async fn send_with_consent<C: RaftTypeConfig>(
     node: &gorums::Node,
     to: &Recipient<C>,

@@ -2,17 +2,16 @@
 //! limits, and the link speed.
 
 use futures_util::future::join_all;
-use gorums::Server;
-use gorums::testing::Network;
+use futures_util::{StreamExt, stream};
+use gorums::testing::Traffic;
 use openraft::Config;
 use openraft::RaftNetworkFactory;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{Cluster, Groups, Replica, config, member, pattern};
+use crate::cluster::{Cluster, config, member, pattern};
 use crate::command::UNSENDABLE;
 use crate::pipeline::append;
-use crate::releases::serve_as_release;
 use crate::store::Store;
 use crate::{MS, SECOND};
 
@@ -184,30 +183,24 @@ async fn stalled_append_times_out() {
     assert!((3 * SECOND..4 * SECOND).contains(&begun.elapsed()), "{:?}", begun.elapsed());
 }
 
+/// The streams must time out on their own. openraft never drops a stream to a silent peer, and sends
+/// no further heartbeat until the previous one has ended.
 #[tokio::test(start_paused = true)]
-async fn node_on_old_release_replicates_until_an_entry_needs_the_new_format() {
-    let network = Network::new();
-    let connector = network.clone();
-    let new = Groups::with_connections(|node| node.addr.clone(), move |b| b.connector(connector.clone()));
-    let old = Groups::new(|node| node.addr.clone());
-    let (_, relay) = serve_as_release(&network, 2, &old);
+async fn streams_to_silent_peer_time_out() {
+    let cluster = Cluster::new();
+    let _peer = cluster.replica(7, 2, Store::default()).await;
+    let mut network = cluster.groups(1).network(7).append_timeout(2 * SECOND);
+    let option = RPCOption::new(SECOND);
+    let mut heartbeats = network.new_heartbeat_client(2, &member(2)).await;
+    let log = network.new_client(2, &member(2)).await;
 
-    let leader = Replica::start(&new, 0, 1, config(), Store::default()).await;
-    let learner = Replica::start(&old, 0, 2, config(), Store::default()).await;
+    _ = heartbeats.append_entries(append(0, 0), option.clone()).await.unwrap();
+    cluster.link(1, 2).set_both(Traffic::Delay(600 * SECOND));
 
-    leader.lead([(1, member(1))]).await;
-    leader.raft.add_learner(2, member(2), true).await.unwrap();
-    learner.applied(leader.write("plain").await).await;
-
-    let index = leader.write(json(1)).await;
-    sleep(5 * SECOND).await;
-    assert_eq!(learner.store.value(), "plain");
-
-    // Upgrade the node by replacing the relay with the full service.
-    relay.abort().await;
-    tokio::spawn(
-        Server::builder().add_service(old.service()).serve_with_incoming(network.listen(member(2).addr)),
-    );
-    learner.applied(index).await;
-    assert_eq!(learner.store.value(), json(1));
+    for (mut client, limit) in [(heartbeats, option.soft_ttl()), (log, 2 * SECOND)] {
+        let begun = Instant::now();
+        let results = client.stream_append(stream::iter([append(0, 0)]), option.clone()).await.unwrap();
+        assert!(matches!(results.collect::<Vec<_>>().await[..], [Err(_)]));
+        assert!((limit..limit + 10 * MS).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    }
 }

@@ -16,8 +16,8 @@ mod service;
 mod shapes;
 mod simulation;
 mod snapshots;
-#[cfg(stable_openraft)]
-mod stable;
+mod stalls;
 mod store;
+mod transfers;
 
 use test_support::{MS, SECOND};

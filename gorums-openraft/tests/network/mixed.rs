@@ -1,5 +1,4 @@
-//! Nodes that use openraft's alpha and stable releases can form one group. A single binary cannot link both
-//! versions, so each node runs in its own process.
+//! Nodes of the last release and of this one can form one group. Each node runs in its own process.
 
 use std::env;
 use std::io::{self, Read};
@@ -15,7 +14,6 @@ use crate::store::Store;
 /// The environment variable that passes a node's id to its process.
 const NODE: &str = "GORUMS_OPENRAFT_NODE";
 
-#[cfg(stable_openraft)]
 mod driver {
     use std::io::{BufRead, BufReader};
     use std::path::Path;
@@ -26,15 +24,16 @@ mod driver {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs these tests built against the alpha: run `.ci/openraft-stable`"]
-    async fn both_kinds_of_node_form_one_group() {
-        let alpha =
-            env::var_os("GORUMS_ALPHA_TESTS").expect("GORUMS_ALPHA_TESTS must name the test binary").into();
-        let stable = env::current_exe().unwrap();
+    #[ignore = "needs these tests as built by the last release: run `.ci/upgrades`"]
+    async fn nodes_of_both_releases_form_one_group() {
+        let old = env::var_os("GORUMS_RELEASE_NETWORK_TESTS")
+            .expect("the variable must name the test binary")
+            .into();
+        let new = env::current_exe().unwrap();
 
         // Node 1 is the only node on its version, so all its votes and acknowledgements come from the other
         // version.
-        for programs in [[&alpha, &stable, &stable], [&stable, &alpha, &alpha]] {
+        for programs in [[&old, &new, &new], [&new, &old, &old]] {
             let (mut processes, addresses): (Vec<_>, Vec<_>) =
                 (1..).zip(programs).map(|(id, program)| spawn(id, program)).unzip();
             let nodes = Configuration::builder()

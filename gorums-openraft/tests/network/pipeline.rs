@@ -8,17 +8,13 @@ use openraft::entry::RaftEntry;
 use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-#[cfg(not(stable_openraft))]
-use openraft::raft::{AppendEntriesResponse, AppendEntriesResponse as AppendReply, StreamAppendError};
 use openraft::{BasicNode, RaftNetworkFactory};
 use tokio::time::{sleep, timeout};
 
-use self::AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
-#[cfg(stable_openraft)]
-use crate::stable::{AppendEntriesResponse, AppendReply, StreamAppendError};
+use self::Scripted::{Conflict, HigherVote, PartialSuccess, Success};
 use crate::store::{Entry, LogId, Snapshot, Types, Vote};
 use crate::{MS, SECOND};
 
@@ -38,10 +34,32 @@ pub(crate) fn append(previous: u64, last: u64) -> AppendEntriesRequest<Types> {
     }
 }
 
+/// A reply that does not depend on the append that it answers.
+#[derive(Clone)]
+enum Scripted {
+    Success,
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl Scripted {
+    fn to(&self, request: &AppendEntriesRequest<Types>) -> AppendResult<Types> {
+        match *self {
+            Success => Ok(request.last_log_id()),
+            PartialSuccess(matching) => Ok(matching),
+            Conflict => {
+                Err(AppendError::Conflict { log_id: request.prev_log_id.unwrap_or(log_id(0)), hint: None })
+            }
+            HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        }
+    }
+}
+
 /// A transport that returns its scripted replies in order, and then stops replying.
 #[derive(Clone, Default)]
 struct Script {
-    replies: Vec<AppendEntriesResponse<Types>>,
+    replies: Vec<Scripted>,
     entry_size: usize,
     sent: Arc<Mutex<Vec<SentAppend>>>,
 }
@@ -67,12 +85,10 @@ impl Script {
 
         let mut results = Vec::new();
         while let Ok(Some(result)) = timeout(SECOND, replies.next()).await {
-            #[cfg(stable_openraft)]
-            let result = result.map(|result| result.map_err(StreamAppendError::from));
             results.push(match result {
                 Ok(Ok(matching)) => format!("has {}", matching.unwrap().index),
-                Ok(Err(StreamAppendError::Conflict(id))) => format!("lacks {}", id.index),
-                Ok(Err(StreamAppendError::HigherVote(_))) => "deposed".to_owned(),
+                Ok(Err(AppendError::Conflict { log_id, .. })) => format!("lacks {}", log_id.index),
+                Ok(Err(AppendError::HigherVote(_))) => "deposed".to_owned(),
                 Err(_) => "retry".to_owned(),
             });
         }
@@ -87,7 +103,7 @@ impl Transport<Types> for Script {
         self.entry_size
     }
 
-    async fn append(&self, request: AppendEntriesRequest<Types>, call: Call) -> Reply<AppendReply<Types>> {
+    async fn append(&self, request: AppendEntriesRequest<Types>, call: Call) -> Reply<AppendResult<Types>> {
         let number = self.sent.lock().unwrap().len();
         self.sent.lock().unwrap().push(SentAppend {
             previous_index: request.prev_log_id.map_or(0, |id| id.index),
@@ -98,10 +114,7 @@ impl Transport<Types> for Script {
         // Later replies arrive first.
         sleep(100 * MS / (number as u32 + 1)).await;
         match self.replies.get(number) {
-            #[cfg(stable_openraft)]
             Some(reply) => Ok(reply.to(&request)),
-            #[cfg(not(stable_openraft))]
-            Some(reply) => Ok(reply.clone()),
             None => std::future::pending().await,
         }
     }
@@ -151,14 +164,13 @@ async fn results_arrive_in_order_and_stop_at_first_failure() {
 
 #[tokio::test(start_paused = true)]
 async fn sending_to_silent_peer_stops_after_two_mebibytes_of_batches() {
-    // With stable openraft, the peer first answers an empty probe, and then goes silent.
-    let probes = usize::from(cfg!(stable_openraft));
-    let script = Script { entry_size: 400 << 10, replies: vec![Success; probes], ..Script::default() };
+    // The peer first answers an empty probe, and then goes silent.
+    let script = Script { entry_size: 400 << 10, replies: vec![Success], ..Script::default() };
     assert_eq!(script.results(vec![append(0, 100)]).await, [""; 0]);
 
     let sent: Vec<_> =
         script.sent.lock().unwrap().iter().map(|sent| (sent.previous_index, sent.entry_count)).collect();
-    assert_eq!(sent, [vec![(0, 0); probes], vec![(0, 2), (2, 2), (4, 2)]].concat());
+    assert_eq!(sent, [(0, 0), (0, 2), (2, 2), (4, 2)]);
 }
 
 #[tokio::test(start_paused = true)]

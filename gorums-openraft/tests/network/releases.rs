@@ -1,7 +1,7 @@
-//! Checks that the current client and server exchange the same bytes as every past release did, according to
-//! the recordings in `tests/releases`.
+//! Checks that the current client and server exchange the same bytes as the last release did, according to
+//! the recording in `tests/releases`.
 //!
-//! To add a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test record -- --ignored`.
+//! To record a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test record -- --ignored`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -11,11 +11,9 @@ use std::sync::{Arc, Mutex};
 use futures_util::{TryStreamExt, stream};
 use gorums::codegen::postcard;
 use gorums::testing::Network;
-use gorums::{
-    CallType, Configuration, Method, Methods, Node, NodeTarget, Server, ServerHandle, Service, UploadMethod,
-};
+use gorums::{CallType, Configuration, Method, Methods, Node, NodeTarget, Server, Service, UploadMethod};
 use openraft::network::{RPCOption, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 use openraft::{EntryPayload, Membership, RaftNetworkFactory, SnapshotMeta, StoredMembership};
 use serde::de::{SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
@@ -24,14 +22,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::SECOND;
 use crate::cluster::{Groups, Replica, config, member};
 use crate::pipeline::log_id;
-#[cfg(stable_openraft)]
-use crate::stable::Outcome;
 use crate::store::{Entry, Snapshot, Store, Vote};
 
-const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../gorums-openraft/tests/releases");
+const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases");
 
 #[tokio::test(start_paused = true)]
-async fn wire_format_matches_every_release() {
+async fn wire_format_matches_last_release() {
     let files: Vec<_> = fs::read_dir(RECORDED).unwrap().map(|file| file.unwrap().path()).collect();
     assert!(!files.is_empty());
     for file in files {
@@ -52,7 +48,7 @@ async fn record() {
 async fn conversation() -> String {
     let network = Network::new();
     let serving = Groups::new(|node| node.addr.clone());
-    let (transcript, _) = serve_as_release(&network, 2, &serving);
+    let transcript = serve_as_release(&network, 2, &serving);
     let replica = Replica::start(&serving, 7, 2, config(), Store::default()).await;
     let calling = Groups::with_connections(|node| node.addr.clone(), move |b| b.connector(network.clone()));
     let mut client = calling.network(7).new_client(2, &member(2)).await;
@@ -74,10 +70,11 @@ async fn conversation() -> String {
     ];
     let entries = (0..).zip(payloads).map(|(index, payload)| Entry { log_id: log_id(index), payload });
 
-    assert!(client.append_entries(append(None, entries.collect()), option()).await.unwrap().is_success());
+    assert!(client.append_entries(append(None, entries.collect()), option()).await.unwrap().is_ok());
     replica.applied(2).await;
     assert_eq!(replica.store.value(), "grüße");
-    assert!(client.append_entries(append(Some(log_id(8)), vec![]), option()).await.unwrap().is_conflict());
+    let rejected = client.append_entries(append(Some(log_id(8)), vec![]), option()).await.unwrap();
+    assert!(matches!(rejected, Err(AppendError::Conflict { .. })));
 
     let last_membership = StoredMembership::new(Some(log_id(0)), members);
     let meta = SnapshotMeta { last_log_id: Some(log_id(300)), last_membership };
@@ -93,18 +90,14 @@ async fn conversation() -> String {
     assert!(client.pre_vote(vote(300), option()).await.unwrap().vote_granted);
     assert!(!client.vote(vote(5), option()).await.unwrap().vote_granted);
     assert!(client.vote(vote(300), option()).await.unwrap().vote_granted);
-    assert!(!client.append_entries(append(None, vec![]), option()).await.unwrap().is_success());
+    assert!(client.append_entries(append(None, vec![]), option()).await.unwrap().is_err());
 
     std::mem::take(&mut transcript.lock().unwrap())
 }
 
-/// Serves `groups` at the address of member `id` through a relay that has only the methods of release 0.1.2.
-/// Returns the relay's message transcript and server handle.
-pub(crate) fn serve_as_release(
-    network: &Network,
-    id: u64,
-    groups: &Groups,
-) -> (Arc<Mutex<String>>, ServerHandle) {
+/// Serves `groups` at the address of member `id` through a relay that has only the recorded methods. Returns
+/// the relay's message transcript.
+pub(crate) fn serve_as_release(network: &Network, id: u64, groups: &Groups) -> Arc<Mutex<String>> {
     let inner = format!("inner{id}:1");
     tokio::spawn(Server::builder().add_service(groups.service()).serve_with_incoming(network.listen(&inner)));
 
@@ -112,10 +105,8 @@ pub(crate) fn serve_as_release(
     let transcript = Arc::<Mutex<String>>::default();
     let relay = Relay { node: backend.nodes()[0].clone(), transcript: transcript.clone() };
 
-    let server = Server::builder().add_service(relay).with_incoming(network.listen(member(id).addr));
-    let handle = server.handle();
-    tokio::spawn(server.serve());
-    (transcript, handle)
+    tokio::spawn(Server::builder().add_service(relay).serve_with_incoming(network.listen(member(id).addr)));
+    transcript
 }
 
 static RPCS: [Method<Raw, Raw>; 4] = [

@@ -54,7 +54,7 @@ fn checksum(block: &[u8]) -> u64 {
 }
 
 impl<B: StorageBackend> StorageBackend for Checked<B> {
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.disk.read(offset, out)?;
         let found: Vec<_> = blocks(offset, out).filter(|(_, sum)| *sum != 0).collect();
 
@@ -68,14 +68,15 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     format!("disk corruption in the {BLOCK}-byte block at offset {place}"),
-                ));
+                )
+                .into());
             }
             sums[number] = sum;
         }
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let written: Vec<_> = blocks(offset, data).collect();
         self.disk.write(offset, data)?;
 
@@ -89,20 +90,20 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.sums().truncate(len as usize / BLOCK);
         self.disk.set_len(len)
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.disk.len()
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.disk.sync_data()
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.disk.close()
     }
 
@@ -149,7 +150,7 @@ mod tests {
         // Corrupt one block by writing directly to the disk. Only reads that include this block should fail.
         other.write(2 * BLOCK as u64 + 7, &[2]).unwrap();
         read(BLOCK, BLOCK).unwrap();
-        let error = read(BLOCK, 2 * BLOCK).unwrap_err();
+        let error = io::Error::from(read(BLOCK, 2 * BLOCK).unwrap_err());
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
 
         checked.write(2 * BLOCK as u64, &[3; 10]).unwrap();

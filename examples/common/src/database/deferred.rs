@@ -65,7 +65,7 @@ impl Deferred {
                 // An in-memory backend rejects writes beyond its end.
                 self.disk.set_len(header.len() as u64)?;
                 self.disk.write(0, header)?;
-                self.disk.sync_data()
+                Ok(self.disk.sync_data()?)
             }
             _ => Ok(()),
         }
@@ -125,14 +125,14 @@ fn len_after(changes: &[Change], stored: u64) -> u64 {
 }
 
 impl StorageBackend for Deferred {
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if let Some(changes) = &*self.changes() {
-            return self.read_through(changes, offset, out);
+            return Ok(self.read_through(changes, offset, out)?);
         }
         self.disk.read(offset, out)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if self.defer(|| Change::Write(offset, data.to_vec())) {
             Ok(())
         } else {
@@ -140,7 +140,7 @@ impl StorageBackend for Deferred {
         }
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         if self.defer(|| Change::SetLen(len)) {
             Ok(())
         } else {
@@ -148,15 +148,15 @@ impl StorageBackend for Deferred {
         }
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(len_after(self.changes().as_deref().unwrap_or_default(), self.disk.len()?))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         if self.defer(|| Change::Sync) { Ok(()) } else { self.activity.during_sync(|| self.disk.sync_data()) }
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.disk.close()
     }
 

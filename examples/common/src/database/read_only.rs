@@ -12,27 +12,27 @@ use redb::{BackendError, StorageBackend};
 pub(super) struct ReadOnly(pub(super) FileBackend);
 
 impl StorageBackend for ReadOnly {
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.read(offset, out)
     }
 
-    fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
-        Err(io::ErrorKind::PermissionDenied.into())
+    fn write(&self, _: u64, _: &[u8]) -> Result<(), BackendError> {
+        Err(io::Error::from(io::ErrorKind::PermissionDenied).into())
     }
 
-    fn set_len(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::PermissionDenied.into())
+    fn set_len(&self, _: u64) -> Result<(), BackendError> {
+        Err(io::Error::from(io::ErrorKind::PermissionDenied).into())
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.0.close()
     }
 

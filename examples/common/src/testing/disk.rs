@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use gorums::testing::sim::{File, Host};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 /// A simulated disk that outlives the node that uses it.
 #[derive(Clone, Debug, Default)]
@@ -94,24 +94,24 @@ pub struct DiskBackend {
 }
 
 impl StorageBackend for DiskBackend {
-    fn len(&self) -> Result<u64, io::Error> {
-        self.file.size()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.file.size()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
-        self.file.read_at(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.file.read_at(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> Result<(), io::Error> {
-        self.file.set_len(len)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.file.set_len(len)?)
     }
 
-    fn sync_data(&self) -> Result<(), io::Error> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let is_held = |state: &mut State| state.held && self.file.size().is_ok();
         let mut state =
             self.disk.changed.wait_while(self.disk.state(), is_held).unwrap_or_else(PoisonError::into_inner);
         if state.last_sync == Some(state.syncs) {
-            return Err(io::Error::other("simulated power failure"));
+            return Err(io::Error::other("simulated power failure").into());
         }
 
         self.file.sync_blocking()?;
@@ -119,8 +119,8 @@ impl StorageBackend for DiskBackend {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
-        self.file.write_at(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.file.write_at(offset, data)?)
     }
 }
 

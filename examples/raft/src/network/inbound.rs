@@ -9,7 +9,7 @@ use gorums::{ServerContext, Status};
 use gorums_openraft::in_turn;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +27,7 @@ use crate::storage::{Flaw, Raft, Snapshot, SnapshotData, Stage};
 use crate::types::{LogId, SnapshotMeta, Types, Vote, term_of};
 
 /// The free space that a follower reports when its files are missing. Reporting a full disk makes the leader
-/// reject new values, whichever release it runs.
+/// reject new values.
 pub(crate) const FILES_ARE_GONE: u64 = 0;
 
 /// The error message for a node that is staying out of elections after a restart.
@@ -157,10 +157,10 @@ impl Peer for PeerService {
         self.contact.record_caller((&request.vote).into());
         self.contact.record_commit(&request, ctx.metadata());
 
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        let response = in_turn(ctx, self.raft.append_entries(request)).await;
-        let response = response.map_err(|error| stopped(&error))?;
-        if matches!(response, AppendEntriesResponse::Success) {
+        let last = request.last_log_id();
+        let result = in_turn(ctx, self.raft.append_entries(request)).await;
+        let result = result.map_err(|error| stopped(&error))?;
+        if result == Ok(last) {
             self.peers.acknowledgements.record_own(last);
             self.contact.record(ctx.metadata());
         }
@@ -170,7 +170,11 @@ impl Peer for PeerService {
             Err(_) => Some(FILES_ARE_GONE),
         };
         let election_timeout_ms = Some(self.election_timeout.as_millis() as u64);
-        Ok(AppendReply { free_bytes, election_timeout_ms, ..response.into() })
+        Ok(AppendReply {
+            result: Some(convert::append_reply(&result, last)),
+            free_bytes,
+            election_timeout_ms,
+        })
     }
 
     async fn request_vote(&self, ctx: &ServerContext, request: VoteRequest) -> Result<VoteReply, Status> {
@@ -193,7 +197,8 @@ impl Peer for PeerService {
         self.check_candidate(request.last.map(Into::into))?;
 
         let trial = request.trial;
-        let request = request.try_into().map_err(malformed)?;
+        let own = self.raft.metrics().borrow_watched().vote;
+        let request = convert::received_vote_request(request, own).map_err(malformed)?;
         let response = if trial { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         response.map(Into::into).map_err(|error| stopped(&error))
     }

@@ -48,10 +48,10 @@ impl Promises {
         }
     }
 
-    /// Records a follower's reply to an append that was `sent` in `term`. Releases up to 0.1.6 report no
-    /// `timeout`, and are assumed to use the leader's.
-    pub(super) fn record(&self, follower: Id, term: u64, sent: Instant, timeout: Option<Duration>) {
-        let length = timeout.map_or(self.election_timeout, |timeout| timeout.min(self.election_timeout));
+    /// Records a follower's reply to an append that was `sent` in `term`. `timeout` is the follower's election
+    /// timeout.
+    pub(super) fn record(&self, follower: Id, term: u64, sent: Instant, timeout: Duration) {
+        let length = timeout.min(self.election_timeout);
 
         let mut table = self.table();
         if term > table.term {
@@ -68,6 +68,12 @@ impl Promises {
             let due = sent + interval;
             self.renewal.send_modify(|next| *next = Some(next.map_or(due, |next| next.min(due))));
         }
+    }
+
+    /// Returns whether `follower` has made a promise in `term`, even one that has expired.
+    pub(super) fn has_promised(&self, follower: Id, term: u64) -> bool {
+        let table = self.table();
+        table.term == term && table.expiries.contains_key(&follower)
     }
 
     /// Returns the time until which the promises made in `term` rule out another leader, or `None` if no
@@ -133,7 +139,7 @@ mod tests {
         let promises = promises();
         let sent = Instant::now();
         for id in 2..=5 {
-            promises.record(id, 1, sent, Some(id * 100 * MS));
+            promises.record(id, 1, sent, id * 100 * MS);
         }
 
         for (configs, expected) in [
@@ -153,14 +159,12 @@ mod tests {
     }
 
     #[test]
-    fn follower_timeout_defaults_to_leader_timeout_and_cannot_exceed_it() {
-        for reported in [None, Some(Duration::MAX)] {
-            let promises = promises();
-            let sent = Instant::now();
+    fn promise_cannot_exceed_leader_timeout() {
+        let promises = promises();
+        let sent = Instant::now();
 
-            promises.record(2, 1, sent, reported);
-            assert_eq!(promises.expiry(1, &[[1, 2].into()]), Some(sent + SECOND));
-        }
+        promises.record(2, 1, sent, Duration::MAX);
+        assert_eq!(promises.expiry(1, &[[1, 2].into()]), Some(sent + SECOND));
     }
 
     #[test]
@@ -169,11 +173,11 @@ mod tests {
         let sent = Instant::now();
         let configs = [[1, 2, 3].into()];
 
-        promises.record(2, 1, sent, None);
+        promises.record(2, 1, sent, SECOND);
         assert_eq!(promises.expiry(3, &configs), None);
 
-        promises.record(3, 3, sent, Some(300 * MS));
-        promises.record(2, 1, sent, None);
+        promises.record(3, 3, sent, 300 * MS);
+        promises.record(2, 1, sent, SECOND);
         assert_eq!(promises.expiry(3, &configs), Some(sent + 300 * MS));
     }
 }

@@ -104,7 +104,7 @@ impl Node {
         let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
         let latest = metrics.membership_config;
         latest.log_id() == metrics.committed_membership_config.log_id()
-            && latest.membership().learner_ids().any(|id| id == self.id())
+            && latest.membership().non_write_voter_ids().any(|id| id == self.id())
     }
 
     /// Transfers leadership, and picks a new successor whenever the current one disconnects. Returns when no

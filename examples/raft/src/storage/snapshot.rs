@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use redb::{
-    Database, ReadTransaction, ReadableTableMetadata, TableDefinition, TableError, TableHandle,
-    WriteTransaction,
+    Database, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, TableError,
+    TableHandle, WriteTransaction,
 };
 use tokio::sync::Notify;
 
@@ -78,7 +78,7 @@ impl View {
         while let Some((table, _)) = TABLES.get(position.table) {
             let rows = self.transaction.open_table(*table).map_err(io::Error::other)?;
             let after = position.key.as_deref().map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
-            let range = rows.range::<&[u8]>((after, std::ops::Bound::Unbounded)).map_err(io::Error::other)?;
+            let range = rows.range((after, std::ops::Bound::Unbounded)).map_err(io::Error::other)?;
 
             for row in range {
                 let (key, value) = row.map_err(io::Error::other)?;
@@ -354,7 +354,7 @@ mod tests {
         let read = database.begin_read().unwrap();
         let rows = read.open_table(STORE).unwrap();
         let keys: Vec<_> =
-            rows.range::<&[u8]>(..).unwrap().map(|row| row.unwrap().0.value().to_vec()).collect();
+            rows.range(..).unwrap().map(|row| row.unwrap().0.value().to_vec()).collect();
         assert_eq!(keys, [b"x".to_vec(), b"y".to_vec()]);
         assert_eq!(state_tables::meta(&read).unwrap().last_log_id, meta.last_log_id);
 

@@ -124,7 +124,8 @@ pub(crate) fn origin(read: &redb::ReadTransaction) -> io::Result<Origin> {
 /// Reads the value of `key` in `table`.
 pub(crate) fn row(database: &Database, table: Rows, key: &[u8]) -> io::Result<Option<Bytes>> {
     let read = database.begin_read().map_err(io::Error::other)?;
-    let value = read.open_table(table).map_err(io::Error::other)?.get(key).map_err(io::Error::other)?;
+    let table = read.open_table(table).map_err(io::Error::other)?;
+    let value = table.get(key).map_err(io::Error::other)?;
     Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
 }
 

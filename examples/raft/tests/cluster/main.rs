@@ -24,4 +24,5 @@ mod releases;
 mod restored;
 mod silent_peer;
 mod store;
+mod too_old;
 mod wiped;

@@ -5,7 +5,7 @@
 //! an empty value, and the bytes are split into page-sized pieces.
 
 use bytes::Bytes;
-use redb::{ReadTransaction, TableDefinition, WriteTransaction};
+use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
 use super::Result;
 
