@@ -74,14 +74,9 @@ groups:
       - record: instance:gorums_certificate:remaining_seconds
         expr: |
           (storage_certificate_expiry_timestamp_seconds or raft_certificate_expiry_timestamp_seconds) - time()
-      # Peers accept an expired CA, which the `chain` metrics leave out. Release 0.1.8 lacks them, but its
-      # `certificate` metrics leave out the CA too.
+      # Peers accept an expired CA, which the `chain` metrics leave out.
       - record: instance:gorums_certificate:rejected
-        expr: |
-          (
-            storage_chain_expiry_timestamp_seconds or raft_chain_expiry_timestamp_seconds
-            or storage_certificate_expiry_timestamp_seconds or raft_certificate_expiry_timestamp_seconds
-          ) <= time()
+        expr: (storage_chain_expiry_timestamp_seconds or raft_chain_expiry_timestamp_seconds) <= time()
       - record: instance:gorums_tls_files:rejected
         expr: (storage_tls_files_rejected or raft_tls_files_rejected) == 1
 
@@ -103,20 +98,13 @@ groups:
           )
 
       # Targets are a poor count of the members, because service discovery drops deleted pods and lists
-      # spare ones. They are used only if the servers do not report a count. A target that is not ready
-      # despite a working disk is then taken for a spare.
+      # spare ones. They are used only if the servers do not report a count.
       - record: job:gorums_servers:working_fraction
         expr: |
           count by (job) (up and on (job) job:gorums_servers:seen unless on (job, instance) instance:gorums:impaired)
           / (
             max by (job) (instance:gorums:voters unless on (job, instance) instance:gorums:impaired)
-            or count by (job) (
-              up unless on (job, instance) (
-                (storage_ready or raft_ready) == 0
-                unless (storage_disk_hung or raft_disk_hung) == 1
-                unless (storage_disk_missing or raft_disk_missing) == 1
-              )
-            )
+            or count by (job) (up)
           )
 
       # Change the fraction if your service does not need a majority of its servers.

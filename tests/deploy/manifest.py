@@ -10,8 +10,8 @@ from support import DEPLOY, guide_block
 class Manifest:
     """The resources in a manifest, by kind."""
 
-    def __init__(self, directory: Path = DEPLOY) -> None:
-        items = yaml.safe_load_all((directory / "kubernetes.yaml").read_text())
+    def __init__(self) -> None:
+        items = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
         self.resources: dict[str, Any] = {item["kind"]: item for item in items}
         self.stateful_set = self.resources["StatefulSet"]["spec"]
         self.pod = self.stateful_set["template"]["spec"]

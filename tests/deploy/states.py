@@ -23,8 +23,7 @@ class Node:
     method: str = "app.Write"
     free_bytes: int = 1 << 30
     certificate_days: int = 90
-    # `None` for a 0.1.8 node, which reports only its certificate.
-    ca_days: int | None = 900
+    ca_days: int = 900
     has_rejected_files: bool = False
 
 
@@ -63,11 +62,8 @@ def server_series(own: int, nodes: list[Node]) -> Iterator[tuple[str, str, str]]
     yield "gorums_server_requests_total", 'method="app.Read",code="Ok"', counter(100)
     yield "gorums_server_requests_total", f'method="{node.method}",code="{node.code}"', counter(1)
     yield "storage_disk_free_bytes", "", gauge(node.free_bytes)
-    earliest_days = node.certificate_days
-    if node.ca_days is not None:
-        earliest_days = min(earliest_days, node.ca_days)
-        yield "storage_chain_expiry_timestamp_seconds", "", gauge(node.certificate_days * DAY)
-    yield "storage_certificate_expiry_timestamp_seconds", "", gauge(earliest_days * DAY)
+    yield "storage_chain_expiry_timestamp_seconds", "", gauge(node.certificate_days * DAY)
+    yield "storage_certificate_expiry_timestamp_seconds", "", gauge(min(node.certificate_days, node.ca_days) * DAY)
     yield "storage_tls_files_rejected", "", gauge(int(node.has_rejected_files))
     for number, peer in enumerate(nodes):
         yield from link_series(number, number == own or can_reach(node, peer))

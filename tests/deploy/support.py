@@ -12,8 +12,6 @@ from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 DEPLOY = REPOSITORY / "deploy"
-# Unchanged copies of the files in `deploy`.
-LAST_RELEASE = REPOSITORY / "tests/deploy/releases/0.1.7"
 STORAGE = Path(os.environ["STORAGE"]).resolve()
 # A shell command that puts the programs on the path.
 EXPORT_PATH = f"export PATH={shlex.quote(str(STORAGE.parent))}:$PATH"

@@ -13,7 +13,7 @@ import pytest
 from manifest import Manifest
 from network import Network
 from pods import Pods
-from support import LAST_RELEASE, Spawn, guide_line, run, wait_for
+from support import Spawn, guide_line, run, wait_for
 from writer import Writer
 
 Namespaces = Callable[[str], Pods]
@@ -203,9 +203,9 @@ def test_the_guide_backs_up_the_last_survivor_and_restores_it(pods: Pods, namesp
     assert (pods.directory / "storage.backup").read_bytes() == (pods.directory / "survivor.backup").read_bytes()
 
 
-def test_the_guide_upgrades_a_cluster_of_the_last_release(namespaces: Namespaces) -> None:
+def test_the_guide_changes_the_names_of_the_nodes(namespaces: Namespaces) -> None:
     pods = namespaces("production")
-    pods.manifest = Manifest(LAST_RELEASE)
+    pods.manifest.edit_nodes(".$(NAMESPACE).svc", "")
     pods.start_all()
     with Writer(pods.ips["storage-0"]) as writer:
         writer.wait_for_writes()

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from control_plane import ControlPlane
 from manifest import Manifest
-from support import DEPLOY, LAST_RELEASE, Spawn, guide_block, wait_for
+from support import DEPLOY, Spawn, guide_block, wait_for
 
 MANIFEST = DEPLOY / "kubernetes.yaml"
 PODS = {"storage-0", "storage-1", "storage-2"}
@@ -38,27 +38,8 @@ def test_the_manifests_pass_strict_validation(cluster: ControlPlane, tmp_path: P
             cluster.kubectl(*apply, broken)
 
 
-def test_an_upgrade_keeps_the_volumes_and_the_old_config(cluster: ControlPlane) -> None:
-    deploy(cluster, LAST_RELEASE / "kubernetes.yaml")
-    claims = cluster.uids("persistentvolumeclaims")
-    old_config = cluster.items("configmaps")["storage"]
-
-    cluster.kubectl("apply", "--filename", MANIFEST)
-    cluster.kubectl("delete", "pods", "--all")
-    wait_for(lambda: cluster.items("pods").keys(), PODS)
-
-    for name, pod in cluster.items("pods").items():
-        volumes = {volume["name"]: volume for volume in pod["spec"]["volumes"]}
-        assert volumes["data"]["persistentVolumeClaim"]["claimName"] == f"data-{name}"
-        assert volumes["config"]["configMap"]["name"] == "storage-ids"
-    assert cluster.uids("persistentvolumeclaims") == claims
-
-    # Pods that have not been updated yet still read it, and so does a rollback.
-    assert cluster.items("configmaps")["storage"] == old_config
-
-
 def test_the_guide_replaces_the_pod_and_the_volume_of_a_dead_machine(cluster: ControlPlane, tmp_path: Path) -> None:
-    deploy(cluster, MANIFEST)
+    deploy(cluster)
     schedule(cluster, "storage-1", "worker-2")
     dead = {"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}
     cluster.kubectl("patch", "node", "worker-2", "--subresource=status", "--patch", json.dumps(dead))
@@ -86,7 +67,7 @@ def test_the_guide_replaces_the_pod_and_the_volume_of_a_dead_machine(cluster: Co
 
 
 def test_the_guide_keeps_the_last_survivors_volume_in_a_copy_of_its_pod(cluster: ControlPlane) -> None:
-    deploy(cluster, MANIFEST)
+    deploy(cluster)
     schedule(cluster, "storage-0", "worker-1")
     survivor = cluster.items("pods")["storage-0"]["spec"]
     claims = cluster.uids("persistentvolumeclaims")
@@ -114,8 +95,8 @@ def test_the_guide_keeps_the_last_survivors_volume_in_a_copy_of_its_pod(cluster:
         assert container[field] == original[field]
 
 
-def deploy(cluster: ControlPlane, manifest: Path) -> None:
-    cluster.kubectl("apply", "--filename", manifest)
+def deploy(cluster: ControlPlane) -> None:
+    cluster.kubectl("apply", "--filename", MANIFEST)
     wait_for(lambda: cluster.items("pods").keys(), PODS)
 
 

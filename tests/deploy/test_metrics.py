@@ -41,7 +41,6 @@ STATES = {
     "all full": ([FULL] * 3, None, "ServiceDown", "DiskFull"),
     "all expiring": ([EXPIRING] * 3, None, "", "CertificateExpiring"),
     "all expired": ([EXPIRED] * 3, None, "ServiceDown", "CertificateExpiring"),
-    "all expired on 0.1.8": ([Node(certificate_days=0, ca_days=None)] * 3, None, "ServiceDown", "CertificateExpiring"),
     "CA expired": ([Node(ca_days=0)] * 3, None, "", "CertificateExpiring"),
     "renewal rejected": ([Node(has_rejected_files=True)] * 3, None, "", "TlsFilesRejected"),
     "missing keys": ([Node(code="NotFound")] * 3, INCOMPLETE, "", ""),

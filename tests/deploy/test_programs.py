@@ -102,22 +102,6 @@ def test_each_state_has_the_right_severity(program: str, tmp_path: Path) -> None
     run_promtool(tmp_path, tests, f"{INTERVAL_SECONDS}s")
 
 
-@pytest.mark.parametrize("program", PROGRAMS)
-def test_nodes_without_a_member_count_page_only_for_outages(program: str, tmp_path: Path) -> None:
-    """Nodes of release 0.1.8 do not export the count."""
-    states = ["one replaced", "one hung", "two down beside spares", "two hung", "one down, one full", "never forms"]
-    tests = []
-    for state in states:
-        timeline, severity, _ = STATES[state]
-        series = input_series(program, timeline)
-        series = [entry for entry in series if not entry["series"].startswith(("storage_members", "raft_voters"))]
-
-        paged = f'last_over_time(ALERTS{{alertstate="firing", severity="critical"}}[1h]) # {state}\n'
-        tests.append(promtool_test(series, timeline, {paged: severity == "critical"}))
-
-    run_promtool(tmp_path, tests, f"{INTERVAL_SECONDS}s")
-
-
 def test_alerts_resolve_two_minutes_after_a_crash_loop(tmp_path: Path) -> None:
     timeline = flapping(OK, DOWN, DOWN) + lasting(135, OK, OK, OK)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from certificates import NEW_CA, new_node_certificate
 from image import LIMITS
-from support import DEPLOY, LAST_RELEASE, STORAGE, guide_block, run, wait_for
+from support import DEPLOY, STORAGE, guide_block, run, wait_for
 
 CLIENT = "storage --config=/etc/storage.toml --timeout=60s"
 
@@ -42,8 +42,8 @@ class Machine:
     def shell(self, script: str) -> str:
         return run(*self.podman, "exec", "machine", "bash", "-ec", script.replace("sudo ", ""))
 
-    def install_unit(self, directory: Path) -> None:
-        shutil.copy(directory / "storage.service", self.root / "etc/systemd/system")
+    def install_unit(self) -> None:
+        shutil.copy(DEPLOY / "storage.service", self.root / "etc/systemd/system")
         self.shell("systemctl daemon-reload")
 
     def restart(self) -> None:
@@ -79,20 +79,9 @@ def machine(podman: list[str], tmp_path: Path) -> Iterator[Machine]:
         run(*podman, "rm", "--force", "--time=0", "machine")
 
 
-def test_the_unit_opens_the_data_of_the_last_release(machine: Machine) -> None:
-    machine.install_unit(LAST_RELEASE)
-    machine.restart()
-    machine.shell(f"{CLIENT} put color blue")
-
-    machine.install_unit(DEPLOY)
-    machine.restart()
-
-    assert machine.shell(f"{CLIENT} get color") == "blue\n"
-
-
 def test_the_data_goes_to_a_mounted_disk(machine: Machine) -> None:
     (machine.root / "disk/lost+found").mkdir(mode=0o700)
-    machine.install_unit(DEPLOY)
+    machine.install_unit()
     add_disk(machine, "/disk", "none bind,")
 
     machine.restart()
@@ -102,7 +91,7 @@ def test_the_data_goes_to_a_mounted_disk(machine: Machine) -> None:
 
 
 def test_the_node_does_not_start_without_its_disk(machine: Machine) -> None:
-    machine.install_unit(DEPLOY)
+    machine.install_unit()
     add_disk(machine, "absent", "ext4 ")
 
     with pytest.raises(AssertionError, match="A dependency job for storage.service failed"):
@@ -143,7 +132,7 @@ def test_the_unit_restarts_a_node_that_dies_of_an_early_reload(machine: Machine)
     script = 'if mkdir /var/lib/storage/killed; then kill -HUP $$; fi; exec /usr/local/bin/node "$@"'
     (programs / "storage").write_text(f'#!/bin/sh\n[ "$1" = serve ] || exec /usr/local/bin/node "$@"\n{script}\n')
     (programs / "storage").chmod(0o755)
-    machine.install_unit(DEPLOY)
+    machine.install_unit()
 
     machine.restart()
 
@@ -157,7 +146,7 @@ def enable_tls(machine: Machine) -> None:
     machine.shell(guide_block("-m 600 node1.key"))
     config = machine.root / "etc/storage.toml"
     config.write_text(guide_block("tls-ca =") + config.read_text())
-    machine.install_unit(DEPLOY)
+    machine.install_unit()
     machine.restart()
 
 
