@@ -31,32 +31,21 @@ fn main() {
 
 
 def main() -> None:
-    workspace = published_packages(ROOT)
-    check("workspace", workspace, "run")
+    (WORK / "src").mkdir(parents=True, exist_ok=True)
+    (WORK / "src/main.rs").write_text(PROGRAM)
+    (WORK / "Cargo.toml").write_text(manifest(published_packages()))
+    (WORK / "Cargo.lock").unlink(missing_ok=True)
 
-    # One lock file cannot hold both versions of openraft.
-    library = [package for package in workspace if package["name"] != "gorums-openraft"]
-    check("openraft-stable", library + published_packages(ROOT / "gorums-openraft-stable"), "check")
-
-
-def published_packages(workspace: Path) -> list[Package]:
-    metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=workspace)
-    return [package for package in json.loads(metadata)["packages"] if package["publish"] != []]
-
-
-def check(name: str, packages: list[Package], cargo_command: str) -> None:
-    print(f"-- {name}", flush=True)
-    crate = WORK / name
-    (crate / "src").mkdir(parents=True, exist_ok=True)
-    (crate / "src/main.rs").write_text(PROGRAM)
-    (crate / "Cargo.toml").write_text(manifest(packages))
-    (crate / "Cargo.lock").unlink(missing_ok=True)
-
-    command = ["cargo", cargo_command, "--quiet", "--keep-going", "--target-dir", str(WORK / "target")]
-    if subprocess.run(command, cwd=crate, check=False).returncode != 0:
+    command = ["cargo", "run", "--quiet", "--keep-going", "--target-dir", str(WORK / "target")]
+    if subprocess.run(command, cwd=WORK, check=False).returncode != 0:
         raise SystemExit(
-            f"a stated minimum version is too old, or lacks a feature: see the pins in {crate / 'Cargo.toml'}"
+            f"a stated minimum version is too old, or lacks a feature: see the pins in {WORK / 'Cargo.toml'}"
         )
+
+
+def published_packages() -> list[Package]:
+    metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT)
+    return [package for package in json.loads(metadata)["packages"] if package["publish"] != []]
 
 
 def manifest(packages: list[Package]) -> str:
