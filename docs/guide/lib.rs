@@ -50,7 +50,6 @@ mod pages {
         operations: "operations.md"
         deployment: "deployment.md"
         upgrading: "upgrading.md"
-        older_releases: "older-releases.md"
         proxies: "proxies.md"
         observability: "observability.md"
         plain_grpc: "plain-grpc.md"
