@@ -24,7 +24,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How often a persistent problem is logged again.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
 
-/// Releases up to 0.1.3 do not have this service.
+/// Reports the problems that a node has found.
 #[gorums::service(package = "programs")]
 trait Diagnosis {
     #[rpc]
@@ -121,8 +121,7 @@ impl Diagnosis for Checks {
     }
 }
 
-/// Asks each node for its problems. Nodes that do not answer, such as those running earlier releases, are
-/// omitted.
+/// Asks each node for its problems. Nodes that do not answer are omitted.
 pub async fn problems(nodes: &Configuration) -> BTreeMap<u32, Vec<String>> {
     let answers = join_all(nodes.iter().map(query_node)).await;
     answers.into_iter().flatten().collect()

@@ -1,4 +1,4 @@
-//! User-defined errors. Each one is sent as a detail in an ordinary status, so rules, retries and older nodes
+//! User-defined errors. Each one is sent as a detail in an ordinary status, so rules, retries and other nodes
 //! do not need to know its type.
 
 use std::fmt::Display;

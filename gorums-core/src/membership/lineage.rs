@@ -1,7 +1,7 @@
 //! Determines which cluster a view or a request belongs to. This module performs no I/O.
 //!
 //! Clusters are compared by id. Until the members have agreed on an id, they are compared by *origin*, a hash
-//! of the first view. Release 0.1.1 drops both fields, so its views are compared by their members.
+//! of the first view. Views saved by release 0.1.1 have neither, so they are compared by their members.
 
 use std::fmt;
 

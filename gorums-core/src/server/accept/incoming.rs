@@ -24,6 +24,9 @@ const BACKLOG: i32 = i32::MAX;
 /// [`Connector`](crate::Connector) opens these connections. See its documentation for an example of both
 /// sides.
 ///
+/// A server does not pause after an error that affects only one connection, such as `ConnectionReset`. If
+/// your stream of connections dials out, give it its own backoff.
+///
 /// ```
 /// let (near, far) = tokio::io::duplex(64 << 10);
 /// let connection = gorums::Incoming::new(near, None);

@@ -112,7 +112,7 @@ async fn held_messages_use_the_new_token_if_the_node_rejects_the_old_one() {
     assert_eq!(fixture.received().await, (1..=MESSAGES).collect::<Vec<_>>());
 }
 
-/// Tests the advice on token renewal in the guide's `older-releases.md`.
+/// Tests the advice on token renewal in the guide's `security.md`.
 #[tokio::test(start_paused = true)]
 async fn awaiting_every_node_before_close_delivers_held_messages() {
     // Node 1 fails the call long before node 2 has decided, so `all()` would not wait long enough.

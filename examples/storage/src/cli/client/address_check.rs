@@ -1,8 +1,8 @@
 //! Checks a member's new address before `join` saves it.
 //!
-//! The member that runs a change also calls the new address. However, a store's only member, or a member
-//! running an older release, may be moving itself, and a call to itself succeeds at any address. It would
-//! therefore accept a typo, which makes it unreachable and may cost the store its majority.
+//! The member that runs a change also calls the new address. However, a store's only member may be moving
+//! itself, and a call to itself succeeds at any address. It would therefore accept a typo, which makes it
+//! unreachable and may cost the store its majority.
 
 use gorums::{NodeError, Status};
 use storage::Store;
