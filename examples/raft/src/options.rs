@@ -16,8 +16,8 @@ pub struct Options {
     /// The minimum time that a follower waits for the leader before it campaigns; the maximum is twice as
     /// long. A leader must also be confirmed by a quorum within this time. Defaults to 1 s.
     ///
-    /// Nodes may use different values. After a restart, a node stays out of elections for the longer of its
-    /// old and new timeouts.
+    /// Nodes may use different values. After a restart, a node stays out of elections for twice its new
+    /// timeout, or for its old timeout if that is longer.
     pub election_timeout: Duration,
     /// The timeout for client calls that have no deadline. Defaults to 5 s.
     pub call_timeout: Duration,

@@ -15,7 +15,7 @@ use crate::types::{Types, term_of};
 /// such calls is considered cut off from the cluster, like its leader.
 const UNCONFIRMED: &str = "raft-unconfirmed";
 /// The metadata key that marks an append as part of log replication, rather than a heartbeat. Such an append
-/// may have been queued while its receiver restarted. Releases up to 0.1.6 do not set this key.
+/// may have been queued while its receiver restarted.
 const PIPELINED: &str = "raft-pipelined";
 
 pub(super) fn mark_unconfirmed(metadata: &mut MetadataMap) {

@@ -10,7 +10,7 @@ use gorums_openraft::in_turn;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::raft::AppendEntriesRequest;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::convert::{self, Malformed};
@@ -182,17 +182,8 @@ impl Peer for PeerService {
         self.check(ctx, request.candidate, needs_log)?;
         ctx.release();
 
-        if !request.transfer {
-            // Fail immediately if the call would expire before this node may vote. Handlers keep running
-            // after their calls expire, so they would otherwise pile up during a long wait.
-            if ctx.deadline().is_some_and(|deadline| deadline < self.votes_from) {
-                return Err(Status::unavailable(RESTARTED));
-            }
-
-            // Delay the vote instead of rejecting it, or the candidate would wait another election timeout
-            // before asking again.
-            sleep_until(self.votes_from).await;
-            self.check_directory()?;
+        if !request.transfer && Instant::now() < self.votes_from {
+            return Err(Status::unavailable(RESTARTED));
         }
         self.check_candidate(request.last.map(Into::into))?;
 

@@ -80,7 +80,8 @@ impl Promises {
     /// majority has made a promise or there is only one voter. `configs` holds one set of voters, or two
     /// during a membership change.
     pub(crate) fn expiry(&self, term: u64, configs: &[BTreeSet<Id>]) -> Option<Instant> {
-        // A sole voter cannot back a lease, because it elects itself without waiting for an election timeout.
+        // A sole voter cannot back a lease. It sends no vote requests, so nothing would hold it to its promise
+        // after a restart, and one that runs 0.1.10 elects itself immediately.
         if matches!(configs, [voters] if voters.len() == 1) {
             return None;
         }

@@ -268,7 +268,7 @@ impl Node {
 
     async fn write_in(&self, session: Session, write: &Write, deadline: Instant) -> Result<Written, Error> {
         let here = async || {
-            // Clients from release 0.1.0 do not open their sessions explicitly.
+            // A client need not open its session explicitly: see `Session` in log.proto.
             let opened = if session.opened == 0 { self.session_index() } else { session.opened };
             let session = Session { opened, ..session };
             let operation = Operation { session: Some(session), change: Some(write.change.clone()) };

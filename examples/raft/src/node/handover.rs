@@ -57,11 +57,13 @@ impl Node {
     ///
     /// This method is cancel safe, but a transfer that has already started continues.
     pub async fn hand_over(&self) {
-        let mut leadership = self.leadership();
-        if !leadership.borrow().is_leading() {
-            return;
+        if self.leadership().borrow().is_leading() {
+            self.hand_over_even_if_unconfirmed().await;
         }
+    }
 
+    async fn hand_over_even_if_unconfirmed(&self) {
+        let mut leadership = self.leadership();
         let limit = LONGEST_HANDOVER.min(2 * self.inner.options.election_timeout);
         tokio::select! {
             biased;
@@ -71,19 +73,21 @@ impl Node {
         }
     }
 
-    /// Transfers leadership if this node has been demoted to a learner. Runs while this node is the leader.
+    /// Transfers leadership whenever this node leads as a learner.
     ///
     /// The engine would let a learner keep leading, and an operator could mistake it for a voter. If the node
     /// is removed entirely, the engine hands over by itself.
+    ///
+    /// This does not wait until the leader is confirmed, which never happens if a single voter remains.
     pub(super) async fn hand_over_as_learner(self) {
         let mut changes = self.inner.raft.server_metrics();
         loop {
-            if self.is_learner() {
+            if self.leads_as_learner() {
                 // Wait for membership changes to finish, because a handover in the middle of one would leave
                 // its outcome unknown.
                 let permit = self.inner.change_permits.exclusive().await;
-                if self.is_learner() && !self.is_handing_over(Instant::now()) {
-                    self.hand_over().await;
+                if self.leads_as_learner() && !self.is_handing_over(Instant::now()) {
+                    self.hand_over_even_if_unconfirmed().await;
                 }
                 drop(permit);
                 sleep(self.inner.options.election_timeout).await;
@@ -99,11 +103,12 @@ impl Node {
         until.is_some_and(|until| now <= until)
     }
 
-    /// Returns whether the latest membership is committed and lists this node as a learner.
-    fn is_learner(&self) -> bool {
+    /// Returns whether this node leads, although the latest membership is committed and lists it as a learner.
+    fn leads_as_learner(&self) -> bool {
         let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
         let latest = metrics.membership_config;
-        latest.log_id() == metrics.committed_membership_config.log_id()
+        metrics.state.is_leader()
+            && latest.log_id() == metrics.committed_membership_config.log_id()
             && latest.membership().non_write_voter_ids().any(|id| id == self.id())
     }
 

@@ -353,8 +353,7 @@ mod tests {
 
         let read = database.begin_read().unwrap();
         let rows = read.open_table(STORE).unwrap();
-        let keys: Vec<_> =
-            rows.range(..).unwrap().map(|row| row.unwrap().0.value().to_vec()).collect();
+        let keys: Vec<_> = rows.range(..).unwrap().map(|row| row.unwrap().0.value().to_vec()).collect();
         assert_eq!(keys, [b"x".to_vec(), b"y".to_vec()]);
         assert_eq!(state_tables::meta(&read).unwrap().last_log_id, meta.last_log_id);
 

@@ -76,6 +76,8 @@ async fn cancelling_one_write_does_not_affect_its_batch() {
 async fn duplicate_write_from_expired_session_is_rejected() {
     let cluster = Cluster::builder(3).start().await;
     let node = cluster.node(cluster.leader().await).clone();
+    // A session that is opened at index 0 counts as not opened.
+    node.linearize(Consistency::Linearizable, None).await.unwrap();
     let only_write = |client: u64, value: &'static str| Write {
         session: Some(Session { client, sequence: 1, opened: node.status().applied }),
         ..Write::new(Put { key: "k".into(), value: value.into() })

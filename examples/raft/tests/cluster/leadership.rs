@@ -81,7 +81,7 @@ async fn isolated_leader_becomes_unconfirmed_and_cancels_routines_within_two_sec
 
 /// The leader's lease may still depend on an acknowledgement that the follower sent before its restart.
 #[tokio::test(start_paused = true)]
-async fn restarted_follower_delays_its_vote_for_one_election_timeout() {
+async fn restarted_follower_withholds_its_vote_for_two_election_timeouts() {
     let mut cluster = Cluster::builder(3).start().await;
     let follower = cluster.follower().await;
     let term = cluster.node(follower).status().term + 1;
@@ -100,16 +100,17 @@ async fn restarted_follower_delays_its_vote_for_one_election_timeout() {
         ..VoteRequest::default()
     };
 
-    let reply = nodes.nodes()[0].request_vote(request).await.unwrap();
-    assert!(reply.granted, "after {:?}: {reply:?}", stopped.elapsed());
-    assert!(stopped.elapsed() >= SECOND, "after {:?}: {reply:?}", stopped.elapsed());
+    while !nodes.nodes()[0].request_vote(request).await.is_ok_and(|reply| reply.granted) {
+        assert!(stopped.elapsed() < 2_100 * MS, "the node has not voted");
+        sleep(10 * MS).await;
+    }
+    assert!(stopped.elapsed() >= 2 * SECOND, "the node voted after {:?}", stopped.elapsed());
     cluster.finish().await;
 }
 
-/// A restarted follower answers only after an election timeout, so vote requests need a deadline of about
-/// that length.
+/// A voter answers only after it has synced its vote, and even a late vote can save an election.
 #[tokio::test(start_paused = true)]
-async fn candidate_waits_long_enough_for_restarted_follower_to_vote() {
+async fn candidate_waits_an_election_timeout_for_votes() {
     let recorded: Arc<Mutex<Vec<Duration>>> = Arc::default();
     let log = recorded.clone();
     let cluster = Cluster::builder(3).server(move |_, server| {

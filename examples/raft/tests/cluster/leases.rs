@@ -144,7 +144,7 @@ async fn lowering_timeout_does_not_delay_transfer_or_election_of_sole_voter() {
     assert!(started.elapsed() < SHORT, "{:?}", started.elapsed());
 }
 
-/// A sole voter elects itself without waiting for any timeout.
+/// A sole voter needs no other node's vote.
 #[tokio::test(start_paused = true)]
 async fn leader_loses_lease_when_another_node_becomes_sole_voter() {
     let mixed = Mixed::start(&[LONG; 3]).await;

@@ -172,12 +172,12 @@ async fn interrupted_voter_change_is_reported_as_ambiguous() {
         (1..=3).filter(|other| *other != leader).collect::<Vec<_>>().try_into().unwrap();
     let node = cluster.node(leader).clone();
 
-    // The first step needs both remaining voters, so cutting the link between them stalls it.
+    // Removing two voters takes two steps. The first needs the remaining voter, so cutting it off stalls it.
     cluster.links().link(leader, kept).unwrap().set_both(Traffic::Hold);
 
     let before = node.status().last_index;
     let changing = node.clone();
-    let change = tokio::spawn(async move { changing.set_voters([leader, kept].into()).await });
+    let change = tokio::spawn(async move { changing.set_voters([kept].into()).await });
     let proposed = async {
         while node.status().last_index == before {
             sleep(MS).await;
@@ -190,7 +190,7 @@ async fn interrupted_voter_change_is_reported_as_ambiguous() {
     assert!(error.is_ambiguous(), "{error:?}");
 
     cluster.links().link(leader, kept).unwrap().set_both(Traffic::Forward);
-    cluster.client().set_voters(vec![leader, kept]).await.expect("a retry should complete the change");
+    cluster.client().set_voters(vec![kept]).await.expect("a retry should complete the change");
     cluster.finish().await;
 }
 

@@ -9,7 +9,7 @@ use raft::proto::{
 };
 use raft::testing::{Cluster, Links};
 use test_support::Log;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::Level;
 
 use crate::common::SECOND;
@@ -45,11 +45,13 @@ async fn leader_names_the_upgrade_step_and_does_not_send_the_cluster_id() {
     let server = Server::builder().add_service(PeerServer::new(OldPeer(received.clone())));
     tokio::spawn(server.serve_with_incoming(cluster.links().listen(2)));
 
-    cluster.node(1).add_learner(2, Links::address(2)).await.unwrap();
+    timeout(SECOND, cluster.node(1).add_learner(2, Links::address(2))).await.unwrap_err();
     cluster.client_of([1]).put("key", "value").await.unwrap();
     sleep(30 * SECOND).await;
 
-    assert_eq!(log.take_lines("raft::network::outbound: node 2 runs a release that is too old").len(), 1);
+    let errors = log.take_lines("upgrade it to 0.1.10 first");
+    assert_eq!(errors.len(), 2, "expected one for the heartbeats and one for the entries");
+
     // The assignment of the cluster id is the first command in the log.
     let is_command = |entry: &Entry| matches!(entry.payload, Some(entry::Payload::Command(_)));
     assert!(!received.lock().unwrap().iter().any(is_command));

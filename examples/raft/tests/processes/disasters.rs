@@ -107,7 +107,6 @@ fn status_shows_unfinished_voter_change_until_leader_completes_it() {
     let mut cluster = Processes::start("half-done", 3, 0, |_| vec!["--election-timeout=3s".into()]);
     let leader = cluster.leader();
     let dead = leader % 3 + 1;
-    let removed = (leader + 1) % 3 + 1;
     cluster.kill(dead);
     let is_unfinished = |cluster: &Processes| {
         cluster.ok(&["status", "--timeout=30s"]).contains("unfinished change of the voters from {1, 2, 3} to")
@@ -115,8 +114,8 @@ fn status_shows_unfinished_voter_change_until_leader_completes_it() {
     assert!(!is_unfinished(&cluster));
 
     eventually("the first step", || {
-        let removal = cluster.run(&["member", "remove", &removed.to_string(), "--force", "--timeout=1s"]);
-        assert_ne!(removal.code, Some(0));
+        let change = cluster.run(&["member", "voters", &dead.to_string(), "--force", "--timeout=1s"]);
+        assert_ne!(change.code, Some(0));
         is_unfinished(&cluster).then_some(())
     });
 

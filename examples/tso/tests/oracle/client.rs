@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gorums::testing::Network;
-use gorums::{Configuration, Server, ServerContext, ServerTls, Status};
+use gorums::{Configuration, Server, ServerBuilder, ServerContext, ServerTls, Status};
+use raft::proto::{ClusterIdentity, IdentifyRequest, Identity, IdentityServer};
 use test_support::Ca;
 use tso::proto::{LeaderHint, StatusRequest, Timestamps, TimestampsRequest, Tso, TsoServer, TsoStatus};
 use tso::{Client, Error};
@@ -33,6 +34,23 @@ enum Reply {
 impl Fake {
     fn set_reply(&self, reply: Reply) {
         *self.reply.lock().unwrap() = reply;
+    }
+
+    fn server(&self) -> ServerBuilder {
+        Server::builder()
+            .add_service(TsoServer::new(self.clone()))
+            .add_service(IdentityServer::new(self.clone()))
+    }
+}
+
+/// The cluster has no id yet.
+impl Identity for Fake {
+    async fn identify_cluster(
+        &self,
+        _: &ServerContext,
+        _: IdentifyRequest,
+    ) -> Result<ClusterIdentity, Status> {
+        Ok(ClusterIdentity::default())
     }
 }
 
@@ -66,7 +84,7 @@ impl Tso for Fake {
 
 /// Serves a fake node at an address on an in-memory network.
 fn serve_at(network: &Network, address: &str, fake: &Fake, tls: Option<ServerTls>) {
-    let mut server = Server::builder().add_service(TsoServer::new(fake.clone()));
+    let mut server = fake.server();
     if let Some(tls) = tls {
         server = server.tls(tls);
     }
@@ -75,8 +93,7 @@ fn serve_at(network: &Network, address: &str, fake: &Fake, tls: Option<ServerTls
 
 /// Serves a fake node on a free port, and returns its address.
 async fn serve(fake: &Fake) -> String {
-    let bound =
-        Server::builder().add_service(TsoServer::new(fake.clone())).bind("127.0.0.1:0").await.unwrap();
+    let bound = fake.server().bind("127.0.0.1:0").await.unwrap();
     let address = bound.local_addr().to_string();
     tokio::spawn(bound.serve());
     address

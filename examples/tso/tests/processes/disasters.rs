@@ -126,19 +126,25 @@ fn recover_warns_if_mark_is_ahead_of_clock_and_floor_flag_raises_mark() {
 #[test]
 fn status_shows_unfinished_voter_change() {
     let directory = Directory::new(None, "tso-half-done");
-    let addresses = free_addresses(2).unwrap();
+    let addresses = free_addresses(3).unwrap();
     let data = |id: u32| directory.path().join(id.to_string()).display().to_string();
     let nodes = format!("1={}", addresses[0]);
 
     let _first = serve(1, &nodes, &data(1), &[]);
-    let mut second = serve(2, &nodes, &data(2), &["--join", &addresses[1]]);
-    Oracle::change_members(&nodes, &["add", &format!("2={}", addresses[1])]);
+    let [_second, mut third] = [2, 3].map(|id| {
+        let address = &addresses[id as usize - 1];
+        let node = serve(id, &nodes, &data(id), &["--join", address]);
+        Oracle::change_members(&nodes, &["add", &format!("{id}={address}")]);
+        Oracle::change_members(&nodes, &["promote", &id.to_string()]);
+        node
+    });
 
     let status = || text(&run(&["--nodes", &nodes, "status"]).stdout).to_owned();
-    Oracle::change_members(&nodes, &["promote", "2"]);
     assert!(!status().contains("unfinished"));
 
-    second.kill();
-    administer(&nodes, 2 * SECOND, async |client| drop(client.with_force().remove(2).await.unwrap_err()));
-    assert!(status().contains("unfinished change of the voters from {1, 2} to {1}"), "{}", status());
+    third.kill();
+    administer(&nodes, 2 * SECOND, async |client| {
+        client.with_force().set_voters(vec![3]).await.unwrap_err();
+    });
+    assert!(status().contains("unfinished change of the voters from {1, 2, 3} to {3}"), "{}", status());
 }
