@@ -62,6 +62,7 @@ fn invalid_keys_are_rejected_with_helpful_errors() {
     assert!(PublicKey::from_bytes([public_der, vec![0]].concat()).is_err(), "a key has only one encoding");
 
     assert_contains(PrivateKey::from_bytes([7; 32]).unwrap_err(), "`PrivateKey::ed25519`");
+    assert_contains(PrivateKey::from_bytes([0; 32]).unwrap_err(), "`PrivateKey::ed25519`");
     assert_contains(PublicKey::from_bytes([0xff; 200]).unwrap_err(), "`PublicKey::ed25519`");
     assert_contains(PrivateKey::from_bytes(pair.public_key_pem()).unwrap_err(), "no private key");
     assert_contains(PublicKey::from_file("missing.pub").unwrap_err(), "cannot read missing.pub");

@@ -27,37 +27,34 @@ fn prefixed(prefix: &str, text: &str) -> String {
     text.lines().flat_map(|line| [prefix, line, "\n"]).collect()
 }
 
-/// Reformats each block as a random editor or shell might save it, and concatenates the results.
+fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(to_bytes).collect()
+}
+
+/// Joins the blocks into a file, and saves it as a random editor might.
 fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
-    const TITLES: [&str; 4] = [
+    const TITLES: [&str; 5] = [
         "",
-        "# Zürich\n",
-        "Bag Attributes\n  localKeyID: 01\n",
-        "Copy from -----BEGIN CERTIFICATE----- on:\n",
+        "Zürich\n======\n",
+        "Bag Attributes\n  localKeyID: 01\nsubject=CN=FRONT-END CA\n",
+        "# Copy from -----BEGIN CERTIFICATE----- on:\n",
+        "----------\n",
     ];
 
-    let save = |block: &String| {
-        let indented = prefixed(rng.choice(["", "", "  ", "\t"]).unwrap(), block);
-        let line_end = rng.choice(["\n", "\r\n", "\r", " \t\n", "\n\n", " ", "", "\\n"]).unwrap();
-        let quote = rng.choice(["", "", "\""]).unwrap();
-        let text = [
-            rng.choice(["", "\u{feff}"]).unwrap(),
-            rng.choice(TITLES).unwrap(),
-            quote,
-            &indented.trim_end().replace('\n', line_end),
-            quote,
-            rng.choice(["", "\n", "\r\n\x1a"]).unwrap(),
-        ]
-        .concat();
+    let mut text = String::new();
+    for block in blocks {
+        let line_end = rng.choice(["\n", "\r\n", "\r", " \t\n", "\n\n"]).unwrap();
+        text += &[rng.choice(TITLES).unwrap(), block].concat().replace('\n', line_end);
+    }
+    let text = [text.trim_end(), rng.choice(["", "\n", "\r\n\x1a"]).unwrap()].concat();
 
-        match rng.u8(..4) {
-            0 => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            1 => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-            _ => text.into_bytes(),
-        }
-    };
-
-    blocks.iter().flat_map(save).collect()
+    let marked = format!("\u{feff}{text}");
+    match rng.u8(..4) {
+        0 => utf16(&marked, u16::to_le_bytes),
+        1 => utf16(&marked, u16::to_be_bytes),
+        2 => marked.into_bytes(),
+        _ => text.into_bytes(),
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -152,15 +149,70 @@ fn damaged_block_is_never_silently_skipped() {
         let key_material = &key.lines().nth(1).unwrap()[..8];
         assert!(!error.contains(key_material), "{error}");
     }
+}
 
-    assert_contains(ClientTls::from_ca_pem([intact.as_bytes(), own.der()].concat()).unwrap_err(), "DER");
+#[test]
+fn reformatted_block_is_rejected_with_line_and_cause() {
+    let intact = authority(1, None).pem();
+    let pem = authority(2, None).pem();
+    let bad_marker = format!("line {} has a marker, but does not start a block", intact.lines().count() + 1);
+
+    for block in [
+        prefixed("  ", &pem),
+        prefixed("\t", &pem),
+        format!("\"{}\"", pem.trim_end()),
+        format!("\u{feff}{pem}"),
+        pem.replace('\n', " "),
+        pem.replace('\n', ""),
+        pem.replace('\n', "\\n"),
+        pem.replace("-----", "—–"),
+        pem.replace("-----", "----- "),
+        "-----END CERTIFICATE-----".to_owned(),
+        "Paste all from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE----- here.".to_owned(),
+    ] {
+        assert_contains(ClientTls::from_ca_pem(intact.clone() + &block).expect_err(&block), &bad_marker);
+    }
+
+    let joined = [intact.trim_end(), &pem].concat();
+    assert_contains(ClientTls::from_ca_pem(joined).unwrap_err(), "END marker on a line of its own");
+
+    let partly_commented = format!("#{pem}{intact}");
+    assert_contains(ClientTls::from_ca_pem(partly_commented).unwrap_err(), "does not start a block");
+}
+
+#[test]
+fn mixed_encodings_are_rejected() {
+    let ca = authority(1, None);
+    let pem = ca.pem();
+    let wide = utf16(&format!("\u{feff}{pem}"), u16::to_le_bytes);
+
+    for file in [
+        [pem.as_bytes(), ca.der()].concat(),
+        [ca.der(), pem.as_bytes()].concat(),
+        [pem.as_bytes(), &wide].concat(),
+        [&wide, pem.as_bytes()].concat(),
+        utf16(&pem, u16::to_le_bytes),
+    ] {
+        assert_contains(ClientTls::from_ca_pem(file).unwrap_err(), "has binary data, such as DER");
+    }
+}
+
+#[test]
+fn damage_to_unused_block_rejects_whole_file() {
+    let own = certify(1, IsCa::NoCa, None);
+    let pem = own.pem();
+    let key = own.key().serialize_pem();
+
+    assert_contains(ClientTls::from_ca_pem(pem.clone() + &key[40..]).unwrap_err(), "does not start a block");
+    assert_contains(PrivateKey::from_bytes(key + &pem[..100]).unwrap_err(), "missing section end");
+    assert_contains(PublicKey::from_bytes(pem.clone() + &pem[..100]).unwrap_err(), "missing section end");
 }
 
 #[tokio::test(start_paused = true)]
 async fn commented_out_block_is_not_trusted() {
     let [old, new] = [(); 2].map(|()| certify(1, IsCa::NoCa, None));
     let pem = old.pem();
-    for comment in [prefixed("# ", &pem), prefixed("// ", &pem), prefixed(";", &pem), format!("#{pem}")] {
+    for comment in [prefixed("# ", &pem), prefixed("// ", &pem), prefixed(";", &pem)] {
         let client = ClientTls::from_ca_pem(comment + &new.pem()).unwrap();
         for (own, is_trusted) in [(&old, false), (&new, true)] {
             let server = ServerTls::from_pem(own.pem(), own.key().serialize_pem()).unwrap();
@@ -171,14 +223,9 @@ async fn commented_out_block_is_not_trusted() {
 
 #[test]
 fn harmless_trailing_text_is_ignored() {
-    let own = certify(1, IsCa::NoCa, None);
-    let pem = own.pem();
-    let key = own.key().serialize_pem();
-    let prose = "Paste all from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE----- here.";
+    let pem = certify(1, IsCa::NoCa, None).pem();
 
-    for rest in ["-----", "-----END CERTIFICATE-----", "END CERTIFICATE LIST", prose, &key[40..]] {
-        ClientTls::from_ca_pem(format!("{pem}{rest}")).expect(rest);
+    for rest in [&b"-----"[..], b"END CERTIFICATE LIST", b"Z\xfcrich, in Latin-1"] {
+        ClientTls::from_ca_pem([pem.as_bytes(), rest].concat()).unwrap();
     }
-    PrivateKey::from_bytes(key + &pem[..100]).unwrap();
-    PublicKey::from_bytes(pem.clone() + &pem[..100]).unwrap();
 }

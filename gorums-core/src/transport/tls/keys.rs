@@ -30,7 +30,7 @@ pub struct PrivateKey {
 impl PrivateKey {
     /// Reads an unencrypted key in PEM or DER: PKCS #8, SEC 1 or PKCS #1.
     pub fn from_bytes(bytes: impl AsRef<[u8]>) -> Result<Self, TlsError> {
-        Self::read(&Contents::new(bytes.as_ref(), BYTES.to_owned()))
+        Self::read(&Contents::new(bytes.as_ref(), BYTES.to_owned())?)
     }
 
     /// Like [`from_bytes`](Self::from_bytes), but reads a file using blocking I/O.
@@ -75,7 +75,7 @@ impl PublicKey {
     /// Reads a public key (`SubjectPublicKeyInfo`) or a certificate, in PEM or DER. Only the certificate's
     /// key is used; for a chain, that is the first certificate's key.
     pub fn from_bytes(bytes: impl AsRef<[u8]>) -> Result<Self, TlsError> {
-        Self::read(&Contents::new(bytes.as_ref(), BYTES.to_owned()))
+        Self::read(&Contents::new(bytes.as_ref(), BYTES.to_owned())?)
     }
 
     /// Like [`from_bytes`](Self::from_bytes), but reads a file using blocking I/O.
@@ -109,7 +109,7 @@ impl PublicKey {
 
     fn read(contents: &Contents) -> Result<Self, TlsError> {
         let key = if contents.has(Kind::PublicKey) {
-            contents.first_key(Kind::PublicKey)?.map(<[u8]>::to_vec)
+            contents.first_key(Kind::PublicKey).map(<[u8]>::to_vec)
         } else if let Some(certificate) = contents.certificates().next().transpose()? {
             // Parse it as a trust anchor, so that webpki accepts version 1 certificates too. If that fails,
             // it may be a bare key, which some tools label as a certificate.
@@ -119,7 +119,7 @@ impl PublicKey {
             ))
         } else {
             // Go programs often use the `RSA PUBLIC KEY` label for a complete `SubjectPublicKeyInfo`.
-            contents.first_key(Kind::RsaPublicKey)?.filter(|key| der::is_complete(key)).map(|key| {
+            contents.first_key(Kind::RsaPublicKey).filter(|key| der::is_complete(key)).map(|key| {
                 match der::split_spki(key) {
                     Some(_) => key.to_vec(),
                     None => der::spki(&alg_id::RSA_ENCRYPTION, key),

@@ -35,9 +35,9 @@ impl Source {
     pub(super) fn contents(&self) -> Result<Contents, TlsError> {
         let from = self.to_string();
         match self {
-            Self::Bytes { pem, .. } => Ok(Contents::new(pem, from)),
+            Self::Bytes { pem, .. } => Contents::new(pem, from),
             Self::File(path) => match std::fs::read(path) {
-                Ok(bytes) => Ok(Contents::new(&bytes, from)),
+                Ok(bytes) => Contents::new(&bytes, from),
                 Err(error) => Err(TlsError::Read { from, source: Arc::new(error) }),
             },
         }
@@ -73,7 +73,7 @@ impl fmt::Debug for Source {
     }
 }
 
-/// The keys and certificates in a source. A damaged block causes an error only if it would have been used.
+/// The keys and certificates in a source.
 pub(super) struct Contents {
     /// The name of the source in errors.
     pub(super) from: String,
@@ -82,8 +82,11 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    pub(super) fn new(bytes: &[u8], from: String) -> Self {
-        Self { from, blocks: pem::blocks(bytes), is_der: der::is_complete(bytes) }
+    pub(super) fn new(bytes: &[u8], from: String) -> Result<Self, TlsError> {
+        match pem::blocks(bytes) {
+            Ok(blocks) => Ok(Self { from, blocks, is_der: der::is_complete(bytes) }),
+            Err(reason) => Err(TlsError::Pem { from, reason }),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -91,29 +94,28 @@ impl Contents {
     }
 
     pub(super) fn has(&self, kind: Kind) -> bool {
-        self.blocks.iter().any(|block| block.kind == Some(kind))
+        self.blocks.iter().any(|block| block.kind == kind)
     }
 
     pub(super) fn certificates(&self) -> impl Iterator<Item = Result<CertificateDer<'static>, TlsError>> {
         self.blocks.iter().filter_map(|block| {
             let reason = match block.kind {
-                None | Some(Kind::Certificate | Kind::TrustedCertificate) => match self.der(block) {
-                    Err(error) => return Some(Err(error)),
-                    Ok(der) if der::is_complete(der) => return Some(Ok(der.to_vec().into())),
-                    Ok(_) if block.kind == Some(Kind::TrustedCertificate) => advice::TRUST_SETTINGS,
-                    Ok(_) => advice::INCOMPLETE,
-                },
-                Some(Kind::Pkcs7) if self.is_der => advice::PKCS7_DER,
-                Some(Kind::Pkcs7) => advice::PKCS7,
-                Some(Kind::Pkcs12) => advice::PKCS12,
-                Some(_) => return None,
+                Kind::Certificate | Kind::TrustedCertificate if der::is_complete(&block.der) => {
+                    return Some(Ok(block.der.clone().into()));
+                }
+                Kind::Certificate => advice::INCOMPLETE,
+                Kind::TrustedCertificate => advice::TRUST_SETTINGS,
+                Kind::Pkcs7 if self.is_der => advice::PKCS7_DER,
+                Kind::Pkcs7 => advice::PKCS7,
+                Kind::Pkcs12 => advice::PKCS12,
+                _ => return None,
             };
             Some(Err(TlsError::BadCertificate { from: self.from.clone(), reason: reason.to_owned() }))
         })
     }
 
     pub(super) fn private_key(&self) -> Result<Arc<dyn SigningKey>, TlsError> {
-        match self.first_key(Kind::PrivateKey)? {
+        match self.first_key(Kind::PrivateKey) {
             Some(der) => PrivateKeyDer::try_from(der.to_vec())
                 .ok()
                 .and_then(|key| provider().key_provider.load_private_key(key).ok())
@@ -124,29 +126,21 @@ impl Contents {
     }
 
     /// Returns the first key of the given kind, in DER. Logs a warning if a different key follows it.
-    pub(super) fn first_key(&self, kind: Kind) -> Result<Option<&[u8]>, TlsError> {
-        let mut keys = self.blocks.iter().filter(|block| block.kind.is_none_or(|found| found == kind));
-        let Some(first) = keys.next() else { return Ok(None) };
-        let der = self.der(first)?;
+    pub(super) fn first_key(&self, kind: Kind) -> Option<&[u8]> {
+        let mut keys = self.blocks.iter().filter(|block| block.kind == kind);
+        let first = keys.next()?;
 
-        if keys.any(|other| other.der.is_ok() && other.der != first.der) {
+        if keys.any(|other| other.der != first.der) {
             tracing::warn!(
                 from = self.from,
                 "only the first of several keys is used; put each key in its own file"
             );
         }
-        Ok(Some(der))
+        Some(&first.der)
     }
 
     pub(super) fn bad_key(&self, reason: &str) -> TlsError {
         TlsError::BadKey { from: self.from.clone(), reason: reason.to_owned() }
-    }
-
-    fn der<'a>(&self, block: &'a Block) -> Result<&'a [u8], TlsError> {
-        block
-            .der
-            .as_deref()
-            .map_err(|reason| TlsError::Pem { from: self.from.clone(), reason: reason.clone() })
     }
 }
 

@@ -1,207 +1,104 @@
-//! Finds the keys and certificates in a PEM (RFC 7468) or DER file, tolerating the changes that editors and
-//! shells make to PEM.
+//! Reads the keys and certificates in a PEM (RFC 7468) or DER file.
 //!
-//! The rustls parser skips a block whose marker is not at the start of a line, which could silently drop a CA
-//! or pin the wrong key. This module therefore finds the blocks itself, including damaged ones, and uses
-//! rustls only to decode the base64.
+//! The rustls parser skips a block whose BEGIN marker is damaged or indented, which could silently drop a CA
+//! or pin the wrong key. This module therefore checks that every marker belongs to a parsed block, and
+//! otherwise rejects the whole file. It never repairs a file.
 
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 
 use crate::transport::tls::der::{self, Kind};
 
-const DASHES: &str = "-----";
-const BEGIN: &str = "-----BEGIN ";
-const END: &str = "-----END ";
-const COMMENT_SIGNS: [char; 3] = ['#', ';', '/'];
-/// A run of this many base64 characters is treated as data rather than text. The smallest block, an Ed25519
-/// public key, has 59.
-const MIN_DATA_LEN: usize = 48;
-/// The DER prefix of each attribute in a distinguished name. It is used to detect a binary certificate mixed
-/// with text.
-const NAME_IN_DER: &str = "\x06\x03\x55\x04";
+const COMMENT_SIGNS: [&str; 3] = ["#", ";", "//"];
+/// Characters that reveal a block in another encoding than the rest of the file. DER and UTF-16 contain zero
+/// bytes, and two ASCII hyphens read as UTF-16 are U+2D2D.
+const MISDECODED: [char; 2] = ['\0', '\u{2d2d}'];
+/// The length of a raw Ed25519 key, for which the callers have a more helpful error.
+const RAW_KEY_LEN: usize = 32;
 
 /// One key or certificate.
 pub(super) struct Block {
-    /// The kind of block, or `None` if the block is too damaged to identify.
-    pub(super) kind: Option<Kind>,
-    /// The content, or a description of the damage. The description never quotes the file.
-    pub(super) der: Result<Vec<u8>, String>,
+    pub(super) kind: Kind,
+    pub(super) der: Vec<u8>,
 }
 
 /// Returns all blocks in a file, in order, except those that are commented out.
-pub(super) fn blocks(file: &[u8]) -> Vec<Block> {
-    if let Some(objects) = der::split_objects(file) {
-        return objects.into_iter().map(|(kind, der)| Block { kind: Some(kind), der: Ok(der) }).collect();
-    }
-
-    let mut scanner = Scanner::default();
-    for line in plain_text(file).split(['\n', '\r']) {
-        scanner.read_line(line);
-    }
-    scanner.abandon_block();
-    scanner.blocks
-}
-
-/// Removes byte order marks, invisible characters, escaped line endings, and the zero bytes in UTF-16.
 ///
-/// PEM only uses ASCII, so no real decoder is needed. This also handles concatenated files with different
-/// encodings.
-fn plain_text(file: &[u8]) -> String {
-    let bytes: Vec<_> = file.iter().copied().filter(|byte| !matches!(byte, 0 | 0xfe | 0xff)).collect();
-    let text = String::from_utf8_lossy(&bytes).replace(['\u{feff}', '\u{200b}', '\x1a'], "");
-    text.replace("\r\n", "\n").replace("\\r", " ").replace("\\n", " ").replace('\u{a0}', " ")
+/// The error describes the first problem, and never quotes the file.
+pub(super) fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
+    if let Some(objects) = der::split_objects(file) {
+        return Ok(objects.into_iter().map(|(kind, der)| Block { kind, der }).collect());
+    }
+    if file.len() == RAW_KEY_LEN {
+        return Ok(Vec::new());
+    }
+
+    let (text, _, _) = encoding_rs::UTF_8.decode(file);
+    let lines: Vec<_> = text.lines().flat_map(|line| line.split('\r')).map(str::trim_end).collect();
+    if let Some(index) = lines.iter().position(|line| line.contains(MISDECODED)) {
+        return Err(format!(
+            "line {} has binary data, such as DER that is truncated or mixed with text, or text in an \
+             unexpected encoding; save the whole file as PEM in UTF-8",
+            index + 1
+        ));
+    }
+
+    let mut blocks = Vec::new();
+    let mut markers = (0..lines.len()).filter(|&index| resembles_marker(lines[index]));
+    while let Some(begin) = markers.next() {
+        let end = markers.next().unwrap_or(begin);
+        blocks.push(parse(&lines[begin..=end], begin + 1)?);
+    }
+    Ok(blocks)
 }
 
-#[derive(Default)]
-struct Scanner {
-    blocks: Vec<Block>,
-    line: usize,
-    open: Option<OpenBlock>,
-    gap: Gap,
+/// Returns whether `line` has a BEGIN or END marker, even a damaged one, that is not commented out.
+fn resembles_marker(line: &str) -> bool {
+    // Word processors turn hyphens into en and em dashes.
+    let line = line.replace(char::is_whitespace, "").replace(['–', '—'], "--");
+
+    let is_comment = COMMENT_SIGNS.iter().any(|sign| line.starts_with(sign));
+    !is_comment && (line.starts_with("-----B") || line.contains("--BEGIN") || line.contains("--END"))
 }
 
-/// A block whose END marker has not been read yet.
-struct OpenBlock {
-    kind: Kind,
-    first_line: usize,
-    base64: String,
-}
+/// Parses the lines from one marker to the next. `number` is the line number of the first.
+fn parse(lines: &[&str], number: usize) -> Result<Block, String> {
+    let marker = lines[0].strip_prefix("-----BEGIN ").and_then(|rest| rest.split_once("-----"));
+    let Some((label, "")) = marker else {
+        return Err(format!(
+            "line {number} has a marker, but does not start a block; `-----BEGIN ..-----` must be on a line \
+             of its own, with five plain hyphens, and without indentation, quotes or a byte order mark; to \
+             ignore a line, start it with `#`"
+        ));
+    };
 
-/// The kind of text read since the last block. This determines whether a stray END marker belongs to a
-/// damaged block.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Gap {
-    Empty,
-    #[default]
-    Prose,
-    Data,
-    CommentedBlock,
-}
+    let end = format!("-----END {label}-----");
+    let Some(body) = lines[1..].strip_suffix(&[end.as_str()]) else {
+        return Err(format!(
+            "missing section end for the BEGIN on line {number}; copy the block again, with its END marker \
+             on a line of its own"
+        ));
+    };
 
-impl Scanner {
-    fn read_line(&mut self, mut rest: &str) {
-        self.line += 1;
-        loop {
-            rest = rest.trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\''));
-            if rest.is_empty() {
-                return;
-            }
-
-            if let Some(open) = &mut self.open {
-                let (base64, marker) = rest.split_at(rest.find(DASHES).unwrap_or(rest.len()));
-                open.base64.push_str(base64);
-                rest = if marker.is_empty() { marker } else { self.end_block(marker) };
-            } else if let Some((kind, after)) = split_marker(rest, BEGIN) {
-                self.open = Some(OpenBlock { kind, first_line: self.line, base64: String::new() });
-                self.gap = Gap::Empty;
-                rest = after;
-            } else if rest.starts_with(COMMENT_SIGNS) {
-                return self.skip_comment(rest);
-            } else {
-                return self.skip_text(rest);
-            }
-        }
+    // OpenSSL's traditional format indicates encryption with a header (RFC 1421) rather than in the label.
+    let kind = kind_of_label(label);
+    if kind == Kind::PrivateKey && body.iter().any(|line| line.starts_with("Proc-Type:")) {
+        return Ok(Block { kind: Kind::EncryptedKey, der: Vec::new() });
     }
 
-    /// Ends the open block at a marker, and returns the remaining text.
-    fn end_block<'a>(&mut self, text: &'a str) -> &'a str {
-        if let Some((kind, after)) = split_marker(text, END)
-            && let Some(open) = self.open.take_if(|open| open.kind == kind)
-        {
-            self.blocks.push(open.decode());
-            return after;
-        }
-
-        self.abandon_block();
-        text
-    }
-
-    fn abandon_block(&mut self) {
-        if let Some(OpenBlock { kind, first_line, .. }) = self.open.take() {
-            let damage = format!(
-                "missing section end for the BEGIN on line {first_line}; copy the block again, including its \
-                 END line"
-            );
-            self.blocks.push(Block { kind: Some(kind), der: Err(damage) });
-            self.gap = Gap::Data;
+    // rustls skips labels that it does not know, so give every block the one that it decodes in constant
+    // time. Its errors are discarded because they may quote a key.
+    let pem = format!("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----", body.join("\n"));
+    match PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()) {
+        Ok(decoded) => Ok(Block { kind, der: decoded.secret_pkcs8_der().to_vec() }),
+        Err(_) => {
+            Err(format!("its base64 is damaged in the block starting on line {number}; copy the block again"))
         }
     }
-
-    fn skip_comment(&mut self, comment: &str) {
-        self.gap = if comment.contains(END) {
-            Gap::Prose
-        } else if comment.trim_start_matches(COMMENT_SIGNS).trim_start().starts_with(BEGIN) {
-            Gap::CommentedBlock
-        } else {
-            self.gap.max(Gap::Prose)
-        };
-    }
-
-    /// Skips text between blocks, and records any fragments of damaged blocks in it.
-    fn skip_text(&mut self, text: &str) {
-        if text.starts_with(BEGIN) || (text.len() > DASHES.len() && BEGIN.starts_with(text)) {
-            self.record_damage(None, "has an incomplete BEGIN marker; copy the block again");
-        } else if text.contains(NAME_IN_DER) {
-            let damage = "has DER data that is truncated or mixed with text; convert the original with \
-                          `openssl x509 -in OLD -out NEW`";
-            self.record_damage(Some(Kind::Certificate), damage);
-        }
-
-        let mut runs = text.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '+' | '/'));
-        if runs.any(|run| run.len() >= MIN_DATA_LEN) {
-            self.gap = self.gap.max(Gap::Data);
-        }
-
-        if self.gap == Gap::Data || (self.gap == Gap::Prose && text.starts_with(END)) {
-            // The dashes may be damaged too, for example by a word processor.
-            for after in text.split("END ").skip(1) {
-                let label = after.split(|c: char| !c.is_ascii_alphanumeric() && c != ' ').next();
-                let damage = "ends a block whose start is missing; its first line must be \
-                              `-----BEGIN ..-----`, with five plain hyphens and no text before them";
-                self.record_damage(label.map(kind_of_label), damage);
-            }
-        }
-
-        self.gap = if text.contains(END) { Gap::Prose } else { self.gap.max(Gap::Prose) };
-    }
-
-    fn record_damage(&mut self, kind: Option<Kind>, damage: &str) {
-        self.blocks.push(Block { kind, der: Err(format!("line {} {damage}", self.line)) });
-    }
-}
-
-impl OpenBlock {
-    fn decode(self) -> Block {
-        let Self { kind, first_line, base64 } = self;
-        // OpenSSL's traditional format indicates encryption with a header (RFC 1421) rather than in the
-        // label.
-        if kind == Kind::PrivateKey && base64.starts_with("Proc-Type:") {
-            return Block { kind: Some(Kind::EncryptedKey), der: Ok(Vec::new()) };
-        }
-
-        // rustls decodes private keys in constant time, so use that label for every block. Its errors are
-        // discarded because they may quote a key.
-        let normalized = format!("{BEGIN}PRIVATE KEY{DASHES}\n{base64}\n{END}PRIVATE KEY{DASHES}");
-        let der = PrivatePkcs8KeyDer::from_pem_slice(normalized.as_bytes())
-            .map(|decoded| decoded.secret_pkcs8_der().to_vec())
-            .map_err(|_| {
-                format!(
-                    "its base64 is damaged in the block starting on line {first_line}; copy the block again"
-                )
-            });
-        Block { kind: Some(kind), der }
-    }
-}
-
-/// If `text` starts with a complete marker, returns the kind of block and the text after the marker.
-fn split_marker<'a>(text: &'a str, start: &str) -> Option<(Kind, &'a str)> {
-    let (label, after) = text.strip_prefix(start)?.split_once(DASHES)?;
-    Some((kind_of_label(label), after))
 }
 
 fn kind_of_label(label: &str) -> Kind {
-    match label.trim() {
+    match label {
         "CERTIFICATE" | "X509 CERTIFICATE" | "X.509 CERTIFICATE" => Kind::Certificate,
         "TRUSTED CERTIFICATE" => Kind::TrustedCertificate,
         "PUBLIC KEY" => Kind::PublicKey,

@@ -64,9 +64,9 @@ impl ServerTls {
     ///
     /// | file contents | result |
     /// |---|---|
-    /// | a byte order mark, UTF-16, indentation, or changed or missing line endings | all blocks are read as usual |
-    /// | text between blocks, or a block commented out with `#`, `;` or `//` | that part is ignored |
-    /// | a malformed or incomplete block | the file is rejected if the block holds a key or a certificate that gorums would otherwise use |
+    /// | a byte order mark at the start (which UTF-16 requires), or any line endings | all blocks are read as usual |
+    /// | text between blocks, or a block whose lines all start with `#`, `;` or `//` | that part is ignored |
+    /// | a malformed, incomplete or indented block, a marker that is not on a line of its own, or mixed encodings | the whole file is rejected with [`TlsError::Pem`], which gives the line and the cause |
     /// | several keys | gorums uses the first key, and logs a warning |
     pub fn from_pem(certificates: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<Self, TlsError> {
         Self::new(Material { identity: Identity::bytes(certificates, key), client_ca: None }, None)
@@ -80,7 +80,7 @@ impl ServerTls {
     /// Returns the certificates in a chain or a CA file, in order, as [`from_pem`](Self::from_pem) reads them.
     /// Use this to inspect exactly what gorums loads, for example to monitor when it expires.
     ///
-    /// Fails if a certificate is malformed. The list is empty if there are no certificates.
+    /// Fails if the PEM or a certificate is malformed. The list is empty if there are no certificates.
     pub fn parse_certificates(pem: impl AsRef<[u8]>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         Source::bytes("the certificates", pem).contents()?.certificates().collect()
     }

@@ -102,14 +102,28 @@ fn search_ends_if_cas_have_signed_each_other() {
 }
 
 #[test]
-fn reads_reformatted_ca_files() {
+fn reads_ca_files_as_editors_save_them() {
     let [ca, node] = ["ca", "node"].map(Subject::new);
-    let pem = ca.issue(&ca, 2040);
+    let text = format!("\u{feff}{}", ca.issue(&ca, 2040).replace('\n', "\r\n"));
     let leaf = ca.issue(&node, 2060);
 
-    let utf16 = pem.replace('\n', "\r\n").chars().flat_map(|c| [c, '\0']).collect();
-    for file in [format!("\u{feff}{pem}"), pem.replace('\n', "\n  "), pem.replace('\n', "\\n"), utf16] {
-        assert_eq!(expiry_year(&[&leaf], &[&file]), 2040, "{file:?}");
+    let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for file in [text.into_bytes(), utf16] {
+        assert_eq!(of_files(leaf.as_bytes(), &file).unwrap().not_after.year(), 2040, "{file:?}");
+    }
+}
+
+#[test]
+fn indented_or_escaped_certificate_is_rejected() {
+    let ca = Subject::new("ca");
+    let pem = ca.issue(&ca, 2040);
+
+    for (line_end, cause) in [("\n  ", "missing section end"), ("\\n", "does not start a block")] {
+        let file = pem.replace('\n', line_end);
+
+        let error = ServerTls::parse_certificates(&file).unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+        assert!(of_files(file.as_bytes(), pem.as_bytes()).is_none(), "{file:?}");
     }
 }
 
@@ -131,7 +145,7 @@ fn reads_der_and_every_certificate_label() {
 #[test]
 fn certificate_that_is_commented_out_is_ignored() {
     let [ca, node] = ["ca", "node"].map(Subject::new);
-    let previous = format!("# {}", ca.issue(&node, 2030));
+    let previous = format!("# {}\n", ca.issue(&node, 2030).replace('\n', "\n# "));
 
     assert_eq!(expiry_year(&[&previous, &ca.issue(&node, 2040)], &[&ca.issue(&ca, 2050)]), 2040);
 }
