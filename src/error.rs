@@ -8,11 +8,14 @@
 //! receives as a typed error.
 //!
 //! Builders fail with a [`ConfigError`], a [`ServerError`] or a [`SystemError`].
+//!
+//! Many messages end with [`Advice`] on which method or setting to use. An application can replace it with
+//! advice for its operators.
 
 #[doc(no_inline)]
 pub use crate::{Code, NodeError, QuorumError, Status};
 
 pub use gorums_core::{
-    ConfigError, ErrorClass, InvalidClusterId, InvalidNodeId, LeftBehind, NodeErrorKind, QuorumErrorKind,
-    ServerError, ServiceError, SystemError,
+    Advice, ConfigError, ErrorClass, InvalidClusterId, InvalidNodeId, LeftBehind, NodeErrorKind,
+    QuorumErrorKind, ServerError, ServiceError, SystemError,
 };

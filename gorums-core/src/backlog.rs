@@ -32,6 +32,7 @@ use tokio::time::Instant;
 
 use self::budget::{Event, Load, Patience, WaitBudget};
 use self::timer::Timers;
+use crate::error::Advice;
 use crate::id::NodeId;
 use crate::util::ordered::{OrderedMap, SortKey};
 
@@ -42,8 +43,8 @@ use crate::util::ordered::{OrderedMap, SortKey};
 /// [`find_source`](crate::NodeError::find_source) to distinguish the latter from a timeout.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "the call continued without this slow node after {waited:?}: see `queue_limit`, and `patience` for \
-     uploads"
+    "the call continued without this slow node after {waited:?}{}",
+    Advice::ChangeCode("see `queue_limit`, and `patience` for uploads").after(": ")
 )]
 #[non_exhaustive]
 pub struct LeftBehind {

@@ -6,7 +6,10 @@
 //!
 //! An error's message describes the failure and leaves the cause to [`source()`](std::error::Error::source),
 //! so crates such as `anyhow` print each cause only once. As in `anyhow`, `{error:#}` also prints the causes.
+//!
+//! A message may end with [`Advice`] on which method or setting to use, which an application can replace.
 
+mod advice;
 mod ambiguity;
 mod broken_call;
 mod class;
@@ -25,6 +28,7 @@ use std::error::Error;
 use std::fmt;
 use std::iter::successors;
 
+pub use self::advice::Advice;
 pub(crate) use self::ambiguity::{
     details, for_remote_caller, nested_call_status, never_sent, never_started, with_detail,
 };

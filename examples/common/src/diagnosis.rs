@@ -13,8 +13,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::Tls;
-pub use crate::advice::describe;
-use crate::advice::one_line;
+use crate::errors::{describe, one_line};
 use crate::monitor::Monitor;
 use crate::tls::Condition;
 

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use comfy_table::{ContentArrangement, Table, presets};
 
-use crate::advice::for_operators;
 use crate::input::is_standard_stream;
 
 /// Writes a line to stdout. Returns false if stdout is closed.
@@ -16,10 +15,10 @@ pub fn result(line: &str) -> bool {
     writeln!(out, "{line}").and_then(|()| out.flush()).is_ok()
 }
 
-/// Writes a line to stderr, after rewording its advice [for operators](for_operators).
+/// Writes a line to stderr.
 pub fn notice(line: &str) {
     // If writing to stderr fails, there is nowhere left to report the error.
-    let _ = writeln!(io::stderr(), "{}", for_operators(line));
+    let _ = writeln!(io::stderr(), "{line}");
 }
 
 /// Writes `value` unmodified to a file, or to stdout for `-`.

@@ -15,7 +15,6 @@ mod words;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-use common::advice::LogWriter;
 use common::output;
 use tokio::runtime::Runtime;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -26,6 +25,8 @@ use self::failure::Failure;
 
 /// Runs the program and returns its exit code.
 pub(crate) fn main() -> ExitCode {
+    common::errors::advise_flags();
+
     match run(common::options::parse("RAFT")) {
         Ok(code) => code,
         Err(failure) => {
@@ -73,7 +74,7 @@ fn init_logging(verbose: u8) {
         .with_target("openraft", engine);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(|| LogWriter(std::io::stderr()));
+        .with_writer(std::io::stderr);
 
     // This fails only if a subscriber is already installed, and nothing else installs one.
     let _ = tracing_subscriber::registry().with(lines.with_filter(levels)).try_init();

@@ -18,6 +18,8 @@ use tokio::runtime::{Builder, Runtime};
 use crate::args::{Args, Command, Top};
 
 fn main() -> ExitCode {
+    common::errors::advise_flags();
+
     let Command::Top(top) = Args::parse().command;
     match run(&top) {
         Ok(code) => code,

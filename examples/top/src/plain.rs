@@ -61,7 +61,7 @@ fn table(configuration: &Configuration) -> String {
         return view.text(common::output::width());
     }
 
-    let mut lines: Vec<_> = stats.to_string().lines().map(common::advice::for_operators).collect();
+    let mut lines: Vec<_> = stats.to_string().lines().map(str::to_owned).collect();
     // Add each connect error to the last column, which contains the node's last error or `-`.
     for (line, node) in lines.iter_mut().skip(1).zip(&stats.nodes) {
         if let Some(cause) = causes.get(&node.id) {

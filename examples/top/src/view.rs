@@ -5,8 +5,7 @@ mod layout;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use common::advice::for_operators;
-use common::diagnosis::describe;
+use common::errors::describe;
 use gorums::{Configuration, ConfigurationStats, NodeId, NodeReport, NodeState};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -98,7 +97,7 @@ impl View {
         let others = self.nodes().filter(|node| !self.connect_errors.contains_key(&node.id));
         let last_errors = others.filter_map(|node| {
             let error = node.last_error.as_ref()?;
-            Some(for_operators(&format!("node {}, last error: {error}", node.id)))
+            Some(format!("node {}, last error: {error}", node.id))
         });
         self.connect_errors.iter().map(|(id, cause)| format!("node {id}: {cause}")).chain(last_errors)
     }

@@ -9,7 +9,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::codec::MessageError;
 use crate::codec::message::AnyMessage;
-use crate::error::{Fault, NodeErrorKind, never_sent};
+use crate::error::{Advice, Fault, NodeErrorKind, never_sent};
 use crate::id::MessageId;
 use crate::link::ids::Place;
 use crate::link::node::Node;
@@ -145,8 +145,7 @@ pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result
 /// Returns the fault for a request of `len` bytes that exceeds `max_message_size`.
 #[cold]
 fn too_long(len: usize, max_message_size: usize) -> Fault {
-    let reason = format!(
-        "a request of {len} bytes is longer than the limit of {max_message_size}: raise `max_message_size` on both ends"
-    );
+    let advice = Advice::ChangeCode("raise `max_message_size` on both ends").after(": ");
+    let reason = format!("a request of {len} bytes is longer than the limit of {max_message_size}{advice}");
     Fault::unsent(NodeErrorKind::Status(never_sent(Code::OutOfRange, reason)), None)
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use tonic::Status;
 
-use crate::error::{ErrorClass, ambiguity};
+use crate::error::{Advice, ErrorClass, ambiguity};
 use crate::util::one_line::OneLine;
 
 /// What happened to a call on one node.
@@ -106,14 +106,17 @@ impl fmt::Display for NodeErrorKind {
             }
             Self::DeadlineExceeded => "no reply before the deadline",
             Self::Cancelled => "the call ended without waiting for this node",
-            Self::QueueFull => "its queue is full: await calls before you send more, or raise `queue_limit`",
+            Self::QueueFull => {
+                let advice = Advice::ChangeCode("await calls before you send more, or raise `queue_limit`");
+                return write!(f, "its queue is full{}", advice.after(": "));
+            }
             Self::Lagging => "the node is not keeping up, so the request was never sent",
             Self::Overloaded => {
                 "overloaded: the call was not sent to any node; try again later, or reduce the call rate"
             }
             Self::Encode => "the request could not be encoded, so it was never sent",
             Self::Decode => {
-                "its reply could not be decoded (do both ends have the same schema and `max_message_size`?)"
+                return write!(f, "its reply could not be decoded{}", Advice::MatchSchema.in_parentheses());
             }
             Self::Overrun => "the caller read the replies too slowly",
             Self::Closed => "the node was closed",

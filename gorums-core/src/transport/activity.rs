@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::error::Advice;
 use crate::transport::{BoxedIo, Io};
 
 /// Counts a connection's signs of life.
@@ -100,7 +101,8 @@ impl<T: Io> AsyncRead for Watched<T> {
 }
 
 fn speaks_tls() -> io::Error {
-    let message = "the peer speaks TLS and this end does not: set `.tls(..)` on both ends, or on neither";
+    let advice = Advice::UseTlsOnBothEnds.after(": ");
+    let message = format!("the peer speaks TLS and this end does not{advice}");
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 

@@ -3,6 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::PREFIX;
+use crate::error::Advice;
 
 /// An error that makes the rest of a stream unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -11,7 +12,10 @@ pub enum FrameError {
     #[error("a message is compressed, but compression is not supported")]
     Compressed,
     /// A message is longer than this end accepts.
-    #[error("a message of {len} bytes is longer than the limit of {limit}: raise `max_message_size`")]
+    #[error(
+        "a message of {len} bytes is longer than the limit of {limit}{}",
+        Advice::ChangeCode("raise `max_message_size`").after(": ")
+    )]
     TooLong {
         /// The length declared in the prefix.
         len: usize,

@@ -20,7 +20,7 @@ use crate::common::{
 };
 
 const ADDRESS: &str = "node1:1";
-const STILL_CONNECTING: &str = "the connection was not established yet";
+const STILL_CONNECTING: &str = "the connection was not established yet (is the node frozen or unreachable?)";
 
 static UPLOAD: UploadMethod<Text, Text> =
     UploadMethod::with_codec::<Prost>("test.Test.Upload", CallType::Upload);

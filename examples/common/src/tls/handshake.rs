@@ -10,7 +10,7 @@ use gorums::{ConfigError, Configuration, NodeId, Server};
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
-use crate::advice::describe;
+use crate::errors::describe;
 use crate::tls::files::Contents;
 
 /// The capacity of the in-memory connection, in bytes. A typical handshake fits without waiting.

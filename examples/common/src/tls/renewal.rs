@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use gorums::{NodeId, ServerTls, TlsError};
 
-use crate::advice::describe;
+use crate::errors::describe;
 use crate::terminate::Hangups;
 use crate::tls::InUse;
 use crate::tls::files::{Contents, Files};
@@ -18,8 +18,6 @@ use crate::tls::validity::keeps_trust_anchor;
 /// How often the files are read. A change is loaded once two consecutive reads agree, which gives a renewal
 /// tool this long to write all the files.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The start of the library's advice to call a method, which an operator cannot follow.
-const ADVICE_FOR_PROGRAMMERS: &str = "; if that is intended";
 
 /// Keeps the certificates in use up to date with their files.
 pub(super) struct Watcher {
@@ -153,10 +151,7 @@ impl Watcher {
 
         // Without an address, let the library check that the certificate keeps one of its host names.
         if self.in_use.address.borrow().is_none() && self.check_alone(old).is_ok() {
-            silently(|| self.baseline.reload()).map_err(|error| {
-                let reason = describe(&error);
-                reason.split(ADVICE_FOR_PROGRAMMERS).next().unwrap_or_default().to_owned()
-            })?;
+            silently(|| self.baseline.reload()).map_err(|error| describe(&error))?;
         }
         Ok(())
     }

@@ -7,7 +7,6 @@
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use common::advice::LogWriter;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
@@ -41,8 +40,7 @@ impl Logs {
         let colours =
             stderr.is_terminal() && anstream::AutoStream::choice(&stderr) != anstream::ColorChoice::Never;
         let writer = target.clone();
-        let lines =
-            fmt::layer().with_target(false).with_ansi(colours).with_writer(move || LogWriter(writer.clone()));
+        let lines = fmt::layer().with_target(false).with_ansi(colours).with_writer(move || writer.clone());
         let lines = if is_node { lines.boxed() } else { lines.without_time().boxed() };
 
         // This fails only if a subscriber is already installed, and nothing else installs one.

@@ -7,7 +7,6 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use common::advice::for_operators;
 use gorums::NodeId;
 
 /// The first error that occurred while writing a result.
@@ -51,7 +50,7 @@ fn write(mut out: impl Write, line: &[u8]) -> io::Result<()> {
 /// Writes a line to stderr, stripping colours if it is not a terminal or `NO_COLOR` is set.
 pub(crate) fn notice(line: &str) {
     // There is nowhere else to report that this failed.
-    let _ = writeln!(anstream::stderr(), "{}", for_operators(line));
+    let _ = writeln!(anstream::stderr(), "{line}");
 }
 
 /// Returns whether writing a result has failed, in which case there is no point in continuing.

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use common::advice::for_operators;
 use common::cli::Connection;
 use common::diagnosis;
 use common::output::result;
@@ -70,7 +69,7 @@ async fn print_each(
         let status = client.status(id).await;
         let description = match &status {
             Ok(status) => describe(status),
-            Err(error) => for_operators(&format!("{error:#}")),
+            Err(error) => format!("{error:#}"),
         };
         result(&format!("node {id}  {address}  {description}"));
 

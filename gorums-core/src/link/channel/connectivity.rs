@@ -20,7 +20,7 @@ const LAST_RECEIVED_RESOLUTION_MILLIS: u64 = 10;
 
 /// The error source attached to a timeout that expired while the node was still being dialled.
 #[derive(Debug, thiserror::Error)]
-#[error("the connection was not established yet")]
+#[error("the connection was not established yet (is the node frozen or unreachable?)")]
 struct StillConnecting;
 
 impl Channel {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Channel;
 use crate::balance::Slowness;
-use crate::error::Source;
+use crate::error::{Advice, Source};
 use crate::util::one_line::OneLine;
 use crate::util::ordered::sort_by_key;
 use crate::util::sync::Mutex;
@@ -23,8 +23,8 @@ pub(super) struct ReportedLoad {
 /// The cause of a timeout if the node had reached its limit of concurrent handlers for this caller.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the node has reached its `max_concurrent_requests` of {limit} for this caller: raise that limit, or \
-     give long calls such as streams their own order key"
+    "the node has reached its `max_concurrent_requests` of {limit} for this caller{}",
+    Advice::ChangeCode("raise that limit, or give long calls such as streams their own order key").after(": ")
 )]
 struct HandlerLimitReached {
     limit: u64,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::error::never_started;
+use crate::error::{Advice, never_started};
 use crate::server::dispatch::eviction::Watches;
 use crate::server::dispatch::turn_queue::TurnQueue;
 use crate::server::handler::Handler;
@@ -115,11 +115,13 @@ impl Sweeper {
             self.last_waiting_handler = None;
             let peer = stream.session.channel.address();
             let method = stream.last_handler.map(Handler::name);
+            let advice =
+                Advice::ChangeCode("have it await `ctx.cancelled()`, or set `drop_abandoned_handlers`");
             tracing::warn!(
                 %peer,
                 method,
-                "handler is still blocking its client long after its deadline: have it await \
-                 `ctx.cancelled()`, or set `drop_abandoned_handlers`"
+                "handler is still blocking its client long after its deadline{}",
+                advice.after(": ")
             );
         }
     }
@@ -173,10 +175,9 @@ impl SweepContext<'_> {
 /// handler.
 #[cold]
 pub(super) fn expired(last: Option<&Handler>) -> Status {
+    let advice = Advice::ChangeCode("handlers that wait should call `ctx.release()`, or be `concurrent`");
     never_started(match last.map(Handler::name) {
-        Some(last) => format!(
-            "{EXPIRED}, because the handler of {last} was running: handlers that wait should call `ctx.release()`, or be `concurrent`"
-        ),
+        Some(last) => format!("{EXPIRED}, because the handler of {last} was running{}", advice.after(": ")),
         None => EXPIRED.to_owned(),
     })
 }

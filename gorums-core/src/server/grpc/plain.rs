@@ -36,7 +36,7 @@ use self::requests::RequestReader;
 pub(super) use self::response::refusal;
 use self::slots::HandlerSlots;
 use crate::codec::OPENING;
-use crate::error::never_started;
+use crate::error::{Advice, never_started};
 use crate::id::NodeId;
 use crate::link::channel::Channel;
 use crate::method::Exchange;
@@ -221,7 +221,8 @@ fn check_headers(headers: &HeaderMap, max_metadata_size: usize) -> Result<(), St
 
     match wire::metadata_size(headers) {
         size if size > max_metadata_size => Err(Status::resource_exhausted(format!(
-            "metadata of {size} bytes is larger than the limit of {max_metadata_size}: raise `max_metadata_size`"
+            "metadata of {size} bytes is larger than the limit of {max_metadata_size}{}",
+            Advice::ChangeCode("raise `max_metadata_size`").after(": ")
         ))),
         _ => Ok(()),
     }

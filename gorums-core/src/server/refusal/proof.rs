@@ -2,6 +2,7 @@
 
 use tonic::Status;
 
+use crate::error::Advice;
 use crate::id::NodeId;
 use crate::server::peers::origin::Origin;
 use crate::server::peers::registry::ClientClaim;
@@ -36,9 +37,10 @@ fn by_certificate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Resul
 
     let claim = match claim {
         ClientClaim::Peer(id) if lacks_proof && is_member(id) => {
+            let advice = "if the server checks this claim in another way, set `trust_claimed_ids` on it";
             return Err(Status::permission_denied(format!(
-                "the client claims to be node {id}, but did not present a certificate; if the server checks \
-                 this claim in another way, set `trust_claimed_ids` on it"
+                "the client claims to be node {id}, but did not present a certificate{}",
+                Advice::ChangeCode(advice).after("; ")
             )));
         }
         ClientClaim::Peer(_) if lacks_proof => ClientClaim::Plain,
@@ -61,8 +63,9 @@ fn by_key(server: &Shared, keys: &PinnedKeys, claim: ClientClaim, origin: &Origi
     if node.is_none() && !server.options.allows_anonymous_clients {
         let presented = key.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
         return Err(Status::permission_denied(format!(
-            "expected one of the pinned keys, but got {presented}; pin this client's key, or set \
-             `allow_anonymous_clients` on the server"
+            "expected one of the pinned keys, but got {presented}{}",
+            Advice::ChangeCode("pin this client's key, or set `allow_anonymous_clients` on the server")
+                .after("; ")
         )));
     }
 
@@ -91,10 +94,11 @@ fn check(
     }
 
     let advice = if certificates.has_spiffe_id() {
-        "; if that is the node's SPIFFE ID, map it with `ServerTls::identify`, or with \
-         `GrpcPeer::verified_as` for a mounted server"
+        let advice = "if that is the node's SPIFFE ID, map it with `ServerTls::identify`, or with \
+                      `GrpcPeer::verified_as` for a mounted server";
+        Advice::ChangeCode(advice).after("; ").to_string()
     } else {
-        ""
+        String::new()
     };
     Err(Status::permission_denied(format!(
         "the client claims to be node {id}, but its certificate does not have the name gorums://node/{id}, only: \

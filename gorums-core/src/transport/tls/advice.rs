@@ -5,6 +5,7 @@ use tokio_rustls::rustls::CertificateError;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, alg_id};
 use webpki::Error;
 
+use crate::error::Advice;
 use crate::transport::tls::der;
 
 pub(super) const INCOMPLETE: &str = "its data is incomplete or damaged (is a line missing?); copy it again";
@@ -87,11 +88,14 @@ pub(super) fn for_certificate(error: &CertificateError) -> String {
         CertificateError::NotValidForNameContext { presented, .. }
             if presented.iter().any(|name| name.contains("spiffe://")) =>
         {
-            "to recognize nodes by their SPIFFE IDs instead, set `ClientTls::identify` and `skip_hostname_check`"
+            let advice = Advice::ChangeCode(
+                "to recognize nodes by their SPIFFE IDs instead, set `ClientTls::identify` and \
+                 `skip_hostname_check`",
+            );
+            return format!("{error}{}", advice.after("; "));
         }
         CertificateError::NotValidForNameContext { .. } => {
-            "the common name is ignored, so set `ClientTls::server_name` to one of the certificate's names, \
-             or reissue it with `subjectAltName=IP:$ADDRESS` or `subjectAltName=DNS:$HOST`"
+            return format!("{error}; the common name is ignored{}", Advice::MatchServerName.after(": "));
         }
         CertificateError::BadSignature => {
             "is it from another CA with the same name, or from one with an RSA key under 2048 bits? If so, \

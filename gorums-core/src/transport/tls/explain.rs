@@ -4,6 +4,7 @@ use std::io;
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
+use crate::error::Advice;
 use crate::transport::TransportError;
 use crate::transport::tls::advice;
 
@@ -11,12 +12,12 @@ use crate::transport::tls::advice;
 pub(super) struct Role {
     own: &'static str,
     peer: &'static str,
-    /// The setting that holds the CA that this end trusts.
-    trust: &'static str,
+    /// The advice for a peer whose CA this end does not trust.
+    check_ca: Advice,
 }
 
-pub(super) const CLIENT: Role = Role { own: "client", peer: "server", trust: "`ClientTls`" };
-pub(super) const SERVER: Role = Role { own: "server", peer: "client", trust: "`ServerTls::client_ca_pem`" };
+pub(super) const CLIENT: Role = Role { own: "client", peer: "server", check_ca: Advice::CheckServerCa };
+pub(super) const SERVER: Role = Role { own: "server", peer: "client", check_ca: Advice::CheckClientCa };
 
 /// Builds the error for a failed handshake.
 pub(super) fn failure(error: &io::Error, role: &Role) -> TransportError {
@@ -39,7 +40,7 @@ fn rustls_explanation(error: &io::Error, role: &Role) -> Option<String> {
 }
 
 fn explain(error: &Error, role: &Role) -> String {
-    let Role { own, peer, trust } = role;
+    let Role { own, peer, check_ca } = role;
     match error {
         Error::InvalidCertificate(CertificateError::Other(other)) => match other.0.downcast_ref() {
             Some(webpki::Error::EndEntityUsedAsCa) => {
@@ -55,18 +56,19 @@ fn explain(error: &Error, role: &Role) -> String {
         },
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             format!(
-                "the {peer}'s certificate is not from a CA that this {own} trusts: does {trust} have the \
-                 right CA? If there is an intermediate CA, append it to the {peer}'s certificate file"
+                "the {peer}'s certificate is not from a CA that this {own} trusts{}",
+                check_ca.after(": ")
             )
         }
         Error::InvalidCertificate(reason) => {
             format!("the {peer}'s certificate is not valid: {}", advice::for_certificate(reason))
         }
         Error::NoCertificatesPresented => {
-            format!("the {peer} sent no certificate, but one is required: add an identity to its `ClientTls`")
+            let advice = Advice::AddIdentityToClient.after(": ");
+            format!("the {peer} sent no certificate, but one is required{advice}")
         }
         Error::InvalidMessage(_) => {
-            format!("the {peer} does not use TLS: call `.tls(..)` on both ends, or on neither ({error})")
+            format!("the {peer} does not use TLS{} ({error})", Advice::UseTlsOnBothEnds.after(": "))
         }
         Error::AlertReceived(alert) => format!("{} ({alert:?})", alert_received(*alert, role)),
         error => error.to_string(),
@@ -77,7 +79,7 @@ fn alert_received(alert: AlertDescription, role: &Role) -> String {
     let Role { own, peer, .. } = role;
     match alert {
         AlertDescription::CertificateRequired => {
-            format!("the {peer} requires a certificate from this {own}: add an identity to `ClientTls`")
+            format!("the {peer} requires a certificate from this {own}{}", Advice::AddIdentity.after(": "))
         }
         AlertDescription::UnknownCA => {
             format!("the {peer} does not trust the CA of this {own}'s certificate")

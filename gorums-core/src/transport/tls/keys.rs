@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio_rustls::rustls::pki_types::{CertificateDer, alg_id};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 
+use crate::error::Advice;
 use crate::transport::tls::der::Kind;
 use crate::transport::tls::material::{Contents, Source};
 use crate::transport::tls::{TlsError, der};
@@ -50,9 +51,8 @@ impl PrivateKey {
 
     fn read(contents: &Contents) -> Result<Self, TlsError> {
         if contents.is_empty() {
-            return Err(
-                contents.bad_key("it is neither PEM nor DER; for 32 raw bytes, use `PrivateKey::ed25519`")
-            );
+            let advice = Advice::ChangeCode("for 32 raw bytes, use `PrivateKey::ed25519`").after("; ");
+            return Err(contents.bad_key(&format!("it is neither PEM nor DER{advice}")));
         }
 
         let key = contents.private_key()?;

@@ -8,6 +8,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use tokio_rustls::rustls::{Error, InconsistentKeys};
 
+use crate::error::Advice;
 use crate::transport::tls::der::Kind;
 use crate::transport::tls::pem::{self, Block};
 use crate::transport::tls::{PublicKey, TlsError, advice, der, provider};
@@ -46,10 +47,14 @@ impl Source {
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let contents = self.contents()?;
         if contents.has(Kind::RevocationList) {
+            let advice = Advice::ChangeCode(
+                "`ban` revoked nodes and reject revoked clients in `on_connect`, or enforce the list with \
+                 `from_rustls`",
+            );
             tracing::warn!(
                 from = contents.from,
-                "ignoring a certificate revocation list; `ban` revoked nodes and reject revoked clients in `on_connect`, or \
-                 enforce the list with `from_rustls`"
+                "ignoring a certificate revocation list{}",
+                advice.after("; ")
             );
         }
 

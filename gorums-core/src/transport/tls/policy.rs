@@ -1,5 +1,6 @@
 //! The names that a client requires in a server's certificate.
 
+use crate::error::Advice;
 use crate::id::NodeId;
 use crate::transport::PeerCertificates;
 use crate::transport::tls::Identify;
@@ -34,13 +35,15 @@ impl NamePolicy {
         }
 
         let advice = if peer.has_spiffe_id() {
-            "map SPIFFE IDs to node ids with `ClientTls::identify`"
+            Advice::ChangeCode("map SPIFFE IDs to node ids with `ClientTls::identify`")
+                .after("; ")
+                .to_string()
         } else {
-            "is this the address of another node?"
+            "; is this the address of another node?".to_owned()
         };
         Err(format!(
             "the server's certificate does not name node {node} as gorums://node/{node}; it only has: \
-             {peer}; {advice}"
+             {peer}{advice}"
         ))
     }
 }

@@ -6,6 +6,7 @@
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
 
+use crate::error::Advice;
 use crate::transport::tls::material::{Chain, Usage};
 use crate::transport::tls::{TlsError, advice, provider, shown};
 
@@ -24,11 +25,16 @@ impl Chain {
         let leaf = self.verify(now).map_err(bad)?;
 
         let Some(lost) = self.lost(&leaf, old, &old_leaf) else { return Ok(()) };
-        let replace = if self.usage == Usage::Server { "replace_pem" } else { "replace_identity_pem" };
-        Err(bad(format!(
-            "unlike the certificate in use, it {lost}; if that is intended, restart the process, or \
-             pass the new certificate to `{replace}`"
-        )))
+        let advice = Advice::ChangeCode(match self.usage {
+            Usage::Server => {
+                "if that is intended, restart the process, or pass the new certificate to `replace_pem`"
+            }
+            Usage::Client => {
+                "if that is intended, restart the process, or pass the new certificate to \
+                 `replace_identity_pem`"
+            }
+        });
+        Err(bad(format!("unlike the certificate in use, it {lost}{}", advice.after("; "))))
     }
 
     /// Warns if this chain is invalid, typically because it has expired. Open connections keep working, which

@@ -135,7 +135,8 @@ async fn timeout_after_goaway_reports_that_client_is_still_reconnecting() {
 
     assert_eq!(
         format!("{error:#}"),
-        "node 1 (go:1): no reply before the deadline: the connection was not established yet"
+        "node 1 (go:1): no reply before the deadline: the connection was not established yet (is the node \
+         frozen or unreachable?)"
     );
 }
 

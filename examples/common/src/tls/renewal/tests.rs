@@ -34,6 +34,8 @@ impl Fixture {
     }
 
     fn start(address: Option<&str>, first: impl FnOnce(&Ca) -> Issued) -> Self {
+        crate::errors::advise_flags();
+
         let directory = TempDir::new().unwrap();
         let [ca, certificate, key] =
             ["ca.pem", "node.pem", "node.key"].map(|name| directory.path().join(name));
@@ -144,6 +146,7 @@ fn install(files: &Files, issued: &Issued) {
 fn assert_rejected(result: Result<(), String>, cause: &str) {
     let reason = result.expect_err(cause);
     assert!(reason.contains(cause), "{reason}");
+    assert!(!reason.contains("replace_"), "{reason}");
     assert!(reason.ends_with("restart the node to load them anyway"), "{reason}");
 }
 

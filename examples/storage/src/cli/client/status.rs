@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use common::advice::for_operators;
 use common::diagnosis;
 use futures_util::future::join_all;
 use gorums::membership::View;
@@ -104,7 +103,7 @@ impl Status {
                 }),
                 Err(error) => json!({
                     "node": id, "address": address, "state": "down", "lag": lag, "problems": problems,
-                    "error": for_operators(&format!("{error:#}")),
+                    "error": format!("{error:#}"),
                 }),
             })
         };

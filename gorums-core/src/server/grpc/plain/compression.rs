@@ -52,12 +52,15 @@ pub(super) fn decompress(
 fn gunzip(message: &[u8], limit: usize) -> Result<Bytes, Status> {
     use std::io::Read;
 
+    use crate::error::Advice;
+
     let mut decoder = flate2::bufread::MultiGzDecoder::new(message).take((limit as u64).saturating_add(1));
     let mut decompressed = Vec::new();
     match decoder.read_to_end(&mut decompressed) {
         Ok(len) if len <= limit => Ok(decompressed.into()),
         Ok(_) => Err(Status::resource_exhausted(format!(
-            "a request decompresses to more than the limit of {limit} bytes: raise `max_message_size`"
+            "a request decompresses to more than the limit of {limit} bytes{}",
+            Advice::ChangeCode("raise `max_message_size`").after(": ")
         ))),
         Err(error) => Err(Status::internal(format!("could not decompress a request with gzip: {error}"))),
     }
