@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use common::options::node_list;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::{ChangeMembers, LogIdOptionExt};
 use tokio::time::sleep;
@@ -76,9 +75,9 @@ impl Node {
     /// Warns once if the cluster has other members but `listed` includes none of them. If this node lost its
     /// directory, it would then contact no node that remembers it, and could start a second cluster.
     pub(super) async fn warn_about_second_cluster(self, listed: BTreeMap<Id, Member>) {
-        let mut changes = self.inner.raft.server_metrics();
+        let mut changes = self.inner.server_state.clone();
         loop {
-            let members = changes.borrow_watched().membership_config.clone();
+            let members = changes.borrow_and_update().membership_config.clone();
             let others: Vec<_> = members.nodes().map(|(id, _)| *id).filter(|id| *id != self.id()).collect();
             let is_member = members.get_node(&self.id()).is_some();
             if is_member && !others.is_empty() && !others.iter().any(|id| listed.contains_key(id)) {

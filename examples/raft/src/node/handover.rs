@@ -80,7 +80,7 @@ impl Node {
     ///
     /// This does not wait until the leader is confirmed, which never happens if a single voter remains.
     pub(super) async fn hand_over_as_learner(self) {
-        let mut changes = self.inner.raft.server_metrics();
+        let mut changes = self.inner.server_state.clone();
         loop {
             if self.leads_as_learner() {
                 // Wait for membership changes to finish, because a handover in the middle of one would leave

@@ -48,7 +48,7 @@ impl ChangePermits {
 impl Node {
     /// Finishes interrupted voter changes. Runs while this node is the leader.
     pub(super) async fn finish_changes(self) {
-        let mut changes = self.inner.raft.server_metrics();
+        let mut changes = self.inner.server_state.clone();
         loop {
             if let Err(error) = self.finish_change().await {
                 tracing::debug!("cannot finish the voter change yet: {error}");

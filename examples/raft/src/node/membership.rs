@@ -9,14 +9,15 @@ use futures_util::future::BoxFuture;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
+use tokio::sync::watch;
 
 use crate::error::Error;
 use crate::network::Peers;
 use crate::node::Node;
 use crate::node::proposals::write_error;
 use crate::node::quorum::QuorumCheck;
+use crate::node::server_state::ServerState;
 use crate::proto::{LogId, Member};
-use crate::storage::Raft;
 use crate::types::{Id, Types};
 
 impl Node {
@@ -291,11 +292,10 @@ pub(crate) fn check_replacement(old: Id, new: Id) -> Result<(), Error> {
 }
 
 /// Logs each membership change, and closes the connections to nodes that leave the cluster.
-pub(crate) async fn forget_former(raft: Raft, peers: Arc<Peers>) {
-    let mut metrics = raft.server_metrics();
+pub(super) async fn forget_former(mut state: watch::Receiver<ServerState>, peers: Arc<Peers>) {
     let mut last = None;
     loop {
-        let membership = metrics.borrow_watched().membership_config.clone();
+        let membership = state.borrow_and_update().membership_config.clone();
         if last.as_ref() != Some(&membership) {
             peers.retain(|id| membership.membership().get_node(&id).is_some());
             if membership.nodes().next().is_some() {
@@ -306,7 +306,7 @@ pub(crate) async fn forget_former(raft: Raft, peers: Arc<Peers>) {
             last = Some(membership);
         }
 
-        if metrics.changed().await.is_err() {
+        if state.changed().await.is_err() {
             return;
         }
     }
