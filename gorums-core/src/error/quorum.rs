@@ -305,7 +305,8 @@ impl From<QuorumError> for Status {
     ///
     /// 1. A call rejected due to overload maps to `RESOURCE_EXHAUSTED`.
     /// 2. A timeout maps to `DEADLINE_EXCEEDED`, and a cancellation to `CANCELLED`.
-    /// 3. If some nodes failed with a status, and all those statuses have the same code, that code is used.
+    /// 3. If some nodes failed with a status, and all those statuses have the same code, that code is used,
+    ///    unless it would make a [transient](QuorumError::is_transient) error look permanent.
     /// 4. If the caller excluded all nodes that did not succeed, the code is `CANCELLED`. Otherwise, it is
     ///    `UNAVAILABLE`.
     ///
@@ -313,11 +314,18 @@ impl From<QuorumError> for Status {
     /// sees an [ambiguous](NodeError::is_ambiguous) error regardless of the code.
     fn from(error: QuorumError) -> Self {
         let mut codes = error.nodes().iter().filter_map(|error| error.status().map(Status::code));
+        // For example, one node answers `NOT_FOUND` while the node that has the value is down.
+        let hides_outage = error.is_transient()
+            && error
+                .nodes()
+                .iter()
+                .any(|node| node.status().is_some() && node.class() != ErrorClass::Transient);
+
         let code = match (error.kind(), codes.next()) {
             _ if error.is_overloaded() => Code::ResourceExhausted,
             (QuorumErrorKind::DeadlineExceeded, _) => Code::DeadlineExceeded,
             (QuorumErrorKind::Cancelled, _) => Code::Cancelled,
-            (_, Some(first)) if codes.all(|code| code == first) => first,
+            (_, Some(first)) if !hides_outage && codes.all(|code| code == first) => first,
             (_, None) if !error.nodes().is_empty() && error.nodes().iter().all(NodeError::is_left_out) => {
                 Code::Cancelled
             }
@@ -382,6 +390,22 @@ mod tests {
         assert_eq!(class(1), ErrorClass::Transient);
         assert_eq!(class(2), ErrorClass::SteppedDown);
         assert_eq!(class(4), ErrorClass::Permanent);
+    }
+
+    #[test]
+    fn transient_error_converts_to_a_transient_code() {
+        let code = |status: Status, other| {
+            let failures = [(1, NodeErrorKind::Status(status)), (2, other)];
+            Status::from(incomplete((2, 1, 3), &failures)).code()
+        };
+
+        assert_eq!(code(Status::not_found("key"), Unavailable), Code::Unavailable);
+        assert_eq!(code(Status::failed_precondition("not the leader"), Unavailable), Code::Unavailable);
+        assert_eq!(code(Status::resource_exhausted("busy"), Unavailable), Code::ResourceExhausted);
+        assert_eq!(
+            code(Status::not_found("key"), NodeErrorKind::Status(Status::not_found("key"))),
+            Code::NotFound
+        );
     }
 
     #[test]
