@@ -2,7 +2,7 @@
 //! this crate.
 
 #[macro_use]
-mod debug;
+pub(crate) mod debug;
 
 pub(crate) mod alarm;
 pub(crate) mod cooperation;

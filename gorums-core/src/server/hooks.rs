@@ -16,6 +16,7 @@ use crate::id::NodeId;
 use crate::server::handler::replier::panic_text;
 use crate::server::peers::registry::ClientClaim;
 use crate::transport::PeerCertificates;
+use crate::util::debug::metadata_keys;
 
 /// A client's request to open a stream, passed to
 /// [`ServerBuilder::on_connect`](crate::ServerBuilder::on_connect) hooks.
@@ -32,7 +33,7 @@ use crate::transport::PeerCertificates;
 ///
 /// let server = Server::builder().on_connect(only_this_host);
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ConnectRequest {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) metadata: MetadataMap,
@@ -43,6 +44,11 @@ pub struct ConnectRequest {
     /// Wrapped in `AssertUnwindSafe`, because applications may rely on `ConnectRequest` being unwind safe.
     #[cfg(feature = "_mount")]
     pub(crate) extensions: Arc<AssertUnwindSafe<http::Extensions>>,
+}
+
+impl_debug! {
+    ConnectRequest, |request| address = request.address, metadata = metadata_keys(&request.metadata),
+    claim = request.claim, certificates = request.certificates
 }
 
 impl ConnectRequest {

@@ -1,4 +1,15 @@
-//! A `Debug` helper for types that can or should show only some of their fields.
+//! `Debug` helpers for types that can or should show only some of their fields.
+
+use tonic::metadata::{KeyRef, MetadataMap};
+
+/// Returns the keys of `metadata`, to show instead of the map. Its values may be tokens.
+pub(crate) fn metadata_keys(metadata: &MetadataMap) -> Vec<&str> {
+    let keys = metadata.keys().map(|key| match key {
+        KeyRef::Ascii(key) => key.as_str(),
+        KeyRef::Binary(key) => key.as_str(),
+    });
+    keys.collect()
+}
 
 /// Implements `Debug` using the type's name and the listed fields, as in
 /// `impl_debug! { Node, |node| id = node.id() }`.

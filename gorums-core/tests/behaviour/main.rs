@@ -28,6 +28,7 @@ mod connections;
 mod cooperation;
 mod correctable;
 mod deadlines;
+mod debug_output;
 mod decide;
 mod each;
 mod errors;

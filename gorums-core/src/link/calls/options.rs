@@ -16,6 +16,7 @@ pub(crate) use self::methods::{common_options, single_reply_options};
 pub use self::retry::Retry;
 use crate::link::calls::entry::MailboxOverflow;
 use crate::link::queue::Overflow;
+use crate::util::debug::metadata_keys;
 
 /// How long a call may take. A longer timeout compares as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,7 +53,7 @@ call_options! {
     /// To contact a few nodes first, and others only if those are slow, make a
     /// [`staged`](crate::QuorumCall::staged) call. Staging is not part of `CallOptions`, because setting it on a
     /// configuration would also send writes to fewer nodes than you expect.
-    #[derive(Clone, Debug, Default)]
+    #[derive(Clone, Default)]
     pub struct CallOptions {
         timeout: Option<Timeout> as Timeout,
         metadata: Option<Box<MetadataMap>> as Metadata,
@@ -63,6 +64,12 @@ call_options! {
         mailbox: Option<(usize, MailboxOverflow)> as Mailbox,
         essential: Option<bool> as Essential,
     }
+}
+
+impl_debug! {
+    CallOptions, |options| timeout = options.timeout, metadata = options.metadata.as_deref().map(metadata_keys),
+    wait_for_ready = options.wait_for_ready, overflow = options.overflow, order_key = options.order_key,
+    retry = options.retry, mailbox = options.mailbox, essential = options.essential
 }
 
 impl CallOptions {
