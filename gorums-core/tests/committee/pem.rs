@@ -33,12 +33,15 @@ fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 
 /// Joins the blocks into a file, and saves it as a random editor might.
 fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
-    const TITLES: [&str; 5] = [
+    const TITLES: [&str; 8] = [
         "",
         "Zürich\n======\n",
         "Bag Attributes\n  localKeyID: 01\nsubject=CN=FRONT-END CA\n",
         "# Copy from -----BEGIN CERTIFICATE----- on:\n",
         "----------\n",
+        "----- Backup CA -----\n",
+        "--- ENDPOINT CA ---\n",
+        "--- END of the old CAs ---\n",
     ];
 
     let mut text = String::new();
@@ -46,7 +49,7 @@ fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
         let line_end = rng.choice(["\n", "\r\n", "\r", " \t\n", "\n\n"]).unwrap();
         text += &[rng.choice(TITLES).unwrap(), block].concat().replace('\n', line_end);
     }
-    let text = [text.trim_end(), rng.choice(["", "\n", "\r\n\x1a"]).unwrap()].concat();
+    let text = [text.trim_end(), rng.choice(["", "\n", "\r\n\x1a", "\x1a", "\n\0"]).unwrap()].concat();
 
     let marked = format!("\u{feff}{text}");
     match rng.u8(..4) {

@@ -13,6 +13,8 @@ const COMMENT_SIGNS: [&str; 3] = ["#", ";", "//"];
 /// Characters that reveal a block in another encoding than the rest of the file. DER and UTF-16 contain zero
 /// bytes, and two ASCII hyphens read as UTF-16 are U+2D2D.
 const MISDECODED: [char; 2] = ['\0', '\u{2d2d}'];
+/// C strings end with a zero byte, and files from `copy` on Windows with Ctrl-Z.
+const TERMINATORS: [char; 2] = ['\0', '\x1a'];
 /// The length of a raw Ed25519 key, for which the callers have a more helpful error.
 const RAW_KEY_LEN: usize = 32;
 
@@ -34,6 +36,7 @@ pub(super) fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
     }
 
     let (text, _, _) = encoding_rs::UTF_8.decode(file);
+    let text = text.strip_suffix(TERMINATORS).unwrap_or(&text);
     let lines: Vec<_> = text.lines().flat_map(|line| line.split('\r')).map(str::trim_end).collect();
     if let Some(index) = lines.iter().position(|line| line.contains(MISDECODED)) {
         return Err(format!(
@@ -55,10 +58,18 @@ pub(super) fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
 /// Returns whether `line` has a BEGIN or END marker, even a damaged one, that is not commented out.
 fn resembles_marker(line: &str) -> bool {
     // Word processors turn hyphens into en and em dashes.
-    let line = line.replace(char::is_whitespace, "").replace(['–', '—'], "--");
+    let line = line.trim_start().replace(['–', '—'], "--");
+    if COMMENT_SIGNS.iter().any(|sign| line.starts_with(sign)) {
+        return false;
+    }
 
-    let is_comment = COMMENT_SIGNS.iter().any(|sign| line.starts_with(sign));
-    !is_comment && (line.starts_with("-----B") || line.contains("--BEGIN") || line.contains("--END"))
+    let is_cut_short = line.starts_with("-----B") && "-----BEGIN".starts_with(&line);
+    // A marker is in capitals, unlike a banner such as `--- END of the old CAs ---`.
+    let has_damaged_dashes = line.split("--").skip(1).any(|text| {
+        let first_word = text.trim_start_matches('-').split_whitespace().next();
+        matches!(first_word, Some("BEGIN" | "END")) && !text.contains(char::is_lowercase)
+    });
+    line.contains("-----BEGIN") || line.contains("-----END") || is_cut_short || has_damaged_dashes
 }
 
 /// Parses the lines from one marker to the next. `number` is the line number of the first.
