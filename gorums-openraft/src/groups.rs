@@ -28,7 +28,7 @@ use self::quarantine::Quarantine;
 use self::route::Route;
 use self::service::{RaftService, Replica, Replicas};
 pub use self::snapshot::SnapshotData;
-use self::stall::StallTimeout;
+use self::stall::{StallTimeout, Transfers};
 pub use self::transport::GroupTransport;
 pub use self::wire::GroupId;
 use crate::network::Network;
@@ -46,6 +46,7 @@ pub struct Groups<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: Snaps
     address: Arc<Address<C>>,
     connections: Arc<Connections>,
     replicas: Arc<Replicas<C, SM>>,
+    transfers: Arc<Transfers>,
 }
 
 type Address<C> = dyn Fn(&<C as RaftTypeConfig>::Node) -> String + Send + Sync;
@@ -66,7 +67,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         options: impl Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync + 'static,
     ) -> Self {
         let connections = Arc::new(Connections::new(options));
-        Self { address: Arc::new(address), connections, replicas: Arc::new(Replicas::new()) }
+        Self {
+            address: Arc::new(address),
+            connections,
+            replicas: Arc::new(Replicas::new()),
+            transfers: Arc::default(),
+        }
     }
 
     /// Returns a group's network to pass to `Raft::new`. The group must have the same id in all processes.
@@ -110,7 +116,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
             raft,
             destination,
             changed: ChangedEntries::default(),
-            stall_timeout: StallTimeout::default(),
+            stall_timeout: StallTimeout::new(self.transfers.clone()),
         };
         self.replicas.insert(group, replica).map(|replica| replica.raft.clone())
     }
@@ -139,6 +145,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Clo
             address: self.address.clone(),
             connections: self.connections.clone(),
             replicas: self.replicas.clone(),
+            transfers: self.transfers.clone(),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use gorums::testing::Traffic;
+use openraft::Config;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Replica, config, member, pattern};
@@ -57,4 +58,35 @@ async fn interrupted_snapshot_is_resent() {
 
     learner.applied(1).await;
     assert!(learner.store.value() == pattern(SIZE));
+}
+
+/// Each transfer gets a chunk only every 100 s, which is longer than the stall timeout of a lone transfer.
+#[tokio::test(start_paused = true)]
+async fn snapshots_that_share_a_slow_link_are_sent_once() {
+    let cluster = Cluster::new();
+    let mut pairs = Vec::new();
+    let quiet = Config {
+        heartbeat_interval: 20_000,
+        election_timeout_min: 60_000,
+        election_timeout_max: 90_000,
+        ..config()
+    };
+    for group in 0..10 {
+        let store = Store::with_value(pattern(500 << 10));
+        let leader = Replica::start(cluster.groups(1), group, 1, quiet.clone(), store).await;
+        leader.lead_compacted(member(1)).await;
+        pairs.push((
+            leader,
+            Replica::start(cluster.groups(2), group, 2, quiet.clone(), Store::default()).await,
+        ));
+    }
+
+    cluster.link(1, 2).set_link(10 * MS, 200_000);
+    for (leader, _) in &pairs {
+        leader.raft.add_learner(2, member(2), false).await.unwrap();
+    }
+    // Sending each snapshot once takes 205 s.
+    sleep(230 * SECOND).await;
+
+    assert!(pairs.iter().all(|(_, learner)| !learner.store.value().is_empty()));
 }
