@@ -64,7 +64,7 @@ pub fn warn_of_hidden_loopback(address: &str, bound: SocketAddr) {
 /// Returns whether `address` is a host name other than `localhost` that resolved to a loopback address. This
 /// repeats the check in `SystemBuilder::bind`, which these programs do not call.
 fn hides_loopback(address: &str, bound: SocketAddr) -> bool {
-    let is_ip_literal = address.parse::<SocketAddr>().is_ok();
+    let is_ip_literal = address.starts_with('[') || address.parse::<SocketAddr>().is_ok();
     let names_localhost = address.split(['.', '-', ':']).any(|word| word.eq_ignore_ascii_case("localhost"));
     bound.ip().to_canonical().is_loopback() && !is_ip_literal && !names_localhost
 }
@@ -85,6 +85,7 @@ mod tests {
             ("ip6-localhost:80", "[::1]:80", false),
             ("127.0.1.1:80", "127.0.1.1:80", false),
             ("[::1]:80", "[::1]:80", false),
+            ("[::1%lo]:80", "[::1]:80", false),
         ] {
             assert_eq!(hides_loopback(address, bound.parse().unwrap()), expected, "{address}");
         }
