@@ -9,7 +9,6 @@
 //!
 //! A message may end with [`Advice`] on which method or setting to use, which an application can replace.
 
-mod advice;
 mod ambiguity;
 mod broken_call;
 mod class;
@@ -28,7 +27,6 @@ use std::error::Error;
 use std::fmt;
 use std::iter::successors;
 
-pub use self::advice::Advice;
 pub(crate) use self::ambiguity::{
     details, for_remote_caller, nested_call_status, never_sent, never_started, with_detail,
 };
@@ -42,6 +40,7 @@ pub use self::reason::Reason;
 pub use self::service::{HandlerResult, ServiceError};
 pub(crate) use self::stream::StreamStatus;
 pub use self::system::SystemError;
+pub use crate::advice::Advice;
 use crate::util::one_line::OneLine;
 
 /// Prints an error message, followed by its causes if the format is `{:#}`.

@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::PREFIX;
-use crate::error::Advice;
+use crate::advice::Advice;
 
 /// An error that makes the rest of a stream unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
