@@ -438,7 +438,7 @@ fn warns_about_streams_left_to_grpc_unless_service_is_mixed() {
         service S { rpc A(M) returns (M) { option (gorums.rpc) = true; } rpc B(stream M) returns (stream M); }";
     let warnings = |parameter| {
         let request = Request::new(&[("test.proto", source)], &["test.proto"], parameter);
-        assert_eq!(request.files().len(), 2);
+        assert_eq!(request.files().len(), 1);
         plugin::run(&request.encode_to_vec()).warnings
     };
 

@@ -96,7 +96,7 @@ impl SingleNode {
         let output = (self.program)().args([&self.nodes, "--timeout=500ms", "status"]).output().unwrap();
 
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(text.contains("may be frozen"), "{text}");
+        assert!(text.contains("is the node frozen"), "{text}");
     }
 
     /// Checks that `get-file` returns exactly what `put-file` stored, and leaves the output file unchanged if
