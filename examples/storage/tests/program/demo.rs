@@ -8,7 +8,7 @@ use crate::common::{assert_failed, program, run};
 fn normalize(line: &str) -> String {
     // The prompt replaces its streams after its first call. Unlike a user, a script can pause a node before
     // that has finished.
-    let line = line.split(": the node did not answer the connection attempt").next().unwrap();
+    let line = line.split(": the connection was not established yet").next().unwrap();
     let line = line.split(": no connection").next().unwrap().split(" after ").next().unwrap();
     line.split(['(', ')']).step_by(2).collect()
 }
