@@ -4,7 +4,8 @@ use std::error::Error;
 
 use gorums::Advice;
 
-/// Makes gorums advise flags instead of methods, in this process's errors and logs. Call this first in `main`.
+/// Makes gorums advise flags instead of methods, in this process's errors and logs. Call this first in
+/// `main`.
 pub fn advise_flags() {
     Advice::set_advisor(flag_advice);
 }

@@ -50,17 +50,10 @@ impl Process {
         arguments: impl IntoIterator<Item = S>,
         log: bool,
     ) -> Result<Self, String> {
-        let serve = ["serve", "--until-stdin-closes"].map(OsString::from);
-        let arguments = arguments.into_iter().map(|argument| argument.as_ref().to_owned());
-        let arguments = serve.into_iter().chain(arguments).collect();
-        Self::start_command(arguments, log).await
-    }
-
-    /// Like [`start`](Self::start), but takes the whole command line.
-    pub async fn start_command(arguments: Vec<OsString>, log: bool) -> Result<Self, String> {
         let program = std::env::current_exe().map_err(|error| error.to_string())?;
         let mut command = Command::new(program);
         command
+            .args(["serve", "--until-stdin-closes"])
             .args(arguments)
             .env_clear()
             .envs(std::env::var_os(SYSTEM_ROOT).map(|value| (SYSTEM_ROOT, value)))

@@ -48,14 +48,10 @@ impl Assignment {
         Some(Self { id: decode(value)?, takes_revision: value.last() == Some(&1) })
     }
 
-    pub(crate) fn of_command(command: &Command) -> Option<Self> {
-        let Some(command::Kind::Batch(batch)) = &command.kind else { return None };
-        Self::of(batch.operations.first()?)
-    }
-
     pub(crate) fn of_entry(entry: &Entry) -> Option<Self> {
         let Payload::Normal(command) = &entry.payload else { return None };
-        Self::of_command(command)
+        let Some(command::Kind::Batch(batch)) = &command.kind else { return None };
+        Self::of(batch.operations.first()?)
     }
 }
 

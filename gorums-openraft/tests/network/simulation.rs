@@ -66,8 +66,8 @@ fn reads_are_fresh_when_replies_arrive_after_an_election() {
             let role = if is_writer { "writer" } else { "reader" };
 
             sim.client(format!("{role}{}", index + 1), async move |host| {
-                // A writer waits until the old leader's lease has expired, so that its log stops growing. A reader
-                // gives up sooner, so that it starts a read after the new leader's first write.
+                // A writer waits until the old leader's lease has expired, so that its log stops growing. A
+                // reader gives up sooner, so that it starts a read after the new leader's first write.
                 let timeout = if is_writer { SECOND } else { 200 * MS };
                 let nodes = host.configuration().timeout(timeout).connect_lazy()?;
                 while !is_over.get() {

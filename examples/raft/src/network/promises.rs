@@ -48,8 +48,8 @@ impl Promises {
         }
     }
 
-    /// Records a follower's reply to an append that was `sent` in `term`. `timeout` is the follower's election
-    /// timeout.
+    /// Records a follower's reply to an append that was `sent` in `term`. `timeout` is the follower's
+    /// election timeout.
     pub(super) fn record(&self, follower: Id, term: u64, sent: Instant, timeout: Duration) {
         let length = timeout.min(self.election_timeout);
 
@@ -80,8 +80,8 @@ impl Promises {
     /// majority has made a promise or there is only one voter. `configs` holds one set of voters, or two
     /// during a membership change.
     pub(crate) fn expiry(&self, term: u64, configs: &[BTreeSet<Id>]) -> Option<Instant> {
-        // A sole voter cannot back a lease. It sends no vote requests, so nothing would hold it to its promise
-        // after a restart, and one that runs 0.1.10 elects itself immediately.
+        // A sole voter cannot back a lease. It sends no vote requests, so nothing would hold it to its
+        // promise after a restart, and one that runs 0.1.10 elects itself immediately.
         if matches!(configs, [voters] if voters.len() == 1) {
             return None;
         }

@@ -103,7 +103,8 @@ impl Node {
         until.is_some_and(|until| now <= until)
     }
 
-    /// Returns whether this node leads, although the latest membership is committed and lists it as a learner.
+    /// Returns whether this node leads, although the latest membership is committed and lists it as a
+    /// learner.
     fn leads_as_learner(&self) -> bool {
         let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
         let latest = metrics.membership_config;

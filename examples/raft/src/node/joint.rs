@@ -1,8 +1,8 @@
 //! Finishes a voter change whose request was interrupted halfway.
 //!
-//! A change of several voters takes two entries. The first is a *joint* configuration, which needs a majority of both the old
-//! and the new voters. The request appends the second one, with only the new voters, unless it times out or
-//! the leader changes before that.
+//! A change of several voters takes two entries. The first is a *joint* configuration, which needs a majority
+//! of both the old and the new voters. The request appends the second one, with only the new voters, unless
+//! it times out or the leader changes before that.
 
 use std::collections::BTreeSet;
 

@@ -233,8 +233,8 @@ impl Node {
         let before = self.membership_id();
         let changed = self.unless_hung(Box::pin(self.inner.raft.change_membership(change, retain))).await?;
         let changed = changed.map_err(|error| {
-            // The engine may change the voters in two steps. If the membership has changed, the first step may
-            // have taken effect, so the outcome is unknown.
+            // The engine may change the voters in two steps. If the membership has changed, the first step
+            // may have taken effect, so the outcome is unknown.
             if self.membership_id() == before { self.refused(error) } else { Error::OutcomeUnknown }
         })?;
 

@@ -200,7 +200,7 @@ fn sizes(member: &Member) -> impl Stream<Item = usize> + Unpin + use<> {
 }
 
 /// Logs which nodes are connected, whenever that set or the total number of nodes changes.
-pub(crate) async fn report_peers(system: &System, mut sizes: impl Stream<Item = usize> + Unpin) {
+async fn report_peers(system: &System, mut sizes: impl Stream<Item = usize> + Unpin) {
     let mut size = system.configuration().len();
     let mut changes = system.peer_changes();
     let mut logged = String::new();
