@@ -93,6 +93,8 @@ struct State {
     /// The [epoch](crate::membership::View::epoch) of the members' view, or 0 if they were configured
     /// directly.
     epoch: u64,
+    /// Whether the server has a [`Member`](crate::membership::Member) service.
+    follows_views: bool,
     /// The open streams of each client and of each node that claims a member id. Claims by non-members are
     /// included, because the node may become a member later. The newest stream is last; older ones may belong
     /// to a different process.
@@ -181,9 +183,15 @@ impl Registry {
         (FIRST_CLIENT..FIRST_CLIENT + self.state.lock().numbered).contains(&id.get())
     }
 
+    /// Whether the server follows membership views, from which it may learn its cluster id.
+    pub(crate) fn follows_views(&self) -> bool {
+        self.state.lock().follows_views
+    }
+
     /// Adopts the members of a view, unless a newer view has already been adopted. Removed members stay
     /// connected.
     pub(crate) fn follow(&self, epoch: u64, members: impl Iterator<Item = NodeId>) {
+        self.state.lock().follows_views = true;
         if self.replace_members(Some(epoch), members.collect()).is_some() {
             // Connect to the other members, so that they also list this process as a peer.
             let dialled = self.dialled().map(|dialled| dialled.nodes()).unwrap_or_default();
