@@ -16,6 +16,6 @@
 pub use crate::{Code, NodeError, QuorumError, Status};
 
 pub use gorums_core::{
-    Advice, ConfigError, ErrorClass, InvalidClusterId, InvalidNodeId, LeftBehind, NodeErrorKind,
-    QuorumErrorKind, ServerError, ServiceError, SystemError,
+    Advice, ConfigError, ErrorClass, IntoForwardedStatus, InvalidClusterId, InvalidNodeId, LeftBehind,
+    NodeErrorKind, QuorumErrorKind, ServerError, ServiceError, SystemError,
 };

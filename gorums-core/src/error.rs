@@ -33,6 +33,7 @@ pub(crate) use self::ambiguity::{
 pub use self::class::ErrorClass;
 pub use self::config::{ConfigError, ServerError};
 pub(crate) use self::fault::{Fault, Source, TimeLimit};
+pub use self::forward::IntoForwardedStatus;
 pub use self::node::NodeError;
 pub use self::node_kind::NodeErrorKind;
 pub use self::quorum::{QuorumError, QuorumErrorKind};

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use common::monitor::Reservation;
 use futures_util::StreamExt;
 use gorums::membership::{Members, Storage, View};
-use gorums::{NodeId, ServerContext, Status};
+use gorums::{NodeId, QuorumError, ServerContext, Status};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
@@ -137,7 +137,7 @@ impl Replica {
         }
 
         // This node may have been removed from the store while it was down.
-        self.members().refresh().await?;
+        self.members().refresh().await.map_err(QuorumError::into_forwarded_summary)?;
         if !self.is_member() {
             return Ok(());
         }

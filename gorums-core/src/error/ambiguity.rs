@@ -1,10 +1,9 @@
 //! Records in a status whether the request may have taken effect, when the code alone does not show it.
 //!
-//! Ambiguity propagates through nested calls. A handler that forwards a nested call's error keeps its code,
-//! because the code tells the caller what to do next. The status details record that the nested call may have
-//! taken effect, using the `google.rpc.ErrorInfo` from "API Improvement Proposal 193". They also record when
-//! a request was not handled because its deadline had passed. Peers that ignore the details see an ordinary
-//! status.
+//! A handler that returns a nested call's error keeps its code, because the code tells the caller what to do
+//! next. The status details record that the request may have taken effect, using the `google.rpc.ErrorInfo`
+//! from "API Improvement Proposal 193". They also record when a request was not handled because its deadline
+//! had passed. Peers that ignore the details see an ordinary status.
 
 use std::borrow::Cow;
 
@@ -19,16 +18,26 @@ const NEVER_STARTED: &str = "NEVER_STARTED";
 const NEVER_SENT: &str = "NEVER_SENT";
 const NO_EFFECT: &str = "NO_EFFECT";
 
-/// Returns whether a request that was answered with this status may have taken effect.
+/// Returns whether a request whose handler returned this status may have taken effect. If the status comes
+/// from a nested call, it says nothing about what the handler did before that call.
 pub(super) fn may_have_run(status: &Status) -> bool {
+    declares_ambiguity(status) || broken_call::is_from_a_call(status)
+}
+
+/// Returns whether a tonic call that failed with this status may have taken effect.
+pub(super) fn call_may_have_run(status: &Status) -> bool {
     declares_ambiguity(status) || broken_call::may_have_run(status)
 }
 
 /// Prepares a status for a caller in another process. Source errors are not sent over the wire, so if they
 /// show that the request may have run, the status itself is marked as ambiguous.
 pub(crate) fn for_remote_caller(status: &Status) -> Cow<'_, Status> {
-    let needs_marker = broken_call::may_have_run(status) && !declares_ambiguity(status);
+    let needs_marker = broken_call::is_from_a_call(status) && !declares_ambiguity(status);
     if needs_marker { Cow::Owned(mark_ambiguous(status.clone())) } else { Cow::Borrowed(status) }
+}
+
+pub(super) fn mark_if(may_have_run: bool, status: Status) -> Status {
+    if may_have_run { mark_ambiguous(status) } else { status }
 }
 
 /// Marks a status as ambiguous, keeping its code, its message and the user's details.
@@ -58,7 +67,9 @@ pub(crate) fn never_started(text: String) -> Status {
 
 /// Returns whether the request was not handled because its deadline had passed.
 pub(super) fn has_expired(status: &Status) -> bool {
-    status.code() == Code::DeadlineExceeded && reason(status).is_some_and(|reason| reason == NEVER_STARTED)
+    status.code() == Code::DeadlineExceeded
+        && reason(status).is_some_and(|reason| reason == NEVER_STARTED)
+        && !broken_call::is_from_a_call(status)
 }
 
 /// Returns the status for a request that the caller rejects without sending it.
@@ -72,8 +83,7 @@ pub(super) fn is_unsent(status: &Status) -> bool {
 
 /// Returns the status for a failed nested call, marked as ambiguous if `may_have_run` is set.
 pub(crate) fn nested_call_status(code: Code, text: String, may_have_run: bool) -> Status {
-    let status = Status::new(code, text);
-    if may_have_run { mark_ambiguous(status) } else { status }
+    mark_if(may_have_run, Status::new(code, text))
 }
 
 fn with_reason(code: Code, text: String, reason: &str) -> Status {

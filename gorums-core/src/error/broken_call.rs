@@ -1,7 +1,7 @@
-//! Recognizes statuses from calls that failed in transit, for example because a tonic client lost its
-//! connection.
+//! Recognizes the statuses that a tonic client returns, and among them those from calls that failed in
+//! transit, for example because the client lost its connection.
 //!
-//! No server chose the code in such a status, so the code does not indicate whether the request took effect.
+//! No server chose the code of such a failure, so the code does not indicate whether the request took effect.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -25,6 +25,44 @@ const TONIC_TEXTS: [&str; 5] = [
     "Error, encoded message length too large",
     "Cannot return body with more than 4GB",
 ];
+
+/// The message prefix that tonic uses for any response that is not gRPC, such as a proxy's error page.
+const NOT_GRPC: &str = "grpc-status header missing";
+
+/// A header of every gRPC response. A tonic client leaves it in the metadata of the status that it returns.
+const CONTENT_TYPE: &str = "content-type";
+
+/// The header in which tonic lists its encodings when it cannot decompress a message.
+const ACCEPTED_ENCODINGS: &str = "grpc-accept-encoding";
+
+/// Returns whether the status is the error of a call, or has one as its source, rather than being a handler's
+/// own verdict.
+///
+/// The status in the trailers of a tonic reply stream looks like any other, and is not recognized.
+pub(super) fn is_from_a_call(status: &Status) -> bool {
+    let is_call_error = |cause: &(dyn Error + 'static)| {
+        cause.downcast_ref().map_or_else(|| verdict(cause).is_some(), ambiguity::may_have_run)
+    };
+
+    status.metadata().contains_key(CONTENT_TYPE)
+        || status.message().starts_with(NOT_GRPC)
+        || may_have_run(status)
+        || successors(status.source(), |&cause| cause.source()).any(is_call_error)
+}
+
+/// Makes a status without a source look like a handler's own, so that only a marker can make it ambiguous.
+pub(super) fn without_signs_of_a_call(mut status: Status) -> Status {
+    let metadata = status.metadata_mut();
+    metadata.remove(CONTENT_TYPE);
+    metadata.remove(ACCEPTED_ENCODINGS);
+    if !status.message().starts_with(NOT_GRPC) {
+        return status;
+    }
+
+    let message = format!("the nested call failed: {}", status.message());
+    let details = status.details().to_vec().into();
+    Status::with_details_and_metadata(status.code(), message, details, status.metadata().clone())
+}
 
 /// Returns whether the status comes from a broken call whose request may have reached the server.
 pub(super) fn may_have_run(status: &Status) -> bool {
@@ -60,8 +98,8 @@ pub(super) fn is_interrupted(status: &Status) -> bool {
 fn rejects_reply_encoding(status: &Status) -> bool {
     let metadata = status.metadata();
     status.code() == Code::Unimplemented
-        && metadata.contains_key("grpc-accept-encoding")
-        && !metadata.contains_key("content-type")
+        && metadata.contains_key(ACCEPTED_ENCODINGS)
+        && !metadata.contains_key(CONTENT_TYPE)
 }
 
 /// Returns whether tonic can convert one of the status's source errors into a status. This is an indirect way
@@ -75,7 +113,7 @@ fn has_transport_cause(status: &Status) -> bool {
 fn verdict(cause: &(dyn Error + 'static)) -> Option<bool> {
     (cause.is::<ConnectError>().then_some(false))
         .or_else(|| cause.is::<Elapsed>().then_some(true))
-        .or_else(|| cause.downcast_ref().map(ambiguity::may_have_run))
+        .or_else(|| cause.downcast_ref().map(ambiguity::call_may_have_run))
         .or_else(|| cause.downcast_ref().map(NodeError::is_ambiguous))
         .or_else(|| cause.downcast_ref().map(QuorumError::is_ambiguous))
         // A refused stream was not processed by the server (RFC 9113, 8.7).

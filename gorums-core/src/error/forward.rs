@@ -1,10 +1,11 @@
-//! Builds the status that a handler returns to forward a failure to its own caller.
+//! Builds the status that a handler returns if it has done nothing but forward its request. Only the handler
+//! knows that, so `?` has to assume that the request has taken effect.
 
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 
-use crate::error::{NodeError, QuorumError, ambiguity};
+use crate::error::{NodeError, QuorumError, ambiguity, broken_call};
 use crate::id::AsNodeId;
 use crate::wire::{Any, ErrorInfo, RpcStatus};
 
@@ -12,12 +13,13 @@ use crate::wire::{Any, ErrorInfo, RpcStatus};
 const MEMBERSHIP_TYPES: &str = "type.googleapis.com/gorums.Membership.";
 
 impl NodeError {
-    /// Returns the node's original status for a handler to forward, including its code, message, details and
-    /// metadata. In contrast, `?` keeps only the code and generates a new message.
+    /// Converts the error for a handler that has done nothing but forward its request. Unlike with `?`, the
+    /// handler's caller sees an [ambiguous](Self::is_ambiguous) error only if this one is ambiguous, so it can
+    /// retry or fail over.
     ///
-    /// If this error [is ambiguous](Self::is_ambiguous), so is the error that the handler's caller sees.
-    /// Details added by gorums are removed, because they apply only to the nested call. An error without a
-    /// status is converted as with `?`.
+    /// The result is the node's original status, including its code, message, details and metadata. Details
+    /// added by gorums are removed, because they apply only to the nested call. An error without a status gets
+    /// the same code and message as with `?`.
     ///
     /// Ambiguity is encoded in the status details. If you set your own details, they are left unchanged, and
     /// a `gorums-ambiguous` metadata entry is added instead.
@@ -32,21 +34,62 @@ impl NodeError {
     pub fn into_forwarded_status(self) -> Status {
         match self.status() {
             Some(status) => forwarded(status, self.is_ambiguous()),
-            None => self.into(),
+            None => ambiguity::mark_if(self.is_ambiguous(), self.summary()),
         }
     }
 }
 
 impl QuorumError {
+    /// Converts the error for a handler that has done nothing but forward its request. The status has the same
+    /// code and message as with `?`, but is ambiguous only if this error [is](Self::is_ambiguous).
+    ///
+    /// ```
+    /// # use gorums::{QuorumCall, QuorumError, Status};
+    /// # trait Log { fn append(&self, _: u64) -> QuorumCall<u64, ()>; }
+    /// # async fn handler(replicas: impl Log, entry: u64) -> Result<(), Status> {
+    /// replicas.append(entry).majority().await.map_err(QuorumError::into_forwarded_summary)
+    /// # }
+    /// ```
+    pub fn into_forwarded_summary(self) -> Status {
+        ambiguity::mark_if(self.is_ambiguous(), self.summary())
+    }
+
     /// Returns the status from `node`, like [`NodeError::into_forwarded_status`]. It is ambiguous if the
-    /// request may have taken effect on any node. If that node has no status, the error is converted as with
-    /// `?`.
+    /// request may have taken effect on any node. If that node has no status, returns the
+    /// [summary](Self::into_forwarded_summary).
     pub fn into_forwarded_status(self, node: impl AsNodeId) -> Status {
         let id = node.number();
         match self.nodes().iter().find(|error| error.node().get() == id).and_then(NodeError::status) {
             Some(status) => forwarded(status, self.is_ambiguous()),
-            None => self.into(),
+            None => self.into_forwarded_summary(),
         }
+    }
+}
+
+/// Adds [`NodeError::into_forwarded_status`] to the errors of tonic clients.
+pub trait IntoForwardedStatus {
+    /// Converts the error for a handler that has done nothing but forward its request to a tonic client.
+    ///
+    /// The handler's caller sees an [ambiguous](NodeError::is_ambiguous) error only if the tonic call may have
+    /// taken effect. That is the case if the status itself is ambiguous, if the call timed out or was
+    /// interrupted after connecting, if a proxy returned an HTTP status of 500 or above, if the client could not
+    /// read the reply, or if a message exceeded one of tonic's size limits.
+    ///
+    /// ```
+    /// use gorums::{IntoForwardedStatus, Status};
+    ///
+    /// # struct StoreClient;
+    /// # impl StoreClient { async fn put(&mut self, _: u64) -> Result<(), Status> { Ok(()) } }
+    /// async fn put(backend: &mut StoreClient, value: u64) -> Result<(), Status> {
+    ///     backend.put(value).await.map_err(Status::into_forwarded_status)
+    /// }
+    /// ```
+    fn into_forwarded_status(self) -> Status;
+}
+
+impl IntoForwardedStatus for Status {
+    fn into_forwarded_status(self) -> Status {
+        forwarded(&self, ambiguity::call_may_have_run(&self))
     }
 }
 
@@ -54,7 +97,7 @@ fn forwarded(status: &Status, may_have_run: bool) -> Status {
     let details = without_own_details(status.details());
     let metadata = status.metadata().clone();
     let status = Status::with_details_and_metadata(status.code(), status.message(), details, metadata);
-    if may_have_run { ambiguity::mark_ambiguous(status) } else { status }
+    ambiguity::mark_if(may_have_run, broken_call::without_signs_of_a_call(status))
 }
 
 fn without_own_details(details: &[u8]) -> Bytes {

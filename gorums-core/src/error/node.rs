@@ -222,13 +222,10 @@ impl NodeError {
     /// resend.
     ///
     /// If the node answered with a status, the request had no effect, unless the code is inconclusive
-    /// (`UNKNOWN`, `INTERNAL`, `DEADLINE_EXCEEDED`, `CANCELLED`, `DATA_LOSS`), or the handler forwarded an
-    /// ambiguous error, such as one from a tonic call whose connection broke. A
-    /// [`ServiceError`](crate::ServiceError) defines its own ambiguity.
+    /// (`UNKNOWN`, `INTERNAL`, `DEADLINE_EXCEEDED`, `CANCELLED`, `DATA_LOSS`), or the handler used `?` on a
+    /// gorums or tonic call. A [`ServiceError`](crate::ServiceError) defines its own ambiguity.
     ///
-    /// A status from a tonic client is ambiguous if the call timed out or was interrupted after connecting,
-    /// if a proxy returned an HTTP status of 500 or above, if the client could not read the reply, or if a
-    /// message exceeded one of tonic's size limits. So is a status whose source is an `io::Error` from a lost
+    /// A status is also ambiguous if its source is the error of such a call, or an `io::Error` from a lost
     /// connection. A handler that builds its own status from such an error must attach it with
     /// `Status::set_source`, because tonic's conversion from `io::Error` discards it.
     ///
@@ -282,19 +279,25 @@ impl Error for NodeError {
 }
 
 impl From<NodeError> for Status {
-    /// Lets a handler propagate errors from other nodes with `?`. If the nested call may have taken effect,
-    /// the status records this, and the handler's caller sees an [ambiguous](NodeError::is_ambiguous) error
-    /// regardless of the code. To forward the node's details and metadata as well, use
-    /// [`NodeError::into_forwarded_status`].
+    /// Lets a handler propagate errors from other nodes with `?`. The handler may already have done part of
+    /// its work, so its caller always sees an [ambiguous](NodeError::is_ambiguous) error. A handler that only
+    /// forwards the request should use [`NodeError::into_forwarded_status`] instead.
     ///
     /// A status keeps its code. A timeout maps to `DEADLINE_EXCEEDED`, and a down, disconnected or lagging
     /// node to `UNAVAILABLE`. Overload, a full queue or an overrun maps to `RESOURCE_EXHAUSTED`, and an
     /// encoding or decoding failure to `INTERNAL`. A cancelled request or a closed or excluded node maps to
     /// `CANCELLED`.
     fn from(error: NodeError) -> Self {
-        let code = match &error.0.fault.kind {
+        ambiguity::mark_ambiguous(error.summary())
+    }
+}
+
+impl NodeError {
+    /// Returns a status with a matching code and this error's message. It does not record ambiguity.
+    pub(super) fn summary(&self) -> Status {
+        let code = match &self.0.fault.kind {
             NodeErrorKind::Status(status) => status.code(),
-            NodeErrorKind::Function(class) => match (error.status(), class) {
+            NodeErrorKind::Function(class) => match (self.status(), class) {
                 (Some(status), _) => status.code(),
                 (None, ErrorClass::Transient) => Code::Unavailable,
                 (None, ErrorClass::SteppedDown) => Code::FailedPrecondition,
@@ -313,7 +316,7 @@ impl From<NodeError> for Status {
             }
             NodeErrorKind::Encode | NodeErrorKind::Decode => Code::Internal,
         };
-        ambiguity::nested_call_status(code, format!("{error:#}"), error.is_ambiguous())
+        Status::new(code, format!("{self:#}"))
     }
 }
 

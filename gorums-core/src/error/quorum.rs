@@ -310,28 +310,36 @@ impl From<QuorumError> for Status {
     /// 4. If the caller excluded all nodes that did not succeed, the code is `CANCELLED`. Otherwise, it is
     ///    `UNAVAILABLE`.
     ///
-    /// If the request may have taken effect on any node, the status records this, and the handler's caller
-    /// sees an [ambiguous](NodeError::is_ambiguous) error regardless of the code.
+    /// The handler may already have done part of its work, so its caller always sees an
+    /// [ambiguous](NodeError::is_ambiguous) error. A handler that only forwards the request should use
+    /// [`QuorumError::into_forwarded_summary`] instead.
     fn from(error: QuorumError) -> Self {
-        let mut codes = error.nodes().iter().filter_map(|error| error.status().map(Status::code));
+        ambiguity::mark_ambiguous(error.summary())
+    }
+}
+
+impl QuorumError {
+    /// Returns a status with a matching code and this error's message. It does not record ambiguity.
+    pub(super) fn summary(&self) -> Status {
+        let mut codes = self.nodes().iter().filter_map(|error| error.status().map(Status::code));
         // For example, one node answers `NOT_FOUND` while the node that has the value is down.
-        let hides_outage = error.is_transient()
-            && error
+        let hides_outage = self.is_transient()
+            && self
                 .nodes()
                 .iter()
                 .any(|node| node.status().is_some() && node.class() != ErrorClass::Transient);
 
-        let code = match (error.kind(), codes.next()) {
-            _ if error.is_overloaded() => Code::ResourceExhausted,
+        let code = match (self.kind(), codes.next()) {
+            _ if self.is_overloaded() => Code::ResourceExhausted,
             (QuorumErrorKind::DeadlineExceeded, _) => Code::DeadlineExceeded,
             (QuorumErrorKind::Cancelled, _) => Code::Cancelled,
             (_, Some(first)) if !hides_outage && codes.all(|code| code == first) => first,
-            (_, None) if !error.nodes().is_empty() && error.nodes().iter().all(NodeError::is_left_out) => {
+            (_, None) if !self.nodes().is_empty() && self.nodes().iter().all(NodeError::is_left_out) => {
                 Code::Cancelled
             }
             _ => Code::Unavailable,
         };
-        ambiguity::nested_call_status(code, error.to_string(), error.is_ambiguous())
+        Status::new(code, self.to_string())
     }
 }
 

@@ -10,7 +10,8 @@ use crate::common::{
 };
 use gorums_core::testing::Cluster;
 use gorums_core::{
-    Code, Configuration, NodeErrorKind, QuorumErrorKind, Retry, Server, ServerContext, Service, Status,
+    Code, Configuration, MetadataMap, NodeErrorKind, QuorumError, QuorumErrorKind, Retry, Server,
+    ServerContext, Service, Status,
 };
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -39,6 +40,7 @@ impl Outer for Forwarder {
         if release {
             ctx.release();
         }
+        let is_forwarder = ctx.metadata().contains_key("only-forwards");
 
         let result = match command {
             "detach" => {
@@ -58,7 +60,7 @@ impl Outer for Forwarder {
             self.errors.lock().unwrap().push(error.kind());
         }
         self.ended.notify_one();
-        Ok(result?)
+        if is_forwarder { result.map_err(QuorumError::into_forwarded_summary) } else { Ok(result?) }
     }
 
     async fn note(&self, ctx: &ServerContext, request: Text) {
@@ -145,7 +147,7 @@ async fn nested_call_inherits_cancellation() {
 #[tokio::test(start_paused = true)]
 async fn ambiguity_propagates_to_the_outer_caller() {
     let mut world = world().await;
-    let call = world.client.call(text("release,hang")).retry(Retry::up_to(3));
+    let call = world.client.call(text("release,hang")).metadata(only_forwards()).retry(Retry::up_to(3));
     let call = spawn(call.timeout(50 * SECOND).all().into_future());
     while world.test.seen.texts.lock().unwrap().is_empty() {
         tokio::task::yield_now().await;
@@ -159,11 +161,31 @@ async fn ambiguity_propagates_to_the_outer_caller() {
     assert_eq!(world.errors.lock().unwrap().len(), 1, "the call should not be retried");
 
     // A nested request that was never sent had no effect, so the outer call is retried.
-    let call = world.client.call(text("x")).retry(Retry::up_to(3));
+    let call = world.client.call(text("x")).metadata(only_forwards()).retry(Retry::up_to(3));
     let error = call.timeout(50 * SECOND).all().await.unwrap_err();
     assert!(error.is_transient(), "{error}");
     assert!(!error.is_ambiguous(), "{error}");
     assert_eq!(world.errors.lock().unwrap().len(), 1 + 3);
+    world.finish().await;
+}
+
+fn only_forwards() -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    metadata.insert("only-forwards", 1.into());
+    metadata
+}
+
+/// G5: the handler may have changed something before its nested call, even if that call was never sent.
+#[tokio::test(start_paused = true)]
+async fn handler_that_propagates_an_unsent_call_is_not_repeated() {
+    let mut world = world().await;
+    world.inner.stop(1).await;
+
+    let error = world.client.call(text("x")).retry(Retry::up_to(3)).all().await.unwrap_err();
+
+    assert!(error.is_transient(), "{error}");
+    assert!(error.is_ambiguous(), "{error}");
+    assert_eq!(world.errors.lock().unwrap().len(), 1);
     world.finish().await;
 }
 

@@ -81,3 +81,13 @@ async fn internal_details_are_not_forwarded() {
     let error = error_of(with_detail(&hint, "gorums.Membership.View", 1), Route::Nested).await;
     assert_eq!(error.status().unwrap().details(), hint.details());
 }
+
+#[tokio::test(start_paused = true)]
+async fn rejected_rpc_is_ambiguous_unless_the_handler_just_forwards() {
+    for route in ROUTES {
+        let rejected = error_of(Status::unavailable("busy"), Route::Remote).await;
+
+        assert!(error_of(rejected.clone().into(), route).await.is_ambiguous(), "{route:?}");
+        assert!(!error_of(rejected.into_forwarded_status(), route).await.is_ambiguous(), "{route:?}");
+    }
+}

@@ -9,7 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use gorums::testing::Network;
-use gorums::{Clients, Code, Connector, Incoming, MetadataMap, NodeTarget, Retry, Server, Status, wire};
+use gorums::{
+    Clients, Code, Connector, Incoming, IntoForwardedStatus, MetadataMap, NodeTarget, Retry, Server, Status,
+    wire,
+};
 use h2::Reason;
 use hyper_util::rt::TokioIo;
 use tokio::io::{DuplexStream, duplex};
@@ -137,6 +140,7 @@ async fn tonic_call_that_may_have_run_is_ambiguous_and_not_retried() {
         let clients = Clients::new([(1, backend)]).unwrap();
         let each = clients.each(move |_| async move { Err::<(), _>(backend.failure().await) });
         for status in [backend.failure().await, wrapped, each.all().await.unwrap_err().into()] {
+            found.extend(violations(status.clone().into_forwarded_status(), true).await);
             found.extend(violations(status, true).await);
         }
     }
@@ -222,13 +226,13 @@ async fn reply_above_four_gigabytes_is_ambiguous() {
 
 /// tonic uses the same code and message for a request and for a reply whose encoding it does not support.
 #[tokio::test(start_paused = true)]
-async fn request_encoding_that_a_tonic_server_rejects_is_unambiguous() {
+async fn request_encoding_that_a_tonic_server_rejects_is_unambiguous_if_forwarded() {
     let status = failure_of_tonic_server(usize::MAX, "snappy").await;
     assert_eq!(status.message(), Backend::CompressesReply.failure().await.message());
 
     for route in ROUTES {
         let world = World::start(&TEXTS, route, &MetadataMap::new()).await;
-        world.fail_with(status.clone());
+        world.fail_with(status.clone().into_forwarded_status());
 
         let error = NodeTarget::rpc(world.node(), &TEXTS.unary, String::new()).await.unwrap_err();
 
@@ -237,7 +241,7 @@ async fn request_encoding_that_a_tonic_server_rejects_is_unambiguous() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejected_tonic_call_is_unambiguous_and_retried() {
+async fn rejected_tonic_call_is_retried_only_if_the_handler_just_forwards() {
     let mut disk_full = Status::unavailable("the disk is full");
     disk_full.set_source(Arc::new(io::Error::from(ErrorKind::StorageFull)));
 
@@ -248,7 +252,14 @@ async fn rejected_tonic_call_is_unambiguous_and_retried() {
         Backend::Resets(Reason::REFUSED_STREAM),
         Backend::AnswersHttp(429),
     ] {
-        found.extend(violations(backend.failure().await, false).await);
+        let status = backend.failure().await;
+        let mut wrapped = Status::aborted("the backend failed");
+        wrapped.set_source(Arc::new(status.clone()));
+
+        for status in [status, wrapped] {
+            found.extend(violations(status.clone(), true).await);
+            found.extend(violations(status.into_forwarded_status(), false).await);
+        }
     }
 
     assert!(found.is_empty(), "{found:#?}");

@@ -132,7 +132,7 @@ fn nested_call_status(error: &QuorumError) -> Status {
     let text = nodes.fold(outcome, |text, line| text + &line);
 
     // Keep the details, which record whether the nested call may have taken effect.
-    let status = Status::from(error.clone());
+    let status = error.clone().into_forwarded_summary();
     Status::with_details(status.code(), text, status.details().to_vec().into())
 }
 
