@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use gorums::testing::sim;
 use gorums::{CallOptions, Configuration, Requests, Server, ServerHandle, Status, Updates};
 
 const NODES: usize = 3;
@@ -202,4 +203,18 @@ fn majority_calls_succeed_during_rolling_restart() {
             assert!(nodes.iter().all(|node| node.numbers_of(caller).is_sorted_by(|a, b| a < b)));
         }
     });
+}
+
+#[test]
+fn calls_to_the_simulator_work_outside_a_simulation() {
+    sim::agree("key", 1);
+    sim::agree("key", 2);
+    sim::reached("a state");
+    sim::count("a counter", 2);
+    sim::note("a line");
+
+    assert_ne!(sim::random(..), sim::random(..));
+    assert_eq!(sim::random(7..8), 7);
+    assert!(sim::chance(1.0));
+    assert!(!sim::chance(0.0));
 }

@@ -1,4 +1,5 @@
-//! Tools for testing gorums protocols with injected faults. Requires the `testing` feature.
+//! Tools for testing gorums protocols with injected faults. Requires the `testing` feature, except for
+//! the [functions that a protocol calls](sim#calls-from-your-protocol).
 //!
 //! - [`sim`]: simulations that run in virtual time, across many seeds. Nodes and clients run on hosts that
 //!   crash, pause and lose connectivity. A failure comes with a command that reproduces it, and a diagram.

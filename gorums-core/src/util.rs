@@ -6,6 +6,7 @@ pub(crate) mod debug;
 
 pub(crate) mod alarm;
 pub(crate) mod cooperation;
+pub(crate) mod entropy;
 pub(crate) mod log_limit;
 pub(crate) mod one_line;
 pub(crate) mod ordered;

@@ -112,6 +112,8 @@ struct HalfLink {
     changed: Notify,
     /// When a [`Traffic::Link`] will have transmitted all the bytes that it has accepted.
     busy_until: Mutex<Option<Instant>>,
+    /// When the last of the bytes that it has accepted are due to arrive.
+    last_due: Mutex<Option<Instant>>,
     /// The base latency of a link in a simulation. Faults add their delay on top of it.
     latency: Option<Latency>,
 }
@@ -174,6 +176,12 @@ impl Faults {
         if let Some(latency) = &self.to_server.latency {
             *latency.jitter.lock() = jitter;
         }
+    }
+
+    /// Returns how long it will be until all bytes that are on their way to the server are due.
+    pub(crate) fn time_to_drain(&self) -> Duration {
+        let last_due = *self.to_server.last_due.lock();
+        last_due.map_or(Duration::ZERO, |due| due.saturating_duration_since(Instant::now()))
     }
 
     /// Sets how existing and new connections treat traffic in one direction.
@@ -383,6 +391,9 @@ impl Pump {
         } else if !data.is_empty() {
             self.in_flight.push_back((Instant::now() + delay, data));
         }
+
+        let mut last_due = half.last_due.lock();
+        *last_due = (*last_due).max(self.in_flight.back().map(|(due, _)| *due));
     }
 
     /// Removes the bytes that have been written from the front of the queue.

@@ -30,6 +30,12 @@
 //! });
 //! ```
 //!
+//! # Calls from your protocol
+//!
+//! [`agree`], [`reached`], [`count`], [`note`], [`random`] and [`chance`] exist without the `testing` feature
+//! too, so production code can call them. The first four then compile to nothing, except for any side effects
+//! of their arguments. Outside a simulation, the last two use real randomness.
+//!
 //! # Hosts and time
 //!
 //! Each host has its own Tokio runtime, so a crash kills all of its tasks. All hosts run on one thread, one
@@ -63,7 +69,7 @@
 //! | iterating over a `HashMap` or `HashSet` | `BTreeMap`, `BTreeSet` |
 //! | `rand::rng()`, `SystemTime`, `std::time::Instant` | [`random`], [`Host::clock`], `tokio::time::Instant` |
 //! | `std::thread` | `spawn_blocking`, whose jobs run one at a time and must finish on their own |
-//! | `std::fs`, `tokio::fs` | [`Host::file`], with [`Simulation::realistic_disks`] |
+//! | `std::fs`, `tokio::fs` | [`Host::file`] |
 //!
 //! With `RUSTFLAGS="--cfg tokio_unstable"`, the seed also controls the first three, in your dependencies as
 //! well. [`Simulation::check_repeats`] runs each seed twice and shows where the runs diverge.

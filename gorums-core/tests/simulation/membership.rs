@@ -72,7 +72,7 @@ fn same_seed_reproduces_the_same_changes() {
 }
 
 fn simulation() -> Simulation {
-    Simulation::new().realistic_disks().latency(MS..=3 * MS).time_limit(3 * LIMIT)
+    Simulation::new().latency(MS..=3 * MS).time_limit(3 * LIMIT)
 }
 
 async fn script(sim: Sim) {

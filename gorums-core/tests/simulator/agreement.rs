@@ -64,6 +64,7 @@ fn both_twins_are_exempt() {
             pending().await
         });
         add_reporter(&sim, 2, "slot", 7);
+        add_reporter(&sim, 3, "slot", 7);
         sleep(SECOND).await;
     });
 }
@@ -77,13 +78,14 @@ fn reports_after_a_crash_are_ignored() {
             pending().await
         });
         add_reporter(&sim, 2, "slot", 7);
+        add_reporter(&sim, 3, "slot", 7);
         sleep(SECOND).await;
     });
 }
 
 #[test]
 fn runs_do_not_share_reports() {
-    one_seed().fixed_seeds(1..4).run(async |sim| sim::agree("seed", sim.seed()));
+    one_seed().fixed_seeds(1..4).may_compare_nothing().run(async |sim| sim::agree("seed", sim.seed()));
 }
 
 #[test]
@@ -100,16 +102,4 @@ fn failure_shows_only_the_difference_between_long_values() {
     assert!(reason.contains("éfirsté"), "{reason}");
     assert!(reason.contains("ésecondé"), "{reason}");
     assert!(reason.contains("at character 50002"), "{reason}");
-}
-
-#[test]
-fn summary_says_if_nothing_was_compared() {
-    let summary = |keys: &'static [u32]| {
-        let report = one_seed().run(async move |_| keys.iter().for_each(|key| sim::agree(key, "value")));
-        report.to_string()
-    };
-
-    assert!(summary(&[1, 2]).contains("agreement: nothing was compared"));
-    assert!(!summary(&[1, 2, 1]).contains("agreement:"));
-    assert!(!summary(&[]).contains("agreement:"));
 }

@@ -1,4 +1,4 @@
-//! Tests for realistic disks, and for how reports and traces describe disk faults.
+//! Tests for simulated disks, and for how reports and traces describe disk faults.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::machines::idle_node;
 use crate::register::{Disk, RegisterClient, RegisterServer};
 use crate::{MS, SECOND, one_seed};
 
-fn realistic(seeds: u64) -> Simulation {
-    Simulation::new().realistic_disks().fixed_seeds(1..seeds + 1)
+fn sweep(seeds: u64) -> Simulation {
+    Simulation::new().fixed_seeds(1..seeds + 1)
 }
 
 #[test]
@@ -22,28 +22,23 @@ fn report_counts_crashes_with_unsynced_data() {
     let without_files = one_seed().run(async |sim| idle_node(&sim, 1).crash());
     assert!(without_files.to_string().contains("no simulated file was used"), "{without_files}");
 
-    let script = async |sim: Sim| {
+    let report = one_seed().run(async |sim| {
         let node = idle_node(&sim, 1);
         node.restart();
         node.file("log").append(b"x").unwrap();
         node.crash();
-    };
-    for (simulation, detail) in
-        [(one_seed(), "not tested without"), (realistic(1), "1 left in the page cache")]
-    {
-        let report = simulation.run(script);
+    });
 
-        let text = report.to_string();
-        assert!(text.contains("1 of 2 crashes hit unsynced data"), "{text}");
-        assert!(text.contains(detail), "{text}");
-        assert!(report.warnings().is_empty(), "{text}");
-        assert!(report.summary().ends_with("2 crashes"), "{text}");
-    }
+    let text = report.to_string();
+    assert!(text.contains("1 of 2 crashes hit unsynced data"), "{text}");
+    assert!(text.contains("1 left in the page cache"), "{text}");
+    assert!(report.warnings().is_empty(), "{text}");
+    assert!(report.summary().ends_with("2 crashes"), "{text}");
 }
 
 #[test]
 fn unsynced_data_survives_crash_but_not_power_loss() {
-    realistic(1).must_reach(["lost while up", "lost while down"]).run(async |sim| {
+    one_seed().must_reach(["lost while up", "lost while down"]).run(async |sim| {
         let node = idle_node(&sim, 1);
         for state in ["lost while up", "lost while down"].repeat(10) {
             let file = node.file("log");
@@ -71,7 +66,7 @@ fn unsynced_data_survives_crash_but_not_power_loss() {
 #[test]
 fn power_loss_produces_and_traces_every_kind_of_torn_append() {
     let states = ["lost", "short", "whole", "only zeros", "zeros first", "zeros last"];
-    realistic(1).must_reach(states).run(async |sim| {
+    one_seed().must_reach(states).run(async |sim| {
         let node = idle_node(&sim, 1);
         for _ in 0..100 {
             let file = node.file("log");
@@ -102,7 +97,7 @@ fn power_loss_produces_and_traces_every_kind_of_torn_append() {
 
 #[test]
 fn write_can_be_reordered_before_truncate_but_not_replace() {
-    realistic(1).must_reach(["nld", "n", "Nxw", "new"]).run(async |sim| {
+    one_seed().must_reach(["nld", "n", "Nxw", "new"]).run(async |sim| {
         let node = idle_node(&sim, 1);
         for _ in 0..100 {
             let files = || ["truncated", "replaced"].map(|name| node.file(name));
@@ -130,7 +125,7 @@ fn write_can_be_reordered_before_truncate_but_not_replace() {
 
 #[test]
 fn pending_blocking_job_does_not_delay_timers_and_is_lost_in_a_crash() {
-    realistic(8).check_repeats().run(async |sim| {
+    sweep(8).check_repeats().run(async |sim| {
         let node = sim.node(1, async |host| {
             let start = Instant::now();
             let job = spawn_blocking(sim::elapsed);
@@ -193,7 +188,7 @@ fn add_blocking_writer(sim: &Sim, in_job: bool) {
 #[test]
 fn nemesis_can_crash_a_host_during_a_blocking_sync() {
     for in_job in [false, true] {
-        realistic(6).must_reach(["torn"]).check_repeats().run(async move |sim| {
+        sweep(6).must_reach(["torn"]).check_repeats().run(async move |sim| {
             add_blocking_writer(&sim, in_job);
             sim.nemesis(Nemesis::during(4 * SECOND).only([FaultKind::PowerLoss])).await;
             assert!(sim.hosts()[0].is_up());
@@ -202,7 +197,7 @@ fn nemesis_can_crash_a_host_during_a_blocking_sync() {
 }
 
 #[test]
-fn disk_stall_requires_realistic_disks_and_leaves_the_node_responsive() {
+fn disk_stall_leaves_the_node_responsive() {
     let script = async |sim: Sim| {
         sim.node(1, async |host| {
             let file = host.file("log");
@@ -232,16 +227,12 @@ fn disk_stall_requires_realistic_disks_and_leaves_the_node_responsive() {
         sim.nemesis(Nemesis::during(SECOND).only([FaultKind::DiskStall])).await;
     };
 
-    realistic(8).must_reach(["a slow sync", "a slow job"]).run(script);
-
-    let plain = Simulation::new().fixed_seeds(1..3).run(script);
-    assert!(plain.summary().contains(" 0 faults"), "{plain}");
-    assert_eq!(plain.count("a slow sync"), 0, "{plain}");
+    sweep(8).must_reach(["a slow sync", "a slow job"]).run(script);
 }
 
 #[test]
 fn blackouts_respect_max_down_and_among() {
-    realistic(6).must_reach(["a restart"]).run(async |sim| {
+    sweep(6).must_reach(["a restart"]).run(async |sim| {
         let program = async |host: sim::Host| {
             sim::count("a restart", (host.starts() > 1).into());
             let file: File = host.file("log");

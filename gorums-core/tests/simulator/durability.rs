@@ -100,14 +100,14 @@ fn sweep(simulation: &Simulation, bug: Option<Bug>) -> Result<Report, Failure> {
 
 #[test]
 fn the_store_passes_reproducibly_without_planted_bugs() {
-    sweep(&Simulation::new().realistic_disks().seeds(1).check_repeats(), None).unwrap();
+    sweep(&Simulation::new().seeds(1).check_repeats(), None).unwrap();
 }
 
 /// Prints the first seed that finds each bug.
 #[test]
 #[ignore = "slow: up to 150 seeds for each of ten bugs"]
 fn most_of_the_ten_bugs_are_found() {
-    let simulation = Simulation::new().realistic_disks().fixed_seeds(1..151).shrink(false);
+    let simulation = Simulation::new().fixed_seeds(1..151).shrink(false);
     let first_seed = |bug| {
         let failure = sweep(&simulation, Some(bug)).err();
         assert!(
@@ -132,7 +132,7 @@ fn most_of_the_ten_bugs_are_found() {
 #[test]
 #[ignore = "slow: an exploring sweep for each of ten bugs"]
 fn default_exploring_sweep_finds_most_of_the_ten_bugs() {
-    let simulation = Simulation::new().realistic_disks().explore().fixed_seeds(1..21).shrink(false);
+    let simulation = Simulation::new().explore().fixed_seeds(1..21).shrink(false);
     let is_found = |bug: &&Bug| {
         let Err(failure) = sweep(&simulation, Some(**bug)) else { return false };
         assert!(failure.reason().contains("not linearizable"), "{bug:?}: {failure}");
@@ -149,7 +149,7 @@ fn bug_rates() {
     let is_wrong = |_, reason: &str| reason.contains("not linearizable");
 
     let mut rates = BugRates::default();
-    rates.measure(&Simulation::new().realistic_disks(), &BUGS, is_wrong, script);
+    rates.measure(&Simulation::new(), &BUGS, is_wrong, script);
     rates.print("durability bugs");
 }
 
@@ -157,7 +157,7 @@ fn bug_rates() {
 #[ignore = "slow: finds and shrinks two failures"]
 fn torn_write_failure_shrinks_to_few_faults() {
     for bug in [Bug::NoChecksum, Bug::TornTailStays] {
-        let failure = sweep(&Simulation::new().realistic_disks().fixed_seeds(1..151), Some(bug)).unwrap_err();
+        let failure = sweep(&Simulation::new().fixed_seeds(1..151), Some(bug)).unwrap_err();
         assert!(failure.faults().len() <= 10, "{failure}");
         eprintln!("{failure}");
     }

@@ -90,7 +90,7 @@ fn find_missing_write_back() -> Failure {
 /// With exploration, `check_repeats` compares each run with the replay of its plan.
 #[test]
 fn correct_register_passes_and_its_plans_replay_exactly() {
-    let report = Simulation::new().seeds(2).realistic_disks().explore().check_repeats().run(async |sim| {
+    let report = Simulation::new().seeds(2).explore().check_repeats().run(async |sim| {
         add_node(&sim, 1, Bug::None);
         add_node(&sim, 2, Bug::None);
         add_polling_node(&sim, 3);

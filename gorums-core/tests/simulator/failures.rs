@@ -10,7 +10,7 @@ use gorums::testing::sim::{self, Failure, FaultKind, Nemesis, Sim, Simulation};
 use gorums::{NodeId, Server, ServerContext, Status};
 use tokio::time::sleep;
 
-use crate::register::{Bug, OneCopy, Op, add_node};
+use crate::register::{Bug, add_node};
 use crate::{MS, SECOND, one_seed};
 
 #[gorums_macros::service(package = "test")]
@@ -121,12 +121,6 @@ fn unreached_state_fails_the_sweep() {
     let script = async |sim: Sim| sim::count("second", (sim.seed() == 2).into());
     let failure = simulation.try_run(script).unwrap_err();
     assert!(failure.reason().starts_with("no seed reached [\"never\"]"), "{failure}");
-}
-
-#[test]
-fn sweep_fails_if_every_operation_fails() {
-    let failure = failure_of(async |sim| sim.history::<OneCopy>().invoke(Op::Read).failed("no such method"));
-    assert!(failure.reason().starts_with("every operation failed in every seed"), "{failure}");
 }
 
 #[test]

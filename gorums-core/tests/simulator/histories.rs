@@ -261,7 +261,7 @@ fn checker_reaches_a_verdict_despite_many_ambiguous_appends() {
 #[test]
 fn undecided_histories_warn_if_rare_and_fail_otherwise() {
     let sweep = |seeds| {
-        Simulation::new().fixed_seeds(seeds).try_run(async |sim| {
+        Simulation::new().fixed_seeds(seeds).may_always_fail(["Some"]).try_run(async |sim| {
             ambiguous_log::<WITHOUT_HINT>(sim.history(), if sim.seed() == 1 { &[1, 1] } else { &[] });
         })
     };

@@ -109,7 +109,7 @@ fn timers_of_all_hosts_are_exact_and_in_order() {
 }
 
 #[test]
-fn blocking_jobs_take_no_time_and_run_in_order() {
+fn blocking_jobs_run_in_order_after_the_time_of_a_sync() {
     one_seed().check_repeats().run(async |sim| {
         sim.client("worker", async |_| {
             for _ in 0..20 {
@@ -122,7 +122,7 @@ fn blocking_jobs_take_no_time_and_run_in_order() {
 
                 let start = sim::elapsed();
                 for job in [spawn_job(1), spawn_job(2), spawn_job(3)] {
-                    assert_eq!(job.await?, start);
+                    assert!((start + MS..=start + 15 * MS).contains(&job.await?));
                 }
                 sleep(MS).await;
             }

@@ -203,7 +203,7 @@ fn nemesis_skews_clocks_only_on_request_and_within_the_limit() {
 }
 
 #[test]
-fn crash_keeps_synced_writes_and_may_tear_unsynced_ones() {
+fn power_loss_keeps_synced_writes_and_may_tear_unsynced_ones() {
     Simulation::new().fixed_seeds(1..2).must_reach(["aa", "ab", "ba", "bb"]).run(async |sim| {
         let node = idle_node(&sim, 1);
         for _ in 0..100 {
@@ -216,7 +216,8 @@ fn crash_keeps_synced_writes_and_may_tear_unsynced_ones() {
             futures_util::future::try_join(file.sync(), write).await.unwrap();
             assert!(sim::elapsed() > start);
 
-            node.restart();
+            node.lose_power();
+            node.start();
             assert!(file.append(b"late").is_err());
 
             // Each 512-byte sector is either entirely old or entirely new.

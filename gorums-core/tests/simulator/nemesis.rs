@@ -59,7 +59,7 @@ fn crash_just_after_a_reply_is_found_and_shrunk() {
 
     let failure = result.unwrap_err();
     let last = failure.faults().last().unwrap();
-    assert!(last.contains("node1 is down, just as alice"), "{failure}");
+    assert!(last.contains("node1 restarts, just as alice"), "{failure}");
     assert!(failure.command().unwrap().contains("GORUMS_FAULTS="), "{failure}");
 }
 

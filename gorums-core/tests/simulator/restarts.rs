@@ -88,7 +88,7 @@ fn client_that_needs_all_nodes_is_reported_shrunk_and_replayed() {
          {node}:9000\n"
     );
     assert!(failure.reason().starts_with(&expected));
-    assert!(restart.ends_with("client1 is down"));
+    assert!(restart.ends_with("client1 restarts"));
 
     let variables = failure.command().unwrap().split(' ').take(2).filter_map(|word| word.split_once('='));
     let mut child = Command::new(std::env::current_exe().unwrap());

@@ -1,4 +1,4 @@
-//! Tests for `Workload`: its progress checks, warnings, shrinking and choice of faults.
+//! Tests for `Workload`: its progress checks, shrinking and choice of faults.
 
 use std::cell::RefCell;
 use std::process::Command;
@@ -116,25 +116,6 @@ fn client_program_must_call_run() {
         sim.workload(workload(), async |_| Ok(())).await;
     });
     assert_fails(result, "must await `Client::run`");
-}
-
-#[test]
-fn script_without_workload_gets_warnings() {
-    let report = one_seed().run(async |sim| {
-        sim.history::<OneCopy>();
-        sim.nemesis(Nemesis::during(SECOND)).await;
-    });
-    let warnings = report.warnings().join("\n");
-    assert!(warnings.contains("no hosts to target"), "{warnings}");
-    assert!(warnings.contains("history is empty"), "{warnings}");
-
-    let report = one_seed().run(async |sim| {
-        let history = sim.history::<OneCopy>();
-        history.invoke(Op::Write(1)).failed("refused");
-        sleep(SECOND).await;
-        history.invoke(Op::Read).returned(0);
-    });
-    assert!(report.warnings()[0].starts_with("no Write ever returned"));
 }
 
 /// The script fails if node 1 restarts after the first second, so the failure needs one fault and no clients.

@@ -35,9 +35,9 @@ async fn script(sim: Sim, port: impl Port) {
     .await;
 }
 
-/// Asserts that the port passes on realistic disks, with the default seeds or those set by `GORUMS_SEEDS`.
+/// Asserts that the port passes with the default seeds or those set by `GORUMS_SEEDS`.
 pub fn passes(port: impl Port) {
-    Simulation::new().realistic_disks().run(async move |sim| script(sim, port).await);
+    Simulation::new().run(async move |sim| script(sim, port).await);
 }
 
 /// Asserts that some seed fails with a reason that contains `symptom`, and prints its report. Seeds that fail
@@ -68,7 +68,7 @@ pub fn finds(symptom: &str, port: impl Port) {
 /// or fails. The child process reruns the current test.
 pub fn repeats(port: impl Port) {
     let fingerprint = |seed| {
-        let simulation = Simulation::new().realistic_disks().fixed_seeds(seed..seed + 1).shrink(false);
+        let simulation = Simulation::new().fixed_seeds(seed..seed + 1).shrink(false);
         match simulation.try_run(async move |sim| script(sim, port).await) {
             Ok(report) => report.fingerprints().next().map(|(_, fingerprint)| fingerprint),
             Err(failure) => failure.seed().map(|_| failure.trace().fingerprint()),

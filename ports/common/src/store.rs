@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use gorums::testing::sim::Model;
+use gorums::testing::sim::{self, Model};
 use gorums::{Code, Configuration, NodeError, NodeId, ServiceError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -109,7 +109,8 @@ impl Client {
     /// Executes an operation at the leader. After a failure, the next operation starts at a random node.
     pub async fn execute(&mut self, op: Op) -> Result<Option<u64>, NodeError> {
         let known = self.leader.take().and_then(|id| self.nodes.node(id));
-        let first = known.unwrap_or_else(|| &self.nodes.nodes()[fastrand::usize(..self.nodes.len())]);
+        let any = || &self.nodes.nodes()[sim::random(..self.nodes.len() as u64) as usize];
+        let first = known.unwrap_or_else(any);
         let hint = |error: &NodeError| match error.service_error()? {
             Refusal::NotLeader(leader) => leader,
             Refusal::Abandoned => None,
@@ -162,7 +163,7 @@ impl Replica {
         }
 
         self.clients.retain(|_, client| !client.is_closed());
-        let id = fastrand::u64(..);
+        let id = sim::random(..);
         self.clients.insert(id, client);
         Some(Command { id, op })
     }

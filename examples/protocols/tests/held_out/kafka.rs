@@ -18,13 +18,13 @@ mod scenarios;
 mod store;
 
 use gorums::NodeError;
-use gorums::testing::sim::{Model, Sim, Workload};
+use gorums::testing::sim::{Model, Sim, Simulation, Workload};
 
 pub use self::bug::{BUGS, Bug};
 use self::client::Client;
 use self::network::{BROKERS, CONTROLLER};
 
-/// Runs the brokers, the controller and a workload. It works with and without realistic disks.
+/// Runs the brokers, the controller and a workload.
 pub async fn script(sim: Sim, bug: Option<Bug>) {
     add_servers(&sim, bug);
 
@@ -91,5 +91,5 @@ impl Model for Topic {
 
 #[test]
 fn log_is_linearizable() {
-    crate::simulation().explore().seeds(1).run(async |sim| script(sim, None).await);
+    Simulation::new().explore().seeds(1).run(async |sim| script(sim, None).await);
 }

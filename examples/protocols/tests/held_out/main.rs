@@ -15,10 +15,6 @@ use test_support::BugRates;
 const FEWEST_WITHOUT_EXPLORATION: usize = 6;
 const FEWEST_WITH_EXPLORATION: usize = 8;
 
-fn simulation() -> Simulation {
-    Simulation::new().realistic_disks()
-}
-
 /// Returns whether a run has failed because clients or replicas saw conflicting values.
 fn is_safety_violation(reason: &str) -> bool {
     reason.contains("not linearizable") || reason.contains("no agreement")
@@ -38,8 +34,8 @@ fn bug_rates() {
     };
 
     let mut rates = BugRates::default();
-    rates.measure(&simulation(), kafka::BUGS, in_kafka, kafka::script);
-    rates.measure(&simulation(), qbft::BUGS, in_qbft, qbft::script);
+    rates.measure(&Simulation::new(), kafka::BUGS, in_kafka, kafka::script);
+    rates.measure(&Simulation::new(), qbft::BUGS, in_qbft, qbft::script);
     rates.print("publicly reported bugs");
 
     assert!(rates.plain >= FEWEST_WITHOUT_EXPLORATION, "{rates:?}");

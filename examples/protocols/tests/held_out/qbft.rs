@@ -16,7 +16,7 @@ mod register;
 mod replica;
 mod scenarios;
 
-use gorums::testing::sim::{Host, Sim, Workload};
+use gorums::testing::sim::{Host, Sim, Simulation, Workload};
 
 pub use self::bugs::{BUGS, Bug};
 use self::node::Client;
@@ -44,5 +44,5 @@ fn add_validators(sim: &Sim, bug: Option<Bug>) -> [Host; 5] {
 
 #[test]
 fn correct_variant_is_safe_and_live() {
-    crate::simulation().explore().seeds(1).run(async |sim| script(sim, None).await);
+    Simulation::new().explore().seeds(1).run(async |sim| script(sim, None).await);
 }

@@ -37,7 +37,7 @@ pub enum Bug {
 
 #[test]
 fn transactions_are_atomic() {
-    let simulation = Simulation::new().explore().seeds(8).realistic_disks();
+    let simulation = Simulation::new().explore().seeds(8);
     let states = [COMMITTED, ABORTED, CANCELLED, UNKNOWN, RECOVERED];
     simulation.must_reach(states).run(async |sim| script(sim, None).await);
 }

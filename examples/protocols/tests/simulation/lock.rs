@@ -37,14 +37,14 @@ pub enum Bug {
 
 #[test]
 fn lock_is_exclusive_and_tokens_increase() {
-    let simulation = Simulation::new().explore().seeds(8).realistic_disks();
+    let simulation = Simulation::new().explore().seeds(8);
     let states = [ACQUIRED, CANCELLED, RENEWED, EXPIRED, FENCED, RESTARTED];
     simulation.must_reach(states).run(async |sim| script(sim, None).await);
 }
 
 #[test]
 fn clean_exit_releases_lock() {
-    let simulation = Simulation::new().seeds(8).realistic_disks();
+    let simulation = Simulation::new().seeds(8);
     simulation.must_reach([CANCELLED]).run(async |sim| exit_script(sim, None).await);
 }
 

@@ -9,7 +9,7 @@ mod primary_backup;
 
 use std::fmt::Debug;
 
-use gorums::testing::sim::{File, Sim, Simulation, Workload};
+use gorums::testing::sim::{File, Host, Sim, Simulation, Workload};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use test_support::BugRates;
@@ -22,6 +22,13 @@ const DEFAULT_SEEDS: u64 = 20;
 
 fn workload() -> Workload<Register> {
     Workload::new().read(|_| Op::Read).write(Op::Write)
+}
+
+/// Opens a file and syncs it, because the previous process may have left changes in the page cache.
+fn open(host: &Host, name: &str) -> File {
+    let file = host.file(name);
+    file.sync_blocking().unwrap();
+    file
 }
 
 fn load<T: DeserializeOwned + Default>(file: &File) -> T {

@@ -20,7 +20,7 @@ const DEPOSED: &str = "a new leader was elected before the old one received its 
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn reads_are_fresh_when_replies_arrive_after_an_election() {
-    Simulation::new().realistic_disks().seeds(10).must_reach([DEPOSED]).run(async |sim| {
+    Simulation::new().seeds(10).must_reach([DEPOSED]).run(async |sim| {
         let cluster = cluster_with_patient_keepalive(&sim);
         cluster.settled_victim().await;
 

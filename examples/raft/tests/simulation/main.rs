@@ -40,28 +40,26 @@ const SLOW_RECOVERY: Duration = Duration::from_secs(24);
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn history_is_linearizable_under_random_faults() {
-    let totals = Simulation::new().realistic_disks().explore().seeds(4).must_reach(["unknown outcomes"]).run(
-        async |sim| {
-            let (options, recovery): (fn(&Machine) -> Options, _) = if chance(0.5) {
-                (Machine::options, RECOVERY)
-            } else {
-                (Machine::options_with_random_timeout, SLOW_RECOVERY)
-            };
-            let has_handovers = chance(0.5);
-            let cluster = cluster_with(&sim, options, has_handovers);
-            let history = sim.history();
-            let load =
-                Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false, recovery };
-            (1..=random(3..=5)).for_each(|number| load.add_client(&sim, number, &history));
+    let totals = Simulation::new().explore().seeds(4).must_reach(["unknown outcomes"]).run(async |sim| {
+        let (options, recovery): (fn(&Machine) -> Options, _) = if chance(0.5) {
+            (Machine::options, RECOVERY)
+        } else {
+            (Machine::options_with_random_timeout, SLOW_RECOVERY)
+        };
+        let has_handovers = chance(0.5);
+        let cluster = cluster_with(&sim, options, has_handovers);
+        let history = sim.history();
+        let load =
+            Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false, recovery };
+        (1..=random(3..=5)).for_each(|number| load.add_client(&sim, number, &history));
 
-            sleep(700 * MS).await;
-            sim.nemesis(cluster.nemesis(FAULTS_END.saturating_sub(elapsed()))).await;
-            sim.join_clients().await;
+        sleep(700 * MS).await;
+        sim.nemesis(cluster.nemesis(FAULTS_END.saturating_sub(elapsed()))).await;
+        sim.join_clients().await;
 
-            count("operations", history.len() as u64);
-            count("unknown outcomes", history.ambiguous() as u64);
-        },
-    );
+        count("operations", history.len() as u64);
+        count("unknown outcomes", history.ambiguous() as u64);
+    });
 
     report("simulations", &totals.to_string());
     assert!(totals.count("operations") > 50 * totals.seeds(), "{totals}");
@@ -70,7 +68,7 @@ fn history_is_linearizable_under_random_faults() {
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn store_tolerates_one_failed_node() {
-    Simulation::new().realistic_disks().explore().seeds(2).run(async |sim| {
+    Simulation::new().explore().seeds(2).run(async |sim| {
         let cluster = cluster(&sim, None);
         cluster.settled_victim().await;
 
@@ -91,7 +89,7 @@ fn store_tolerates_one_failed_node() {
 #[ignore = "slow: simulates whole clusters"]
 fn lease_reads_are_fresh_while_restarts_change_the_election_timeouts() {
     for restarts_first in [true, false] {
-        Simulation::new().realistic_disks().seeds(2).run(async move |sim| {
+        Simulation::new().seeds(2).may_always_fail(["Get"]).run(async move |sim| {
             let cluster = cluster_with(&sim, Machine::options_with_random_timeout, false);
             let history = sim.history();
             let old = cluster.isolate_leader_amid_restarts(&sim, restarts_first).await.id().get();
@@ -124,7 +122,7 @@ fn lease_reads_are_fresh_while_restarts_change_the_election_timeouts() {
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn cluster_makes_progress_with_one_bad_disk() {
-    let totals = Simulation::new().realistic_disks().seeds(5).run(async |sim| {
+    let totals = Simulation::new().seeds(5).run(async |sim| {
         let cluster = cluster(&sim, None);
         let history = sim.history();
         let victim = cluster.settled_victim().await;

@@ -35,7 +35,7 @@ const HEALED: Duration = Duration::from_millis(700);
 
 #[test]
 fn every_key_is_linearizable() {
-    let totals = Simulation::new().realistic_disks().seeds(5).latency(Duration::ZERO..=MS).run(async |sim| {
+    let totals = Simulation::new().seeds(5).latency(Duration::ZERO..=MS).run(async |sim| {
         let history = sim.history();
         (1..=NODES).for_each(|id| drop(Machine::start(&sim, id)));
         sleep(BEGUN).await;
@@ -63,7 +63,7 @@ fn every_key_is_linearizable() {
 
 #[test]
 fn store_tolerates_one_failed_node() {
-    Simulation::new().realistic_disks().explore().seeds(2).run(async |sim| {
+    Simulation::new().explore().seeds(2).run(async |sim| {
         (1..=3).for_each(|id| drop(Machine::start(&sim, id)));
         sleep(SECOND).await;
 
@@ -91,7 +91,7 @@ fn store_tolerates_one_failed_node() {
 /// the wall clock). No write may be lost, and no operation may fail.
 #[test]
 fn one_faulty_disk_does_not_affect_clients() {
-    let totals = Simulation::new().realistic_disks().seeds(5).run(async |sim| {
+    let totals = Simulation::new().seeds(5).run(async |sim| {
         let nodes = [1, 2, 3].map(|id| Machine::start(&sim, id));
         let history = sim.history();
         let (victim, machine) = nodes[random(0..3) as usize].clone();
@@ -127,7 +127,7 @@ fn one_faulty_disk_does_not_affect_clients() {
 /// the file.
 #[test]
 fn database_opens_after_power_loss_during_creation() {
-    Simulation::new().realistic_disks().seeds(30).must_reach(["an unfinished file"]).run(async |_| {
+    Simulation::new().seeds(30).must_reach(["an unfinished file"]).run(async |_| {
         let disk = TestDisk::new();
         let id = NodeId::new(1).unwrap();
 
@@ -145,7 +145,7 @@ fn database_opens_after_power_loss_during_creation() {
 /// With only two members, every call during a replacement needs the joining node.
 #[test]
 fn calls_succeed_after_membership_change_fails_before_copying() {
-    Simulation::new().realistic_disks().seeds(1).run(async |sim| {
+    Simulation::new().seeds(1).run(async |sim| {
         let [.., (_, joiner)] = [1, 2, 3, 4].map(|id| Machine::start(&sim, id));
         sleep(SECOND).await;
 

@@ -29,7 +29,7 @@ const MIXED_FAULTS: Duration = Duration::from_secs(4);
 /// Forces one failover with a crash, and another with a partition.
 #[test]
 fn timestamps_increase_across_consecutive_failovers() {
-    Simulation::new().realistic_disks().seeds(2).run(async |sim| {
+    Simulation::new().seeds(2).run(async |sim| {
         let oracle = Oracle::start(&sim);
         let clients = Rc::new(Cell::new(0));
         let get_from_new_client = async || {
@@ -65,7 +65,7 @@ fn timestamps_increase_across_consecutive_failovers() {
 
 #[test]
 fn timestamps_increase_under_host_and_link_faults() {
-    Simulation::new().realistic_disks().explore().seeds(1).run(async |sim| {
+    Simulation::new().explore().seeds(1).run(async |sim| {
         let oracle = Oracle::start(&sim);
         for name in ["first", "second"] {
             oracle.add_client(&sim, name, FAULTS_END + 20 * SECOND, FAULTS_END);
@@ -76,7 +76,7 @@ fn timestamps_increase_under_host_and_link_faults() {
 
 #[test]
 fn timestamps_increase_under_faults_with_unequal_election_timeouts() {
-    Simulation::new().realistic_disks().seeds(1).run(async |sim| {
+    Simulation::new().seeds(1).run(async |sim| {
         let oracle = Oracle::start_with(&sim, Machine::options_with_random_timeout);
         for name in ["first", "second"] {
             oracle.add_client(&sim, name, FAULTS_END + 30 * SECOND, FAULTS_END);
@@ -88,7 +88,7 @@ fn timestamps_increase_under_faults_with_unequal_election_timeouts() {
 #[test]
 fn deposed_leader_grants_nothing_while_restarts_change_election_timeouts() {
     for restarts_first in [true, false] {
-        Simulation::new().realistic_disks().seeds(2).run(async move |sim| {
+        Simulation::new().seeds(2).run(async move |sim| {
             let oracle = Oracle::start_with(&sim, Machine::options_with_random_timeout);
             oracle.serving(None).await;
 
@@ -104,7 +104,7 @@ fn deposed_leader_grants_nothing_while_restarts_change_election_timeouts() {
 
 #[test]
 fn deposed_leader_grants_nothing_when_replies_arrive_after_an_election() {
-    Simulation::new().realistic_disks().seeds(3).run(async |sim| {
+    Simulation::new().seeds(3).run(async |sim| {
         let oracle = Oracle::start(&sim);
         let leader = oracle.serving(None).await;
         let old = oracle.nodes[leader.id().get() as usize - 1].borrow().clone().unwrap();
@@ -127,7 +127,7 @@ fn deposed_leader_grants_nothing_when_replies_arrive_after_an_election() {
 
 #[test]
 fn oracle_makes_progress_with_one_bad_disk_or_clock() {
-    let totals = Simulation::new().realistic_disks().seeds(6).run(async |sim| {
+    let totals = Simulation::new().seeds(6).run(async |sim| {
         let oracle = Oracle::start(&sim);
         let victim = oracle.cluster.settled_victim().await;
         oracle.add_client(
@@ -151,7 +151,7 @@ fn oracle_makes_progress_with_one_bad_disk_or_clock() {
 
 #[test]
 fn oracle_tolerates_one_failed_node() {
-    Simulation::new().realistic_disks().explore().seeds(2).run(async |sim| {
+    Simulation::new().explore().seeds(2).run(async |sim| {
         let oracle = Oracle::start(&sim);
         oracle.serving(None).await;
 

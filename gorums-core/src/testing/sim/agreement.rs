@@ -23,7 +23,8 @@ const SHOWN_CHARS: usize = 240;
 ///
 /// Keys and values are compared by their `Debug` output. It must show everything that matters, and be the
 /// same for equal values, which rules out a `HashMap`. All keys in a run share one namespace. If the
-/// values are long, the failure only shows the part around their first difference.
+/// values are long, the failure only shows the part around their first difference. The
+/// [sweep](super::Simulation) fails if no key ever has two reports.
 ///
 /// ```
 /// use gorums::testing::sim::{self, Simulation};

@@ -1,4 +1,4 @@
-//! Tracks what a sweep has covered, and detects sweeps that tested nothing.
+//! Tracks what a sweep has covered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,8 +31,10 @@ pub(super) struct Coverage {
     pub(super) operations: BTreeMap<String, Outcomes>,
     /// The seeds for which the history check was undecided.
     pub(super) undecided: BTreeSet<u64>,
-    pub(super) has_history: bool,
-    pub(super) has_nemesis_without_hosts: bool,
+    /// The number of operations in the histories of each model, by type name.
+    pub(super) histories: BTreeMap<&'static str, usize>,
+    /// Whether each of the script's nemeses ever had a host to target, by the order in which they start.
+    pub(super) nemesis_targets: BTreeMap<usize, bool>,
     /// The number of workload operations that returned while the nemesis was running. `None` if there is no
     /// workload.
     pub(super) returned_under_faults: Option<usize>,
@@ -61,6 +63,10 @@ pub(super) struct OutageCoverage {
 pub(super) struct Outcomes {
     pub(super) started: usize,
     pub(super) returned: usize,
+    /// Whether an operation that changes the model has returned.
+    pub(super) has_successful_write: bool,
+    /// Whether such an operation has not returned, in a history without a successful one.
+    pub(super) has_failed_write: bool,
 }
 
 /// Counts the crashes that hit unsynced data, and their effects on the files, for a run's report.
@@ -92,24 +98,18 @@ impl Coverage {
     }
 
     /// Returns one line describing which disk failures the runs did and did not test.
-    pub(super) fn describe_disks(&self, are_realistic: bool) -> String {
+    pub(super) fn describe_disks(&self) -> String {
         let DiskCoverage { unsynced_crashes, crashes_before_jobs, lost, torn, cached, stalls, .. } =
             self.disks;
         if !self.disks.has_files {
             return "disks: no simulated file was used, so a missing sync would go unnoticed".to_owned();
         }
 
-        let rest = if are_realistic {
-            format!(
-                ", {cached} left in the page cache); {crashes_before_jobs} happened before a blocking job \
-                 ran; {stalls} syncs stalled"
-            )
-        } else {
-            "); the page cache, blocking syncs and stalls are not tested without `Simulation::realistic_disks`".to_owned()
-        };
         let crashes = self.crashes;
         format!(
-            "disks: {unsynced_crashes} of {crashes} crashes hit unsynced data ({lost} lost, {torn} torn{rest}"
+            "disks: {unsynced_crashes} of {crashes} crashes hit unsynced data ({lost} lost, {torn} torn, \
+             {cached} left in the page cache); {crashes_before_jobs} happened before a blocking job ran; \
+             {stalls} syncs stalled"
         )
     }
 
@@ -146,15 +146,6 @@ impl Coverage {
             .collect()
     }
 
-    /// Returns a line for each feature that the test uses, but that could not do all of its job.
-    pub(super) fn describe_omissions(&self) -> Vec<String> {
-        let agreement = (self.reports > 0 && self.compared_reports == 0).then(|| {
-            "agreement: nothing was compared, because no key of `sim::agree` had two reports from honest hosts"
-                .to_owned()
-        });
-        self.exploration.describe_limits().into_iter().chain(agreement).collect()
-    }
-
     pub(super) fn add(&mut self, other: &Self) {
         for (name, count) in &other.counts {
             *self.counts.entry(name.clone()).or_default() += count;
@@ -172,13 +163,19 @@ impl Coverage {
             let own = self.operations.entry(kind.clone()).or_default();
             own.started += outcomes.started;
             own.returned += outcomes.returned;
+            own.has_successful_write |= outcomes.has_successful_write;
+            own.has_failed_write |= outcomes.has_failed_write;
+        }
+        for (model, operations) in &other.histories {
+            *self.histories.entry(model).or_default() += operations;
+        }
+        for (index, has_targets) in &other.nemesis_targets {
+            *self.nemesis_targets.entry(*index).or_default() |= has_targets;
         }
 
         self.undecided.extend(&other.undecided);
-        self.has_history |= other.has_history;
         self.reports += other.reports;
         self.compared_reports += other.compared_reports;
-        self.has_nemesis_without_hosts |= other.has_nemesis_without_hosts;
 
         if let Some(returned) = other.returned_under_faults {
             *self.returned_under_faults.get_or_insert(0) += returned;
@@ -190,39 +187,6 @@ impl Coverage {
 
     pub(super) fn has_workload(&self) -> bool {
         self.returned_under_faults.is_some()
-    }
-
-    /// Returns the reasons to suspect that the runs tested nothing.
-    pub(super) fn gaps(&self) -> Vec<&'static str> {
-        let mut gaps = Vec::new();
-        if self.has_nemesis_without_hosts {
-            gaps.push("a nemesis had no hosts to target: add the hosts before you await it");
-        }
-        if self.budgeted_crashes > 0 && self.recoveries == 0 {
-            gaps.push(
-                "no node recovered from a crash, so the nemesis did not crash any more nodes: call \
-                 `Host::recovered` in the node's program",
-            );
-        }
-        if self.has_history && self.operations.is_empty() {
-            gaps.push("the history is empty: have the clients record their operations");
-        }
-        if self.returned_under_faults == Some(0) {
-            gaps.push(
-                "no operation returned while the nemesis was running: start the clients earlier, or run the \
-                 nemesis for longer",
-            );
-        }
-        gaps
-    }
-
-    /// Returns the coverage gaps, followed by less serious warnings.
-    pub(super) fn warnings(&self) -> Vec<String> {
-        let failing = self.operations.iter().filter(|(_, outcomes)| outcomes.returned == 0);
-        let failing = failing
-            .map(|(kind, _)| format!("no {kind} ever returned: run with GORUMS_SEED=1 to see its errors"));
-        let gaps = self.gaps().into_iter().map(str::to_owned);
-        gaps.chain(failing).chain(self.describe_undecided()).chain(self.exploration.warning()).collect()
     }
 
     pub(super) fn describe_undecided(&self) -> Option<String> {
@@ -288,7 +252,7 @@ impl fmt::Display for Coverage {
             "{} faults ({} triggered by events), {} crashes",
             self.faults, self.triggered, self.crashes
         )?;
-        for (index, (kind, Outcomes { started, returned })) in self.operations.iter().enumerate() {
+        for (index, (kind, Outcomes { started, returned, .. })) in self.operations.iter().enumerate() {
             write!(f, "{} {returned} of {started} {kind}", if index == 0 { "; returned:" } else { "," })?;
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::file::{Damage, File};
+use super::file::{Damage, File, Tearing};
 use super::host::{Crash, Host};
 use super::trace::{EventKind, HostId};
 use super::world::{Command, World, derive_rng};
@@ -59,6 +59,10 @@ impl Drop for TrapGuard {
 }
 
 impl Disk {
+    pub(super) fn has_files(&self) -> bool {
+        !self.files.is_empty()
+    }
+
     /// Returns whether a power loss at this moment could lose data.
     pub(super) fn is_unsynced(&self) -> bool {
         self.has_late_jobs || self.files.values().any(File::has_unsynced_changes)
@@ -97,8 +101,8 @@ impl Host {
         self.with_state(|host| host.disk.files.values().for_each(File::erase));
     }
 
-    /// Closes all files, and loses or tears their unsynced changes. On a realistic disk, a process crash
-    /// leaves those changes in the page cache instead.
+    /// Closes all files, and loses or tears their unsynced changes. A process crash leaves those changes
+    /// in the page cache instead.
     ///
     /// Each file's damage is derived from `seed` and the file name, so that removing one fault does not
     /// change the damage done by another.
@@ -109,8 +113,8 @@ impl Host {
                 self.world.announce(format_args!("{self} has not synced the file {name:?}"));
             }
 
-            if crash != Crash::Process || !self.world.has_realistic_disks {
-                let damage = file.crash_in(&self.world, || derive_rng(seed, &name));
+            if crash != Crash::Process {
+                let damage = file.lose_page_cache(Tearing::Random(derive_rng(seed, &name)));
                 self.world.record_damage(Some(self.id), &format!("the file {name:?}"), damage);
                 continue;
             }

@@ -60,12 +60,6 @@ impl Failure {
         if has_given_up {
             let advice = "some of these faults may not matter, so read the last ones first";
             remark = format!("{remark}Shrinking gave up after {attempts} attempts: {advice}.\n");
-            if run.coverage.disks.torn > 0 && !runner.has_realistic_disks {
-                remark.push_str(
-                    "A crash caused a torn write. Such failures shrink better with \
-                     `Simulation::realistic_disks`.\n",
-                );
-            }
         }
 
         Self::new(run, &remark)
@@ -117,8 +111,8 @@ impl Failure {
         }))
     }
 
-    /// The lowest failing seed. `None` if all seeds passed but the sweep was inconclusive, for example
-    /// because a state was [never reached](super::Simulation::must_reach).
+    /// The lowest failing seed. `None` if all seeds passed but the sweep [checked
+    /// nothing](super::Simulation), or [never reached](super::Simulation::must_reach) a state.
     pub fn seed(&self) -> Option<u64> {
         self.0.seed
     }
@@ -160,7 +154,9 @@ fn fault_lines(run: &Run) -> Vec<String> {
     let mut faults: Vec<_> = run.faults.iter().collect();
     faults.sort_by_key(|(_, fault)| fault.start);
     let line = |(number, FaultRecord { start, end, text, .. }): (_, &FaultRecord)| {
-        format!("#{number} {:.3} to {:.3} s: {text}", start.as_secs_f64(), end.as_secs_f64())
+        let [start, end] = [start, end].map(|time| format!("{:.3}", time.as_secs_f64()));
+        let times = if start == end { start } else { format!("{start} to {end}") };
+        format!("#{number} {times} s: {text}")
     };
     faults.into_iter().map(line).collect()
 }

@@ -10,8 +10,7 @@ use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::image::{Change, Image};
-pub(super) use self::tearing::Damage;
-use self::tearing::Tearing;
+pub(super) use self::tearing::{Damage, Tearing};
 use super::activity::Action;
 use super::disk::wait_for_sync;
 use super::world::World;
@@ -23,8 +22,15 @@ const MAX_LEN: usize = 1 << 30;
 /// handle.
 ///
 /// Reads see all writes immediately, but only [synced](Self::sync) writes are guaranteed to survive a crash.
-/// Half of all crashes lose every unsynced write. The rest keep a random subset of the unsynced 512-byte
-/// sectors. [`Simulation::realistic_disks`](super::Simulation::realistic_disks) adds more failure modes.
+///
+/// - Unsynced changes survive a process [crash](super::Host::crash) in the page cache. They are readable after
+///   a restart, but a later [power loss](super::Host::lose_power) can still destroy them.
+/// - A power loss keeps an arbitrary subset of the unsynced 512-byte sectors and truncations. A file may have
+///   its new length, with zeros in place of the new data.
+/// - A `spawn_blocking` job is delayed by 1 to 15 ms, so the host may crash first. Tokio still runs the job
+///   after a crash, but its simulated file I/O fails and its panics are ignored.
+/// - A [nemesis](super::Nemesis) [stalls disks](super::FaultKind::DiskStall), and crashes several hosts while
+///   they have unsynced data. Most of its crashes lose the page cache.
 ///
 /// After a crash, all I/O on old handles fails. So does any operation that would grow the file beyond 1 GiB.
 #[derive(Clone, Default)]
@@ -125,9 +131,8 @@ impl File {
     /// Syncs without taking virtual time. Use it in code that cannot await, such as an embedded database's
     /// backend.
     ///
-    /// With [realistic disks](super::Simulation::realistic_disks), the nemesis may crash the file's host
-    /// inside this call. The call then fails, and the simulation ignores the errors and panics that follow on
-    /// that host.
+    /// The nemesis may crash the file's host inside this call. The call then fails, and the simulation ignores
+    /// the errors and panics that follow on that host.
     pub fn sync_blocking(&self) -> io::Result<()> {
         let changes = self.change_count()?;
         if let Some(host) = World::current().and_then(|world| world.running_host()) {
@@ -140,22 +145,13 @@ impl File {
     /// loses power.
     pub fn crash(&self) {
         let Some(world) = World::current() else { return drop(self.lose_page_cache(Tearing::Never)) };
-        let damage = self.crash_in(&world, || world.draw(Rng::fork));
+        let damage = self.lose_page_cache(Tearing::Random(world.draw(Rng::fork)));
         let running = world.trace.lock().running;
         world.record_damage(running, "a file", damage);
     }
 
-    /// Like [`crash`](Self::crash), but returns the damage. With realistic disks, the damage is chosen using
-    /// `own_rng`; otherwise, it is chosen using the running host's generator.
-    pub(super) fn crash_in(&self, world: &World, own_rng: impl FnOnce() -> Rng) -> Option<Damage> {
-        self.lose_page_cache(if world.has_realistic_disks {
-            Tearing::Realistic(own_rng())
-        } else {
-            world.draw(|rng| if rng.bool() { Tearing::Plain(rng.fork()) } else { Tearing::Never })
-        })
-    }
-
-    fn lose_page_cache(&self, tearing: Tearing) -> Option<Damage> {
+    /// Like [`crash`](Self::crash), but returns the damage.
+    pub(super) fn lose_page_cache(&self, tearing: Tearing) -> Option<Damage> {
         let content = &mut *self.content.lock();
         let unsynced = std::mem::take(&mut content.unsynced);
         let damage = (!unsynced.is_empty()).then(|| tearing.apply(&unsynced, &mut content.durable));

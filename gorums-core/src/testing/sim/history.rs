@@ -4,6 +4,7 @@ mod check;
 mod explain;
 mod search;
 
+use std::any::type_name;
 use std::fmt::{self, Debug, Display};
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ pub use self::check::{Model, NotLinearizable};
 use super::coverage::Coverage;
 use super::script::Sim;
 use super::trace::EventKind;
-use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED, Problem, World, count};
+use super::world::{Problem, World};
 use crate::error::{NodeError, QuorumError};
 use crate::util::one_line::OneLine;
 
@@ -67,18 +68,15 @@ impl Sim {
     /// Creates a history that is checked against model `M` when the run ends. Requires the `linearizability`
     /// feature.
     ///
-    /// A history in which every operation fails is trivially linearizable, so the sweep fails if no operation
-    /// succeeds in any seed, unless the environment reduced the seed count. It also fails if more than a
-    /// fifth of the seeds are [undecided](NotLinearizable::is_undecided). Fewer undecided seeds, or an empty
-    /// history, produce a warning.
+    /// A history in which nothing succeeds is trivially linearizable, so the [sweep](super::Simulation) fails
+    /// if the history is empty in every seed, or if a kind of operation never succeeds. It also fails if more
+    /// than a fifth of the seeds are [undecided](NotLinearizable::is_undecided), and warns if fewer are.
     pub fn history<M: Model>(&self) -> History<M> {
         let history = History::<M>::new();
         let checked = history.clone();
         let world = self.world.clone();
 
         self.check_at_end(move || {
-            count(OPERATIONS_STARTED, checked.len() as u64);
-            count(OPERATIONS_RETURNED, checked.returned() as u64);
             let coverage = checked.coverage();
             world.state.lock().coverage.add(&coverage);
 
@@ -177,11 +175,30 @@ impl<M: Model> History<M> {
     }
 
     fn coverage(&self) -> Coverage {
-        let mut coverage = Coverage { has_history: true, ..Coverage::default() };
-        for record in &self.0.lock().operations {
+        let records = &self.0.lock().operations;
+        let mut coverage = Coverage::default();
+        coverage.histories.insert(type_name::<M>(), records.len());
+
+        for record in records {
             let outcomes = coverage.operations.entry(kind_of(&record.op)).or_default();
             outcomes.started += 1;
-            outcomes.returned += usize::from(matches!(record.end, End::Returned(..)));
+            outcomes.returned += usize::from(record.has_returned());
+        }
+
+        // The first write to take effect finds the model in its initial state.
+        let changes_model = |record: &&Record<M>| {
+            let mut model = M::default();
+            model.apply(&record.op);
+            model != M::default()
+        };
+        let writes = || records.iter().filter(|record| record.access == Access::Write);
+
+        if let Some(write) = writes().filter(|record| record.has_returned()).find(changes_model) {
+            coverage.operations.entry(kind_of(&write.op)).or_default().has_successful_write = true;
+        } else {
+            for write in writes().filter(|record| !record.has_returned()).filter(changes_model) {
+                coverage.operations.entry(kind_of(&write.op)).or_default().has_failed_write = true;
+            }
         }
         coverage
     }

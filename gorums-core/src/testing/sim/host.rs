@@ -43,7 +43,7 @@ pub struct Host {
 /// The ways in which a host can go down.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Crash {
-    /// Only the process dies. Peers notice immediately, and a realistic disk keeps its page cache.
+    /// Only the process dies. Peers notice immediately, and the page cache survives.
     Process,
     /// The whole machine crashes. Peers notice immediately, and the page cache is lost.
     Machine,
@@ -165,8 +165,8 @@ impl Host {
     /// Calls `hook` at the next crash or power loss, before the tasks are dropped. Use it to implement a fake
     /// disk.
     ///
-    /// With [realistic disks](super::Simulation::realistic_disks), a crash may occur during blocking code
-    /// that the simulation cannot stop. The hook then runs after that code, at the same virtual time.
+    /// A crash may occur during blocking code that the simulation cannot stop. The hook then runs after that
+    /// code, at the same virtual time.
     pub fn on_crash(&self, hook: impl FnOnce() + Send + 'static) {
         self.with_state(|host| host.crash_hooks.push(Box::new(hook)));
     }
@@ -177,9 +177,8 @@ impl Host {
     /// A host that crashes itself keeps running until all of its tasks are waiting, but nothing that it sends
     /// arrives.
     ///
-    /// The host's [files](Self::file) lose or tear their unsynced changes. With [realistic
-    /// disks](super::Simulation::realistic_disks), these changes stay in the page cache instead, until they
-    /// are synced or the host [loses power](Self::lose_power).
+    /// Unsynced changes to the host's [files](Self::file) stay in the page cache, until they are synced or the
+    /// host [loses power](Self::lose_power).
     pub fn crash(&self) {
         self.go_down(Crash::Process, self.damage_seed());
     }
@@ -189,10 +188,9 @@ impl Host {
     /// The host's connections go silent, and connection attempts get no answer. After the next
     /// [start](Self::start), an old connection breaks as soon as the peer sends on it.
     ///
-    /// With [realistic disks](super::Simulation::realistic_disks), it also empties the page cache of a host
-    /// that is down.
+    /// The host's [files](Self::file) may lose or tear their unsynced changes, even if the host is already down.
     pub fn lose_power(&self) {
-        if self.world.has_realistic_disks && !self.is_up() {
+        if !self.is_up() {
             self.crash_files(Crash::PowerLoss, self.damage_seed());
         }
         self.go_down(Crash::PowerLoss, self.damage_seed());
@@ -203,6 +201,12 @@ impl Host {
         derive_seed(self.world.seed, ("damage", self.name(), self.starts()))
     }
 
+    /// Returns how to report this crash. A host without files has no page cache to lose.
+    pub(super) fn effect_of(&self, crash: Crash) -> Crash {
+        let has_files = self.with_state(|host| host.disk.has_files());
+        if crash == Crash::Machine && !has_files { Crash::Process } else { crash }
+    }
+
     /// Crashes the host, using `seed` to determine the damage to its files. Does nothing if the host is
     /// already down.
     pub(super) fn go_down(&self, crash: Crash, seed: u64) {
@@ -210,7 +214,7 @@ impl Host {
             return;
         }
 
-        self.world.announce(format_args!("{self} {crash}"));
+        self.world.announce(format_args!("{self} {}", self.effect_of(crash)));
         self.with_state(|host| host.is_recovering = true);
         let (mut hooks, has_late_jobs) =
             self.with_state(|host| (take(&mut host.crash_hooks), take(&mut host.disk.has_late_jobs)));

@@ -129,6 +129,17 @@ impl Links {
         self.apply(from, to);
     }
 
+    /// Returns how long a disturbance that ends now will still keep bytes from arriving. A delay cannot take
+    /// back the delivery times that it has assigned, whereas other disturbances release their bytes at once.
+    pub(super) fn aftermath(&mut self, from: HostId, to: HostId, how: Disturbance) -> Duration {
+        match how {
+            Disturbance::Traffic(Traffic::Delay(_)) | Disturbance::Jitter(_) => {
+                self.between(from, to).time_to_drain()
+            }
+            Disturbance::Traffic(_) => Duration::ZERO,
+        }
+    }
+
     fn apply(&mut self, from: HostId, to: HostId) {
         let mut worst = Traffic::Forward;
         let mut jitter = Duration::ZERO;

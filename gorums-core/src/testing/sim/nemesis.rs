@@ -52,9 +52,8 @@ const LOST_DISK_SHARE: f64 = 0.5;
 /// message or disk activity and aimed at the hosts involved. Bursts prefer rarely called methods, because
 /// elections and recovery use them.
 ///
-/// With [realistic disks](super::Simulation::realistic_disks), a seed also has up to three disk stalls, and
-/// most seeds have *blackouts*: several hosts crash in the middle of their writes, or just when an operation
-/// succeeds with data still unsynced.
+/// A seed also has up to three disk stalls, and most seeds have *blackouts*: several hosts crash in the middle
+/// of their writes, or just when an operation succeeds with data still unsynced.
 #[derive(Clone)]
 #[must_use = "pass it to `Sim::nemesis`"]
 pub struct Nemesis {
@@ -230,6 +229,11 @@ impl Nemesis {
         self.workload_clients.is_some() && self.victims.is_none() && has_jitter
     }
 
+    /// Returns whether any host can suffer one of the faults. A nemesis without faults needs no hosts.
+    fn has_targets(&self, sim: &Sim) -> bool {
+        self.kinds.is_empty() || self.kinds.iter().any(|kind| !self.candidates(sim, kind).is_empty())
+    }
+
     /// Returns the hosts that this kind of fault may hit.
     fn candidates(&self, sim: &Sim, kind: &Kind) -> Vec<Host> {
         let twins = sim.world.links.lock().twins();
@@ -239,7 +243,7 @@ impl Nemesis {
             Kind::BuiltIn(FaultKind::Crash | FaultKind::PowerLoss) => {
                 !host.is_client() || self.crashes_clients
             }
-            Kind::BuiltIn(FaultKind::DiskStall) => sim.world.has_realistic_disks && !host.is_client(),
+            Kind::BuiltIn(FaultKind::DiskStall) => !host.is_client(),
             Kind::BuiltIn(FaultKind::SwitchTwin) => twins.iter().any(|copies| !copies.contains(&host.id)),
             Kind::BuiltIn(_) | Kind::Skew(_) => true,
         });
@@ -269,12 +273,15 @@ impl Sim {
 
     async fn cause_faults(&self, nemesis: Nemesis) {
         let hosts = self.hosts();
+        let has_targets = nemesis.has_targets(self);
         let index = {
             let mut state = self.world.state.lock();
-            state.coverage.has_nemesis_without_hosts |= hosts.is_empty();
             state.delays_messages |= nemesis.delays_messages();
             state.nemeses += usize::from(!nemesis.duration.is_zero());
-            state.nemeses.checked_sub(1).filter(|_| !nemesis.duration.is_zero())
+
+            let index = state.nemeses.checked_sub(1).filter(|_| !nemesis.duration.is_zero());
+            state.coverage.nemesis_targets.extend(index.map(|index| (index, has_targets)));
+            index
         };
 
         match &self.world.reduction.exploration {

@@ -16,8 +16,7 @@ use super::world::derive_seed;
 /// crashes hit unsynced data, or that no simulated file was used. For a workload, it also says whether
 /// progress during an outage was tested, which servers no outage took out, and whether a client restarted
 /// during one. With [exploration](super::Simulation::explore), a further line says what that did. The
-/// report also says if the explorer could not hold or lose messages, or if [`agree`](super::agree) never had two
-/// values to compare.
+/// report also says if the explorer could not hold or lose messages.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     fingerprints: BTreeMap<u64, u64>,
@@ -26,7 +25,6 @@ pub struct Report {
     longest_fault: Duration,
     pub(super) real_time: Duration,
     pub(super) coverage: Coverage,
-    pub(super) has_realistic_disks: bool,
     pub(super) explores: bool,
 }
 
@@ -45,17 +43,18 @@ impl Report {
         }
     }
 
-    /// Returns the lines that describe exploration, agreement, outage and disk coverage.
+    /// Returns the lines that describe exploration, outage and disk coverage.
     fn details(&self) -> impl Iterator<Item = String> {
-        let disks = self.coverage.describe_disks(self.has_realistic_disks);
+        let disks = self.coverage.describe_disks();
         let exploration = self.explores.then(|| self.coverage.exploration.to_string());
         let outages = self.coverage.describe_outages(self.longest_fault);
-        exploration.into_iter().chain(self.coverage.describe_omissions()).chain(outages).chain([disks])
+        let limits = self.coverage.exploration.describe_limits();
+        exploration.into_iter().chain(limits).chain(outages).chain([disks])
     }
 
     /// Returns whether the sweep tested less than its author probably expects.
     pub(super) fn has_caveats(&self) -> bool {
-        !self.warnings().is_empty() || !self.coverage.describe_omissions().is_empty()
+        !self.warnings().is_empty() || self.coverage.exploration.describe_limits().is_some()
     }
 
     /// Prints the summary, details and warnings. The test harness hides `eprintln!` output from passing
@@ -80,9 +79,9 @@ impl Report {
         format!("{} seeds: {virtual_time:.0?} of virtual time in {real_time:.1?}; {coverage}", self.seeds())
     }
 
-    /// Reasons why the sweep may be inconclusive, such as an empty or an undecided history.
+    /// Reasons why some of the sweep's runs may be inconclusive, such as an undecided history.
     pub fn warnings(&self) -> Vec<String> {
-        self.coverage.warnings()
+        self.coverage.describe_undecided().into_iter().chain(self.coverage.exploration.warning()).collect()
     }
 
     /// How many seeds have run.

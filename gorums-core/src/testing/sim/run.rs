@@ -34,7 +34,6 @@ pub(super) struct Runner {
     script: Script,
     latency: RangeInclusive<Duration>,
     time_limit: Duration,
-    pub(super) has_realistic_disks: bool,
     explores: bool,
 }
 
@@ -77,7 +76,6 @@ impl Runner {
         script: Box<dyn DynAsyncFn<Sim, ()> + Send + Sync>,
         latency: RangeInclusive<Duration>,
         time_limit: Duration,
-        has_realistic_disks: bool,
         explores: bool,
     ) -> Self {
         install_panic_hook();
@@ -86,7 +84,7 @@ impl Runner {
             let script = script.clone();
             Box::pin(async move { script.start(sim).await })
         });
-        Self { script, latency, time_limit, has_realistic_disks, explores }
+        Self { script, latency, time_limit, explores }
     }
 
     /// Runs the script for `seed`, restricted to the parts that `reduction` keeps.
@@ -100,7 +98,7 @@ impl Runner {
     /// Each run gets a new thread, so that thread-local state from an earlier run cannot affect it.
     pub(super) fn run_within(&self, seed: u64, reduction: Reduction, budget: usize) -> Run {
         let latency = self.latency.clone();
-        let world = World::new(seed, latency, reduction, self.has_realistic_disks, self.explores, budget);
+        let world = World::new(seed, latency, reduction, self.explores, budget);
         let world = Arc::new(world);
 
         let (done, ended) = sync_channel::<()>(0);

@@ -55,7 +55,7 @@ struct Process {
     idle_until: Duration,
     /// Until this time, the process is waiting for its disk and does not count as idle.
     syncs_until: Duration,
-    /// When the blocking jobs will run, if a realistic disk is delaying any.
+    /// When the blocking jobs will run, if any are being delayed.
     jobs_due: Option<Duration>,
     /// When another runtime last woke this process. Every incoming message does so.
     last_woken: Duration,
@@ -374,10 +374,10 @@ impl Process {
         self.jitter_seed = fastrand::get_seed();
     }
 
-    /// Returns whether the blocking jobs may run now. With realistic disks, they are delayed for the duration
-    /// of a sync, because most of them do disk I/O.
+    /// Returns whether the blocking jobs may run now. They are delayed for the duration of a sync,
+    /// because most of them do disk I/O.
     fn are_jobs_due(&mut self, world: &World, host: HostId) -> bool {
-        if !world.has_realistic_disks || !self.stepper.has_blocking_jobs() {
+        if !self.stepper.has_blocking_jobs() {
             return true;
         }
 

@@ -45,7 +45,7 @@ const CRASH_TIMINGS: usize = 12;
 pub(super) struct Shrunk {
     pub(super) run: Run,
     pub(super) attempts: usize,
-    /// Whether the budget ran out, or many faults remain.
+    /// Whether some of the remaining faults may not be needed.
     pub(super) has_given_up: bool,
 }
 
@@ -102,16 +102,61 @@ impl Attempts<'_> {
             stale_rounds = if self.best.faults.len() < before { 0 } else { stale_rounds + 1 };
         }
 
-        let has_given_up = self.has_many_faults() || (self.is_budget_spent() && self.best.faults.len() > 1);
+        // A fault may have been needed only to keep a client out of the way.
         self.leave_out_clients();
+        if self.best.timeline.is_some() {
+            self.leave_out_faults(Timing::New, MAX_GROUPS);
+        }
+        self.finish()
+    }
 
-        // Make the reproduction command list only the faults that actually occurred.
-        let faults = Some(self.best.faults.keys().copied().collect());
-        if self.best.reduction != Reduction::default() && self.best.reduction.faults != faults {
-            self.run_first(&[self.changed(|reduction| reduction.faults = faults)]);
+    /// Removes single faults until the run passes without any one of them.
+    ///
+    /// This ignores the budget, because a report must not list a fault that the failure does not need. Its
+    /// cost is quadratic in the number of faults, so it gives up if there are many.
+    fn finish(mut self) -> Shrunk {
+        loop {
+            self.leave_out_unused_faults();
+            if self.has_many_faults() {
+                break;
+            }
+
+            let numbers = self.best.faults.keys().rev();
+            let candidates: Vec<_> = numbers.filter_map(|number| self.without_fault(*number)).collect();
+            if !(0..candidates.len()).any(|index| self.try_first(&candidates[index..])) {
+                break;
+            }
         }
 
-        Shrunk { attempts: self.count(), run: self.best, has_given_up }
+        Shrunk { attempts: self.count(), has_given_up: self.has_many_faults(), run: self.best }
+    }
+
+    /// Makes the reproduction command list only the faults that actually occurred.
+    fn leave_out_unused_faults(&mut self) {
+        let reduction = match self.best.reduction.plan() {
+            Some(plan) => {
+                let mut unused = plan.fault_numbers();
+                unused.retain(|number| !self.best.faults.contains_key(number));
+                (!unused.is_empty()).then(|| self.with_plan(plan.without_faults(&unused)))
+            }
+            None => {
+                let faults = Some(self.best.faults.keys().copied().collect());
+                let is_shrunk = self.best.reduction != Reduction::default();
+                (is_shrunk && self.best.reduction.faults != faults)
+                    .then(|| self.changed(|reduction| reduction.faults = faults))
+            }
+        };
+
+        if let Some(reduction) = reduction {
+            self.run_first(&[reduction]);
+        }
+    }
+
+    fn without_fault(&self, number: usize) -> Option<Reduction> {
+        match self.best.reduction.plan() {
+            Some(plan) => Some(self.with_plan(plan.without_faults(&[number]))),
+            None => self.without(|other, _| other == number),
+        }
     }
 
     fn has_many_faults(&self) -> bool {

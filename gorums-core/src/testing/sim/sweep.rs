@@ -1,5 +1,6 @@
 //! Runs a script for many seeds.
 
+mod gaps;
 mod seed;
 
 use std::collections::BTreeMap;
@@ -9,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use self::gaps::Exemptions;
 use super::failure::Failure;
 use super::progress::show_during;
 use super::reduction::Reduction;
 use super::report::Report;
 use super::run::{Runner, cores};
 use super::script::Sim;
-use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED};
 
 /// Enough seeds to find a simple bug, yet few enough to run on every `cargo test`.
 const DEFAULT_SEEDS: u64 = 20;
@@ -23,11 +24,22 @@ const DEFAULT_SEEDS: u64 = 20;
 const DEFAULT_LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(10);
 /// Far longer than any default timeout, so that only a stuck run reaches the limit.
 const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(600);
-/// A sweep fails if more than one in this many seeds has an undecided history. A smaller share only produces
-/// a warning.
-const SEEDS_PER_UNDECIDED: u64 = 5;
 
 /// Runs a script once per seed, using all cores. See the [module docs](super) for an example.
+///
+/// A sweep in which every seed passes still fails if, over all of its seeds, it has checked nothing:
+///
+/// - a history is empty;
+/// - a kind of operation never succeeded, or writes were tried and none succeeded (see
+///   [`may_always_fail`](Self::may_always_fail));
+/// - a nemesis had no hosts to target, or stopped crashing nodes because none [recovered](super::Host::recovered);
+/// - no operation of a workload returned while its nemesis was running;
+/// - [`agree`](super::agree) never had two reports to compare (see
+///   [`may_compare_nothing`](Self::may_compare_nothing));
+/// - the history was undecided in more than a fifth of the seeds.
+///
+/// If `GORUMS_SEEDS` asks for fewer seeds than the test does, and those check nothing, the test's own seeds run
+/// and decide. A replay with `GORUMS_SEED` never fails for these reasons.
 ///
 /// If stderr is a terminal, a long sweep or [shrink](Self::shrink) prints its progress there every 3 s.
 ///
@@ -47,9 +59,9 @@ pub struct Simulation {
     latency: RangeInclusive<Duration>,
     time_limit: Duration,
     must_reach: Vec<String>,
+    exemptions: Exemptions,
     checks_repeats: bool,
     shrinks: bool,
-    has_realistic_disks: bool,
     explores: bool,
 }
 
@@ -68,9 +80,9 @@ impl Simulation {
             latency: DEFAULT_LATENCY,
             time_limit: DEFAULT_TIME_LIMIT,
             must_reach: Vec::new(),
+            exemptions: Exemptions::default(),
             checks_repeats: false,
             shrinks: true,
-            has_realistic_disks: false,
             explores: false,
         }
     }
@@ -114,25 +126,6 @@ impl Simulation {
         self
     }
 
-    /// Makes simulated [files](super::File) fail like real ones. Use it whenever you test code that stores
-    /// data.
-    ///
-    /// - Unsynced changes survive a process [crash](super::Host::crash) in the page cache. They are readable
-    ///   after a restart, but a later [power loss](super::Host::lose_power) can still destroy them.
-    /// - A power loss keeps an arbitrary subset of the unsynced sectors and truncations. A file may have its
-    ///   new length, with zeros in place of the new data.
-    /// - A `spawn_blocking` job is delayed by 1 to 15 ms, so the host may crash first. Tokio still runs the
-    ///   job after a crash, but its simulated file I/O fails and its panics are ignored.
-    /// - A [nemesis](super::Nemesis) also [stalls disks](super::FaultKind::DiskStall), and crashes several
-    ///   hosts while they have unsynced data, even inside [`sync_blocking`](super::File::sync_blocking). Most
-    ///   of its crashes lose the page cache.
-    ///
-    /// This option changes the run that each seed produces.
-    pub fn realistic_disks(mut self) -> Self {
-        self.has_realistic_disks = true;
-        self
-    }
-
     /// Adds short *exploring* runs to each seed, which choose who hears each call instead of injecting faults
     /// at random. The sweep takes up to three times as long.
     ///
@@ -162,6 +155,23 @@ impl Simulation {
         self
     }
 
+    /// Lets the sweep pass even if these kinds of operation never succeed, as in a test of a write that must
+    /// be refused.
+    ///
+    /// An operation's kind is the first type or variant name in its `Debug` output, such as `Put` for
+    /// `(3, Put("x"))`, or `operation` if there is none.
+    pub fn may_always_fail<S: Into<String>>(mut self, kinds: impl IntoIterator<Item = S>) -> Self {
+        self.exemptions.failing_kinds.extend(kinds.into_iter().map(Into::into));
+        self
+    }
+
+    /// Lets the sweep pass even if [`agree`](super::agree) never has two reports to compare, as in a test
+    /// that runs a single replica of your protocol.
+    pub fn may_compare_nothing(mut self) -> Self {
+        self.exemptions.may_compare_nothing = true;
+        self
+    }
+
     /// Runs each seed twice, and fails if the two traces differ. The failure shows where they diverge.
     ///
     /// Even without this, a failing seed is rerun, and is shrunk only if the traces match. The second run of
@@ -172,9 +182,11 @@ impl Simulation {
     }
 
     /// Sets whether a failing run is retried with fewer faults and, for a workload, less time and fewer
-    /// clients. Shrinking takes at most about 150 runs' worth of virtual time. It uses all cores, but the
-    /// result does not depend on the core count. For a workload, some attempts use different latencies. The
-    /// default is `true`.
+    /// clients. The default is `true`.
+    ///
+    /// The search takes at most about 150 runs' worth of virtual time. If up to ten faults remain, it then
+    /// removes single faults until the run passes without any one of them. It uses all cores, but the result
+    /// does not depend on the core count. For a workload, some attempts use different latencies.
     pub fn shrink(mut self, shrinks: bool) -> Self {
         self.shrinks = shrinks;
         self
@@ -184,7 +196,7 @@ impl Simulation {
     ///
     /// # Panics
     ///
-    /// Panics with the [`Failure`] of the lowest failing seed. Also panics if the sweep is inconclusive or an
+    /// Panics with the [`Failure`] of the lowest failing seed. Also panics if the sweep checked nothing or an
     /// environment variable is invalid.
     #[track_caller]
     #[allow(clippy::must_use_candidate, reason = "most tests only want the panic")]
@@ -201,36 +213,33 @@ impl Simulation {
     ///
     /// Panics if an environment variable is invalid.
     pub fn try_run(&self, script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Result<Report, Failure> {
-        let latency = self.latency.clone();
-        let runner =
-            Runner::new(Box::new(script), latency, self.time_limit, self.has_realistic_disks, self.explores);
+        let runner = Runner::new(Box::new(script), self.latency.clone(), self.time_limit, self.explores);
         self.run_and_judge(&runner)
     }
 
     fn run_and_judge(&self, runner: &Runner) -> Result<Report, Failure> {
         let selection = self.selection().unwrap_or_else(|error| panic!("{error}"));
-        let report = self.sweep(runner, &selection)?;
+        let mut report = self.sweep(runner, &selection)?;
 
-        // Coverage is only required if the environment has not reduced the number of seeds.
-        let is_full_sweep = selection.seeds.clone().count() >= self.seeds.clone().count();
+        let is_short = selection.is_single || selection.seeds.clone().count() < self.seeds.clone().count();
         let missed: Vec<_> = self.must_reach.iter().filter(|state| report.count(state) == 0).collect();
-        if is_full_sweep && !missed.is_empty() {
+        if !is_short && !missed.is_empty() {
             return Err(Failure::of_sweep(format!("no seed reached {missed:?}\n{report}")));
         }
-        if is_full_sweep && report.count(OPERATIONS_STARTED) > 0 && report.count(OPERATIONS_RETURNED) == 0 {
-            let advice = "run one seed with GORUMS_SEED=1, and read the errors in its trace";
-            return Err(Failure::of_sweep(format!("every operation failed in every seed: {advice}")));
+
+        if !selection.is_single {
+            // A few seeds may just have been unlucky.
+            if is_short && !self.exemptions.gaps(&report).is_empty() {
+                report = self.sweep(runner, &Selection { seeds: self.seeds.clone(), ..selection.clone() })?;
+            }
+
+            let gaps = self.exemptions.gaps(&report);
+            if !gaps.is_empty() {
+                return Err(Failure::of_sweep(gaps.join("\n")));
+            }
         }
 
-        let coverage = &report.coverage;
-        if is_full_sweep && coverage.has_workload() && !coverage.gaps().is_empty() {
-            return Err(Failure::of_sweep(coverage.gaps().join("\n")));
-        }
-        if coverage.undecided.len() as u64 * SEEDS_PER_UNDECIDED > report.seeds() {
-            return Err(Failure::of_sweep(coverage.describe_undecided().unwrap_or_default()));
-        }
-
-        if coverage.has_history || report.has_caveats() || report.seeds() > 1 {
+        if !report.coverage.histories.is_empty() || report.has_caveats() || report.seeds() > 1 {
             report.print(selection.test.as_deref().unwrap_or("simulation"));
         }
         Ok(report)
@@ -267,7 +276,6 @@ impl Simulation {
 
         let mut report = report.into_inner();
         report.real_time = started.elapsed();
-        report.has_realistic_disks = self.has_realistic_disks;
         report.explores = self.explores;
 
         match failed.into_inner().into_values().next() {
@@ -303,6 +311,7 @@ impl Simulation {
 }
 
 /// The seeds and faults to run, as selected by the test and the environment variables.
+#[derive(Clone)]
 struct Selection {
     seeds: Range<u64>,
     reduction: Reduction,

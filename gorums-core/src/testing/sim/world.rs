@@ -31,10 +31,7 @@ use super::trace::{EventKind, HostId, OperationId, Trace};
 use crate::id::{Initiator, NodeId};
 use crate::probe::{self, Observer, Printer, Tap};
 use crate::testing::Network;
-
-/// The names of the counters for operations, summed over all histories.
-pub(super) const OPERATIONS_STARTED: &str = "operations that started";
-pub(super) const OPERATIONS_RETURNED: &str = "operations that returned";
+use crate::util::entropy;
 
 pub(super) struct World {
     pub(super) seed: u64,
@@ -43,7 +40,6 @@ pub(super) struct World {
     /// The script's runtime. It also drives all links, so that bytes keep moving while hosts are not running.
     pub(super) runtime: OnceLock<Handle>,
     pub(super) reduction: Reduction,
-    pub(super) has_realistic_disks: bool,
     /// Whether the simulation explores. This is also set in a seed's ordinary run.
     pub(super) explores: bool,
     /// The [cost](super::cost) at which a history check gives up.
@@ -111,7 +107,8 @@ impl State {
 #[derive(Clone)]
 pub(super) struct FaultRecord {
     pub(super) start: Duration,
-    /// When the fault ended or, while it is still active, the latest time at which it can end.
+    /// When the fault ended or, while it is still active, the latest time at which it can end. A delay ends
+    /// when the last of its bytes arrive.
     pub(super) end: Duration,
     pub(super) text: String,
     /// `None` for a custom fault or a clock skew.
@@ -204,7 +201,6 @@ impl World {
         seed: u64,
         latency: RangeInclusive<Duration>,
         reduction: Reduction,
-        has_realistic_disks: bool,
         explores: bool,
         budget: usize,
     ) -> Self {
@@ -214,7 +210,6 @@ impl World {
             runtime: OnceLock::new(),
             links: Mutex::new(Links::new(latency, derive_seed(reduction.timing_seed(seed), "links"))),
             reduction,
-            has_realistic_disks,
             explores,
             budget,
             runs_crashed_host: AtomicBool::new(false),
@@ -310,14 +305,6 @@ pub(super) fn derive_rng(seed: u64, purpose: impl Hash) -> Rng {
     Rng::with_seed(derive_seed(seed, purpose))
 }
 
-#[track_caller]
-fn current(function: &str) -> Arc<World> {
-    let Some(world) = World::current() else {
-        panic!("`sim::{function}` works only in a simulation: call it from a script, a host or a handler")
-    };
-    world
-}
-
 /// Returns the virtual time since the start of the run.
 ///
 /// # Panics
@@ -325,29 +312,28 @@ fn current(function: &str) -> Arc<World> {
 /// Panics outside a simulation.
 #[track_caller]
 pub fn elapsed() -> Duration {
-    current("elapsed").now()
+    let Some(world) = World::current() else {
+        panic!("`sim::elapsed` works only in a simulation: call it from a script, a host or a handler")
+    };
+    world.now()
 }
 
 /// Returns a random number derived from the seed. Each host has its own sequence, which continues across
 /// restarts.
 ///
+/// Outside a simulation, the number is different in every process. It is not suitable for cryptography.
+///
 /// # Panics
 ///
-/// Panics outside a simulation, or if the range is empty.
+/// Panics if the range is empty.
 #[track_caller]
 pub fn random(range: impl RangeBounds<u64>) -> u64 {
-    let mut rng = current("random").draw(Rng::fork);
-    rng.u64(range)
+    World::current().map_or_else(entropy::rng, |world| world.draw(Rng::fork)).u64(range)
 }
 
-/// Returns `true` with this probability, from 0 to 1. It draws from the same sequence as [`random`].
-///
-/// # Panics
-///
-/// Panics outside a simulation.
-#[track_caller]
+/// Returns `true` with this probability, from 0 to 1. It draws from the same source as [`random`].
 pub fn chance(probability: f64) -> bool {
-    current("chance").draw(Rng::f64) < probability
+    World::current().map_or_else(|| entropy::rng().f64(), |world| world.draw(Rng::f64)) < probability
 }
 
 /// Writes a line to the trace and diagram, attributed to the current host. Does nothing outside a simulation.

@@ -1,13 +1,9 @@
 use std::io;
 use std::sync::Arc;
 
-#[cfg(test)]
-use gorums::testing::sim::reached;
+use gorums::testing::sim;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
-
-#[cfg(not(test))]
-fn reached(_state: &str) {}
 
 /// The file operations that the log uses. All methods may block.
 pub trait LogFile: Send + Sync + 'static {
@@ -92,7 +88,7 @@ fn recover(file: &impl LogFile) -> io::Result<Vec<Vec<u8>>> {
     }
 
     if !rest.is_empty() {
-        reached("a torn tail");
+        sim::reached("a torn tail");
         file.truncate((bytes.len() - rest.len()) as u64)?;
     }
 

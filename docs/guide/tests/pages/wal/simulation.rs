@@ -8,7 +8,7 @@ use super::log::Log;
 
 #[test]
 fn no_durable_record_is_lost() {
-    Simulation::new().realistic_disks().must_reach(["a torn tail"]).run(async |sim| {
+    Simulation::new().must_reach(["a torn tail"]).run(async |sim| {
         // The records that the log has reported as durable. This list survives crashes.
         let durable = RefCell::new(Vec::new());
 

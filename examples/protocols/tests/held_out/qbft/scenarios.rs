@@ -7,13 +7,12 @@ mod fixture;
 
 use std::time::Duration;
 
-use gorums::testing::sim::Sim;
+use gorums::testing::sim::{Sim, Simulation};
 use test_support::MS;
 use tokio::time::sleep;
 
 use self::fixture::{Fixture, STALLED, TWIN};
 use super::{BUGS, Bug};
-use crate::simulation;
 
 const FORKED: &str = "there is no agreement";
 /// Long enough for round 0 to time out, but not round 1.
@@ -27,7 +26,7 @@ fn each_scenario_fails_only_with_its_bug() {
     for &bug in BUGS {
         // The seed decides whether a power loss destroys unsynced data, so that scenario gets several.
         let seeds = if bug == Bug::SendsBeforeSync { 1..5 } else { 1..2 };
-        let simulation = simulation().fixed_seeds(seeds).latency(MS..=MS).shrink(false);
+        let simulation = Simulation::new().fixed_seeds(seeds).latency(MS..=MS).shrink(false);
         let expected = if bug.stalls() { STALLED } else { FORKED };
 
         simulation.run(async move |sim| scenario(sim, bug, None).await);

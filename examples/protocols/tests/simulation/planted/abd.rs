@@ -8,7 +8,7 @@ use prost::Message;
 use protocols::abd::{Register, RegisterClient, RegisterServer, Tagged, Timestamp};
 use tokio::sync::Mutex;
 
-use super::workload;
+use super::{open, workload};
 use crate::abd::Op;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -42,7 +42,7 @@ pub const HARD_BUGS: &[Bug] = &[Bug::UnsyncedValueVisible];
 pub async fn script(sim: Sim, bug: Option<Bug>) {
     for id in 1..=3 {
         sim.node(id, async move |host| {
-            let replica = Replica { file: Mutex::new(host.file("value")), bug };
+            let replica = Replica { file: Mutex::new(open(&host, "value")), bug };
             host.serve(Server::builder().add_service(RegisterServer::new(replica))).await
         });
     }

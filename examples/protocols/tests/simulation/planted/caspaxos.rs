@@ -6,7 +6,7 @@ use gorums::{Configuration, QuorumError, Server};
 use protocols::paxos::{Acceptor, AcceptorClient, AcceptorServer, Ballot, Proposal, Refusal};
 use tokio::sync::Mutex;
 
-use super::{load, workload};
+use super::{load, open, workload};
 use crate::abd::Op;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -42,7 +42,7 @@ pub const HARD_BUGS: &[Bug] = &[Bug::AcceptKeepsPromise];
 pub async fn script(sim: Sim, bug: Option<Bug>) {
     for id in 1..=3 {
         sim.node(id, async move |host| {
-            let node = Node { file: Mutex::new(host.file("acceptor")), bug };
+            let node = Node { file: Mutex::new(open(&host, "acceptor")), bug };
             host.serve(Server::builder().add_service(AcceptorServer::new(node))).await
         });
     }

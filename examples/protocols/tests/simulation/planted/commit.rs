@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::{load, save, workload};
+use super::{load, open, save, workload};
 use crate::abd::Op;
 
 const COORDINATOR: u32 = 1;
@@ -108,7 +108,7 @@ struct Leader {
 impl Leader {
     async fn run(host: Host, bug: Option<Bug>) -> SimResult {
         let participants = host.configuration().timeout(TIMEOUT).connect_lazy()?.without([COORDINATOR]);
-        let file = host.file("log");
+        let file = open(&host, "log");
         let Log { begun, committed } = load(&file);
         let begun = if bug == Some(Bug::TransactionIdReused) { committed } else { begun };
 
@@ -170,7 +170,7 @@ struct Replica {
 impl Replica {
     async fn run(host: Host, bug: Option<Bug>) -> SimResult {
         let nodes = host.configuration().timeout(TIMEOUT).connect_lazy()?;
-        let file = host.file("value");
+        let file = open(&host, "value");
         if bug == Some(Bug::AbortAtRestart) {
             save(&file, &Stored { prepared: None, ..load(&file) }, true).await;
         }

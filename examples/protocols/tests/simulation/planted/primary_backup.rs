@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{load, save, workload};
+use super::{load, open, save, workload};
 use crate::abd::Op;
 
 const NODES: u32 = 3;
@@ -192,7 +192,7 @@ impl Replica {
     async fn run(host: Host, id: u32, bug: Option<Bug>) -> SimResult {
         let others = host.configuration().timeout(TIMEOUT).connect_lazy()?.without([id]);
 
-        let file = host.file("state");
+        let file = open(&host, "state");
         let (view, state): (u64, State) = load(&file);
         let view = if bug == Some(Bug::ViewNotPersisted) { state.view } else { view };
         let was_primary = view > 0 && state.view == view && primary_of(view) == id;

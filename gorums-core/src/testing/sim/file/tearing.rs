@@ -12,7 +12,7 @@ use super::image::{Change, Image};
 
 /// The number of bytes that a disk writes atomically.
 const SECTOR: usize = 512;
-/// The probabilities that a realistic disk loses all unsynced data, or keeps all of it. Most bugs only show
+/// The probabilities that a disk loses all unsynced data, or keeps all of it. Most bugs only show
 /// after a lost or torn write.
 const ALL_LOST_SHARE: f64 = 0.35;
 const ALL_KEPT_SHARE: f64 = 0.05;
@@ -22,15 +22,12 @@ const NEW_LENGTH_SHARE: f64 = 0.6;
 const SHOWN_CHANGES: usize = 4;
 
 /// The strategy for choosing which parts of the unsynced changes survive a power loss.
-pub(super) enum Tearing {
+pub(in crate::testing::sim) enum Tearing {
     /// All parts are lost.
     Never,
-    /// Changes survive up to a random point. Individual sectors may be cut off earlier, because a disk writes
-    /// them in any order.
-    Plain(Rng),
     /// Parts survive either in order or out of order, and the file's new length may reach the disk before its
     /// data.
-    Realistic(Rng),
+    Random(Rng),
 }
 
 /// The unsynced changes that a power loss destroyed or tore in one file. Reported in the trace.
@@ -57,9 +54,8 @@ impl Tearing {
     pub(super) fn apply(self, changes: &[Change], file: &mut Image) -> Damage {
         let parts: Vec<_> = changes.iter().map(split).collect();
         let (survivors, has_new_length) = match self {
-            Self::Never => (select(&parts, |_, _| false), false),
-            Self::Plain(mut rng) => (draw_plain(&parts, &mut rng), false),
-            Self::Realistic(mut rng) => draw_realistic(&parts, &mut rng),
+            Self::Never => (select(&parts, || false), false),
+            Self::Random(mut rng) => draw_survivors(&parts, &mut rng),
         };
 
         let synced_len = file.len;
@@ -103,17 +99,17 @@ impl Part<'_> {
     }
 }
 
-/// Calls `survives` for each part in order, passing the index of its change.
+/// Calls `survives` for each part in order.
 ///
 /// Two rules take precedence over `survives`. If one write to a sector is lost, so are all later writes to
 /// that sector. If a replacement of the file is lost, so are all changes to the new file.
-fn select(parts: &Parts<'_>, mut survives: impl FnMut(usize, &Part<'_>) -> bool) -> Survivors {
+fn select(parts: &Parts<'_>, mut survives: impl FnMut() -> bool) -> Survivors {
     let mut stopped = BTreeSet::new();
     let mut is_old_file = false;
 
-    let mut decide = |index: usize, part: &Part<'_>| {
+    let mut decide = |part: &Part<'_>| {
         let is_stopped = is_old_file || part.sector().is_some_and(|sector| stopped.contains(&sector));
-        let is_kept = !is_stopped && survives(index, part);
+        let is_kept = !is_stopped && survives();
         if !is_kept {
             stopped.extend(part.sector());
             is_old_file |= matches!(part, Part::Whole(Change::Replace(_)));
@@ -121,33 +117,27 @@ fn select(parts: &Parts<'_>, mut survives: impl FnMut(usize, &Part<'_>) -> bool)
         is_kept
     };
 
-    let changes = parts.iter().enumerate();
-    changes.map(|(index, parts)| parts.iter().map(|part| decide(index, part)).collect()).collect()
-}
-
-fn draw_plain(parts: &Parts<'_>, rng: &mut Rng) -> Survivors {
-    let end = rng.usize(..=parts.len());
-    select(parts, |index, part| index < end && (part.sector().is_none() || !rng.bool()))
+    parts.iter().map(|parts| parts.iter().map(&mut decide).collect()).collect()
 }
 
 /// Returns the surviving parts, and whether the new length survives. The kind of outcome is drawn first, so
 /// that it stays the same in a shrunk run.
-fn draw_realistic(parts: &Parts<'_>, rng: &mut Rng) -> (Survivors, bool) {
+fn draw_survivors(parts: &Parts<'_>, rng: &mut Rng) -> (Survivors, bool) {
     let outcome = rng.f64();
     let has_new_length = rng.f64() < NEW_LENGTH_SHARE;
     let is_in_order = rng.bool();
 
     if outcome < ALL_LOST_SHARE + ALL_KEPT_SHARE {
-        return (select(parts, |_, _| outcome >= ALL_LOST_SHARE), false);
+        return (select(parts, || outcome >= ALL_LOST_SHARE), false);
     }
 
     if !is_in_order {
-        return (select(parts, |_, _| rng.bool()), has_new_length);
+        return (select(parts, || rng.bool()), has_new_length);
     }
 
     let count = parts.iter().flatten().count();
     let mut kept = 0..if count > 1 { rng.usize(1..count) } else { rng.usize(..=1) };
-    (select(parts, |_, _| kept.next().is_some()), has_new_length)
+    (select(parts, || kept.next().is_some()), has_new_length)
 }
 
 /// Returns the file's length after applying all changes up to the first lost replacement.

@@ -51,6 +51,12 @@ pub(super) struct Record<M: Model> {
     pub(super) traced: Option<Traced>,
 }
 
+impl<M: Model> Record<M> {
+    pub(super) fn has_returned(&self) -> bool {
+        matches!(self.end, End::Returned(..))
+    }
+}
+
 /// Where and when an operation ran in a simulation.
 pub(super) struct Traced {
     pub(super) id: OperationId,

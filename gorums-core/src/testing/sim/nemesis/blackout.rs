@@ -1,4 +1,4 @@
-//! A burst for realistic disks, in which several hosts crash while they have unsynced data.
+//! A burst in which several hosts crash while they have unsynced data.
 //!
 //! Replication hides most damage to a single disk. A blackout therefore hits many hosts at nearly the same
 //! time, either in the middle of their writes, or just after a client's operation has succeeded.

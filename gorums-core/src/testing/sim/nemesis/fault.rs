@@ -52,6 +52,8 @@ pub(super) struct Fault {
     pub(super) crash: Option<(Crash, u64)>,
     candidates: Vec<Host>,
     pub(super) victim: Victim,
+    /// When the last bytes that the fault has delayed arrive.
+    drained_at: Duration,
     /// Chooses the victim and the fault's details.
     rng: Rng,
 }
@@ -117,6 +119,7 @@ impl Fault {
             crash: None,
             candidates,
             victim,
+            drained_at: Duration::ZERO,
             rng,
         }
     }
@@ -142,8 +145,8 @@ impl Fault {
             Kind::BuiltIn(kind) => self.cause(sim, nemesis, kind, &victim).await,
         }
 
-        let now = sim.world.now();
-        sim.world.state.lock().faults.entry(self.number).and_modify(|record| record.end = now);
+        let end = sim.world.now().max(self.drained_at);
+        sim.world.state.lock().faults.entry(self.number).and_modify(|record| record.end = end);
     }
 
     fn choose_victim(&mut self, nemesis: &Nemesis) -> Host {
@@ -242,6 +245,11 @@ impl Fault {
     }
 
     async fn stall_disk(&mut self, sim: &Sim, victim: &Host) {
+        // A simulation that stores nothing would only get more faults to read through.
+        if !sim.world.activity.lock().topics.contains_key(STORAGE) {
+            return;
+        }
+
         self.begin(sim, &format!("the disk of {victim} stalls"));
         let end = sim.world.now() + self.duration;
         victim.with_state(|host| host.disk.stalled_until = host.disk.stalled_until.max(end));
@@ -351,6 +359,9 @@ impl Fault {
         for (from, to) in &links {
             let pause = part_of(&mut self.rng, recovery / links.len() as u32);
             self.wait(pause).await;
+
+            let aftermath = sim.world.links.lock().aftermath(from.id, to.id, how);
+            self.drained_at = self.drained_at.max(sim.world.now() + aftermath);
             sim.world.links.lock().heal_one(from.id, to.id, cause);
             sim.world.faults_changed.notify_waiters();
         }
@@ -402,7 +413,13 @@ impl Fault {
     }
 
     fn end(&self, sim: &Sim) {
-        sim.world.announce(format_args!("fault #{} ends", self.number));
+        let number = self.number;
+        if self.drained_at > sim.world.now() {
+            let end = self.drained_at.as_secs_f64();
+            sim.world.announce(format_args!("fault #{number} delays no new traffic, and ends at {end:.3} s"));
+        } else {
+            sim.world.announce(format_args!("fault #{number} ends"));
+        }
     }
 }
 

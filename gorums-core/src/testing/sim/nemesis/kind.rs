@@ -41,7 +41,7 @@ pub enum FaultKind {
     /// Hosts handle messages that arrive together on different connections in a random order.
     Reorder,
     /// A host's [syncs](crate::testing::sim::File::sync) and blocking jobs stall for a while, but its tasks
-    /// keep running. It only occurs with [realistic disks](crate::testing::sim::Simulation::realistic_disks).
+    /// keep running.
     DiskStall,
 }
 

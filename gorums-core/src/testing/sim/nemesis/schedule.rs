@@ -123,7 +123,7 @@ impl Nemesis {
         let stall = targets.extract_if(.., |target| target.kind.is(FaultKind::DiskStall)).last();
         let mut schedule = self.draw_general(sim, &targets);
 
-        if sim.world.has_realistic_disks && !self.duration.is_zero() {
+        if !self.duration.is_zero() {
             let first_number = sim.world.state.lock().faults_drawn + 1;
             let mut rng = derive_rng(sim.seed(), ("disks", first_number));
             schedule.bursts.extend(Burst::draw_blackouts(&mut rng, self, &targets));
@@ -140,7 +140,7 @@ impl Nemesis {
         schedule
     }
 
-    /// Draws the faults that do not depend on realistic disks.
+    /// Draws all faults except blackouts, disk stalls and the skews that every node gets.
     fn draw_general(&self, sim: &Sim, targets: &[Target]) -> Schedule {
         let first_number = sim.world.state.lock().faults_drawn + 1;
         let mut rng = derive_rng(sim.seed(), ("nemesis", first_number));

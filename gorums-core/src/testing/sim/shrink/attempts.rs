@@ -94,21 +94,25 @@ impl<'a> Attempts<'a> {
         let numbers = self.tried.len() as u64 + 1..;
         let reductions: Vec<_> = candidates.into_iter().zip(numbers).map(with_timing).collect();
 
-        for (index, reduction) in reductions.iter().enumerate() {
+        for index in 0..reductions.len() {
             if self.is_budget_spent() {
                 break;
             }
-
-            // Each round starts with the same attempts as the previous one. Runs are deterministic, so there
-            // is no need to repeat them.
-            let is_better = !self.tried.contains(reduction) && self.run_first(&reductions[index..]);
-            self.tried.push(reduction.clone());
-            self.progress.attempts.store(self.tried.len(), Relaxed);
-            if is_better {
+            if self.try_first(&reductions[index..]) {
                 return Some(index);
             }
         }
         None
+    }
+
+    /// Like [`run_first`](Self::run_first), but counts as an attempt.
+    pub(super) fn try_first(&mut self, reductions: &[Reduction]) -> bool {
+        // Each round starts with the same attempts as the previous one. Runs are deterministic, so there is no
+        // need to repeat them.
+        let is_better = !self.tried.contains(&reductions[0]) && self.run_first(reductions);
+        self.tried.push(reductions[0].clone());
+        self.progress.attempts.store(self.tried.len(), Relaxed);
+        is_better
     }
 
     /// Runs the first reduction regardless of the budget, and some of the others speculatively. Returns

@@ -48,17 +48,8 @@ impl Attempts<'_> {
             stale_passes = if self.plan_size() < before { 0 } else { stale_passes + 1 };
         }
 
-        let has_given_up = self.has_many_faults() || (stale_passes == 0 && self.best.faults.len() > 1);
         self.leave_out_unused_clients();
-
-        // Make the reproduction command list only the faults that actually occurred.
-        let mut unused = self.plan().fault_numbers();
-        unused.retain(|number| !self.best.faults.contains_key(number));
-        if !unused.is_empty() {
-            self.run_first(&[self.with_plan(self.plan().without_faults(&unused))]);
-        }
-
-        Shrunk { attempts: self.count(), run: self.best, has_given_up }
+        self.finish()
     }
 
     /// Removes the operations and faults that begin after the failure has appeared, or never.
@@ -157,7 +148,7 @@ impl Attempts<'_> {
         self.best.reduction.plan().cloned().unwrap_or_default()
     }
 
-    fn with_plan(&self, plan: Plan) -> Reduction {
+    pub(super) fn with_plan(&self, plan: Plan) -> Reduction {
         self.changed(|reduction| reduction.exploration.get_or_insert_default().plan = Some(plan))
     }
 }

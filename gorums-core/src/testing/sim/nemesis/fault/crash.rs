@@ -16,8 +16,8 @@ use crate::testing::sim::nemesis::{FaultKind, Nemesis};
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::world::{Status, derive_rng, derive_seed};
 
-/// With realistic disks, the share of crashes that only kill the process. The rest also lose the page cache,
-/// which is needed to expose most bugs.
+/// The share of crashes that only kill the process. The rest also lose the page cache, which is needed to
+/// expose most bugs.
 const PROCESS_CRASH_SHARE: f64 = 0.3;
 
 impl Fault {
@@ -84,7 +84,7 @@ impl Fault {
         let seed = derive_seed(sim.seed(), ("crash", self.number));
         let drawn = if self.kind.is(FaultKind::PowerLoss) {
             Crash::PowerLoss
-        } else if sim.world.has_realistic_disks && derive_rng(seed, ()).f64() >= PROCESS_CRASH_SHARE {
+        } else if derive_rng(seed, ()).f64() >= PROCESS_CRASH_SHARE {
             Crash::Machine
         } else {
             Crash::Process
@@ -96,17 +96,21 @@ impl Fault {
     /// fault ends.
     async fn keep_down(&mut self, sim: &Sim, nemesis: &Nemesis, victim: &Host) {
         let (crash, seed) = self.draw_crash(sim);
-        let effect = match crash {
-            Crash::Process => "is down",
-            Crash::Machine => "is down without its page cache",
-            Crash::PowerLoss => "has no power",
+        let is_instant =
+            self.duration.is_zero() || self.early_end.as_ref().is_some_and(CancellationToken::is_cancelled);
+        let effect = match (crash, is_instant) {
+            (Crash::Process | Crash::Machine, false) => "is down",
+            (Crash::Process | Crash::Machine, true) => "restarts",
+            (Crash::PowerLoss, false) => "has no power",
+            (Crash::PowerLoss, true) => "restarts after a power loss",
         };
+        let cache = if victim.effect_of(crash) == Crash::Machine { " without its page cache" } else { "" };
 
         sim.world.state.lock().coverage.budgeted_crashes +=
             usize::from(nemesis.max_down.is_some() && victim.is_node());
         let loses_disk = victim.is_node() && self.rng.f64() < nemesis.lost_disk_share;
         let loss = if loses_disk { " and loses its disk" } else { "" };
-        self.record(sim, &format!("{victim} {effect}{loss}"));
+        self.record(sim, &format!("{victim} {effect}{cache}{loss}"));
 
         victim.go_down(crash, seed);
         if loses_disk {
