@@ -5,6 +5,7 @@ use std::fmt;
 use tonic::Status;
 
 use crate::error::{Advice, ErrorClass, ambiguity};
+use crate::util::debug::RedactedStatus;
 use crate::util::one_line::OneLine;
 
 /// What happened to a call on one node.
@@ -22,7 +23,7 @@ use crate::util::one_line::OneLine;
 /// }
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub enum NodeErrorKind {
     /// The call failed with a status. This usually comes from the node, because its handler returned an error
@@ -122,6 +123,29 @@ impl fmt::Display for NodeErrorKind {
             Self::Closed => "the node was closed",
             Self::Skipped => "skipped: the call had no request for it",
             Self::Filtered => "its reply was filtered out by the caller",
+        })
+    }
+}
+
+// Not derived, because `Status` would print the values of its metadata.
+impl fmt::Debug for NodeErrorKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Status(status) => return f.debug_tuple("Status").field(&RedactedStatus(status)).finish(),
+            Self::Function(class) => return f.debug_tuple("Function").field(class).finish(),
+            Self::Unavailable => "Unavailable",
+            Self::ConnectionLost => "ConnectionLost",
+            Self::DeadlineExceeded => "DeadlineExceeded",
+            Self::Cancelled => "Cancelled",
+            Self::QueueFull => "QueueFull",
+            Self::Lagging => "Lagging",
+            Self::Encode => "Encode",
+            Self::Decode => "Decode",
+            Self::Overrun => "Overrun",
+            Self::Closed => "Closed",
+            Self::Skipped => "Skipped",
+            Self::Filtered => "Filtered",
+            Self::Overloaded => "Overloaded",
         })
     }
 }

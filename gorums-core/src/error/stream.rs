@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use tonic::Status;
 
+use crate::util::debug::RedactedStatus;
 use crate::util::one_line::OneLine;
 
 /// Appended to a status message if the caller has renewed its metadata since it opened the stream.
 pub(super) const OUTDATED: &str =
     "the node rejected an earlier token; the latest token has not been tried yet";
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct StreamStatus {
     pub(crate) status: Status,
     /// Whether it is certain that no request on the stream was handled.
@@ -57,3 +58,8 @@ impl fmt::Display for StreamStatus {
 }
 
 impl Error for StreamStatus {}
+
+impl_debug! {
+    StreamStatus, |ended| status = RedactedStatus(&ended.status), is_refusal = ended.is_refusal,
+    is_outdated = ended.is_outdated
+}
