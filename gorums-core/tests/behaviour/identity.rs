@@ -158,6 +158,36 @@ async fn client_does_not_adopt_cluster_id_of_first_server_to_reply() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn client_with_cluster_id_rejects_server_without_one() {
+    let names = Names::default();
+    let (service, server) = names.serve("x", 1, member(1));
+    let nodes = names.client().node(1, "x").cluster_id(A).connect_lazy().unwrap();
+    let call = |key| nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(key);
+
+    for key in [0, 1] {
+        let error = call(key).await.unwrap_err();
+        assert!(!error.is_ambiguous());
+        assert!(format!("{error:#}").contains("a server without a cluster id"), "{error:#}");
+    }
+    assert_eq!(handled(&service), 0);
+
+    server.set_cluster_id(A);
+    call(0).wait_for_ready(true).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_with_cluster_id_accepts_server_that_may_learn_one() {
+    let names = Names::default();
+    let (sender, receiver) = tokio::sync::watch::channel(None);
+    names.serve("x", 1, member(1).cluster_id_from(receiver));
+    let connect = || names.client().node(1, "x").cluster_id(A).connect();
+
+    connect().await.unwrap();
+    drop(sender);
+    connect().await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
 async fn cluster_ids_set_later_apply_to_open_streams() {
     for (server_first, cluster) in [(true, A), (false, A), (true, B), (false, B)] {
         let names = Names::default();

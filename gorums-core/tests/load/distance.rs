@@ -149,7 +149,15 @@ async fn slow_link_that_makes_progress_is_not_declared_dead() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn stream_with_backlog_is_replaced_without_losing_calls() {
-    let nodes = World::linked([20; 3], 2).client().await;
+    // Servers that may still learn a cluster id are accepted by a client that has one.
+    let no_id_yet = tokio::sync::watch::Sender::new(None);
+    let world =
+        World::with_servers(Network::new(), 3, || Server::builder().cluster_id_from(no_id_yet.subscribe()));
+    for link in &world.links {
+        link.set_link(20 * MS, 2_000_000);
+    }
+
+    let nodes = world.client().await;
     let send = || call(&nodes, &SERIAL, 1_000, 3 << 20).timeout(120 * SECOND).send();
     let backlog = [(); 3].map(|()| send());
     sleep(SECOND).await;

@@ -8,6 +8,7 @@ use gorums::{
     CallOptions, Configuration, ConfigurationBuilder, Health, MetadataMap, Next, PeerLimits, Propagator,
     Reply, Server, ServerBuilder, ServerCall, Status,
 };
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::Span;
 
@@ -115,7 +116,20 @@ pub fn server(host: &Host, scenario: &Arc<Scenario>) -> ServerBuilder {
         other => panic!("{}", missing_value(*other)),
     };
 
-    limits.of_servers.iter().fold(Server::builder().node_id(host.id()), set)
+    // Clients with a cluster id accept a server without one only while it may learn one.
+    let mut server = Server::builder().node_id(host.id());
+    if limits.of_clients.contains(&ConfigurationSetting::ClusterId) {
+        let (sender, receiver) = watch::channel(None);
+        let cluster = limits.cluster;
+        let delay = millis(0..=2_000);
+        tokio::spawn(async move {
+            sleep(delay).await;
+            sender.send_replace(Some(cluster));
+        });
+        server = server.cluster_id_from(receiver);
+    }
+
+    limits.of_servers.iter().fold(server, set)
 }
 
 fn missing_value<S: Setting>(setting: S) -> String {

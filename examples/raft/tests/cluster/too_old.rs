@@ -42,7 +42,10 @@ async fn leader_names_the_upgrade_step_and_does_not_send_the_cluster_id() {
     let (log, _guard) = Log::capture(Level::ERROR);
     let cluster = Cluster::builder(1).spare(1).start().await;
     let received = Arc::<Mutex<Vec<Entry>>>::default();
-    let server = Server::builder().add_service(PeerServer::new(OldPeer(received.clone())));
+    // Old releases never state that they have no cluster id, and neither does a server that may learn one.
+    let (_cluster_id, unknown) = tokio::sync::watch::channel(None);
+    let server =
+        Server::builder().cluster_id_from(unknown).add_service(PeerServer::new(OldPeer(received.clone())));
     tokio::spawn(server.serve_with_incoming(cluster.links().listen(2)));
 
     timeout(SECOND, cluster.node(1).add_learner(2, Links::address(2))).await.unwrap_err();

@@ -233,6 +233,7 @@ impl Opener {
 
         let mut headers = sent.snapshot.to_headers();
         expected_server.write(&mut headers);
+        set_header(&mut headers, wire::NEEDS_CLUSTER, expected_server.cluster.map(|_| 1));
         set_header(&mut headers, wire::CLIENT, Some(format!("{channel_token}-{open_attempts}")));
         set_header(&mut headers, wire::STREAM, Some(format!("{channel_token}.{open_attempts}")));
         set_header(&mut headers, wire::DRAINING, self.draining_stream_number);

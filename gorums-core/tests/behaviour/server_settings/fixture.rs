@@ -3,8 +3,8 @@
 
 use std::any::Any;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering::SeqCst};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -15,6 +15,7 @@ use gorums_core::{
     PrivateKey, Server, ServerBuilder, System, SystemBuilder,
 };
 use hyper_util::rt::TokioIo;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
@@ -184,7 +185,10 @@ impl Fixture {
 }
 
 fn server(row: &Row, path: RequestPath, variant: Variant, work: &Work) -> ServerBuilder {
-    let mut server = (row.base)(Server::builder(), path);
+    // The callers have a cluster id, so they accept a server without one only while it may learn one.
+    static NO_ID_YET: LazyLock<watch::Sender<Option<ClusterId>>> = LazyLock::new(watch::Sender::default);
+
+    let mut server = (row.base)(Server::builder().cluster_id_from(NO_ID_YET.subscribe()), path);
     if variant == Variant::OnServer {
         server = (row.on_server)(server, work);
     }
