@@ -13,7 +13,7 @@ mod throttle;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
@@ -100,8 +100,14 @@ impl Access {
         pin: Option<Revocation>,
     ) -> Result<Arc<Permit>, Status> {
         let (stream, revocation) = self.accounts.lock().open_stream(peer, connection, Instant::now())?;
-        let mut permit =
-            Permit { access: self.clone(), stream, aliases: Vec::new(), revocation, key_revocation: pin };
+        let mut permit = Permit {
+            access: self.clone(),
+            stream,
+            aliases: Vec::new(),
+            client_id: OnceLock::new(),
+            revocation,
+            key_revocation: pin,
+        };
 
         for &node in aliases.iter().filter(|node| PeerId::Node(**node) != peer) {
             let alias = self.accounts.lock().open_alias(stream, node, &permit.revocation, Instant::now());
@@ -115,8 +121,14 @@ impl Access {
         self.update(|accounts| accounts.revoke(peer, &reason));
     }
 
-    pub(crate) fn ban(&self, peer: PeerId, duration: Duration) {
-        self.update(|accounts| accounts.ban(peer, duration, Instant::now()));
+    /// Returns the peer that a client id stands for, if that client is connected or banned.
+    pub(crate) fn peer_of_client(&self, client: NodeId) -> Option<PeerId> {
+        self.accounts.lock().peer_of_client(client)
+    }
+
+    /// Bans a peer. `client` is the client id by which the user named it, if any.
+    pub(crate) fn ban(&self, peer: PeerId, client: Option<NodeId>, duration: Duration) {
+        self.update(|accounts| accounts.ban(peer, client, duration, Instant::now()));
         self.departure.notify_one();
     }
 
@@ -180,6 +192,8 @@ pub(crate) struct Permit {
     stream: StreamId,
     /// This stream's entries in the accounts of the other nodes named in the peer's certificate.
     aliases: Vec<StreamId>,
+    /// The id that the server has assigned to the peer, if it is a client that offers services.
+    client_id: OnceLock<NodeId>,
     revocation: Revocation,
     key_revocation: Option<Revocation>,
 }
@@ -187,6 +201,13 @@ pub(crate) struct Permit {
 impl Permit {
     pub(crate) fn peer(&self) -> PeerId {
         self.stream.peer
+    }
+
+    /// Lets the id that the server has assigned to a client stand for this permit's peer.
+    pub(crate) fn set_client_id(&self, id: NodeId) {
+        if self.client_id.set(id).is_ok() {
+            self.access.accounts.lock().add_client(id, self.stream);
+        }
     }
 
     /// Returns whether the stream's messages must be counted against a limit.
@@ -253,6 +274,10 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
+        if let Some(&client) = self.client_id.get() {
+            self.access.accounts.lock().remove_client(client, self.stream);
+        }
+
         for stream in self.aliases.iter().chain([&self.stream]) {
             if self.access.accounts.lock().close_stream(*stream, Instant::now()) {
                 self.access.departure.notify_one();

@@ -106,6 +106,36 @@ async fn client_ban_covers_its_subnet_and_grpc_services() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn client_id_bans_and_unbans_its_client() {
+    let world = World::default();
+    let journal = Journal::default();
+    let listeners = [("bad:1", "10.0.0.1:1"), ("good:1", "10.0.0.2:1")].map(|(address, from)| {
+        world.network.listen(address).map(move |io| Ok(Incoming::new(io?.into_io(), from.parse().ok())))
+    });
+    let bound = Server::builder().add_service(CallsServer::new(journal.clone()));
+    let bound = bound.with_incoming(stream::select_all(listeners));
+    let server = bound.handle();
+    tokio::spawn(bound.serve());
+
+    let connect = |address| {
+        world.dialler().nodes([address]).serve_callbacks(CallsServer::new(Journal::default())).connect()
+    };
+    let bad = connect("bad:1").await.unwrap();
+    let client = server.clients().nodes()[0].id();
+    let good = connect("good:1").await.unwrap();
+
+    server.ban(client, Duration::MAX);
+    sleep(60 * SECOND).await;
+    assert_rejected(&bad, &journal, "the client at 10.0.0.1 is banned").await;
+    assert_served(&good, &journal).await;
+    assert_eq!(server.clients().len(), 1);
+
+    server.unban(client);
+    sleep(60 * SECOND).await;
+    assert_served(&bad, &journal).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn ban_from_handler_drops_remaining_requests_in_same_batch() {
     let world = World::default();
     let all = committee(&[1, 2]);

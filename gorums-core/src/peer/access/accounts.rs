@@ -46,6 +46,8 @@ pub(super) struct Accounts {
     peers: HashMap<PeerId, Box<Account>>,
     /// The nodes that have left the committee, each with the reason given when its streams are rejected.
     former_members: OrderedMap<NodeId, String>,
+    /// The peers behind the ids that the server has assigned to clients, keyed by id and stream number.
+    clients: OrderedMap<(NodeId, u64), PeerId>,
     holders: Holders,
     pub(super) counts: Counts,
     streams_opened: u64,
@@ -66,6 +68,8 @@ struct Account {
     memory_bytes: usize,
     /// The start time and duration of the most recent ban.
     ban_start_and_duration: Option<(Instant, Duration)>,
+    /// The client ids by which the ban was issued, so that they can lift it after the clients are gone.
+    banned_clients: Vec<NodeId>,
     rates: Rates,
 }
 
@@ -148,6 +152,26 @@ impl Accounts {
         Ok(StreamId { peer, ..id })
     }
 
+    pub(super) fn add_client(&mut self, client: NodeId, stream: StreamId) {
+        self.clients.insert((client, stream.number), stream.peer);
+    }
+
+    pub(super) fn remove_client(&mut self, client: NodeId, stream: StreamId) {
+        self.clients.remove(&(client, stream.number));
+    }
+
+    /// Returns the peer that a client id stands for, if that client is connected or banned. A connected node
+    /// whose certificate happens to have the same id takes precedence.
+    pub(super) fn peer_of_client(&self, client: NodeId) -> Option<PeerId> {
+        if self.peers.get(&client.into()).is_some_and(|node| !node.streams.is_empty()) {
+            return Some(client.into());
+        }
+
+        let connected = self.clients.iter_from((client, 0)).next().filter(|((id, _), _)| *id == client);
+        let banned = || self.peers.iter().find(|(_, account)| account.banned_clients.contains(&client));
+        connected.map(|(_, peer)| *peer).or_else(|| banned().map(|(peer, _)| *peer))
+    }
+
     pub(super) fn stop_counting_connection(&mut self, id: StreamId) {
         if let Some(account) = self.peers.get_mut(&id.peer) {
             let connection = account.streams.get_mut(&id.number).and_then(|stream| stream.connection.take());
@@ -188,10 +212,16 @@ impl Accounts {
     }
 
     /// Bans a peer, and revokes its streams. The ban replaces any earlier one, so a duration of zero lifts a
-    /// ban.
-    pub(super) fn ban(&mut self, peer: PeerId, duration: Duration, now: Instant) {
+    /// ban. If the user named the peer by a `client` id, that id keeps standing for the peer.
+    pub(super) fn ban(&mut self, peer: PeerId, client: Option<NodeId>, duration: Duration, now: Instant) {
         self.prune_if_doubled(now);
-        self.peers.entry(peer).or_default().ban_start_and_duration = Some((now, duration));
+        let account = self.peers.entry(peer).or_default();
+        if account.remaining_ban(now).is_none() {
+            account.banned_clients.clear();
+        }
+        account.banned_clients.retain(|id| Some(*id) != client);
+        account.banned_clients.extend(client);
+        account.ban_start_and_duration = Some((now, duration));
         self.counts.bans += u64::from(!duration.is_zero());
 
         if let Err(reason) = self.check_peer_allowed(peer, now) {

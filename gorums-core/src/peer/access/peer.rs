@@ -13,8 +13,7 @@ const IPV6_PREFIX_MASK: u128 = u128::MAX << 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum PeerId {
-    /// A node, at any address. Its key or certificate proves the id. Without mutual TLS, the id is
-    /// unverified.
+    /// A node, at any address. Its key or certificate proves the id. Without TLS, the id is unverified.
     ///
     /// A client whose certificate names several nodes counts as the node it claims to be, or else as the
     /// first member among them. Unless it claims to be a member, banning any of these nodes also blocks the

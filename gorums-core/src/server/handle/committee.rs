@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::configuration::{Committee, Configuration};
 use crate::error::ConfigError;
+use crate::id::NodeId;
 use crate::peer::access::PeerId;
 use crate::server::handle::ServerHandle;
 use crate::server::peers::registry::member;
@@ -60,10 +61,13 @@ impl ServerHandle {
     /// Its queued requests are dropped, and its running handlers see
     /// [`cancelled`](crate::ServerContext::cancelled). Calls in flight end as if the connection had broken.
     ///
-    /// To specify a client, pass its [`sender`](crate::ServerContext::sender) or IP address. Passing its id
-    /// from [`clients`](Self::clients) only logs a warning.
+    /// To specify a client, pass its [`sender`](crate::ServerContext::sender), its IP address, or its id in
+    /// [`clients`](Self::clients). A client gets a new id whenever it reconnects, so the id stands for its
+    /// `sender`, which [other clients may share](PeerId::Client). The id is valid while the client is
+    /// connected or banned, or one of its handlers is running.
     pub fn disconnect(&self, peer: impl Into<PeerId>) {
-        self.shared.pool.options().access.disconnect(self.account_key(peer.into()));
+        let (peer, _) = self.resolve(peer.into());
+        self.shared.pool.options().access.disconnect(peer);
     }
 
     /// [Disconnects](Self::disconnect) a peer, and neither admits nor dials it for `duration`. This replaces
@@ -76,7 +80,8 @@ impl ServerHandle {
     /// call on every startup, before serving. A ban does not affect a [`Configuration`] that you have built
     /// separately.
     pub fn ban(&self, peer: impl Into<PeerId>, duration: Duration) {
-        self.shared.pool.options().access.ban(self.account_key(peer.into()), duration);
+        let (peer, client) = self.resolve(peer.into());
+        self.shared.pool.options().access.ban(peer, client, duration);
     }
 
     /// Lifts a peer's [ban](Self::ban) early.
@@ -88,15 +93,17 @@ impl ServerHandle {
         }
     }
 
-    /// Returns the key of a peer's account. Logs a warning if `peer` is a server-assigned client id, because
-    /// those ids have no account.
-    fn account_key(&self, peer: PeerId) -> PeerId {
+    /// Returns the key of a peer's account, and the client id by which `peer` names it, if any.
+    fn resolve(&self, peer: PeerId) -> (PeerId, Option<NodeId>) {
         if let PeerId::Node(id) = peer
             && self.shared.registry.has_assigned(id)
         {
-            self.shared.refusals.warn_about_client_id(id);
+            match self.shared.pool.options().access.peer_of_client(id) {
+                Some(sender) => return (sender, Some(id)),
+                None => self.shared.refusals.warn_about_departed_client(id),
+            }
         }
-        peer.canonical()
+        (peer.canonical(), None)
     }
 }
 
