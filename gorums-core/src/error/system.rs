@@ -34,6 +34,31 @@ pub enum SystemError {
     /// The configuration options specify nodes, but the system already supplies them.
     #[error("add the nodes to the system builder, not to its configuration builder")]
     NodesTwice,
+    /// The server uses TLS without a client CA, so the other members cannot prove their ids.
+    #[cfg(feature = "_tls")]
+    #[error(
+        "the other members cannot prove their ids, because this member's server has TLS but no client CA{}",
+        crate::error::Advice::ChangeCode(
+            "add one with `ServerTls::client_ca_file`, or set `trust_claimed_ids` on the server to let any \
+             client act as a member"
+        )
+        .after("; ")
+    )]
+    NoClientCa,
+    /// The server's certificate does not name a node, so the other members would reject it.
+    #[cfg(feature = "_tls")]
+    #[error(
+        "this member cannot prove its id, because its server's certificate does not name node {id}; reissue \
+         it with the URI gorums://node/{id}{}",
+        crate::error::Advice::ChangeCode(
+            "or map its names with `ClientTls::identify`, or set `trust_claimed_ids` on every member's server"
+        )
+        .after(", ")
+    )]
+    NoIdInCertificate {
+        /// The local node's id.
+        id: u32,
+    },
     /// The members do not form a valid configuration.
     #[error(transparent)]
     Config(#[from] ConfigError),

@@ -21,6 +21,8 @@ use crate::transport::Connector;
 use crate::transport::TcpConnector;
 #[cfg(feature = "_tls")]
 use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, ServerTls};
+#[cfg(feature = "_tls")]
+use crate::transport::{ClientSecurity, ServerSecurity};
 
 /// A builder for one member of a [`System`](crate::System). It specifies the member list, the local member,
 /// and the server and configuration options.
@@ -120,6 +122,9 @@ impl SystemBuilder {
 
     /// Sets the configuration options, such as the default deadline, the queue limit and the connector. Do
     /// not add nodes or callback services: the system adds both.
+    ///
+    /// With TLS, the certificate of every node that this configuration dials must name that node, unless the
+    /// server sets `trust_claimed_ids`.
     pub fn configuration(mut self, configuration: ConfigurationBuilder) -> Self {
         self.configuration = configuration;
         self
@@ -168,6 +173,8 @@ impl SystemBuilder {
     }
 
     pub(super) fn over_tcp(self, incoming: TcpIncoming) -> Result<BoundSystem, SystemError> {
+        #[cfg(feature = "_tls")]
+        self.check_proof_of_ids()?;
         let local_addr = incoming.address();
         let mut bound = self.with_incoming(incoming)?;
         bound.parts.local_addr = Some(local_addr);
@@ -235,6 +242,28 @@ impl SystemBuilder {
         Ok(Self { server, configuration, ..self })
     }
 
+    /// Fails if the members cannot prove their ids to one another. This applies only to TCP, because a custom
+    /// transport may [vouch](Incoming::verified_as) for its peers.
+    #[cfg(feature = "_tls")]
+    fn check_proof_of_ids(&self) -> Result<(), SystemError> {
+        let id = self.own_member()?.id;
+        let ServerSecurity::Tls(server) = &self.server.security else { return Ok(()) };
+        if self.server.options.trusts_claimed_ids || self.members.len() == 1 {
+            return Ok(());
+        }
+
+        if server.lacks_client_ca() {
+            return Err(SystemError::NoClientCa);
+        }
+        // The other members presumably dial with the same settings as this one.
+        match &self.configuration.options.security {
+            ClientSecurity::Tls(client) if client.finds_no_id_in(server) => {
+                Err(SystemError::NoIdInCertificate { id })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the local member's entry in the member list.
     fn own_member(&self) -> Result<&NodeSpec, SystemError> {
         let id = self.own_id()?;
@@ -254,6 +283,13 @@ impl SystemBuilder {
         let Self { members, committee, server, mut configuration, .. } = builder;
         if !configuration.nodes.is_empty() {
             return Err(SystemError::NodesTwice);
+        }
+
+        #[cfg(feature = "_tls")]
+        if let ClientSecurity::Tls(tls) = &mut configuration.options.security
+            && !server.options.trusts_claimed_ids
+        {
+            tls.dial_as_member();
         }
 
         let id = member(own).ok_or(ServerError::BadId { id: own })?;

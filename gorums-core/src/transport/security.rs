@@ -113,14 +113,6 @@ impl ServerSecurity {
         }
     }
 
-    pub(crate) fn has_optional_certificates(&self) -> bool {
-        match self {
-            Self::Plain => false,
-            #[cfg(feature = "_tls")]
-            Self::Tls(tls) => tls.has_optional_certificates(),
-        }
-    }
-
     /// Secures an accepted byte stream.
     #[cfg_attr(not(feature = "_tls"), allow(clippy::unused_async))]
     pub(crate) async fn secure(&self, io: BoxedIo) -> Result<Secured, Unsecured> {

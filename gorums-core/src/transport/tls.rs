@@ -17,6 +17,7 @@ mod pins;
 mod policy;
 mod reload;
 mod renewal;
+mod revocation_lists;
 mod server;
 mod trust;
 mod verify;

@@ -10,5 +10,6 @@ mod material;
 mod members;
 mod reload;
 mod revocation;
+mod revocation_lists;
 mod spiffe;
 mod warnings;

@@ -22,8 +22,11 @@ use crate::{MS, SECOND};
 
 const NODES: [u32; 4] = [1, 2, 3, 4];
 const REVOKED: u32 = 3;
-/// The node that runs with the certificate of another node or workload.
+/// The node whose certificate is on the revocation list, or belongs to another node or workload.
 const MISCONFIGURED: u32 = 4;
+/// The default serial number is derived from the random key, so its length could vary between runs.
+const VALID_SERIAL: u64 = 1;
+const LISTED_SERIAL: u64 = 2;
 const PREFIX: &str = "spiffe://simulation/node/";
 /// Faults occur until this time.
 const BUSY: Duration = Duration::from_secs(2);
@@ -70,8 +73,11 @@ async fn script(sim: Sim) {
     let ca = Ca::ed25519("ca");
     let run = Arc::<Mutex<Run>>::default();
     let hosts = NODES.map(|id| {
-        let name = if id == MISCONFIGURED { one_of(&["1", "web"]).to_owned() } else { id.to_string() };
-        let tls = issue(&ca, &name);
+        let tls = match (id == MISCONFIGURED).then(|| one_of(&[Some("1"), Some("web"), None])) {
+            Some(Some(other_name)) => issue(&ca, other_name, VALID_SERIAL),
+            Some(None) => issue(&ca, &id.to_string(), LISTED_SERIAL),
+            None => issue(&ca, &id.to_string(), VALID_SERIAL),
+        };
         let voter = Voter { id, run: run.clone() };
         sim.node(id, async move |host| voter.serve(&host, tls.clone()).await)
     });
@@ -86,12 +92,14 @@ async fn script(sim: Sim) {
     }
 }
 
-fn issue(ca: &Ca, name: &str) -> (ServerTls, ClientTls) {
-    // The default serial number is derived from the random key, so its length could vary between runs.
-    let issued = ca.issue_with(&[&format!("{PREFIX}{name}")], |params| params.serial_number = Some(1.into()));
+fn issue(ca: &Ca, name: &str, serial: u64) -> (ServerTls, ClientTls) {
+    let issued =
+        ca.issue_with(&[&format!("{PREFIX}{name}")], |params| params.serial_number = Some(serial.into()));
 
-    let server = issued.server().client_ca_pem(&ca.pem).unwrap();
-    let client = ca.client_as(&issued);
+    let trusted = ca.pem.clone() + &ca.revocation_list(&[LISTED_SERIAL]);
+    let server = issued.server().client_ca_pem(&trusted).unwrap();
+    let client = ClientTls::from_ca_pem(&trusted).unwrap();
+    let client = client.identity_pem(&issued.certificate, &issued.key).unwrap();
     (server.identify(node_id), client.identify(node_id).skip_hostname_check())
 }
 

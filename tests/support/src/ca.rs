@@ -5,7 +5,8 @@ use std::fmt::Display;
 use gorums_core::{ClientTls, ServerTls};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyIdMethod,
-    KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, SanType, SignatureAlgorithm, date_time_ymd,
+    KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, RevokedCertParams, SanType, SignatureAlgorithm,
+    date_time_ymd,
 };
 
 /// A certificate authority.
@@ -28,6 +29,9 @@ pub struct Issued {
 }
 
 impl Ca {
+    /// The serial number of every [intermediate](Self::intermediate) CA.
+    pub const INTERMEDIATE_SERIAL: u64 = 100;
+
     /// Creates a root CA that uses ECDSA keys.
     pub fn new(name: &str) -> Self {
         Self::root(name, &PKCS_ECDSA_P256_SHA256)
@@ -45,6 +49,7 @@ impl Ca {
     pub fn intermediate(&self, expiry_year: i32) -> Self {
         let mut params = ca_params("intermediate");
         params.not_after = date_time_ymd(expiry_year, 1, 1);
+        params.serial_number = Some(Self::INTERMEDIATE_SERIAL.into());
 
         let key = self.generate_key();
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
@@ -78,13 +83,24 @@ impl Ca {
         Issued { certificate, key: key.serialize_pem() }
     }
 
-    /// Returns an empty revocation list, in PEM format.
-    pub fn revocation_list(&self) -> String {
+    /// Returns a list that revokes these serial numbers, in PEM format.
+    pub fn revocation_list(&self, serials: &[u64]) -> String {
+        self.revocation_list_until(serials, 2999)
+    }
+
+    /// Like [`revocation_list`](Self::revocation_list), but the list expires at the start of `expiry_year`.
+    pub fn revocation_list_until(&self, serials: &[u64], expiry_year: i32) -> String {
+        let revoked = serials.iter().map(|&serial| RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: date_time_ymd(2024, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        });
         let params = CertificateRevocationListParams {
             crl_number: 7.into(),
-            revoked_certs: Vec::new(),
+            revoked_certs: revoked.collect(),
             this_update: date_time_ymd(2024, 1, 1),
-            next_update: date_time_ymd(2999, 1, 1),
+            next_update: date_time_ymd(expiry_year, 1, 1),
             key_identifier_method: KeyIdMethod::Sha256,
             issuing_distribution_point: None,
         };

@@ -142,7 +142,10 @@ impl Watcher {
         if !trusts(old, new) {
             return Err(format!("peers with the old {ca} would reject {certificate} (add its CA first)"));
         }
-        if !trusts(new, old) {
+        // The new file may revoke the certificate that is being replaced, so leave out its revocation lists.
+        let authorities = ServerTls::parse_certificates(&new.ca).unwrap_or_default();
+        let authorities = authorities.iter().flat_map(|der| der.iter().copied()).collect();
+        if !trusts(&Contents { ca: authorities, ..new.clone() }, old) {
             return Err(format!("{ca} does not trust the certificate in use (remove the old CA last)"));
         }
         if !keeps_trust_anchor(old, &new.ca) {

@@ -89,7 +89,7 @@ pub(crate) async fn serve(acceptor: &Acceptor, incoming: Incoming, id: Connectio
             let origin = Origin {
                 address,
                 certificates: certificates.or(verified),
-                needs_proof: server.security.has_optional_certificates(),
+                needs_proof: !server.security.is_plain(),
                 is_pinned: server.security.pins().is_some(),
                 connection: Some(id),
                 hop: connection.hop.clone(),

@@ -37,7 +37,8 @@ fn by_certificate(server: &Shared, claim: ClientClaim, origin: &Origin) -> Resul
 
     let claim = match claim {
         ClientClaim::Peer(id) if lacks_proof && is_member(id) => {
-            let advice = "if the server checks this claim in another way, set `trust_claimed_ids` on it";
+            let advice = "give the server a client CA and the client an identity, or set `trust_claimed_ids` \
+                          on the server if it checks the claim in another way";
             return Err(Status::permission_denied(format!(
                 "the client claims to be node {id}, but did not present a certificate{}",
                 Advice::ChangeCode(advice).after("; ")
@@ -75,10 +76,10 @@ fn by_key(server: &Shared, keys: &PinnedKeys, claim: ClientClaim, origin: &Origi
 
 /// Checks a client's claimed id against its certificate, and returns the claim that the server accepts.
 ///
-/// Without mutual TLS, there is no certificate, so every claim is accepted. With mutual TLS, a client that
-/// claims to be a member needs a certificate that names that member. If the certificate names any nodes, the
-/// client may claim only one of those. If it names none, a claim to a non-member id is ignored, because that
-/// id may become a member later.
+/// A client without a certificate gets here only if it needs no proof, so its claim is accepted. Otherwise, a
+/// client that claims to be a member needs a certificate that names that member. If the certificate names any
+/// nodes, the client may claim only one of those. If it names none, a claim to a non-member id is ignored,
+/// because that id may become a member later.
 fn check(
     claim: ClientClaim,
     certificates: Option<&PeerCertificates>,

@@ -21,7 +21,7 @@ use crate::transport::tls::reload::Reloadable;
 use crate::transport::tls::trust::Trust;
 use crate::transport::tls::verify::NodeVerifier;
 use crate::transport::tls::{
-    ALPN, Identify, NEEDS_TLS13, PinnedKeys, PrivateKey, TlsError, VERSIONS, provider, shown,
+    ALPN, Identify, NEEDS_TLS13, PinnedKeys, PrivateKey, ServerTls, TlsError, VERSIONS, provider, shown,
 };
 use crate::transport::{BoxedIo, PeerCertificates, TransportError};
 
@@ -71,7 +71,8 @@ struct Setup {
 
 impl ClientTls {
     /// Trusts server certificates issued by any CA in the given PEM. The operating system's CAs are not
-    /// trusted. A non-CA certificate vouches only for itself.
+    /// trusted. A non-CA certificate vouches only for itself. If the PEM also contains revocation lists, the
+    /// certificates on them are rejected.
     pub fn from_ca_pem(ca: impl AsRef<[u8]>) -> Result<Self, TlsError> {
         Self::new(Material { ca: Source::bytes("CA", ca), identity: None })
     }
@@ -137,7 +138,8 @@ impl ClientTls {
     }
 
     /// Requires a server's certificate to name the dialled node with a `gorums://node/<id>` URI or through
-    /// `identify`. By default, certificates without a node id are also accepted.
+    /// `identify`. A member of a [`System`](crate::System) requires this by default. Other clients also accept
+    /// certificates without a node id.
     #[must_use]
     pub fn require_node_id(mut self) -> Self {
         self.names.require_node_id = true;
@@ -255,6 +257,17 @@ impl ClientTls {
         if let Mode::Pinned { keys, .. } = &self.mode { Some(keys) } else { None }
     }
 
+    /// Makes every dialled server prove its node id, because it can call a member back as that node.
+    pub(crate) fn dial_as_member(&mut self) {
+        self.names.is_member = true;
+    }
+
+    /// Returns whether these settings find no node id in the certificate of `server`.
+    pub(crate) fn finds_no_id_in(&self, server: &ServerTls) -> bool {
+        let reads_uris = matches!(self.mode, Mode::Certificates(_)) && self.names.identify.is_none();
+        reads_uris && server.certificates().is_some_and(|certificates| !certificates.names_a_node())
+    }
+
     fn config(&self, node: NodeId) -> Arc<ClientConfig> {
         match &self.mode {
             Mode::Certificates(setup) => {
@@ -323,7 +336,7 @@ impl_debug! {
 
 fn build(material: &Material) -> Result<(Setup, Option<Chain>), TlsError> {
     let Material { ca, identity } = material;
-    let trust = Arc::new(Trust::new(ca, Ok)?);
+    let trust = Arc::new(Trust::new(ca, Usage::Server, Ok)?);
     let (chain, own) = identity.as_ref().map(|identity| identity.load(Usage::Client)).transpose()?.unzip();
 
     let bad = |reason| TlsError::BadCertificate { from: ca.to_string(), reason };

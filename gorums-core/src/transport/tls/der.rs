@@ -50,10 +50,23 @@ pub(super) enum Kind {
     Other,
 }
 
+/// The parts of a certificate or a revocation list.
+pub(super) struct Signed<'a> {
+    pub(super) message: Vec<u8>,
+    pub(super) algorithm: &'a [u8],
+    pub(super) signature: &'a [u8],
+}
+
 /// Splits a file into DER objects, and identifies each one by the tags of its fields. Returns `None` if the
 /// file contains anything else.
 pub(super) fn split_objects(file: &[u8]) -> Option<Vec<(Kind, Vec<u8>)>> {
     let kind = |content| match values(content).collect::<Vec<_>>()[..] {
+        // A revocation list has dates among its fields, whereas a certificate nests them in a sequence.
+        [(SEQUENCE, fields), (SEQUENCE, _), (BIT_STRING, _)]
+            if values(fields).any(|(tag, _)| matches!(tag, UTC_TIME | GENERALIZED_TIME)) =>
+        {
+            Kind::RevocationList
+        }
         [(SEQUENCE, _), (SEQUENCE, _), (BIT_STRING, _)] => Kind::Certificate,
         [(SEQUENCE, _), (BIT_STRING, _)] => Kind::PublicKey,
         [(SEQUENCE, _), (OCTET_STRING, _)] => Kind::EncryptedKey,
@@ -127,6 +140,16 @@ pub(super) fn split_spki(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let algorithm = find(SEQUENCE, fields)?;
     let key = find(BIT_STRING, fields)?.get(1..)?;
     (spki(algorithm, key) == der).then_some((algorithm, key))
+}
+
+/// Splits a certificate or a revocation list into its signature and what that signs.
+pub(super) fn split_signed(der: &[u8]) -> Option<Signed<'_>> {
+    match values(find(SEQUENCE, der)?).collect::<Vec<_>>()[..] {
+        [(SEQUENCE, fields), (SEQUENCE, algorithm), (BIT_STRING, [0, signature @ ..])] => {
+            Some(Signed { message: sequence(&[fields]), algorithm, signature })
+        }
+        _ => None,
+    }
 }
 
 /// Returns the content of the first value with the given tag.

@@ -60,6 +60,9 @@ fn explain(error: &Error, role: &Role) -> String {
                 check_ca.after(": ")
             )
         }
+        Error::InvalidCertificate(CertificateError::Revoked) => {
+            format!("the {peer}'s certificate, or its intermediate CA, has been revoked; it needs a new one")
+        }
         Error::InvalidCertificate(reason) => {
             format!("the {peer}'s certificate is not valid: {}", advice::for_certificate(reason))
         }
@@ -87,11 +90,13 @@ fn alert_received(alert: AlertDescription, role: &Role) -> String {
         AlertDescription::CertificateExpired => {
             format!("the {peer} says that this {own}'s certificate has expired, or is not valid yet")
         }
+        AlertDescription::CertificateRevoked => {
+            format!("the {peer} says that this {own}'s certificate has been revoked; get a new one")
+        }
         AlertDescription::UnsupportedCertificate => {
             format!("the {peer} rejected this {own}'s certificate, probably because {}", advice::KEY_USAGE)
         }
         AlertDescription::BadCertificate
-        | AlertDescription::CertificateRevoked
         | AlertDescription::CertificateUnknown
         | AlertDescription::AccessDenied
         | AlertDescription::DecryptError => {

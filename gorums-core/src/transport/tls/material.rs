@@ -8,7 +8,6 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use tokio_rustls::rustls::{Error, InconsistentKeys};
 
-use crate::error::Advice;
 use crate::transport::tls::der::Kind;
 use crate::transport::tls::pem::{self, Block};
 use crate::transport::tls::{PublicKey, TlsError, advice, der, provider};
@@ -43,29 +42,15 @@ impl Source {
             },
         }
     }
-
-    pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let contents = self.contents()?;
-        if contents.has(Kind::RevocationList) {
-            let advice = Advice::ChangeCode(
-                "`ban` revoked nodes and reject revoked clients in `on_connect`, or enforce the list with \
-                 `from_rustls`",
-            );
-            tracing::warn!(
-                from = contents.from,
-                "ignoring a certificate revocation list{}",
-                advice.after("; ")
-            );
-        }
-
-        let found = contents.certificates().collect::<Result<Vec<_>, _>>()?;
-        if found.is_empty() { Err(TlsError::NoCertificate { from: self.to_string() }) } else { Ok(found) }
-    }
 }
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // A key that is passed in place of its path must not end up in an error.
+            Self::File(path) if path.to_string_lossy().contains("-----BEGIN") => {
+                f.write_str("the PEM text given as a path")
+            }
             Self::File(path) => write!(f, "{}", path.display()),
             Self::Bytes { what, .. } => write!(f, "the PEM given as {what}"),
         }
@@ -117,6 +102,16 @@ impl Contents {
             };
             Some(Err(TlsError::BadCertificate { from: self.from.clone(), reason: reason.to_owned() }))
         })
+    }
+
+    /// Like [`certificates`](Self::certificates), but fails if there are none.
+    pub(super) fn required_certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let found = self.certificates().collect::<Result<Vec<_>, _>>()?;
+        if found.is_empty() { Err(TlsError::NoCertificate { from: self.from.clone() }) } else { Ok(found) }
+    }
+
+    pub(super) fn revocation_lists(&self) -> impl Iterator<Item = &[u8]> {
+        self.blocks.iter().filter(|block| block.kind == Kind::RevocationList).map(|block| &block.der[..])
     }
 
     pub(super) fn private_key(&self) -> Result<Arc<dyn SigningKey>, TlsError> {
@@ -172,7 +167,15 @@ impl Identity {
 
     /// Loads the certificate chain, and the resolver that rustls uses to present it.
     pub(super) fn load(&self, usage: Usage) -> Result<(Chain, Arc<SingleCertAndKey>), TlsError> {
-        let certificates = self.certificates.certificates()?;
+        let contents = self.certificates.contents()?;
+        if contents.has(Kind::RevocationList) {
+            tracing::warn!(
+                from = contents.from,
+                "ignoring a certificate revocation list among this process's own certificates; put it in the CA file"
+            );
+        }
+
+        let certificates = contents.required_certificates()?;
         let certified = CertifiedKey::new(certificates.clone(), self.key.contents()?.private_key()?);
 
         let from = self.certificates.to_string();
@@ -199,7 +202,7 @@ pub(super) struct Chain {
 }
 
 /// Which end of a connection presents a certificate.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Usage {
     Client,
     Server,

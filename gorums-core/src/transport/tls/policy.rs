@@ -11,6 +11,8 @@ pub(super) struct NamePolicy {
     pub(super) identify: Option<Identify>,
     pub(super) require_node_id: bool,
     pub(super) skip_hostname_check: bool,
+    /// Whether the client is a member of a system, and does not trust claimed ids.
+    pub(super) is_member: bool,
 }
 
 impl NamePolicy {
@@ -30,7 +32,7 @@ impl NamePolicy {
 
         // Without the hostname check, only the id distinguishes the node from anyone else under the same CA.
         let needs_id = self.require_node_id || self.skip_hostname_check || peer.names_a_node();
-        if !needs_id || peer.node_ids().contains(&node) {
+        if !(needs_id || self.is_member) || peer.node_ids().contains(&node) {
             return Ok(());
         }
 
@@ -38,8 +40,13 @@ impl NamePolicy {
             Advice::ChangeCode("map SPIFFE IDs to node ids with `ClientTls::identify`")
                 .after("; ")
                 .to_string()
-        } else {
+        } else if needs_id {
             "; is this the address of another node?".to_owned()
+        } else {
+            let advice = Advice::ChangeCode(
+                "or map its names with `ClientTls::identify`, or set `trust_claimed_ids` on this member's server",
+            );
+            format!("; members must prove their ids, so reissue it with that URI{}", advice.after(", "))
         };
         Err(format!(
             "the server's certificate does not name node {node} as gorums://node/{node}; it only has: \
@@ -50,5 +57,5 @@ impl NamePolicy {
 
 impl_debug! {
     NamePolicy, |policy| identify = policy.identify.is_some(), require_node_id = policy.require_node_id,
-    skip_hostname_check = policy.skip_hostname_check
+    skip_hostname_check = policy.skip_hostname_check, is_member = policy.is_member
 }

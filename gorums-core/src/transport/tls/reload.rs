@@ -33,14 +33,18 @@ impl<M: Clone, T> Reloadable<M, T> {
         self.current.lock().0.clone()
     }
 
+    /// Returns the chain that this end presents.
+    pub(super) fn chain(&self) -> Option<Chain> {
+        self.changing.lock().clone()
+    }
+
     /// Reads the files again. Whether or not that succeeds, warns if the certificate that ends up in use is
     /// invalid.
     pub(super) fn reload(&self) -> Result<(), TlsError> {
         let result = self.change(|_| ());
 
-        // Clone the chain, so that the tracing subscriber does not run under the lock.
-        let in_use = self.changing.lock().clone();
-        if let Some(chain) = in_use {
+        // This clones the chain, so the tracing subscriber does not run under the lock.
+        if let Some(chain) = self.chain() {
             chain.warn_if_invalid();
         }
         result

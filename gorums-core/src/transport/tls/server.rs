@@ -106,7 +106,8 @@ impl ServerTls {
     }
 
     /// Enables mutual TLS: clients must present a certificate issued by a CA in the given PEM. A non-CA
-    /// certificate vouches only for itself.
+    /// certificate vouches only for itself. If the PEM also contains revocation lists, the certificates on
+    /// them are rejected.
     ///
     /// The server then accepts a client as a given member of the [system](crate::ServerBuilder::membership)
     /// only if its certificate identifies that node, through a `gorums://node/<id>` URI in its subject
@@ -186,10 +187,15 @@ impl ServerTls {
         if let Mode::Pinned { own, keys, .. } = &self.mode { Some((own, keys)) } else { None }
     }
 
-    /// Returns whether presenting a certificate is up to the client. In certificate mode it is not: a client
-    /// must present one if a client CA is set, and cannot otherwise.
-    pub(crate) fn has_optional_certificates(&self) -> bool {
-        !matches!(self.mode, Mode::Certificates(_))
+    /// Returns whether the server never asks its clients for a certificate.
+    pub(crate) fn lacks_client_ca(&self) -> bool {
+        self.setup().is_ok_and(|setup| setup.material().client_ca.is_none())
+    }
+
+    /// Returns the certificates that clients see, unless the server uses pinned keys or a rustls
+    /// configuration.
+    pub(super) fn certificates(&self) -> Option<PeerCertificates> {
+        Some(shown(&self.setup().ok()?.chain()?.certificates))
     }
 
     fn with_client_ca(self, ca: Source) -> Result<Self, TlsError> {
@@ -222,7 +228,7 @@ impl ServerTls {
 fn build(material: &Material) -> Result<(ServerConfig, Option<Chain>), TlsError> {
     let verifier = match &material.client_ca {
         None => WebPkiClientVerifier::no_client_auth(),
-        Some(ca) => Arc::new(Trust::new(ca, |roots| {
+        Some(ca) => Arc::new(Trust::new(ca, Usage::Client, |roots| {
             WebPkiClientVerifier::builder_with_provider(roots, provider()).build()
         })?),
     };

@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use tokio_rustls::rustls::server::VerifierBuilderError;
 use tokio_rustls::rustls::{CertificateError, Error, OtherError, RootCertStore};
 
-use crate::transport::tls::material::Source;
+use crate::transport::tls::material::{Source, Usage};
+use crate::transport::tls::revocation_lists::RevocationLists;
 use crate::transport::tls::{TlsError, advice, der};
 
 /// A pair of verifiers. Together, they accept a trusted non-CA certificate itself, but no certificate that it
@@ -20,15 +21,21 @@ pub(super) struct Trust<V: ?Sized> {
     pub(super) all: Arc<V>,
     /// The verifier for all other certificates. Its roots are the trusted CAs, if there are any.
     authorities: Option<Arc<V>>,
+    /// The roots of `authorities`.
+    anchors: Vec<TrustAnchor<'static>>,
+    revocation_lists: RevocationLists,
+    /// The role of the peers whose certificates are verified.
+    usage: Usage,
 }
 
 impl<V: ?Sized> Trust<V> {
     pub(super) fn new(
         source: &Source,
+        usage: Usage,
         build: impl Fn(Arc<RootCertStore>) -> Result<Arc<V>, VerifierBuilderError>,
     ) -> Result<Self, TlsError> {
         let bad = |reason| TlsError::BadCertificate { from: source.to_string(), reason };
-        let verifier = |certificates: &[CertificateDer<'static>]| {
+        let roots = |certificates: &[CertificateDer<'static>]| {
             let mut roots = RootCertStore::empty();
             for certificate in certificates {
                 roots.add(certificate.clone()).map_err(|error| match error {
@@ -36,18 +43,37 @@ impl<V: ?Sized> Trust<V> {
                     error => bad(error.to_string()),
                 })?;
             }
-            build(Arc::new(roots)).map_err(|error| bad(error.to_string()))
+            Ok::<_, TlsError>(roots)
         };
+        let verifier = |roots| build(Arc::new(roots)).map_err(|error| bad(error.to_string()));
 
-        let certificates = source.certificates()?;
-        let all = verifier(&certificates)?;
+        let contents = source.contents()?;
+        let mut certificates = contents.required_certificates()?;
+        let revocation_lists = RevocationLists::new(&contents, &certificates)?;
+        revocation_lists.remove_revoked(&mut certificates);
+
+        let all = verifier(roots(&certificates)?)?;
         let (authorities, leaves): (Vec<_>, _) = certificates.into_iter().partition(|der| der::is_ca(der));
-        let authorities = (!authorities.is_empty()).then(|| verifier(&authorities)).transpose()?;
-        Ok(Self { leaves, all, authorities })
+        let authorities = roots(&authorities)?;
+        let anchors = authorities.roots.clone();
+        let authorities = (!authorities.is_empty()).then(|| verifier(authorities)).transpose()?;
+        Ok(Self { leaves, all, authorities, anchors, revocation_lists, usage })
     }
 
-    /// Runs `check` with the appropriate verifier for `end_entity`.
+    /// Runs `check` with the appropriate verifier for `end_entity`, and then checks the revocation lists.
     pub(super) fn verify<T>(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        check: impl Fn(&V) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let verified = self.verify_chain(end_entity, check)?;
+        self.revocation_lists.check(end_entity, intermediates, &self.anchors, self.usage, now)?;
+        Ok(verified)
+    }
+
+    fn verify_chain<T>(
         &self,
         end_entity: &CertificateDer<'_>,
         check: impl Fn(&V) -> Result<T, Error>,

@@ -65,7 +65,7 @@ impl ServerCertVerifier for NodeVerifier {
         let reason = match self {
             Self::Certificate { node, trust, names } => {
                 let algorithms = provider().signature_verification_algorithms.all;
-                trust.verify(end_entity, |roots| {
+                trust.verify(end_entity, intermediates, now, |roots| {
                     let leaf = ParsedCertificate::try_from(end_entity)?;
                     verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, algorithms)?;
                     if names.skip_hostname_check { Ok(()) } else { verify_server_name(&leaf, server_name) }
@@ -102,7 +102,9 @@ impl ClientCertVerifier for Trust<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(end_entity, |verifier| verifier.verify_client_cert(end_entity, intermediates, now))
+        self.verify(end_entity, intermediates, now, |verifier| {
+            verifier.verify_client_cert(end_entity, intermediates, now)
+        })
     }
 
     verify_signatures!();

@@ -112,11 +112,24 @@ async fn identify_function_maps_certificates_to_node_ids() {
     fixture.assert_rejects(&|builder| claims(builder, 2, &misnamed), reason, reason).await;
 }
 
-/// As documented, a server that does not require client certificates trusts the id that a client claims.
 #[tokio::test(start_paused = true)]
-async fn claimed_ids_are_trusted_without_client_certificates() {
+async fn server_without_client_ca_rejects_claimed_member_id() {
     let ca = Ca::new("ca");
-    let fixture = fixture(ca.server(&["node1"]), ca.client()).await;
+    let server = ca.server(&["node1"]);
+    let fixture =
+        Fixture::new(move |builder| member(builder, &server), |builder| builder.tls(ca.client())).await;
+    let reason = "claims to be node 2, but did not present a certificate; give the server a client CA";
+
+    fixture.assert_rejects(&|builder| claims(builder, 2, &ca.client()), reason, reason).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn trust_claimed_ids_admits_member_without_certificate() {
+    let ca = Ca::new("ca");
+    let server = ca.server(&["node1"]);
+    let trusting = move |builder| member(builder, &server).trust_claimed_ids();
+    let fixture = Fixture::new(trusting, |builder| claims(builder, 3, &ca.client())).await;
+
     assert!(peers(&fixture, 2).await.contains(3));
     fixture.cluster.finish().await;
 }

@@ -101,3 +101,13 @@ fn errors_and_debug_output_do_not_leak_keys() {
     let client = ca.client_as(&issued);
     assert!(!format!("{server:?} {client:?}").contains(&secret[8..24]));
 }
+
+#[test]
+fn key_given_as_a_path_is_not_quoted() {
+    let issued = Ca::new("ca").issue(&["one"]);
+    let error = ServerTls::from_files(&issued.key, &issued.key).unwrap_err();
+
+    let output = format!("{error:#} {error:?}");
+    assert!(output.contains("the PEM text given as a path"), "{output}");
+    assert!(!output.contains(issued.key.lines().nth(1).unwrap()), "{output}");
+}

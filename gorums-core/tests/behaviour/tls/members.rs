@@ -1,11 +1,13 @@
 //! Tests `MembersOnly` services, which only members of the system may call.
 
+use gorums_core::testing::Network;
 use gorums_core::{
     ClientTls, Code, Configuration, MembersOnly, NodeError, Server, ServerBuilder, ServerTls, System,
+    SystemError,
 };
 use test_support::Ca;
 
-use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, number, text, within};
+use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, Test, number, spawn_at, text, within};
 use crate::tls::fixture::Fixture;
 use crate::tls::identity::claims;
 
@@ -114,4 +116,58 @@ async fn members_can_call_each_other_but_strangers_cannot() {
     for system in systems {
         within("stop", system.stop()).await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dialled_server_acts_as_member_only_if_its_id_is_proved_or_trusted() {
+    let ca = Ca::new("ca");
+    for (names, trusts, is_member) in [
+        (&["node2"][..], false, false),
+        (&["node2"], true, true),
+        (&["node2", "gorums://node/2"], false, true),
+    ] {
+        let network = Network::new();
+        let dialled = Server::builder().tls(ca.mutual(names)).membership(2, [1, 2]).unwrap();
+        let dialled = spawn_at(dialled, &network, "node2:1");
+
+        let server = Server::builder().tls(ca.mutual(&["node1", "gorums://node/1"]));
+        let server = if trusts { server.trust_claimed_ids() } else { server };
+        let dialler = Configuration::builder().connector(network.clone());
+        let dialler = dialler.tls(ca.client_named(&["gorums://node/1"]));
+        let member =
+            System::builder().own(1).nodes(["node1:1", "node2:1"]).server(server).configuration(dialler);
+        let member = member.with_incoming(network.listen("node1:1")).unwrap();
+        let member = member.add_service(MembersOnly(Test::new(1))).serve();
+
+        let connected = member.configuration().wait_connected().await;
+        if is_member {
+            connected.unwrap();
+            dialled.peers().node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
+        } else {
+            let error = member.configuration().node(2).unwrap().rpc(&ECHO, text("x")).await.unwrap_err();
+            assert!(format!("{error:#}").contains("members must prove their ids"), "{error:#}");
+            assert!(!dialled.peers().contains(1));
+        }
+    }
+}
+
+#[tokio::test]
+async fn system_whose_members_cannot_prove_their_ids_does_not_start() {
+    let ca = Ca::new("ca");
+    let start = async |server: ServerBuilder, client: ClientTls| {
+        let builder = System::builder().own(1).nodes(["node1:1", "node2:1"]).listen("127.0.0.1:0");
+        builder.server(server).configuration(Configuration::builder().tls(client)).bind().await.map(drop)
+    };
+    let no_client_ca = || Server::builder().tls(ca.server(&["node1", "gorums://node/1"]));
+    let no_id = || Server::builder().tls(ca.mutual(&["node1"]));
+
+    let error = start(no_client_ca(), ca.client()).await.unwrap_err();
+    assert!(matches!(error, SystemError::NoClientCa), "{error}");
+    let error = start(no_id(), ca.client()).await.unwrap_err();
+    assert!(matches!(error, SystemError::NoIdInCertificate { id: 1 }), "{error}");
+
+    // Follow the advice in those errors.
+    start(no_client_ca().trust_claimed_ids(), ca.client()).await.unwrap();
+    start(no_id().trust_claimed_ids(), ca.client()).await.unwrap();
+    start(no_id(), ca.client().identify(|_| None)).await.unwrap();
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::IpAddr;
 
-use gorums_core::{ClientTls, NodeId, ServerTls};
+use gorums_core::{NodeId, ServerTls};
 use test_support::{Ca, Issued, Log};
 use tracing::Level;
 
@@ -46,26 +46,21 @@ fn reload_warns_while_the_certificate_in_use_has_expired() {
 }
 
 #[test]
-fn warns_about_revocation_list_in_ca_file() {
+fn warns_about_revocation_list_outside_ca_file() {
     let (log, _guard) = Log::capture(Level::WARN);
     let ca = Ca::new("ca");
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("ca.pem");
-    let load =
-        || (ca.server(&["node1"]).client_ca_file(&file).unwrap(), ClientTls::from_ca_file(&file).unwrap());
+    let issued = ca.issue(&["node1"]);
+    let list = ca.revocation_list(&[]);
 
-    fs::write(&file, &ca.pem).unwrap();
-    let (server, client) = load();
+    issued.server().client_ca_pem(list.clone() + &ca.pem).unwrap();
     assert_logged(&log, 0, &[]);
 
-    fs::write(&file, ca.revocation_list() + &ca.pem).unwrap();
-    server.reload().and(client.reload()).unwrap();
-    drop(load());
-    assert_logged(&log, 4, &["ca.pem", "revocation list", "`ban`"]);
+    ServerTls::from_pem(issued.certificate + &list, issued.key).unwrap();
+    assert_logged(&log, 1, &["revocation list", "CA file"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn warns_about_banning_or_disconnecting_client_by_its_id() {
+async fn warns_about_banning_or_disconnecting_departed_client_by_its_id() {
     let fixture = Fixture::new(|server| server, |client| client.serve_callbacks(Test::new(9))).await;
     let server = fixture.cluster.server(1).unwrap();
     let client = server.wait_for_clients(|clients| clients.len() == 1).await.unwrap().nodes()[0].id();
@@ -75,7 +70,12 @@ async fn warns_about_banning_or_disconnecting_client_by_its_id() {
         server.ban(NodeId::new(node).unwrap(), SECOND);
     }
     server.disconnect(IpAddr::from([127, 0, 0, 9]));
+    server.disconnect(client);
     assert_logged(&fixture.log, 0, &[]);
+
+    tokio::time::sleep(SECOND).await;
+    assert!(!server.clients().contains(client));
+    fixture.log.take_lines("");
 
     server.disconnect(client);
     server.ban(client, SECOND);

@@ -359,11 +359,27 @@ fn restoring_the_files_in_use_clears_the_rejection() {
 }
 
 #[test]
+fn revocation_list_is_loaded_unless_it_revokes_the_new_certificate() {
+    let (_log, _guard) = Log::capture(Level::WARN);
+    let numbered = |ca: &Ca, serial: u64| {
+        ca.issue_with(&["127.0.0.1", &node_uri(1)], |params| params.serial_number = Some(serial.into()))
+    };
+    let mut fixture = Fixture::start(Some(ADDRESS), |ca| numbered(ca, 1));
+    let trusted = fixture.ca.pem.clone() + &fixture.ca.revocation_list(&[1, 2]);
+
+    let rejection = fixture.offer(&numbered(&fixture.ca, 2), &trusted).unwrap_err();
+    assert!(rejection.contains("has been revoked"), "{rejection}");
+    assert_eq!(fixture.offer(&numbered(&fixture.ca, 3), &trusted), Ok(()));
+}
+
+#[test]
 fn retries_do_not_repeat_library_warnings() {
     let (log, _guard) = Log::capture(Level::WARN);
     let mut fixture = Fixture::new();
 
-    fs::write(&fixture.watcher.files.ca, fixture.ca.pem.clone() + &fixture.ca.revocation_list()).unwrap();
+    let certificate = &fixture.watcher.files.certificate;
+    fs::write(certificate, fs::read_to_string(certificate).unwrap() + &fixture.ca.revocation_list(&[]))
+        .unwrap();
     fs::remove_file(&fixture.watcher.files.key).unwrap();
     fixture.settle();
 

@@ -1,0 +1,161 @@
+//! The certificate revocation lists in a CA file.
+//!
+//! webpki parses the lists and builds the chains, but this module decides which lists apply. webpki would
+//! read only an issuer's first list, and it recognizes issuers by name alone, so it would reject everything
+//! from a new CA that has the same name as its predecessor.
+
+use std::cell::Cell;
+
+use tokio_rustls::rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use tokio_rustls::rustls::{CertificateError, Error};
+use webpki::{Cert, CertRevocationList, EndEntityCert, KeyUsage, OwnedCertRevocationList, VerifiedPath};
+
+use crate::transport::tls::material::{Contents, Usage};
+use crate::transport::tls::{TlsError, der, provider};
+
+/// A set of lists. Their dates are ignored, because an outdated list is still right about the certificates
+/// on it, and rejecting all others would stop the cluster.
+#[derive(Debug)]
+pub(super) struct RevocationLists(Vec<List>);
+
+#[derive(Debug)]
+struct List {
+    der: Vec<u8>,
+    parsed: CertRevocationList<'static>,
+}
+
+impl RevocationLists {
+    /// Reads the lists in a CA file that has the `trusted` certificates. Fails if a list cannot be enforced.
+    pub(super) fn new(contents: &Contents, trusted: &[CertificateDer<'_>]) -> Result<Self, TlsError> {
+        let trusted = anchors(trusted);
+        let lists = contents.revocation_lists().map(|der| List::new(der, &trusted));
+        let bad = |reason| TlsError::BadRevocationList { from: contents.from.clone(), reason };
+        lists.collect::<Result<_, _>>().map(Self).map_err(bad)
+    }
+
+    /// Removes the certificates that another one in `trusted` has revoked. A chain ends at the first trusted
+    /// certificate, so [`check`](Self::check) would not notice that this one is revoked.
+    pub(super) fn remove_revoked(&self, trusted: &mut Vec<CertificateDer<'static>>) {
+        let keys: Vec<_> = anchors(trusted).iter().map(public_key).collect();
+        trusted.retain(|der| {
+            let Ok(certificate) = EndEntityCert::try_from(der) else { return true };
+            let own_key = certificate.subject_public_key_info();
+            !keys.iter().any(|key| key[..] != own_key[..] && self.revokes(&certificate, key))
+        });
+    }
+
+    /// Fails if every chain from `end_entity` to the `authorities` contains a revoked certificate. Other
+    /// flaws are left to rustls, which must have accepted the certificate first.
+    pub(super) fn check(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        authorities: &[TrustAnchor<'_>],
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+
+        let found_revoked = Cell::new(false);
+        let check_path = |path: &VerifiedPath<'_>| {
+            if self.revokes_any(path) {
+                found_revoked.set(true);
+                // An error makes webpki look for another chain.
+                return Err(webpki::Error::CertRevoked);
+            }
+            Ok(())
+        };
+
+        let leaf = EndEntityCert::try_from(end_entity).map_err(|_| CertificateError::BadEncoding)?;
+        let algorithms = provider().signature_verification_algorithms.all;
+        let usage = if usage == Usage::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
+        let path = leaf.verify_for_usage(
+            algorithms,
+            authorities,
+            intermediates,
+            now,
+            usage,
+            None,
+            Some(&check_path),
+        );
+
+        if path.is_err() && found_revoked.get() { Err(CertificateError::Revoked.into()) } else { Ok(()) }
+    }
+
+    fn revokes_any(&self, path: &VerifiedPath<'_>) -> bool {
+        let mut certificate: &Cert<'_> = path.end_entity();
+        for issuer in path.intermediate_certificates() {
+            if self.revokes(certificate, &issuer.subject_public_key_info()) {
+                return true;
+            }
+            certificate = issuer;
+        }
+        self.revokes(certificate, &public_key(path.anchor()))
+    }
+
+    /// Returns whether `certificate` is on a list that its issuer has signed with `issuer_key`.
+    fn revokes(&self, certificate: &Cert<'_>, issuer_key: &[u8]) -> bool {
+        self.0.iter().any(|list| {
+            list.parsed.issuer() == certificate.issuer()
+                && matches!(list.parsed.find_serial(certificate.serial()), Ok(Some(_)))
+                && is_signed_with(&list.der, issuer_key)
+                // Two CAs with the same name may use the same serial number.
+                && is_signed_with(&certificate.der(), issuer_key)
+        })
+    }
+}
+
+impl List {
+    /// Parses a list, or explains why it cannot be enforced.
+    fn new(der: &[u8], trusted: &[TrustAnchor<'_>]) -> Result<Self, String> {
+        let parsed = OwnedCertRevocationList::from_der(der).map_err(|error| {
+            format!(
+                "it is damaged, or is not a complete version 2 list ({error}); `openssl ca -gencrl` writes \
+                 version 2 only if its configuration sets `crlnumber`"
+            )
+        })?;
+        let parsed = CertRevocationList::from(parsed);
+
+        let algorithms = provider().signature_verification_algorithms.all;
+        let used = der::split_signed(der).map(|signed| signed.algorithm);
+        if !algorithms.iter().any(|algorithm| Some(&*algorithm.signature_alg_id()) == used) {
+            return Err("its signature algorithm is not supported; sign it with SHA-256".to_owned());
+        }
+
+        // A list from an intermediate CA can only be verified once a peer presents that CA's certificate.
+        let issuers: Vec<_> = trusted.iter().filter(|ca| *ca.subject == *parsed.issuer()).collect();
+        if !issuers.is_empty() && !issuers.iter().any(|ca| is_signed_with(der, &public_key(ca))) {
+            return Err(
+                "the CA that it names has not signed it; copy the list again, or remove it if it is \
+                        from an earlier CA with the same name"
+                    .to_owned(),
+            );
+        }
+
+        Ok(Self { der: der.to_vec(), parsed })
+    }
+}
+
+fn anchors<'a>(certificates: &'a [CertificateDer<'a>]) -> Vec<TrustAnchor<'a>> {
+    certificates.iter().filter_map(|der| webpki::anchor_from_trusted_cert(der).ok()).collect()
+}
+
+/// Returns a CA's `SubjectPublicKeyInfo`.
+fn public_key(ca: &TrustAnchor<'_>) -> Vec<u8> {
+    der::sequence(&[&ca.subject_public_key_info])
+}
+
+/// Returns whether a certificate or list was signed with `key`, which is a `SubjectPublicKeyInfo`.
+fn is_signed_with(object: &[u8], key: &[u8]) -> bool {
+    let Some((signed, (key_algorithm, key))) = der::split_signed(object).zip(der::split_spki(key)) else {
+        return false;
+    };
+
+    provider().signature_verification_algorithms.all.iter().any(|algorithm| {
+        *algorithm.signature_alg_id() == *signed.algorithm
+            && *algorithm.public_key_alg_id() == *key_algorithm
+            && algorithm.verify_signature(key, &signed.message, signed.signature).is_ok()
+    })
+}

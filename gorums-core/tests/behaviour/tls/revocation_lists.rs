@@ -1,0 +1,139 @@
+//! Clients and servers reject the certificates on the revocation lists in their CA files.
+
+use std::fs;
+
+use gorums_core::testing::Network;
+use gorums_core::{ClientTls, Configuration, Server, ServerTls, TlsError};
+use test_support::{Ca, Issued};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+
+use crate::common::{ECHO, OnNode, Test, spawn_at, text};
+
+fn issue(ca: &Ca, serial: u64) -> Issued {
+    ca.issue_with(&["node1"], |params| params.serial_number = Some(serial.into()))
+}
+
+async fn call(server: ServerTls, client: ClientTls) -> Result<(), String> {
+    let network = Network::new();
+    spawn_at(Server::builder().tls(server).add_service(Test::new(1)), &network, "node1:1");
+    let nodes = Configuration::builder().nodes(["node1:1"]).connector(network).tls(client);
+    let reply = nodes.connect_lazy().unwrap().nodes()[0].rpc(&ECHO, text("x")).await;
+    reply.map(drop).map_err(|error| format!("{error:#}"))
+}
+
+/// Presents `peer` to a server and to a client whose CA file is `file`, and returns the results.
+async fn present(peer: &Issued, file: impl AsRef<[u8]>) -> [Result<(), String>; 2] {
+    let other = Ca::new("other");
+    let server = other.server(&["node1"]).client_ca_pem(&file).unwrap();
+    let client = ClientTls::from_ca_pem(&file).unwrap();
+    [call(server, other.client_as(peer)).await, call(peer.server(), client).await]
+}
+
+async fn assert_accepted(peer: &Issued, file: impl AsRef<[u8]>) {
+    assert_eq!(present(peer, file).await, [Ok(()), Ok(())]);
+}
+
+async fn assert_revoked(peer: &Issued, file: impl AsRef<[u8]>) {
+    for result in present(peer, file).await {
+        let error = result.unwrap_err();
+        assert!(error.contains("has been revoked"), "{error}");
+    }
+}
+
+fn list_as_der(pem: &str) -> Vec<u8> {
+    CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).unwrap().to_vec()
+}
+
+fn certificate_as_der(pem: &str) -> Vec<u8> {
+    CertificateDer::from_pem_slice(pem.as_bytes()).unwrap().to_vec()
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_list_is_enforced_in_pem_and_der() {
+    let ca = Ca::new("ca");
+    let [first, second] = [ca.revocation_list(&[1]), ca.revocation_list(&[2])];
+    let pem = [&*first, &ca.pem, &second].concat().into_bytes();
+    let der = [list_as_der(&first), certificate_as_der(&ca.pem), list_as_der(&second)].concat();
+
+    for file in [pem, der] {
+        assert_revoked(&issue(&ca, 1), &file).await;
+        assert_revoked(&issue(&ca, 2), &file).await;
+        assert_accepted(&issue(&ca, 3), &file).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_list_still_rejects_only_its_own_certificates() {
+    let ca = Ca::new("ca");
+    let file = ca.pem.clone() + &ca.revocation_list_until(&[1], 2025);
+
+    assert_revoked(&issue(&ca, 1), &file).await;
+    assert_accepted(&issue(&ca, 2), &file).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn issuer_without_a_list_is_unaffected_even_with_the_same_name() {
+    let old = Ca::new("ca");
+    for new in [Ca::new("new"), Ca::new("ca"), Ca::ed25519("ca")] {
+        let file = [&*old.pem, &old.revocation_list(&[1]), &new.pem].concat();
+
+        assert_revoked(&issue(&old, 1), &file).await;
+        assert_accepted(&issue(&new, 1), &file).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_cover_the_whole_chain() {
+    let root = Ca::new("root");
+    let intermediate = root.intermediate(2999);
+    let peer = issue(&intermediate, 1).followed_by(&intermediate);
+
+    // The serial number is revoked only for the CA that has signed the list.
+    assert_accepted(&peer, root.pem.clone() + &root.revocation_list(&[1])).await;
+    assert_revoked(&peer, root.pem.clone() + &intermediate.revocation_list(&[1])).await;
+
+    let file = root.pem.clone() + &root.revocation_list(&[Ca::INTERMEDIATE_SERIAL]);
+    assert_revoked(&peer, &file).await;
+
+    // A revoked CA is not trusted, even if the file contains it.
+    let file = file + &intermediate.pem;
+    assert_revoked(&peer, &file).await;
+    assert!(present(&issue(&intermediate, 1), &file).await.iter().all(Result::is_err));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reload_applies_a_new_list_and_keeps_it_if_the_next_is_damaged() {
+    let ca = Ca::new("ca");
+    let peer = issue(&ca, 1);
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("ca.pem");
+    fs::write(&file, &ca.pem).unwrap();
+
+    let server = ca.server(&["node1"]).client_ca_file(&file).unwrap();
+    let client = ClientTls::from_ca_file(&file).unwrap();
+    let damaged = "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n";
+
+    for (list, loads, is_accepted) in
+        [("", true, true), (&ca.revocation_list(&[1]), true, false), (damaged, false, false)]
+    {
+        fs::write(&file, ca.pem.clone() + list).unwrap();
+        assert_eq!([server.reload().is_ok(), client.reload().is_ok()], [loads; 2]);
+
+        assert_eq!(call(server.clone(), ca.client_as(&peer)).await.is_ok(), is_accepted);
+        assert_eq!(call(peer.server(), client.clone()).await.is_ok(), is_accepted);
+    }
+}
+
+#[test]
+fn list_that_its_ca_has_not_signed_is_an_error() {
+    let ca = Ca::new("ca");
+    let mut damaged = list_as_der(&ca.revocation_list(&[1]));
+    *damaged.last_mut().unwrap() ^= 1;
+
+    for list in [damaged, list_as_der(&Ca::new("ca").revocation_list(&[1]))] {
+        let error = ClientTls::from_ca_pem([certificate_as_der(&ca.pem), list].concat()).unwrap_err();
+        assert!(matches!(error, TlsError::BadRevocationList { .. }), "{error}");
+        assert!(error.to_string().contains("has not signed it"), "{error}");
+    }
+}
