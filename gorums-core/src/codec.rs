@@ -15,6 +15,8 @@ pub(crate) mod payload;
 mod postcard;
 #[cfg(any(feature = "cbor", feature = "postcard"))]
 mod untyped;
+#[cfg(feature = "postcard")]
+mod variants;
 #[cfg(feature = "zstd")]
 pub(crate) mod zstd;
 

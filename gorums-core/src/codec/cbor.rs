@@ -74,7 +74,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Cbor {
 }
 
 fn write<W: Write>(message: &impl Serialize, mut writer: W) -> Result<W, CodecError> {
-    checked::encode::<Cbor, _, _, _>(message, |message| ciborium::into_writer(message, &mut writer))?;
+    checked::encode::<Cbor, _, _, _>(message, &drop, |message| ciborium::into_writer(message, &mut writer))?;
     Ok(writer)
 }
 
@@ -97,7 +97,7 @@ fn read<T: DeserializeOwned, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bool
 
 /// Counts the byte strings in a message, or returns `None` if it cannot be encoded.
 fn count_byte_strings(message: &impl Serialize) -> Option<usize> {
-    let count = checked::encode::<Cbor, _, _, _>(message, |message| {
+    let count = checked::encode::<Cbor, _, _, _>(message, &drop, |message| {
         ciborium::into_writer(message, &mut ByteCounter(0)).map(|()| message.byte_strings())
     });
     count.ok()
@@ -115,7 +115,7 @@ impl<'de, T: Deserialize<'de>, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bo
         let untyped =
             Untyped { null_as_none: NULL_AS_NONE, bytes_as_list: BYTES_AS_LIST, ..Untyped::default() };
         // Every CBOR element takes at least one byte, so the element count needs no separate limit.
-        Ok(Self(limited::decode::<Cbor, _>(deserializer, usize::MAX, &untyped), untyped))
+        Ok(Self(limited::decode::<Cbor, _>(deserializer, usize::MAX, &untyped, None), untyped))
     }
 }
 

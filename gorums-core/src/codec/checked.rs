@@ -1,5 +1,6 @@
 //! Wraps a serializer to reject values that the receiver would decode incorrectly.
 
+use std::any::type_name;
 use std::cell::Cell;
 use std::fmt::Display;
 use std::marker::PhantomData;
@@ -16,14 +17,34 @@ pub(super) trait Layout {
     const SELF_DESCRIBING: bool;
 }
 
-/// Serializes the message with `write`, and checks it in the same pass.
+/// An enum variant, as a serializer sees it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Variant {
+    /// The path of the Rust type that wrote the variant. It distinguishes enums with the same name.
+    pub(super) type_name: Name,
+    pub(super) enum_name: Name,
+    pub(super) name: Name,
+    pub(super) index: u32,
+}
+
+/// A callback for each enum value in a message.
+pub(super) type OnVariant<'a> = &'a dyn Fn(Variant);
+
+/// Serializes the message with `write`, and checks it in the same pass. `on_variant` is called only if the
+/// layout identifies variants by position.
 pub(super) fn encode<L, T, R, E: Display>(
     message: &T,
+    on_variant: OnVariant<'_>,
     write: impl FnOnce(&Checked<'_, L, &T>) -> Result<R, E>,
 ) -> Result<R, String> {
-    let findings = Findings::default();
-    let written =
-        write(&Checked { inner: message, findings: &findings, in_some: false, layout: PhantomData });
+    let findings = Findings { refusal: Cell::new(None), byte_strings: Cell::new(0), on_variant };
+    let written = write(&Checked {
+        inner: message,
+        findings: &findings,
+        type_name: "",
+        in_some: false,
+        layout: PhantomData,
+    });
     match written {
         Ok(written) => Ok(written),
         Err(error) => Err(findings.reason(&error)),
@@ -33,21 +54,23 @@ pub(super) fn encode<L, T, R, E: Display>(
 /// A value or a serializer whose contents are checked.
 pub(super) struct Checked<'a, L, T> {
     inner: T,
-    findings: &'a Findings,
+    findings: &'a Findings<'a>,
+    /// The type of the value that a serializer was passed to.
+    type_name: Name,
     /// Whether the value is directly inside a `Some`.
     in_some: bool,
     layout: PhantomData<L>,
 }
 
 /// What the check has found so far.
-#[derive(Default)]
-struct Findings {
+struct Findings<'a> {
     /// The reason for a rejection, stored here because postcard's errors carry no message.
     refusal: Cell<Option<Refusal>>,
     byte_strings: Cell<usize>,
+    on_variant: OnVariant<'a>,
 }
 
-impl Findings {
+impl Findings<'_> {
     /// Returns the reason why encoding failed. This is a separate method because a closure inside [`encode`]
     /// would be compiled once for every message and writer type.
     fn reason(&self, error: &impl Display) -> String {
@@ -70,7 +93,13 @@ enum Refusal {
 /// of wrapped types.
 macro_rules! wrap {
     ($base:ident, $inner:ident, $in_some:expr) => {
-        Checked { inner: $inner, findings: $base.findings, in_some: $in_some, layout: $base.layout }
+        Checked {
+            inner: $inner,
+            findings: $base.findings,
+            type_name: "",
+            in_some: $in_some,
+            layout: $base.layout,
+        }
     };
 }
 
@@ -79,6 +108,12 @@ impl<L: Layout, T> Checked<'_, L, T> {
     /// self-describing.
     pub(super) fn byte_strings(&self) -> usize {
         self.findings.byte_strings.get()
+    }
+
+    fn report_variant(&self, enum_name: Name, index: u32, name: Name) {
+        if !L::SELF_DESCRIBING {
+            (self.findings.on_variant)(Variant { type_name: self.type_name, enum_name, name, index });
+        }
     }
 
     fn refuse_if<E: Error>(&self, condition: bool, refusal: Refusal) -> Result<(), E> {
@@ -93,7 +128,7 @@ impl<L: Layout, T> Checked<'_, L, T> {
 impl<L: Layout, T: Serialize + ?Sized> Serialize for Checked<'_, L, &T> {
     #[inline]
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.inner.serialize(wrap!(self, serializer, self.in_some))
+        self.inner.serialize(Checked { type_name: type_name::<T>(), ..wrap!(self, serializer, self.in_some) })
     }
 }
 
@@ -117,12 +152,13 @@ macro_rules! nulls {
 }
 
 macro_rules! compounds {
-    ($($method:ident($($argument:ident: $type:ty),*) -> $compound:ident;)*) => {$(
+    ($($method:ident($($argument:ident: $type:ty),*) -> $compound:ident $(, $report:ident $variant:tt)?;)*) => {$(
         type $compound = Checked<'a, L, S::$compound>;
 
         fn $method(self, $($argument: $type),*) -> Result<Self::$compound, S::Error> {
+            $(self.$report $variant;)?
             let inner = self.inner.$method($($argument),*)?;
-            Ok(Checked { inner, findings: self.findings, in_some: false, layout: PhantomData })
+            Ok(wrap!(self, inner, false))
         }
     )*};
 }
@@ -146,8 +182,10 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
         serialize_tuple(len: usize) -> SerializeTuple;
         serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
         serialize_struct(name: Name, len: usize) -> SerializeStruct;
-        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeTupleVariant;
-        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant;
+        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeTupleVariant,
+            report_variant(name, index, variant);
+        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant,
+            report_variant(name, index, variant);
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<S::Ok, S::Error> {
@@ -172,6 +210,7 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
     }
 
     fn serialize_unit_variant(self, name: Name, index: u32, variant: Name) -> Result<S::Ok, S::Error> {
+        self.report_variant(name, index, variant);
         self.inner.serialize_unit_variant(name, index, variant)
     }
 
@@ -182,6 +221,7 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
         variant: Name,
         value: &T,
     ) -> Result<S::Ok, S::Error> {
+        self.report_variant(name, index, variant);
         let value = wrap!(self, value, false);
         self.inner.serialize_newtype_variant(name, index, variant, &value)
     }

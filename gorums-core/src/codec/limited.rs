@@ -27,15 +27,25 @@ const EMPTY_ELEMENTS: usize = 1024;
 /// The largest size hint to pass on, which limits how many elements a type preallocates.
 const MOST_EXPECTED: usize = 1024;
 
+/// A callback for each enum value that is about to be decoded. It gets the enum's name, and the names and
+/// aliases of the variants that can be decoded.
+pub(super) type OnEnum<'a> = &'a dyn Fn(&'static str, &'static [&'static str]);
+
 /// Decodes a value, applying the limits for a message of `len` bytes.
 pub(super) fn decode<'de, L: Layout, T: Deserialize<'de>>(
     deserializer: impl Deserializer<'de>,
     len: usize,
     untyped: &Untyped,
+    on_enum: Option<OnEnum<'_>>,
 ) -> Result<T, String> {
     let elements = Cell::new(len.saturating_add(EMPTY_ELEMENTS));
-    let limits =
-        Limits { elements, reason: RefCell::default(), self_describing: L::SELF_DESCRIBING, untyped };
+    let limits = Limits {
+        elements,
+        reason: RefCell::default(),
+        self_describing: L::SELF_DESCRIBING,
+        untyped,
+        on_enum,
+    };
     let limited =
         Limited { inner: deserializer, limits: &limits, depth: DEPTH, counts: false, is_untyped: false };
     T::deserialize(limited).map_err(|reason| reason.0)
@@ -47,6 +57,7 @@ struct Limits<'u> {
     reason: RefCell<Option<String>>,
     self_describing: bool,
     untyped: &'u Untyped,
+    on_enum: Option<OnEnum<'u>>,
 }
 
 /// Why decoding failed.
@@ -165,10 +176,23 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
         deserialize_newtype_struct(name: &'static str), deserialize_tuple(len: usize),
         deserialize_tuple_struct(name: &'static str, len: usize),
         deserialize_struct(name: &'static str, fields: &'static [&'static str]),
-        deserialize_enum(name: &'static str, variants: &'static [&'static str]),
     }
 
     forward! { counts = true; deserialize_seq(), deserialize_map() }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Reason> {
+        if let Some(on_enum) = self.limits.on_enum {
+            on_enum(name, variants);
+        }
+
+        let visitor = wrap!(self, visitor);
+        self.limits.take_err(self.inner.deserialize_enum(name, variants, visitor))
+    }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Reason> {
         let visitor = Limited { is_untyped: true, ..wrap!(self, visitor) };

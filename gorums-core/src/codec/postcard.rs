@@ -8,15 +8,19 @@ use postcard::ser_flavors::Size;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::checked::{self, Layout};
+use crate::codec::checked::{self, Layout, OnVariant};
 use crate::codec::custom::{Codec, CodecError, custom};
+use crate::codec::limited::{self, OnEnum};
 use crate::codec::untyped::Untyped;
-use crate::codec::{Encoding, Format, MessageError, limited};
+use crate::codec::variants::{RoundTrip, VariantCheck};
+use crate::codec::{Encoding, Format, MessageError};
 
 /// A compact [`Codec`] for serde types, based on [postcard](https://postcard.jamesmunns.com/wire-format).
 ///
 /// It sends no names or type information, so both ends must use the same type; a different version may be
-/// silently misread. Encoding fails if `skip_serializing_if` omits a named field.
+/// silently misread. Encoding fails if `skip_serializing_if` omits a named field, or if a skipped enum variant
+/// would make the receiver misread another. To check that, each thread decodes the first message in which it
+/// sends a variant.
 ///
 /// Decoding fails if bytes are left over, or if values are nested more than 128 levels deep. A linked list of
 /// `Option<Box<_>>` takes two levels per element, so use a `Vec` instead.
@@ -29,23 +33,54 @@ impl Layout for Postcard {
 
 impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
     fn encode(message: &T) -> Result<Vec<u8>, CodecError> {
-        Ok(checked::encode::<Self, _, _, _>(message, |message| postcard::to_allocvec(message))?)
+        let check = VariantCheck::default();
+        let bytes = write(message, &|variant| check.add(variant))?;
+        check.finish(&Trial(message))?;
+        Ok(bytes)
     }
 
     /// Fails if bytes are left over, which indicates a different type or version.
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
-        let mut deserializer = postcard::Deserializer::from_bytes(bytes);
-        let message = limited::decode::<Self, _>(&mut deserializer, bytes.len(), &Untyped::default())?;
-        match deserializer.finalize().map_err(|error| error.to_string())? {
-            [] => Ok(message),
-            rest => Err(format!("{} of {} bytes are left over", rest.len(), bytes.len()).into()),
-        }
+        read(bytes, None)
     }
 
     fn encoded_len(message: &T) -> Result<usize, CodecError> {
-        Ok(checked::encode::<Self, _, _, _>(message, |message| {
+        let check = VariantCheck::default();
+        let len = checked::encode::<Self, _, _, _>(message, &|variant| check.add(variant), |message| {
             postcard::serialize_with_flavor(message, Size::default())
-        })?)
+        })?;
+        check.finish(&Trial(message))?;
+        Ok(len)
+    }
+}
+
+fn write<T: Serialize>(message: &T, on_variant: OnVariant<'_>) -> Result<Vec<u8>, String> {
+    checked::encode::<Postcard, _, _, _>(message, on_variant, |message| postcard::to_allocvec(message))
+}
+
+fn read<T: DeserializeOwned>(bytes: &[u8], on_enum: Option<OnEnum<'_>>) -> Result<T, CodecError> {
+    let mut deserializer = postcard::Deserializer::from_bytes(bytes);
+    let message =
+        limited::decode::<Postcard, _>(&mut deserializer, bytes.len(), &Untyped::default(), on_enum)?;
+    match deserializer.finalize().map_err(|error| error.to_string())? {
+        [] => Ok(message),
+        rest => Err(format!("{} of {} bytes are left over", rest.len(), bytes.len()).into()),
+    }
+}
+
+/// A message whose variants are being checked.
+struct Trial<'a, T>(&'a T);
+
+impl<T: Serialize + DeserializeOwned> RoundTrip for Trial<'_, T> {
+    fn send(&self, on_variant: OnVariant<'_>) -> Result<Vec<u8>, String> {
+        write(self.0, on_variant)
+    }
+
+    fn receive(&self, bytes: &[u8], on_enum: OnEnum<'_>, on_variant: OnVariant<'_>) -> bool {
+        match read::<T>(bytes, Some(on_enum)) {
+            Ok(copy) => write(&copy, on_variant).is_ok(),
+            Err(_) => false,
+        }
     }
 }
 

@@ -9,6 +9,7 @@ mod forwarding;
 mod peer_text;
 mod round_trip;
 mod serde_types;
+mod skipped_variants;
 mod tonic_calls;
 #[cfg(feature = "zstd")]
 mod zstd;

@@ -8,7 +8,7 @@ use super::*;
 
 fn decoded<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, String> {
     let mut deserializer = postcard::Deserializer::from_bytes(bytes);
-    decode::<crate::codec::Postcard, _>(&mut deserializer, bytes.len(), &Untyped::default())
+    decode::<crate::codec::Postcard, _>(&mut deserializer, bytes.len(), &Untyped::default(), None)
 }
 
 fn round_trip<T: Serialize + serde::de::DeserializeOwned>(value: &T) -> Result<T, String> {

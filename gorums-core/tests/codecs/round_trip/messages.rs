@@ -28,13 +28,14 @@ fn postcard_round_trips_or_rejects_each_value() {
         let sample = Sample::draw(seed);
         let sent = format!("{:?}", sample.sent);
 
-        // According to the guide, these two shapes use attributes that are unsafe with postcard, and the
-        // shapes in `needs_names` are rejected.
-        if sent.contains("Shifted") || sent.contains("OneSided") {
+        // According to the guide, this shape uses attributes that are unsafe with postcard, and the shapes in
+        // `needs_names` are rejected.
+        if sent.contains("OneSided") {
             return None;
         }
 
-        let needs_names = ["Json", "Guessed", "Internal", "Adjacent", "Untagged", "Flat", "lease: None"];
+        let needs_names =
+            ["Json", "Guessed", "Internal", "Adjacent", "Untagged", "Flat", "Shifted", "lease: None"];
         let may_reject = needs_names.iter().any(|name| sent.contains(name));
         let arrived = round_trip::<Postcard>(&sample.sent);
         let is_right = arrived.as_ref().map_or(may_reject, |shape| *shape == sample.intended);
