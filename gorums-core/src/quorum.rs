@@ -10,7 +10,7 @@
 //! | [`gather(system)`](gather) | successful replies from a quorum of a [`QuorumSystem`] | these [`Successes`] |
 //! | [`matching(n)`](matching), [`matching_by`], [`matching_by_hash`] | `n` equal replies | these [`Successes`] |
 //! | [`agreement(system)`](agreement()), [`agreement_by`] | equal replies from a quorum | the [`Agreed`] value |
-//! | [`per_set(sets)`](per_set()) | a rule for each replica set | a result for each set |
+//! | [`per_set(sets)`](per_set()) | a rule for each replica set | the output of each rule |
 //! | [`newest(timestamp)`](newest), [`newest_of`] | successful replies from a quorum | the [`Newest`] of them |
 //!
 //! If you only want the newest value, you do not need a rule: implement [`Versioned`](crate::Versioned) and
@@ -68,7 +68,7 @@ pub use self::gather::{Gather, Successes, all, any, gather, majority, threshold}
 pub use self::intersection::{DisjointQuorums, NoReadWrite, ReadWrite, TooManyNodes, disjoint_quorums};
 pub use self::matching::{Matching, matching, matching_by, matching_by_hash};
 pub use self::newest::{Newest, NewestReply, NewestRule, newest, newest_of};
-pub use self::per_set::{PerSet, per_set};
+pub use self::per_set::{PartialPerSet, PerSet, per_set};
 pub use self::rule::{QuorumRule, Reason, Verdict};
 pub use self::system::{BothSystems, Byzantine, EitherSystem, Grid, NoGrid, QuorumSystem, Quorums, Weighted};
 pub use self::zones::{Spread, Transversals, Zones};

@@ -69,6 +69,7 @@ impl Decision {
                 Some(Verdict::Impossible(_)) => return results.poll_yield(cx),
                 Some(Verdict::Decided) => {
                     if self.grace_period.is_zero()
+                        || rule.awaits_preferred() == Some(false)
                         || !results.may_get_more_results_in_grace()
                         || self.poll_grace_period_over(cx).is_ready()
                     {

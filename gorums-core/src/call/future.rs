@@ -19,8 +19,8 @@ use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule, Verdict};
 
-/// The future for a quorum call. It resolves to the output of the call's [rule](QuorumRule), which is the
-/// first reply for `majority()` and the other counting terminals.
+/// The future for a quorum call. It resolves to the output of the call's [rule](QuorumRule), which is one
+/// reply for `majority()` and the other counting terminals.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -72,6 +72,9 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     /// only add to the result.
     ///
     /// The wait ends early if every node has replied or failed, or the call's deadline passes.
+    ///
+    /// With [`fast.or(slow)`](QuorumRule::or), the grace period is how long `fast` can still win after `slow`
+    /// has decided. The call ends as soon as `fast` decides or fails.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.decision.grace_period = grace;
         self
@@ -175,6 +178,10 @@ impl<Resp, R: QuorumRule<Resp>> QuorumRule<()> for UntypedRule<'_, Resp, R> {
 
     fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
         self.rule.would_decide(nodes, has)
+    }
+
+    fn awaits_preferred(&self) -> Option<bool> {
+        self.rule.awaits_preferred()
     }
 }
 

@@ -36,6 +36,10 @@ impl<Resp, R: QuorumRule<Resp>, T, F: FnOnce(R::Output) -> T> QuorumRule<Resp> f
     fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
         self.rule.would_decide(nodes, has)
     }
+
+    fn awaits_preferred(&self) -> Option<bool> {
+        self.rule.awaits_preferred()
+    }
 }
 
 impl<R: fmt::Debug, F> fmt::Debug for Map<R, F> {
@@ -93,9 +97,13 @@ impl<Resp: Clone, A: QuorumRule<Resp>, B: QuorumRule<Resp>> QuorumRule<Resp> for
     fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
         Some(self.first.would_decide(nodes, has)? & self.second.would_decide(nodes, has)?)
     }
+
+    fn awaits_preferred(&self) -> Option<bool> {
+        self.first.awaits_preferred().max(self.second.awaits_preferred())
+    }
 }
 
-/// The output of [`QuorumRule::or`], taken from whichever rule decided.
+/// The output of [`QuorumRule::or`], taken from the first rule if it decided, or else from the second.
 ///
 /// ```
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
@@ -112,7 +120,7 @@ impl<Resp: Clone, A: QuorumRule<Resp>, B: QuorumRule<Resp>> QuorumRule<Resp> for
 pub enum OneOf<A, B> {
     /// The first rule decided.
     First(A),
-    /// The second rule decided before the first.
+    /// Only the second rule decided.
     Second(B),
 }
 
@@ -122,23 +130,20 @@ pub struct Or<A, B> {
     first: A,
     second: B,
     verdict: Verdict,
-    /// Whether the second rule decided before the first.
-    is_second: bool,
+    /// The first rule's own verdict, which may become final after the second rule has decided.
+    first_verdict: Verdict,
 }
 
 impl<A, B> Or<A, B> {
     pub(super) fn new(first: A, second: B) -> Self {
-        Self { first, second, verdict: Verdict::Undecided, is_second: false }
+        Self { first, second, verdict: Verdict::Undecided, first_verdict: Verdict::Undecided }
     }
 
     fn judge(&mut self, first: Verdict, second: Verdict) -> Verdict {
+        self.first_verdict = first.clone();
         if self.verdict == Verdict::Undecided {
             self.verdict = match (first, second) {
-                (Verdict::Decided, _) => Verdict::Decided,
-                (_, Verdict::Decided) => {
-                    self.is_second = true;
-                    Verdict::Decided
-                }
+                (Verdict::Decided, _) | (_, Verdict::Decided) => Verdict::Decided,
                 (Verdict::Impossible(first), Verdict::Impossible(second)) => {
                     Verdict::Impossible(Reason::Neither(Box::new(first), Box::new(second)))
                 }
@@ -165,14 +170,24 @@ impl<Resp: Clone, A: QuorumRule<Resp>, B: QuorumRule<Resp>> QuorumRule<Resp> for
     }
 
     fn output(self) -> Option<Self::Output> {
-        if self.is_second {
-            self.second.output().map(OneOf::Second)
-        } else {
+        if self.first_verdict == Verdict::Decided {
             self.first.output().map(OneOf::First)
+        } else {
+            self.second.output().map(OneOf::Second)
         }
     }
 
     fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
         self.first.would_decide(nodes, has).max(self.second.would_decide(nodes, has))
+    }
+
+    fn awaits_preferred(&self) -> Option<bool> {
+        // The rule that provides the output may itself contain an `or`.
+        let awaits = match self.first_verdict {
+            Verdict::Undecided => Some(true),
+            Verdict::Decided => self.first.awaits_preferred(),
+            Verdict::Impossible(_) => self.second.awaits_preferred(),
+        };
+        awaits.or(Some(false))
     }
 }

@@ -9,22 +9,15 @@ use crate::quorum::rule::{QuorumRule, Reason, Verdict};
 /// The rule returned by [`per_set`].
 #[derive(Clone, Debug)]
 pub struct PerSet<R> {
-    sets: Vec<Set<R>>,
-}
-
-#[derive(Clone, Debug)]
-struct Set<R> {
-    members: Vec<NodeId>,
-    outstanding: BTreeSet<NodeId>,
-    rule: R,
+    partial: PartialPerSet<R>,
     verdict: Verdict,
 }
 
-/// Runs a rule for each set of nodes, and waits until each has decided or failed. Sets may overlap.
+/// Runs a rule for each set of nodes, and returns their outputs in order. Sets may overlap.
 ///
-/// The output contains one result per set, in order. **Check each of them:** the call succeeds even if all
-/// sets fail. A node that is in a set but not in the call counts as failed, so that it does not shrink the
-/// quorum.
+/// The call fails as soon as one set does, with that set's reason. To get the results of the other sets
+/// instead, use [`partial`](PerSet::partial). A node that is in a set but not in the call counts as failed, so
+/// that it does not shrink the quorum.
 ///
 /// # Memory
 ///
@@ -37,17 +30,70 @@ pub fn per_set<N: IntoIterator<Item = NodeId>, R>(sets: impl IntoIterator<Item =
         let outstanding = BTreeSet::from_iter(nodes);
         Set { members: outstanding.iter().copied().collect(), outstanding, rule, verdict: Verdict::Undecided }
     };
-    PerSet { sets: sets.into_iter().map(set).collect() }
+    let partial = PartialPerSet { sets: sets.into_iter().map(set).collect() };
+    PerSet { partial, verdict: Verdict::Undecided }
 }
 
 impl<R> PerSet<R> {
+    /// Waits until every set has decided or failed, and returns one `Result` per set, in order. The call then
+    /// succeeds even if every set fails.
+    pub fn partial(self) -> PartialPerSet<R> {
+        self.partial
+    }
+
+    /// Fails once a set has failed, given the verdict of the partial rule.
+    fn judge(&mut self, partial: Verdict) -> Verdict {
+        if self.verdict == Verdict::Undecided {
+            self.verdict =
+                self.partial.sets.iter().find_map(Set::failure).map_or(partial, Verdict::Impossible);
+        }
+        self.verdict.clone()
+    }
+}
+
+impl<Resp: Clone, R: QuorumRule<Resp>> QuorumRule<Resp> for PerSet<R> {
+    type Output = Vec<R::Output>;
+
+    fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
+        let partial = self.partial.begin(nodes);
+        self.judge(partial)
+    }
+
+    fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
+        let partial = self.partial.reply(node, reply);
+        self.judge(partial)
+    }
+
+    fn output(self) -> Option<Self::Output> {
+        self.partial.output()?.into_iter().map(Result::ok).collect()
+    }
+
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        match self.verdict {
+            Verdict::Impossible(_) => Some(false),
+            Verdict::Undecided | Verdict::Decided => self.partial.would_decide(nodes, has),
+        }
+    }
+
+    fn awaits_preferred(&self) -> Option<bool> {
+        self.partial.awaits_preferred()
+    }
+}
+
+/// The rule returned by [`PerSet::partial`].
+#[derive(Clone, Debug)]
+pub struct PartialPerSet<R> {
+    sets: Vec<Set<R>>,
+}
+
+impl<R> PartialPerSet<R> {
     fn verdict(&self) -> Verdict {
         let waits = |set: &Set<R>| set.verdict == Verdict::Undecided && !set.outstanding.is_empty();
         if self.sets.iter().any(waits) { Verdict::Undecided } else { Verdict::Decided }
     }
 }
 
-impl<Resp: Clone, R: QuorumRule<Resp>> QuorumRule<Resp> for PerSet<R> {
+impl<Resp: Clone, R: QuorumRule<Resp>> QuorumRule<Resp> for PartialPerSet<R> {
     type Output = Vec<Result<R::Output, Reason>>;
 
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
@@ -88,5 +134,29 @@ impl<Resp: Clone, R: QuorumRule<Resp>> QuorumRule<Resp> for PerSet<R> {
     fn would_decide(&self, _: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
         let mut open = self.sets.iter().filter(|set| set.verdict == Verdict::Undecided);
         open.try_fold(true, |all, set| Some(all & set.rule.would_decide(&set.members, has)?))
+    }
+
+    fn awaits_preferred(&self) -> Option<bool> {
+        let decided = self.sets.iter().filter(|set| set.verdict == Verdict::Decided);
+        decided.filter_map(|set| set.rule.awaits_preferred()).max()
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Set<R> {
+    members: Vec<NodeId>,
+    outstanding: BTreeSet<NodeId>,
+    rule: R,
+    verdict: Verdict,
+}
+
+impl<R> Set<R> {
+    /// Returns why the set's rule can no longer decide, or `None` if it has decided or still may.
+    fn failure(&self) -> Option<Reason> {
+        match &self.verdict {
+            Verdict::Impossible(reason) => Some(reason.clone()),
+            Verdict::Undecided if self.outstanding.is_empty() => Some(Reason::TooFewLeft),
+            Verdict::Undecided | Verdict::Decided => None,
+        }
     }
 }

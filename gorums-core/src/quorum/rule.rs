@@ -130,6 +130,13 @@ pub trait QuorumRule<Resp> {
         self.counts().map(|quorum| quorum.is_quorum(nodes, has))
     }
 
+    /// Returns whether a rule that has decided on a fallback could still produce the output that it prefers,
+    /// as with [`or`](Self::or). `Some(false)` ends a [grace period](crate::QuorumFuture::grace). A rule
+    /// without a preference returns `None`, and collects replies for the whole period.
+    fn awaits_preferred(&self) -> Option<bool> {
+        None
+    }
+
     /// Transforms the rule's output.
     fn map<T, F: FnOnce(Self::Output) -> T>(self, change: F) -> Map<Self, F>
     where
@@ -152,8 +159,12 @@ pub trait QuorumRule<Resp> {
         And::new(self, other)
     }
 
-    /// Returns a rule that decides as soon as either rule decides, and fails when both have failed. If both
-    /// decide on the same reply, the first rule wins. The output is a [`OneOf`](crate::quorum::OneOf).
+    /// Returns a rule that decides as soon as either rule decides, and fails when both have failed. The output is
+    /// a [`OneOf`](crate::quorum::OneOf), and comes from the first rule if that has decided when the call ends.
+    ///
+    /// If the first rule needs more replies than the second, give it time with a
+    /// [grace period](crate::QuorumFuture::grace). The call then ends as soon as the first rule decides or
+    /// fails, or the period is over.
     fn or<B: QuorumRule<Resp>>(self, other: B) -> Or<Self, B>
     where
         Self: Sized,

@@ -240,12 +240,8 @@ proptest! {
         prop_assert!(both.is_none_or(|(gathered, same)| gathered.len() >= same.len()));
 
         let either = check(listed().or(matching(needed)), &replies, |so_far| first(so_far) || second(so_far))?;
-        // The output comes from whichever rule decides earliest, and from the first rule in a tie.
-        let decided = (0..=replies.len()).map(|seen| &replies[..seen]).find(|so_far| first(so_far) || second(so_far));
-        prop_assert_eq!(
-            either.map(|output| matches!(output, OneOf::First(_))),
-            decided.map(first)
-        );
+        // The first rule wins even if it decides after the second.
+        prop_assert_eq!(matches!(either, Some(OneOf::First(_))), first(&replies));
 
         let counted = check(listed().map(|gathered| gathered.len()), &replies, first)?;
         prop_assert!(counted.is_none_or(|count| count == successes(&replies).len()));
@@ -317,6 +313,32 @@ fn newest_reply_picks_highest_version_even_if_it_arrives_last() {
         rule.reply(node(id), Ok(value));
     }
     assert_eq!(rule.output(), Some(Some(Value(2))));
+}
+
+#[test]
+fn or_awaits_its_first_rule_through_other_combinators() {
+    /// Returns how many of the five nodes' replies the rule reads before it ends a grace period.
+    fn replies_read(mut rule: impl QuorumRule<u8>, values: [u8; 5]) -> Option<u32> {
+        rule.begin(&nodes(5));
+        (1..=5).find(|&id| {
+            let verdict = rule.reply(node(id), Ok(values[id as usize - 1]));
+            verdict == Verdict::Decided && rule.awaits_preferred() == Some(false)
+        })
+    }
+
+    let fast_or_slow = || matching(4).or(majority());
+    for (values, expected) in [([7; 5], 4), ([7, 8, 7, 7, 7], 5), ([7, 8, 7, 8, 7], 4), ([7, 8, 9, 7, 7], 3)]
+    {
+        let expected = Some(expected);
+        assert_eq!(replies_read(fast_or_slow(), values), expected);
+        assert_eq!(replies_read(fast_or_slow().map(drop), values), expected);
+        assert_eq!(replies_read(any().and(fast_or_slow()), values), expected);
+        assert_eq!(replies_read(fast_or_slow().or(any()), values), expected);
+        assert_eq!(replies_read(threshold(6).or(fast_or_slow()), values), expected);
+        assert_eq!(replies_read(per_set([(nodes(5), fast_or_slow())]), values), expected);
+    }
+
+    assert_eq!(replies_read(any().and(majority()), [7; 5]), None);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Deciding calls with quorum rules, and the helper methods on `Replies`.
 
-use crate::common::{COUNT, ECHO, MS, OnConfiguration, SAFE, Text, Transport, faulty, number, text};
+use crate::common::{COUNT, ECHO, MS, OnConfiguration, OnNode, SAFE, Text, Transport, faulty, number, text};
 use futures_util::StreamExt;
 use gorums_core::quorum::{self, OneOf, QuorumRule, Reason};
 use gorums_core::{Configuration, ErrorClass, Node, NodeId, QuorumErrorKind, ReplySet, Stage};
@@ -155,6 +155,62 @@ async fn grace_period_collects_stragglers_until_it_ends() {
     assert_eq!(configuration.pending(), 0);
     drop(configuration);
     cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn grace_period_ends_when_first_rule_of_or_decides_or_fails() {
+    // Each node is given as its value, and its delay in milliseconds.
+    for (nodes, is_fast, expected_ms) in [
+        ([("a", 1), ("a", 2), ("a", 3), ("a", 20), ("a", 500)], true, 20),
+        ([("a", 1), ("b", 2), ("a", 3), ("a", 20), ("a", 50)], true, 50),
+        ([("a", 1), ("b", 2), ("a", 3), ("b", 20), ("a", 500)], false, 20),
+        ([("a", 1), ("b", 2), ("c", 3), ("a", 500), ("a", 500)], false, 3),
+        ([("a", 1), ("a", 2), ("a", 3), ("a", 500), ("a", 500)], false, 103),
+    ] {
+        for is_each in [false, true] {
+            let (mut cluster, _) = faulty(Transport::Memory, 5).await;
+            let configuration = cluster.configuration();
+            let request =
+                move |node: &Node| text(&format!("sleep:{}", nodes[node.id().get() as usize - 1].1));
+            let value = |reply: &Text| nodes[reply.number as usize - 1].0;
+            let rule = quorum::matching_by(4, value).or(quorum::majority());
+
+            let start = Instant::now();
+            let path = if is_each {
+                configuration.each(|node| node.rpc(&ECHO, request(&node))).decide(rule).grace(100 * MS).await
+            } else {
+                let call = configuration.quorum_call(&ECHO, text("x"));
+                call.map_request(move |_, node| Some(request(node))).decide(rule).grace(100 * MS).await
+            };
+
+            assert_eq!(matches!(path.unwrap(), OneOf::First(_)), is_fast, "{nodes:?}");
+            assert_eq!(start.elapsed(), expected_ms * MS, "{nodes:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn staged_call_contacts_more_nodes_for_first_rule_of_or() {
+    let (mut cluster, _) = faulty(Transport::Memory, 5).await;
+    let call = cluster.configuration().quorum_call(&ECHO, text("x")).staged(Stage::after(1_000 * MS));
+
+    let path = call.decide(quorum::threshold(4).or(quorum::majority())).grace(100 * MS).await;
+
+    assert!(matches!(path, Ok(OneOf::First(_))), "{path:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn per_set_fails_as_soon_as_one_set_does() {
+    let (mut cluster, _) = faulty(Transport::Memory, 3).await;
+    let configuration = cluster.configuration();
+    let rule = quorum::per_set(configuration.node_ids().map(|id| ([id], quorum::all())));
+
+    let start = Instant::now();
+    let error = fail_and_hang(&configuration).decide(rule).await.unwrap_err();
+
+    let class = ErrorClass::SteppedDown;
+    assert_eq!(error.reason(), Some(&Reason::NoQuorum { failed: vec![NodeId::new(2).unwrap()], class }));
+    assert!(start.elapsed() < 1_000 * MS, "the call should not wait for the hung node");
 }
 
 #[tokio::test(start_paused = true)]

@@ -39,7 +39,8 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         Self { run_and_rule: Some((run, rule)), decision: Decision::default() }
     }
 
-    /// After the rule has decided, waits up to `grace` longer for results from other nodes.
+    /// After the rule has decided, waits up to `grace` longer for results from other nodes. See
+    /// [`QuorumFuture::grace`](crate::QuorumFuture::grace).
     pub fn grace(mut self, grace: Duration) -> Self {
         self.decision.grace_period = grace;
         self

@@ -77,6 +77,9 @@ impl Results<()> for Reading<'_> {
         let flight = &mut self.reader.flight;
         flight.expiry.ignore_upstream_cancellation();
         let (successes, failures) = flight.success_and_failure_counts();
-        successes + failures < flight.node_count() && !flight.is_past_deadline()
+
+        // A result is counted before it is buffered, so the rule may not have seen the last one yet.
+        !self.reader.buffered_results.is_empty()
+            || successes + failures < flight.node_count() && !flight.is_past_deadline()
     }
 }

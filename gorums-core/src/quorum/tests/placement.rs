@@ -80,9 +80,14 @@ proptest! {
             sets.iter().all(|set| of_set(so_far, set).is_some() == of_set(&best, set).is_some())
         };
 
-        let rule = per_set(sets.iter().map(|set| (set.repeat(2), majority())));
-        let output: Vec<_> = check(rule, &replies, is_settled)?.unwrap().into_iter().map(Result::ok).collect();
-        prop_assert_eq!(output, sets.iter().map(|set| of_set(&replies, set)).collect::<Vec<_>>());
+        let rule = || per_set(sets.iter().map(|set| (set.repeat(2), majority())));
+        let expected: Vec<_> = sets.iter().map(|set| of_set(&replies, set)).collect();
+
+        let partial = check(rule().partial(), &replies, is_settled)?.unwrap();
+        prop_assert_eq!(&partial.into_iter().map(Result::ok).collect::<Vec<_>>(), &expected);
+
+        let output = check(rule(), &replies, |so_far| sets.iter().all(|set| of_set(so_far, set).is_some()))?;
+        prop_assert_eq!(output, expected.into_iter().collect::<Option<Vec<_>>>());
     }
 
     #[test]

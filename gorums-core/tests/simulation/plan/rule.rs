@@ -100,8 +100,7 @@ impl Rule {
             | Self::Either(needed) => count >= needed,
             Self::Both(needed) => count >= needed.max(majority),
             Self::Gather(system) => system.of(nodes).is_quorum(&ids(nodes), &|id| has_replied(id.get())),
-            // `per_set` succeeds even if every set fails.
-            Self::PerSet => true,
+            Self::PerSet => has_replied(1) && count > Quorum::Majority.needed(size - 1),
         }
     }
 

@@ -123,7 +123,7 @@ async fn mock_timeout_panic_lists_received_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn per_set_returns_results_of_other_sets_when_one_set_hangs() {
+async fn partial_per_set_returns_results_of_other_sets_when_one_set_hangs() {
     use gorums::quorum::{agreement, per_set};
 
     let mocks = VersionsMock::nodes(5);
@@ -139,7 +139,7 @@ async fn per_set_returns_results_of_other_sets_when_one_set_hangs() {
     let retry = gorums::Retry::up_to(2);
     for call in [nodes.latest(0), nodes.latest(0).staged(stage), nodes.latest(0).retry(retry)] {
         let rule = per_set(sets.iter().map(|set| (set.node_ids(), agreement(gorums::Quorum::Majority))));
-        let results = call.decide(rule).await.unwrap();
+        let results = call.decide(rule.partial()).await.unwrap();
         assert!(matches!(&results[..], [Ok(agreed), Err(_)] if agreed.value == Version(7)), "{results:?}");
         assert_eq!(nodes.pending(), 0);
     }
