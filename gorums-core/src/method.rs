@@ -2,12 +2,14 @@
 
 pub(crate) mod cache;
 mod catalog;
+pub(crate) mod reply_order;
 
 use prost::Message;
 #[cfg(feature = "postcard")]
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::catalog::call_types;
+use self::reply_order::ReplyOrder;
 use crate::codec::custom::{Codec, custom};
 use crate::codec::{Format, NOTHING};
 
@@ -85,6 +87,7 @@ pub struct Method<Req: 'static, Resp: 'static> {
     pub(crate) facts: MethodInfo,
     pub(crate) request: Format<Req>,
     pub(crate) response: Format<Resp>,
+    pub(crate) reply_order: ReplyOrder<Resp>,
 }
 
 /// The parts of a method descriptor that do not depend on the message types.
@@ -156,7 +159,16 @@ impl<Req, Resp> Method<Req, Resp> {
             facts: MethodInfo { name, call_type, idempotent: false, concurrent: false, parallel: false },
             request,
             response,
+            reply_order: ReplyOrder::NONE,
         }
+    }
+
+    /// Sets how the counting terminals choose among the replies.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn reply_order(mut self, order: ReplyOrder<Resp>) -> Self {
+        self.reply_order = order;
+        self
     }
 
     /// Marks the method as idempotent: handling a request twice has the same effect as handling it once, so
@@ -250,6 +262,14 @@ impl<Req, Resp> UploadMethod<Req, Resp> {
         response: Format<Resp>,
     ) -> Self {
         Self { opening: Method::with_codecs(name, call_type, Format::OPENING, response), request }
+    }
+
+    /// Sets how the counting terminals choose among the replies.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn reply_order(mut self, order: ReplyOrder<Resp>) -> Self {
+        self.opening.reply_order = order;
+        self
     }
 
     /// Lets the next request start as soon as this method's handler starts, rather than when it begins to

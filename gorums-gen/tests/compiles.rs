@@ -17,6 +17,13 @@ pub mod codegen {
     }
     pub(crate) use register_printers;
 
+    macro_rules! reply_order {
+        ($reply:ty) => {
+            ::std::marker::PhantomData::<$reply>
+        };
+    }
+    pub(crate) use reply_order;
+
     /// The context of a call.
     #[derive(Debug)]
     pub struct ServerContext;
@@ -69,6 +76,12 @@ pub mod codegen {
         /// Creates a method with the given request and response codecs.
         pub const fn with_codecs(name: &'static str, _: CallType, _: Codec<Req>, _: Codec<Resp>) -> Self {
             Self { name, types: PhantomData }
+        }
+
+        /// Sets how replies are compared.
+        #[must_use]
+        pub const fn reply_order(self, _: PhantomData<Resp>) -> Self {
+            self
         }
 
         /// Marks the method as safe to call more than once.

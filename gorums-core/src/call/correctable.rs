@@ -21,7 +21,8 @@ use crate::error::{NodeError, QuorumError};
 use crate::util::cooperation::cooperate;
 
 /// A call whose result improves with each reply. The *level* is the number of successful replies so far, and
-/// the value is the latest of them.
+/// the value is the *latest* of them: the one with the highest version if they are
+/// [`Versioned`](crate::Versioned), or else the last to arrive.
 ///
 /// ```
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
@@ -119,8 +120,15 @@ impl<Resp> Correctable<Resp> {
     fn poll_until_level(&mut self, cx: &mut Context<'_>, level: Option<usize>) -> Poll<()> {
         while let Some(replies) = &mut self.replies {
             let current = Cell::new(None);
+            let order = replies.reply_order();
+            let keep_reply = &mut || match (&self.latest_reply, current.take()) {
+                (Some(latest), Some(reply)) if order.is_newer(latest, &reply) => {}
+                (_, reply) => self.latest_reply = reply,
+            };
+
             let decoder = &mut Decoding(&mut replies.decoder, &current);
-            let has_risen = ready!(self.levels.poll_rise(&mut replies.reader, decoder, level, cx));
+            let has_risen =
+                ready!(self.levels.poll_rise(&mut replies.reader, decoder, keep_reply, level, cx));
 
             if self.levels.error.is_some() {
                 self.replies = None;
@@ -128,7 +136,6 @@ impl<Resp> Correctable<Resp> {
             if !has_risen {
                 break;
             }
-            self.latest_reply = current.take();
         }
         Poll::Ready(())
     }
@@ -151,11 +158,12 @@ impl Levels {
     }
 
     /// Takes results until the level rises, the call fails, or `level` (by default, the target) is reached.
-    /// Returns whether the level rose. If it did, the latest reply is `decoder`'s current reply.
+    /// Returns whether the level rose. Calls `keep_reply` whenever `decoder` has a new current reply.
     fn poll_rise(
         &mut self,
         reader: &mut Reader,
         decoder: &mut dyn AnyDecoder,
+        keep_reply: &mut dyn FnMut(),
         level: Option<usize>,
         cx: &mut Context<'_>,
     ) -> Poll<bool> {
@@ -182,6 +190,7 @@ impl Levels {
                 Some((_, Ok(()))) => {
                     let replaced = if reader.is_intercepted { 0 } else { reader.take_replaced_count() };
                     self.reached += 1 + replaced;
+                    keep_reply();
                     return Poll::Ready(true);
                 }
                 Some((_, Err(error))) => error.replace_in(&mut self.failures),
@@ -190,17 +199,26 @@ impl Levels {
         }
 
         let needed_level = self.target.max(level.unwrap_or(0));
-        Poll::Ready(self.fail(reader, decoder, needed_level))
+        Poll::Ready(self.fail(reader, decoder, keep_reply, needed_level))
     }
 
     /// Ends the call with an error, because it cannot reach `needed_level`. Returns whether unread replies
     /// raised the level.
-    fn fail(&mut self, reader: &mut Reader, decoder: &mut dyn AnyDecoder, needed_level: usize) -> bool {
+    fn fail(
+        &mut self,
+        reader: &mut Reader,
+        decoder: &mut dyn AnyDecoder,
+        keep_reply: &mut dyn FnMut(),
+        needed_level: usize,
+    ) -> bool {
         let old_level = self.reached;
         reader.close(decoder);
         while let Some((_, result)) = reader.take_buffered(decoder) {
             match result {
-                Ok(()) => self.reached += 1,
+                Ok(()) => {
+                    self.reached += 1;
+                    keep_reply();
+                }
                 Err(error) => error.replace_in(&mut self.failures),
             }
         }

@@ -8,9 +8,11 @@ use crate::call::reader::{Answer, AnyDecoder};
 use crate::codec::MessageError;
 use crate::codec::payload::Payload;
 use crate::error::NodeError;
+use crate::method::reply_order::ReplyOrder;
 
 pub(super) struct Decoder<Resp> {
     pub(super) decode: fn(Payload) -> Result<Resp, MessageError>,
+    pub(super) order: ReplyOrder<Resp>,
     pub(super) interceptors: Option<Box<dyn ReplyChain<Resp>>>,
     /// Replies that were decoded before the caller asked for them, for example because the call ended.
     pub(super) set_aside: Vec<Option<Resp>>,

@@ -10,6 +10,7 @@ use crate::call::start::{Setup, Start};
 use crate::codec::message::Typed;
 use crate::link::node::members::Targets;
 use crate::method::Method;
+use crate::method::reply_order::ReplyOrder;
 
 pub(crate) struct Description<Req: 'static, Resp: 'static> {
     pub(crate) setup: Setup,
@@ -23,6 +24,10 @@ impl<Req, Resp> Description<Req, Resp> {
     pub(crate) fn new(targets: Targets, method: &'static Method<Req, Resp>, request: Req) -> Self {
         let request = Typed { message: request, codec: &method.request };
         Self { setup: Setup::new(targets, &method.facts), method, request, interceptors: None }
+    }
+
+    pub(super) fn reply_order(&self) -> ReplyOrder<Resp> {
+        self.method.reply_order
     }
 
     pub(crate) fn add_interceptor(
@@ -57,7 +62,12 @@ impl<Req, Resp> Description<Req, Resp> {
             Some(chain) => chain.intercept_requests(&self.setup, &self.request),
             None => (CallRequests::same_for_all(&self.request), None),
         };
-        let decoder = Decoder { decode: self.method.response.open, interceptors, set_aside: Vec::new() };
+        let decoder = Decoder {
+            decode: self.method.response.open,
+            order: self.method.reply_order,
+            interceptors,
+            set_aside: Vec::new(),
+        };
         (&mut self.setup, requests, decoder)
     }
 }

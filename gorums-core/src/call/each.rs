@@ -26,6 +26,7 @@ use self::state::{Options, RunState};
 use crate::call::stage::Stage;
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind, QuorumError, Source};
 use crate::link::calls::options::Retry;
+use crate::method::reply_order::ReplyOrder;
 use crate::quorum::function::{FunctionRule, QuorumFunction};
 use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
@@ -176,7 +177,8 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
         self.wait_for_quorum(Quorum::First)
     }
 
-    /// Waits for more than half of the nodes to succeed, and returns the first success.
+    /// Waits for more than half of the nodes to succeed, and returns the first success. To read a
+    /// value, use [`newest`](Self::newest).
     pub fn majority(self) -> EachFuture<'a, T> {
         self.wait_for_quorum(Quorum::Majority)
     }
@@ -205,7 +207,7 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
     }
 
     fn wait_for_quorum(self, quorum: Quorum) -> EachFuture<'a, T> {
-        self.decide(FirstReply::new(quorum, Vec::new()))
+        self.decide(FirstReply::new(quorum, ReplyOrder::NONE, Vec::new()))
     }
 }
 

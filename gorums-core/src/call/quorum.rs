@@ -38,8 +38,8 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// A call on a [`QuorumConfiguration`](crate::QuorumConfiguration) needs no terminal:
 /// `nodes.all().write(7).await`.
 ///
-/// To read a value, use [`newest`](Self::newest): the counting terminals return the first reply, which may be
-/// stale.
+/// The counting terminals return one reply: the newest that they counted if the reply type is [`Versioned`],
+/// or else the first.
 ///
 /// Nothing is sent until you await a terminal such as [`majority`](Self::majority) or call
 /// [`send`](Self::send). Once the quorum is reached, the call stops waiting for the other nodes. They still
@@ -118,7 +118,8 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     }
 
     fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<Req, Resp> {
-        self.decide(FirstReply::new(quorum, Vec::new()))
+        let order = self.description.reply_order();
+        self.decide(FirstReply::new(quorum, order, Vec::new()))
     }
 
     /// Waits until a quorum rule has decided, and returns its output. Use a rule from the
@@ -218,7 +219,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
 }
 
 impl<Req, Resp> QuorumCall<Req, Resp, Decided> {
-    /// Waits for the quorum chosen on the configuration, and returns the first reply along with the other
+    /// Waits for the quorum chosen on the configuration, and returns one reply along with the other
     /// nodes' replies. See [`QuorumFuture::with_stragglers`] for details, errors and cancel safety.
     ///
     /// ```
@@ -237,7 +238,7 @@ impl<Req, Resp> IntoFuture for QuorumCall<Req, Resp, Decided> {
     type Output = Result<Resp, QuorumError>;
     type IntoFuture = QuorumFuture<Req, Resp>;
 
-    /// Waits for the quorum chosen on the configuration, and returns the first reply.
+    /// Waits for the quorum chosen on the configuration, and returns the newest reply, or else the first.
     fn into_future(self) -> Self::IntoFuture {
         let Decided(quorum) = self.quorum;
         self.wait_for_quorum(quorum)

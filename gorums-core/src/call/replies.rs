@@ -20,6 +20,7 @@ use crate::call::stage::{NO_RULE, WouldDecide};
 use crate::call::terminal::terminals;
 use crate::error::{NodeError, QuorumError};
 use crate::id::{AsNodeId, NodeId};
+use crate::method::reply_order::ReplyOrder;
 use crate::quorum::function::{FunctionRule, NodeReply, QuorumFunction};
 use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
@@ -49,7 +50,7 @@ type PollResult =
 /// [`NodeErrorKind::DeadlineExceeded`](crate::NodeErrorKind::DeadlineExceeded), and the stream ends.
 ///
 /// While reading a quorum call's replies, you can apply a terminal such as [`majority`](Self::majority) at
-/// any time. It counts the replies you have already read, and returns the first unread one.
+/// any time. It counts the replies you have already read, but returns one of the others.
 ///
 /// # Cancel safety
 ///
@@ -157,6 +158,10 @@ impl<Resp> Replies<Resp> {
         self.reader.fail(&mut Decoding(&mut self.decoder, &Cell::new(None)), needed, errors)
     }
 
+    pub(crate) fn reply_order(&self) -> ReplyOrder<Resp> {
+        self.decoder.order
+    }
+
     pub(crate) fn flight(&self) -> &Flight {
         &self.reader.flight
     }
@@ -192,7 +197,8 @@ impl<Resp> Replies<Resp> {
     /// has to come from an unread reply.
     fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
         let read = self.reader.nodes_read();
-        self.decide(FirstReply::new(quorum, read))
+        let order = self.reply_order();
+        self.decide(FirstReply::new(quorum, order, read))
     }
 
     /// Like `poll_next`, but for a caller that applies a rule itself. An upload uses the rule to decide

@@ -30,10 +30,8 @@ macro_rules! terminals {
             self.wait_for_quorum(Quorum::First)
         }
 
-        /// Waits for successful replies from more than half of the nodes, and returns the first of them.
-        ///
-        /// Use it for acknowledgements. To read a value, use [`newest`](Self::newest) instead: the node that
-        /// replied first may have missed the last write.
+        /// Waits for successful replies from more than half of the nodes, and returns the newest of them if
+        /// they are [`Versioned`], or else the first.
         ///
         /// ```
         /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
@@ -45,7 +43,8 @@ macro_rules! terminals {
             self.wait_for_quorum(Quorum::Majority)
         }
 
-        /// Waits for successful replies from every node, and returns the first of them.
+        /// Waits for successful replies from every node, and returns the newest of them if they are
+        /// [`Versioned`], or else the first.
         ///
         /// ```
         /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
@@ -57,7 +56,8 @@ macro_rules! terminals {
             self.wait_for_quorum(Quorum::All)
         }
 
-        /// Waits for successful replies from `replies` nodes, and returns the first of them.
+        /// Waits for successful replies from `replies` nodes, and returns the newest of them if they are
+        /// [`Versioned`], or else the first.
         ///
         /// ```
         /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }

@@ -201,12 +201,13 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
     }
 
     fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
-        self.decide(FirstReply::new(quorum, Vec::new()))
+        let order = self.description.reply_order();
+        self.decide(FirstReply::new(quorum, order, Vec::new()))
     }
 }
 
 impl<Resp> QuorumUpload<Resp, Decided> {
-    /// Waits for the quorum chosen on the configuration, and returns the first reply along with the other
+    /// Waits for the quorum chosen on the configuration, and returns one reply along with the other
     /// nodes' replies. See [`QuorumFuture::with_stragglers`] for details, errors and cancel safety.
     pub async fn with_stragglers(self) -> Result<(Resp, Replies<Resp>), QuorumError> {
         self.into_future().with_stragglers().await

@@ -4,20 +4,22 @@ use smallvec::SmallVec;
 
 use crate::error::NodeError;
 use crate::id::NodeId;
+use crate::method::reply_order::ReplyOrder;
 use crate::quorum::rule::{QuorumRule, Reason, Verdict};
 use crate::quorum::tally::{Outcome, Quorum, Tally};
 
 /// The rule behind `majority()` and the other counting terminals. It waits for enough successful replies, and
-/// outputs the first.
+/// outputs the first of the newest. Replies that are not [`Versioned`](crate::Versioned) are all equally new.
 #[derive(Clone, Debug)]
 pub struct FirstReply<Resp> {
     count: Count,
-    first: Option<Resp>,
+    order: ReplyOrder<Resp>,
+    chosen: Option<Resp>,
 }
 
 impl<Resp> FirstReply<Resp> {
-    pub(crate) fn new(quorum: Quorum, before: Vec<(NodeId, bool)>) -> Self {
-        Self { count: Count::new(quorum, before), first: None }
+    pub(crate) fn new(quorum: Quorum, order: ReplyOrder<Resp>, before: Vec<(NodeId, bool)>) -> Self {
+        Self { count: Count::new(quorum, before), order, chosen: None }
     }
 }
 
@@ -26,23 +28,23 @@ impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
 
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
         self.count.begin(nodes);
-        self.count.verdict(self.first.is_some())
+        self.count.verdict(self.chosen.is_some())
     }
 
     #[inline]
     fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
         if self.count.add(node, reply.is_ok())
-            && self.first.is_none()
             && let Ok(reply) = reply
+            && self.chosen.as_ref().is_none_or(|chosen| self.order.is_newer(&reply, chosen))
         {
-            self.first = Some(reply);
+            self.chosen = Some(reply);
         }
-        self.count.verdict(self.first.is_some())
+        self.count.verdict(self.chosen.is_some())
     }
 
     #[inline]
     fn output(self) -> Option<Resp> {
-        if self.count.tally.outcome() == Outcome::Reached { self.first } else { None }
+        if self.count.tally.outcome() == Outcome::Reached { self.chosen } else { None }
     }
 
     fn counts(&self) -> Option<Quorum> {

@@ -40,7 +40,7 @@ pub fn any<Resp>() -> Gather<Quorum, Resp> {
 }
 
 /// Waits for successful replies from more than half of the nodes, and returns all of them. The `majority()`
-/// terminal returns only the first.
+/// terminal returns only one.
 ///
 /// ```
 /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }

@@ -8,13 +8,14 @@ use std::fmt::Debug;
 use crate::error::NodeError;
 use crate::essential;
 use crate::id::NodeId;
+use crate::method::reply_order::ReplyOrder;
 use crate::quorum::gather::{Gather, gather};
 use crate::quorum::rule::{QuorumRule, Verdict};
 use crate::quorum::system::QuorumSystem;
 use crate::quorum::tally::Quorum;
 
-/// A reply that carries a version, which the [`newest`](crate::QuorumCall::newest) terminal uses to compare
-/// replies.
+/// A reply that carries a version. [`newest`](crate::QuorumCall::newest) requires it, and `majority()`,
+/// `all()` and the other counting terminals use it to return the newest reply that they counted.
 ///
 /// ```
 /// use gorums::Versioned;
@@ -43,6 +44,11 @@ use crate::quorum::tally::Quorum;
 ///
 /// Implement it for any reply type, including types generated from a `.proto` file. Different values must
 /// have different versions. If several writers may choose the same number, pair it with the writer's id.
+///
+/// The counting terminals learn of the implementation from a service's generated code. They return the first
+/// reply instead in an [`each`](crate::ConfigurationExt::each) call, for a handwritten
+/// [`Method`](crate::Method), and if the reply type is a service's type parameter without a `Versioned` bound.
+/// `newest()` works in all of these cases.
 #[diagnostic::on_unimplemented(
     message = "cannot tell which of two `{Self}` values is newer",
     label = "has no version",
@@ -64,6 +70,11 @@ impl<T: Versioned> Versioned for Option<T> {
     fn version(&self) -> Self::Version {
         self.as_ref().map(T::version)
     }
+}
+
+impl<Resp: Versioned> ReplyOrder<Resp> {
+    /// The order by version.
+    pub const DETECTED: Self = Self { is_newer: Some(|reply, other| reply.version() > other.version()) };
 }
 
 /// The rule that picks the newest reply from a quorum, returned by [`newest`] and [`newest_of`].

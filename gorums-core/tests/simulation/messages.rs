@@ -97,6 +97,8 @@ pub struct LogMethods {
     pub put: UploadMethod<Work, Done>,
 }
 
+const BY_VERSION: codegen::ReplyOrder<Done> = codegen::reply_order!(Done);
+
 /// Declares the methods with the given constructor and extra arguments. An optional modifier after the
 /// semicolon is applied to each method.
 macro_rules! methods {
@@ -104,13 +106,13 @@ macro_rules! methods {
         static METHODS: LogMethods = LogMethods {
             add_one: Method::$new$(::<$codec>)?("simulation.Log.AddOne", CallType::Rpc, $($format),*)$(.$change())?,
             set_one: Method::$new$(::<$codec>)?("simulation.Log.SetOne", CallType::Rpc, $($format),*).idempotent()$(.$change())?,
-            add: Method::$new$(::<$codec>)?("simulation.Log.Add", CallType::QuorumCall, $($format),*)$(.$change())?,
-            set: Method::$new$(::<$codec>)?("simulation.Log.Set", CallType::QuorumCall, $($format),*).idempotent()$(.$change())?,
+            add: Method::$new$(::<$codec>)?("simulation.Log.Add", CallType::QuorumCall, $($format),*).reply_order(BY_VERSION)$(.$change())?,
+            set: Method::$new$(::<$codec>)?("simulation.Log.Set", CallType::QuorumCall, $($format),*).reply_order(BY_VERSION).idempotent()$(.$change())?,
             hint: Method::$new$(::<$codec>)?("simulation.Log.Hint", CallType::Unicast, $($format),*)$(.$change())?,
             spread: Method::$new$(::<$codec>)?("simulation.Log.Spread", CallType::Multicast, $($format),*)$(.$change())?,
-            scan: Method::$new$(::<$codec>)?("simulation.Log.Scan", CallType::StreamingQuorumCall, $($format),*)$(.$change())?,
+            scan: Method::$new$(::<$codec>)?("simulation.Log.Scan", CallType::StreamingQuorumCall, $($format),*).reply_order(BY_VERSION)$(.$change())?,
             put_one: UploadMethod::$new$(::<$codec>)?("simulation.Log.PutOne", CallType::Upload, $($format),*)$(.$change())?,
-            put: UploadMethod::$new$(::<$codec>)?("simulation.Log.Put", CallType::QuorumUpload, $($format),*)$(.$change())?,
+            put: UploadMethod::$new$(::<$codec>)?("simulation.Log.Put", CallType::QuorumUpload, $($format),*).reply_order(BY_VERSION)$(.$change())?,
         };
         &METHODS
     }};

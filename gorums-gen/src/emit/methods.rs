@@ -83,6 +83,12 @@ fn constant(service: &Service, declaration: &Declaration, method: &Method, codec
 
     let is_upload = method.call_type.is_upload();
     let facts = if is_upload { quote!(UploadMethod) } else { quote!(Method) };
+    let has_several_repliers = matches!(
+        method.call_type,
+        CallType::QuorumCall | CallType::StreamingQuorumCall | CallType::QuorumUpload
+    );
+    let reply_order =
+        has_several_repliers.then(|| quote!(.reply_order(#runtime::codegen::reply_order!(#reply))));
     // A stream can be read only once, so an upload is never resent.
     let idempotent = (method.idempotent && !is_upload).then(|| quote!(.idempotent()));
     let concurrent = method.concurrent.then(|| quote!(.concurrent()));
@@ -97,6 +103,7 @@ fn constant(service: &Service, declaration: &Declaration, method: &Method, codec
                 #runtime::codegen::CallType::#call_type,
                 #(#codecs),*
             )
+                #reply_order
                 #idempotent
                 #concurrent
                 #parallel;

@@ -172,11 +172,12 @@ impl KeywordNamesMethods {
     /// `keyword_names._1`, a quorum call.
     #[deprecated]
     pub const _1: ::gorums::codegen::Method<Outer, Outer> = ::gorums::codegen::Method::with_codecs(
-        "keyword_names._1",
-        ::gorums::codegen::CallType::QuorumCall,
-        ::gorums::codegen::prost::<Outer>(),
-        ::gorums::codegen::prost::<Outer>(),
-    );
+            "keyword_names._1",
+            ::gorums::codegen::CallType::QuorumCall,
+            ::gorums::codegen::prost::<Outer>(),
+            ::gorums::codegen::prost::<Outer>(),
+        )
+        .reply_order(::gorums::codegen::reply_order!(Outer));
 }
 /// Calls `keyword_names` methods on a configuration.
 #[deprecated]

@@ -219,6 +219,7 @@ impl StorageMethods {
             ::gorums::codegen::prost::<ReadRequest>(),
             ::gorums::codegen::prost::<ReadResponse>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(ReadResponse))
         .idempotent();
     /// `storage.Storage.WriteQC`, a quorum call.
     pub const WRITE_QC: ::gorums::codegen::Method<WriteRequest, WriteResponse> = ::gorums::codegen::Method::with_codecs(
@@ -227,14 +228,16 @@ impl StorageMethods {
             ::gorums::codegen::prost::<WriteRequest>(),
             ::gorums::codegen::prost::<WriteResponse>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(WriteResponse))
         .concurrent();
     /// `storage.Storage.Watch`, a streaming quorum call.
     pub const WATCH: ::gorums::codegen::Method<ReadRequest, ReadResponse> = ::gorums::codegen::Method::with_codecs(
-        "storage.Storage.Watch",
-        ::gorums::codegen::CallType::StreamingQuorumCall,
-        ::gorums::codegen::prost::<ReadRequest>(),
-        ::gorums::codegen::prost::<ReadResponse>(),
-    );
+            "storage.Storage.Watch",
+            ::gorums::codegen::CallType::StreamingQuorumCall,
+            ::gorums::codegen::prost::<ReadRequest>(),
+            ::gorums::codegen::prost::<ReadResponse>(),
+        )
+        .reply_order(::gorums::codegen::reply_order!(ReadResponse));
 }
 /// Calls `storage.Storage` methods on a configuration.
 #[allow(dead_code, unreachable_pub, clippy::all, clippy::pedantic)]

@@ -96,6 +96,7 @@ impl GreeterMethods {
             ::gorums::codegen::prost::<Person>(),
             ::gorums::codegen::prost::<Greeting>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(Greeting))
         .concurrent();
 }
 /// Calls `example.Greeter` methods on a configuration.

@@ -28,7 +28,10 @@ pub fn judge(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
 
     ends_in_time(case, ended, verdict);
     match &case.observed.result {
-        Some((at, CallResult::Succeeded)) => has_quorum(case, *at, verdict),
+        Some((at, CallResult::Succeeded)) => {
+            has_quorum(case, *at, verdict);
+            returns_newest(case, verdict);
+        }
         Some((_, CallResult::QuorumFailed(error))) => is_out_of_reach(case, error, verdict),
         Some((_, CallResult::NodeFailed(_) | CallResult::StreamEnded)) | None => {}
     }
@@ -126,6 +129,22 @@ fn has_quorum(case: &Case<'_>, decided: Moment, verdict: &mut Verdict) {
     }
 }
 
+/// Checks that a counting terminal returns the newest reply that it counted. A reply's version is its node's
+/// id, so the nodes up to that id must be enough for the rule.
+fn returns_newest(case: &Case<'_>, verdict: &mut Verdict) {
+    let knows_versions = matches!(
+        case.call.shape,
+        Shape::Quorum { .. } | Shape::QuorumUpload { .. } | Shape::Correctable { .. }
+    );
+    let Some(rule) = case.call.rule().filter(|rule| knows_versions && rule.only_counts()) else { return };
+
+    let has_replied = |node: &u32| matches!(case.observed.nodes.get(node), Some(NodeResult::Replied));
+    let Some(newest) = case.plan.nodes().filter(has_replied).max() else { return };
+    if !rule.is_met(case.plan.swarm.nodes, &|node| node <= newest) {
+        case.violates(verdict, "a call returns its newest reply", format_args!("returned node {newest}'s"));
+    }
+}
+
 /// Checks that a call fails early only because nodes failed, and that its error accounts for every node.
 fn is_out_of_reach(case: &Case<'_>, error: &QuorumError, verdict: &mut Verdict) {
     let mut violates =
@@ -150,11 +169,7 @@ fn is_out_of_reach(case: &Case<'_>, error: &QuorumError, verdict: &mut Verdict) 
     };
     let gave_up = matches!(error.kind(), QuorumErrorKind::Incomplete | QuorumErrorKind::SendFailure);
     let has_own_cause = case.call.source().is_some_and(|source| source.breaks);
-    if gave_up
-        && !has_own_cause
-        && rule != Rule::PerSet
-        && rule.is_met(case.plan.swarm.nodes, &|node| !has_failed(node))
-    {
+    if gave_up && !has_own_cause && rule.is_met(case.plan.swarm.nodes, &|node| !has_failed(node)) {
         violates("gave up too early");
     }
 

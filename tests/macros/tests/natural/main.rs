@@ -8,6 +8,7 @@ mod default_bodies;
 mod errors;
 mod parallel;
 mod traits;
+mod versions;
 
 use gorums::testing::Cluster;
 use gorums::{Server, Service};

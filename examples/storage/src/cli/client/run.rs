@@ -9,14 +9,14 @@ use common::addresses::warn_of_undialable;
 use common::boxed;
 use common::options::node_list;
 use gorums::membership::{Change, View};
-use gorums::{Configuration, Node, NodeError, NodeId, QuorumError, Versioned};
+use gorums::{Configuration, Node, NodeError, NodeId, QuorumError};
 use storage::{ReplyTimes, Store};
 use tokio::time::timeout;
 
 use crate::cli::args::{Connection, NewNode, StoreCommand};
 use crate::cli::client::commands::{Command, QuorumOperation, Read, RpcOperation, Write};
 use crate::cli::client::{address_check, faults, help, render, status};
-use crate::cli::demo::proto::{ReadRequest, ReadResponse, StorageClient, StorageNodeClient, WriteRequest};
+use crate::cli::demo::proto::{ReadRequest, StorageClient, StorageNodeClient, WriteRequest};
 use crate::cli::demo::quorum::{MajorityStored, WriteOutcome, majority};
 use crate::cli::failure::Failure;
 use crate::cli::local::LocalCluster;
@@ -380,13 +380,9 @@ async fn correctable_read(nodes: &Configuration, key: String) -> Result<(), Quor
     let last = majority(nodes.len());
     let mut call = nodes.read_correctable(ReadRequest { key: key.clone() }).correctable(last);
 
-    let mut newest = ReadResponse::default();
     for level in 1..=last {
-        let reply = call.wait_for(level).await?;
-        if reply.version() > newest.version() {
-            newest = reply.clone();
-        }
-        output::result(&format!("{} {}", render::reply(&key, &newest), render::level(level, last)));
+        let newest = call.wait_for(level).await?;
+        output::result(&format!("{} {}", render::reply(&key, newest), render::level(level, last)));
     }
     Ok(())
 }
