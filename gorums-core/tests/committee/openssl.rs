@@ -176,3 +176,24 @@ async fn unusable_certificate_error_suggests_working_fix() {
         files.call().await.expect(script);
     }
 }
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs OpenSSL 3"]
+async fn revocation_list_from_openssl_is_enforced() {
+    for key in ["curve P-256", "openssl genrsa 2048"] {
+        let files = Files::new();
+        files.run(&format!("{key} >ca.key; authority; issue $SAN; cp ca.pem only-ca.pem; touch index"));
+        files.run(r"printf '[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\n' >config");
+        let ca = "openssl ca -config config -cert only-ca.pem -keyfile ca.key";
+        let publish = format!("{ca} -gencrl -crldays 1 | cat only-ca.pem - >ca.pem");
+
+        files.run(&publish);
+        assert_contains(files.call().await.unwrap_err(), "`crlnumber`");
+
+        files.run(&format!("echo crlnumber=number >>config; echo 01 >number; {publish}"));
+        files.call().await.unwrap();
+
+        files.run(&format!("{ca} -revoke node.pem; {publish}"));
+        assert_contains(files.call().await.unwrap_err(), "has been revoked");
+    }
+}

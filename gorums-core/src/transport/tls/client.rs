@@ -138,8 +138,8 @@ impl ClientTls {
     }
 
     /// Requires a server's certificate to name the dialled node with a `gorums://node/<id>` URI or through
-    /// `identify`. A member of a [`System`](crate::System) requires this by default. Other clients also accept
-    /// certificates without a node id.
+    /// `identify`. A member of a [`System`](crate::System) requires this by default. Other clients also
+    /// accept certificates without a node id.
     #[must_use]
     pub fn require_node_id(mut self) -> Self {
         self.names.require_node_id = true;

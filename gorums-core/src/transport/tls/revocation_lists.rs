@@ -112,8 +112,8 @@ impl List {
     fn new(der: &[u8], trusted: &[TrustAnchor<'_>]) -> Result<Self, String> {
         let parsed = OwnedCertRevocationList::from_der(der).map_err(|error| {
             format!(
-                "it is damaged, or is not a complete version 2 list ({error}); `openssl ca -gencrl` writes \
-                 version 2 only if its configuration sets `crlnumber`"
+                "it is damaged, or is not a complete version 2 list ({error}); to get version 2 from \
+                 `openssl ca -gencrl`, set `crlnumber` in its configuration"
             )
         })?;
         let parsed = CertRevocationList::from(parsed);
