@@ -46,15 +46,15 @@
 //!
 //! # Access control
 //!
-//! By default, anyone who can call a node can change the membership. To restrict this, reject all methods of
-//! the `gorums.Membership` service except `View` in an [`Interceptor`](crate::Interceptor), or reject whole
-//! connections with [`on_connect`](crate::ServerBuilder::on_connect). The members themselves must be able to
-//! call all methods.
+//! With mutual TLS, only nodes can change the membership, unless you
+//! [allow other callers](Member::allow_changes_from). Without it, anyone who can call a node can do so.
 
+mod access;
 mod call;
 mod change;
 mod cluster_id;
 mod decree;
+mod departure;
 mod driver;
 mod format;
 mod gate;

@@ -113,6 +113,8 @@ impl Node {
 
         let member = Member::open(id, members, replica.clone(), founders.view());
         let member = member.map_err(|error| Status::internal(error.to_string()))?.transfer(transfer);
+        // Operators use ordinary client certificates, which already give them full access to the data.
+        let member = member.allow_changes_from(|_| true);
         let lost = replica.clone();
         let member = member.on_lost_storage(move || drop(lost.fail_as_lost()));
         replica.set_open();

@@ -6,19 +6,22 @@ use std::task::{Context, Poll};
 
 use futures_util::stream::{self, BoxStream, StreamExt, select_all};
 use tokio::time::{Instant, sleep_until};
+use tonic::Code;
 
-use crate::call::{Replies, WouldDecide};
+use crate::call::Replies;
 use crate::configuration::{Configuration, QuorumTarget};
-use crate::error::{NodeError, QuorumError, QuorumErrorKind, Reason};
+use crate::error::{Advice, NodeError, QuorumError, QuorumErrorKind, Reason, nested_call_status};
 use crate::id::NodeId;
+use crate::link::node::Node;
 use crate::membership::members::{Current, Members};
 use crate::membership::messages::{LEARN, Learned, refused_by};
 use crate::membership::request::{CallFacts, MemberRequest, ReplySource};
 use crate::membership::seeds::Offers;
 use crate::membership::view::View;
+use crate::method::reply_order::ReplyOrder;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
-use crate::quorum::{Newest, QuorumRule, Successes, Verdict, gather, newest_of};
+use crate::quorum::{Newest, QuorumRule, Verdict, gather, newest_of};
 use crate::util::sync::watch;
 
 /// A quorum call, upload or `each` call on the members, created by [`Members::call`]. A terminal method such
@@ -49,13 +52,15 @@ use crate::util::sync::watch;
 ///
 /// # Membership changes
 ///
-/// If the membership changes, the call continues with the new members until its deadline. It sends the
-/// request to nodes it has not yet contacted, and to those that rejected the request because of its epoch. If
-/// a node has already handled the request, its reply still counts.
+/// If the membership changes, the call continues with the new members until its deadline. Its quorum always
+/// consists of replies from a single view, because a reply from an earlier view may predate the transfer.
 ///
-/// A call to an *idempotent* method instead restarts and contacts all members, because other callers may have
-/// written newer values since the earlier replies. Declare a method idempotent whenever it reads stored data.
-/// An `each` call always restarts.
+/// A call to an *idempotent* method restarts and contacts all members, and so does an `each` call.
+///
+/// Any other request runs at most once per node. The call sends it to nodes that it has not yet contacted,
+/// and to those that rejected it because of its epoch. A node that has handled it in an earlier view counts
+/// towards that view's quorum, and as failed in later views. If no view has a quorum, the call fails with an
+/// [ambiguous](QuorumError::is_ambiguous) error.
 ///
 /// # Errors
 ///
@@ -76,17 +81,29 @@ pub struct MembersCall<'a, F> {
 // containing an associated type is `Send`.
 impl<Resp, C, F, S> MembersCall<'_, F>
 where
-    Resp: Clone + 'static,
+    Resp: 'static,
     C: MemberRequest<Reply = Resp, Source = S>,
     S: ReplySource<Resp>,
     F: FnMut(&Configuration) -> C,
 {
     /// Waits for successful replies from a majority of the members and, during a change, from a majority of
-    /// the next members. Returns the first reply.
+    /// the next members. Returns the newest of them if they are [`Versioned`](crate::Versioned), or else the
+    /// first.
     pub async fn majority(self) -> Result<Resp, QuorumError> {
+        let (mut replies, state) = self.run(|view| gather(view.quorums(Quorum::Majority))).await?;
+        let order = state.sent.first().map_or(ReplyOrder::NONE, |(_, sent)| sent.order());
+        for (_, mut sent) in state.sent {
+            poll_fn(|cx| sent.poll_succeed(false, cx)).await;
+        }
+
         // A majority is never empty.
-        let first = |mut replies: Successes<Resp>| replies.swap_remove(0).1;
-        self.decide(|view| gather(view.quorums(Quorum::Majority)).map(first)).await
+        let mut newest = 0;
+        for (index, (_, reply)) in replies.iter().enumerate().skip(1) {
+            if order.is_newer(reply, &replies[newest].1) {
+                newest = index;
+            }
+        }
+        Ok(replies.swap_remove(newest).1)
     }
 
     /// Waits for the same replies as [`majority`](Self::majority), and returns the one with the highest
@@ -147,9 +164,11 @@ where
     async fn run<R: QuorumRule<Resp>>(
         mut self,
         mut rule: impl FnMut(&View) -> R,
-    ) -> Result<(R::Output, CallState<Resp, S>), QuorumError> {
+    ) -> Result<(R::Output, CallState<S>), QuorumError> {
         let mut views = self.members.subscribe();
         let mut state = CallState::new();
+        // The earlier views whose requests cannot be repeated. They may still reach their own quorums.
+        let mut earlier = Vec::<(Current, R)>::new();
 
         loop {
             let current = views.borrow_and_update().clone();
@@ -157,8 +176,8 @@ where
             let ids = current.nodes.members().ids();
             let mut verdict = rule.begin(ids);
 
-            for NodeReply { node, result } in state.enter(&current.view) {
-                verdict = rule.reply(node, result);
+            for error in state.enter(&current) {
+                verdict = rule.reply(error.node(), Err(error));
             }
             state.ask(&current.nodes, &mut self.make);
 
@@ -171,13 +190,23 @@ where
             }
 
             while verdict != Verdict::Decided {
-                // Capture the rule by mutable reference, because it need not be `Sync`.
+                // Capture the rules by mutable reference, because they need not be `Sync`.
                 let lent_rule = &mut rule;
+                let lent_earlier = &mut earlier;
                 let lent_state = &mut state;
                 let early = &mut early;
-                let next_reply = poll_fn(move |cx| match early.next() {
-                    Some(reply) => Poll::Ready(Some((0, reply))),
-                    None => lent_state.poll_next(&|_, has| lent_rule.would_decide(ids, has), cx),
+                let next_reply = poll_fn(move |cx| {
+                    let would_decide = |epoch, has: &dyn Fn(NodeId) -> bool| match lent_earlier
+                        .iter()
+                        .find(|(old, _)| old.view.epoch == epoch)
+                    {
+                        Some((old, rule)) => rule.would_decide(old.nodes.members().ids(), has),
+                        None => lent_rule.would_decide(ids, has),
+                    };
+                    match early.next() {
+                        Some(reply) => Poll::Ready(Some((0, reply))),
+                        None => lent_state.poll_next(&would_decide, cx),
+                    }
                 });
                 let next = tokio::select! {
                     biased;
@@ -188,8 +217,18 @@ where
 
                 match next {
                     Some((epoch, reply)) if self.try_resend(&mut state, &current, epoch, &reply) => {}
-                    Some((_, reply)) => {
-                        state.record_reply(&reply);
+                    Some((epoch, reply)) if epoch < current.view.epoch && reply.result.is_ok() => {
+                        let node = current.nodes.node(reply.node);
+                        state.record_reply(epoch, &reply);
+                        if let Some(output) = count_in_earlier_view(&mut earlier, epoch, reply) {
+                            return Ok((output, state));
+                        }
+                        if let Some(node) = node {
+                            verdict = rule.reply(node.id(), Err(outdated_reply(node)));
+                        }
+                    }
+                    Some((epoch, reply)) => {
+                        state.record_reply(epoch, &reply);
                         if reply.result.is_err() && views.has_changed().unwrap_or(false) {
                             // The view has changed, so the node may have rejected the request only because
                             // its epoch was outdated. Move to the new view instead of counting a failure.
@@ -200,7 +239,7 @@ where
                     None if views.has_changed().unwrap_or(false) => break,
                     None if state.unconfirmed().any(|view| self.members.adopt_unchecked(&view)) => break,
                     None if self.members.rediscover(&state.failures, state.facts.deadline).await => break,
-                    None => return Err(state.failed(current.nodes.len(), verdict)),
+                    None => return Err(state.failed(&current.nodes, verdict)),
                 }
             }
 
@@ -210,8 +249,12 @@ where
                 }
                 return match rule.output() {
                     Some(output) => Ok((output, state)),
-                    None => Err(state.failed(current.nodes.len(), verdict)),
+                    None => Err(state.failed(&current.nodes, verdict)),
                 };
+            }
+
+            if current.view.epoch > 0 && !state.facts.is_repeatable {
+                earlier.push((current, rule));
             }
         }
     }
@@ -220,7 +263,7 @@ where
     /// now. Returns false otherwise, in which case the node counts as failed until a newer view is known.
     fn try_resend(
         &mut self,
-        state: &mut CallState<Resp, S>,
+        state: &mut CallState<S>,
         current: &Current,
         epoch: u64,
         reply: &NodeReply<Resp>,
@@ -250,15 +293,46 @@ where
 
 impl_debug! { MembersCall<'_, F>, |call| members = call.members }
 
+/// Passes a successful reply to the rule of the earlier view that it belongs to. Returns the rule's output if
+/// the reply completes that view's quorum.
+fn count_in_earlier_view<Resp, R: QuorumRule<Resp>>(
+    earlier: &mut Vec<(Current, R)>,
+    epoch: u64,
+    reply: NodeReply<Resp>,
+) -> Option<R::Output> {
+    let index = earlier.iter().position(|(old, _)| old.view.epoch == epoch)?;
+    if earlier[index].1.reply(reply.node, reply.result) != Verdict::Decided {
+        return None;
+    }
+
+    let (_, rule) = earlier.swap_remove(index);
+    rule.output()
+}
+
+/// Returns the error with which a node counts as failed, because it has handled the request in an earlier
+/// view.
+#[cold]
+fn outdated_reply(node: &Node) -> NodeError {
+    let reason = format!(
+        "the node handled the request before the membership changed, so its reply does not count{}",
+        Advice::ChangeCode("if the method is safe to repeat, mark it as `idempotent`").after("; ")
+    );
+    NodeError::from_status(node, nested_call_status(Code::Aborted, reason, true))
+}
+
+/// Returns whether replies from these nodes would decide the rule of the view with this epoch.
+type WouldDecideInEpoch<'a> = &'a dyn Fn(u64, &dyn Fn(NodeId) -> bool) -> Option<bool>;
+
 /// The requests and replies of a call.
-struct CallState<Resp, S> {
+struct CallState<S> {
     epoch: u64,
     /// The nodes that were sent the request, and must not receive it again.
     nodes: Vec<NodeId>,
     /// The calls, with the epochs in which they were made.
     sent: Vec<(u64, S)>,
-    /// Replies that still count in the next view. Empty for idempotent methods.
-    successes: Vec<NodeReply<Resp>>,
+    /// The nodes that have handled the request, and the epochs in which they did. Empty for idempotent
+    /// methods.
+    successes: Vec<(u64, NodeId)>,
     failures: Vec<NodeError>,
     /// The nodes that had an outdated view, and the calls that send them the current one.
     view_updates: Vec<(NodeId, Replies<Learned>)>,
@@ -268,7 +342,7 @@ struct CallState<Resp, S> {
     may_have_run: bool,
 }
 
-impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
+impl<S> CallState<S> {
     fn new() -> Self {
         Self {
             epoch: 0,
@@ -284,11 +358,14 @@ impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
 
     /// Waits for the seeds to reject the initial call, and adopts one of the views attached to their
     /// rejections. Returns the seeds' replies.
-    async fn learn_from_seeds(
+    async fn learn_from_seeds<Resp>(
         &mut self,
         members: &Members,
         views: &mut watch::Receiver<Current>,
-    ) -> Result<Vec<NodeReply<Resp>>, QuorumError> {
+    ) -> Result<Vec<NodeReply<Resp>>, QuorumError>
+    where
+        S: ReplySource<Resp>,
+    {
         let mut offers = Offers::default();
         let mut replies = Vec::<NodeReply<Resp>>::new();
 
@@ -330,39 +407,46 @@ impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
         self.failures.iter().filter(|_| self.failures.len() == self.nodes.len()).filter_map(refused_by)
     }
 
-    fn record_reply(&mut self, reply: &NodeReply<Resp>) {
+    fn record_reply<Resp>(&mut self, epoch: u64, reply: &NodeReply<Resp>) {
         match &reply.result {
             Ok(_) if self.facts.is_repeatable => {}
-            Ok(_) => self.successes.push(reply.clone()),
+            Ok(_) => self.successes.push((epoch, reply.node)),
             Err(error) => self.failures.push(error.clone()),
         }
     }
 
-    /// Switches the call to `view`. Returns the replies that remain valid in that view, and drops the others
-    /// so that their nodes receive the request again.
-    fn enter(&mut self, view: &View) -> Vec<NodeReply<Resp>> {
+    /// Switches the call to the `current` view. Returns the errors of the nodes that count as failed in that
+    /// view, because they may have handled the request. The other nodes receive the request again.
+    fn enter(&mut self, current: &Current) -> Vec<NodeError> {
         // No node handles a request with epoch 0.
         if self.facts.is_repeatable || self.epoch == 0 {
             let refused = self.failures.iter().filter(|error| !error.is_ambiguous()).count();
             self.may_have_run |= self.epoch > 0 && self.nodes.len() > refused;
             self.nodes = Vec::new();
             self.sent = Vec::new();
+            self.successes = Vec::new();
             self.failures = Vec::new();
         }
 
-        self.epoch = view.epoch;
+        self.epoch = current.view.epoch;
         self.view_updates.clear();
 
-        let mut replies = self.successes.clone();
+        let mut errors = self.outdated_replies(&current.nodes);
         for error in mem::take(&mut self.failures) {
             if error.is_ambiguous() {
-                replies.push(NodeReply { node: error.node(), result: Err(error.clone()) });
+                errors.push(error.clone());
                 self.failures.push(error);
             } else {
                 self.forget(error.node());
             }
         }
-        replies
+        errors
+    }
+
+    /// Returns an error for each of `nodes` that has handled the request in an earlier view.
+    fn outdated_replies(&self, nodes: &Configuration) -> Vec<NodeError> {
+        let outdated = self.successes.iter().filter(|(epoch, _)| *epoch < self.epoch);
+        outdated.filter_map(|(_, id)| nodes.node(*id)).map(outdated_reply).collect()
     }
 
     /// Makes the next [`ask`](Self::ask) include this node.
@@ -390,18 +474,21 @@ impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
 
     /// Polls for the next reply and the epoch of its request. Yields `None` once every contacted node has
     /// replied or failed.
-    fn poll_next(
+    fn poll_next<Resp>(
         &mut self,
-        rule: WouldDecide<'_>,
+        rule: WouldDecideInEpoch<'_>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<(u64, NodeReply<Resp>)>> {
+    ) -> Poll<Option<(u64, NodeReply<Resp>)>>
+    where
+        S: ReplySource<Resp>,
+    {
         let mut polled = Poll::Ready(None);
-        // Nodes that have already replied to an earlier transmission of this request also count towards an
-        // upload's quorum.
-        let has_replied = |node| self.successes.iter().any(|reply| reply.node == node);
 
         for (epoch, sent) in &mut self.sent {
-            match sent.poll_result(&|nodes, has| rule(nodes, &|node| has(node) || has_replied(node)), cx) {
+            // Nodes that have replied to another transmission in the same view also count towards an upload's
+            // quorum.
+            let has_replied = |node| self.successes.contains(&(*epoch, node));
+            match sent.poll_result(&|_, has| rule(*epoch, &|node| has(node) || has_replied(node)), cx) {
                 Poll::Ready(None) => {}
                 Poll::Pending => polled = Poll::Pending,
                 Poll::Ready(Some(reply)) => return Poll::Ready(Some((*epoch, reply))),
@@ -412,7 +499,13 @@ impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
 
     /// Builds the call's error, once every node has replied or failed.
     #[cold]
-    fn failed(mut self, size: usize, verdict: Verdict) -> QuorumError {
+    fn failed<Resp>(mut self, nodes: &Configuration, verdict: Verdict) -> QuorumError
+    where
+        S: ReplySource<Resp>,
+    {
+        let outdated = self.outdated_replies(nodes);
+        self.failures.extend(outdated);
+
         let (kind, _) = QuorumErrorKind::Incomplete.given(&self.failures);
         let replies = self.nodes.len() - self.failures.len();
         let reason = match verdict {
@@ -424,7 +517,7 @@ impl<Resp: Clone, S: ReplySource<Resp>> CallState<Resp, S> {
             self.failures = self.failures.into_iter().map(NodeError::after_earlier).collect();
         }
 
-        let error = QuorumError::new(kind, self.facts.method, (0, replies, size), self.failures);
+        let error = QuorumError::new(kind, self.facts.method, (0, replies, nodes.len()), self.failures);
         record_failure(&mut self.sent, &error);
         #[cfg(feature = "testing")]
         crate::call::blame::report_quorum_error(&error);

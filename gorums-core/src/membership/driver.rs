@@ -13,9 +13,9 @@ use crate::link::node::Node;
 use crate::membership::change::Change;
 use crate::membership::decree::{Acceptor, Vote, proposal};
 use crate::membership::lineage::Relation;
-use crate::membership::member::{Member, Shared};
+use crate::membership::member::{Member, Shared, Transfer};
 use crate::membership::members::Current;
-use crate::membership::messages::{LEARN, Learned, VOTE, foreign};
+use crate::membership::messages::{LEARN, Learned, VOTE, foreign, no_transfer};
 use crate::membership::reconnect::reconnect;
 use crate::membership::view::{Nodes, View, ids};
 use crate::quorum::tally::Quorum;
@@ -77,6 +77,7 @@ impl Member {
                 if wanted == view.members {
                     view.settled(wanted.clone())
                 } else {
+                    let transfer = self.require_transfer()?;
                     _copies = self.copies.acquire().await;
                     if self.view().epoch > view.epoch {
                         continue;
@@ -85,7 +86,7 @@ impl Member {
                     tokio::select! {
                         biased;
                         () = self.members.wait_for_epoch_after(view.epoch) => continue,
-                        copied = self.copy_to_next(&current, deadline) => copied?,
+                        copied = self.copy_to_next(transfer, &current, deadline) => copied?,
                     }
                     view.settled(view.next.clone())
                 }
@@ -94,17 +95,23 @@ impl Member {
             } else if has_begun {
                 return Err(Status::cancelled("the change was reverted by another change"));
             } else {
+                let next = view.towards(wanted.clone());
+                if view.needs_transfer_for(&next) {
+                    self.require_transfer()?;
+                }
+
                 _joining = self.check(&current, &wanted, deadline).await?;
                 if caller.is_cancelled() {
                     return Err(Status::cancelled("the caller stopped waiting before the change began"));
                 }
-                view.towards(wanted.clone())
+                next
             };
 
             *was_proposed |= *next.latest() == wanted;
             if let Some(agreed) = self.agree(&current, next).await? {
                 is_made = !agreed.is_changing() && agreed.members == wanted;
-                self.learn(agreed).await?;
+                self.learn(agreed.clone()).await?;
+                notify_departed(&current, agreed).await;
                 failures = 0;
             } else {
                 // Other nodes are proposing too. The jitter depends on the node id, so that they retry at
@@ -155,8 +162,18 @@ impl Member {
         }
     }
 
-    async fn copy_to_next(&self, current: &Current, deadline: Option<Instant>) -> Result<(), Status> {
-        let Some(transfer) = &self.transfer else { return Ok(()) };
+    fn require_transfer(&self) -> Result<&Transfer, Status> {
+        // This status code makes the caller try the other members.
+        self.transfer.as_ref().ok_or_else(|| Status::failed_precondition(no_transfer(self.id)))
+    }
+
+    async fn copy_to_next(
+        &self,
+        transfer: &Transfer,
+        current: &Current,
+        deadline: Option<Instant>,
+    ) -> Result<(), Status> {
+        let Transfer::Copy(transfer) = transfer else { return Ok(()) };
         reconnect(&current.nodes, &current.view.quorums(Quorum::Majority), deadline).await;
         transfer(self.members.for_transfer()).await.map_err(|error| {
             Status::aborted(format!(
@@ -288,6 +305,15 @@ impl Member {
             Err(error) if error.nodes().iter().any(has_refused) => Ok(None),
             Err(error) => Err(no_majority(&current.view, error)),
         }
+    }
+}
+
+/// Sends the `agreed` view to the nodes that it removes, so that they stop handling calls. Does not wait for
+/// their replies, because a node is often removed for being down.
+async fn notify_departed(before: &Current, agreed: View) {
+    let departed = before.nodes.without(agreed.node_ids());
+    if !departed.is_empty() {
+        QuorumTarget::quorum_call(&departed, &LEARN, agreed).send().detach().await;
     }
 }
 

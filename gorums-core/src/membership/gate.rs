@@ -1,12 +1,18 @@
 //! Decides which requests a member handles. A request must come from the member's cluster and, if it expects
-//! an acknowledgement, from the member's epoch.
+//! a reply, from the member's epoch. A node that is outside its view handles only membership requests.
+
+use std::collections::BTreeMap;
+use std::mem;
 
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
+use crate::id::NodeId;
 use crate::membership::lineage::{Lineage, Relation};
-use crate::membership::messages::{CHANGE, EPOCH, LEARN, LINEAGE, NAME, VOTE, foreign, no_member, refusal};
+use crate::membership::messages::{
+    CHANGE, EPOCH, LEARN, LINEAGE, NAME, VIEW, VOTE, foreign, no_member, outside_view, refusal,
+};
 use crate::membership::rate_limit::RateLimit;
 use crate::membership::view::View;
 use crate::method::CallType;
@@ -22,8 +28,12 @@ pub(super) struct Caller {
     lineage: Option<Lineage>,
     /// Whether the request's epoch must match the node's.
     pub(super) is_fenced: bool,
+    /// Whether the request starts a stream of replies.
+    pub(super) is_streaming: bool,
     /// Whether the request is part of a change, or of the agreement on the cluster id.
     pub(super) is_internal: bool,
+    /// Whether the request only asks for the node's view.
+    asks_for_view: bool,
     /// Whether the request carries a complete view, which its handler checks.
     has_view: bool,
     /// Whether the caller is a plain gRPC client, which cannot know who the members are.
@@ -35,27 +45,37 @@ impl Caller {
         let entry = |name| call.metadata().get(name).map(|value| value.to_str().unwrap_or_default());
         let has_view = [LEARN.name(), NAME.name()].contains(&call.method());
         let is_internal = has_view || [VOTE.name(), CHANGE.name()].contains(&call.method());
-        let epoch = entry(EPOCH);
+        let is_streaming = call.call_type() == CallType::StreamingQuorumCall;
+
+        let epoch_entry = entry(EPOCH);
+        let epoch = epoch_entry.and_then(|epoch| epoch.parse().ok());
+        // Other calls with epoch 0 are rejected so that their callers learn the view. A streaming call cannot
+        // learn it, so one that is made on the seeds counts as a call without a view.
+        let has_epoch = epoch_entry.is_some() && !(is_streaming && epoch == Some(0));
 
         Self {
-            epoch: epoch.and_then(|epoch| epoch.parse().ok()),
+            epoch,
             lineage: entry(LINEAGE).and_then(Lineage::decode),
-            is_fenced: epoch.is_some() && is_acknowledged(call.call_type()) && !is_internal,
+            is_fenced: has_epoch && has_replies(call.call_type()) && !is_internal,
+            is_streaming,
             is_internal,
+            asks_for_view: call.method() == VIEW.name(),
             has_view,
             is_plain_grpc: call.context().request().session.is_plain_grpc(),
         }
     }
 }
 
-/// Returns whether a reply to this type of call confirms that the node has done the work. Such calls must be
-/// rejected if they come from a different view.
-fn is_acknowledged(call_type: CallType) -> bool {
+/// Returns whether this type of call has replies, which a caller may count towards a quorum. Such calls must
+/// be rejected if they come from a different view.
+fn has_replies(call_type: CallType) -> bool {
     match call_type {
-        CallType::Rpc | CallType::QuorumCall | CallType::Upload | CallType::QuorumUpload => true,
-        // A one-way message has no reply. A reply stream may never end, so a change could wait for it
-        // forever.
-        CallType::Unicast | CallType::Multicast | CallType::StreamingQuorumCall => false,
+        CallType::Rpc
+        | CallType::QuorumCall
+        | CallType::Upload
+        | CallType::QuorumUpload
+        | CallType::StreamingQuorumCall => true,
+        CallType::Unicast | CallType::Multicast => false,
     }
 }
 
@@ -67,6 +87,8 @@ pub(super) struct Gate {
     running: TaskTracker,
     /// Tracks the requests that are still running in older epochs.
     pub(super) older: Vec<TaskTracker>,
+    /// Tracks each node's running membership requests, for as long as that node is in the view.
+    membership_requests: BTreeMap<u32, TaskTracker>,
     naming: RateLimit,
 }
 
@@ -78,21 +100,33 @@ impl Gate {
             view,
             running: TaskTracker::new(),
             older: Vec::new(),
+            membership_requests: BTreeMap::new(),
             naming: RateLimit::default(),
         }
     }
 
-    /// Merges in any new information from a view of the same cluster.
-    pub(super) fn enter(&mut self, view: &View) {
-        let Some(view) = self.view.merged(view) else { return };
+    /// Merges in any new information from a view of the same cluster. Returns the other nodes that have left,
+    /// each with a tracker for its running membership requests.
+    pub(super) fn enter(&mut self, view: &View) -> Vec<(NodeId, TaskTracker)> {
+        let Some(view) = self.view.merged(view) else { return Vec::new() };
         if view.epoch > self.view.epoch {
-            let older = std::mem::take(&mut self.running);
+            let older = mem::take(&mut self.running);
             older.close();
             self.older.push(older);
         }
 
+        let mut departed = Vec::new();
+        for id in self.view.node_ids().filter(|id| !view.contains(id.get())) {
+            let requests = self.membership_requests.remove(&id.get()).unwrap_or_default();
+            requests.close();
+            if id != self.id {
+                departed.push((id, requests));
+            }
+        }
+
         self.lineage = view.lineage();
         self.view = view;
+        departed
     }
 
     pub(super) fn admit(&self, caller: &Caller) -> Result<Option<Running>, Status> {
@@ -130,11 +164,34 @@ impl Gate {
             Ok(None)
         } else if !is_current {
             Err(refusal(&self.view))
-        } else if self.view.contains(self.id) {
-            Ok(Some((self.running.token(), self.older.clone())))
-        } else {
+        } else if !self.view.contains(self.id) {
             Err(Status::failed_precondition(no_member(self.id)))
+        } else if caller.is_streaming {
+            // A reply stream may never end, so a change does not wait for it.
+            Ok(None)
+        } else {
+            Ok(Some((self.running.token(), self.older.clone())))
         }
+    }
+
+    /// Rejects a request if this node is outside `newest`, the newest view that it knows. The node misses all
+    /// writes, so its replies must not count, whichever configuration the caller uses.
+    pub(super) fn check_in_view(&self, caller: &Caller, newest: &View) -> Result<(), Status> {
+        let is_outside = self.view.epoch > 0 && !newest.contains(self.id);
+        // A caller with a newer view may know that this node has been added.
+        let is_exempt = caller.is_internal || caller.asks_for_view || caller.epoch > Some(newest.epoch);
+
+        if is_outside && !is_exempt {
+            Err(Status::unavailable(outside_view(self.id, newest)))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns a token that keeps `sender` connected until it is dropped, even if that node leaves the view.
+    pub(super) fn keep_connected(&mut self, sender: NodeId) -> Option<TaskTrackerToken> {
+        let id = sender.get();
+        self.view.contains(id).then(|| self.membership_requests.entry(id).or_default().token())
     }
 
     /// Returns whether the caller may know a newer view of this cluster.

@@ -10,19 +10,25 @@ use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
 use crate::id::{AsNodeId, NodeId};
 use crate::link::handling::CurrentRequest;
+use crate::membership::access::AllowChanges;
 use crate::membership::change::Change;
 use crate::membership::decree::{Accepted, Acceptor, Vote};
+use crate::membership::departure::{disconnect_after, stream_until_departure};
 use crate::membership::format;
 use crate::membership::gate::{Caller, Gate, Running};
 use crate::membership::lineage::Relation;
 use crate::membership::members::Members;
-use crate::membership::messages::{CHANGE, LEARN, Learned, NAME, TRANSFER, VIEW, VOTE, foreign, no_member};
+use crate::membership::messages::{
+    CHANGE, LEARN, Learned, NAME, TRANSFER, VIEW, VOTE, foreign, no_member, no_transfer,
+};
 use crate::membership::storage::Storage;
 use crate::membership::view::{View, ids};
+use crate::peer::access::PeerId;
 use crate::quorum::QuorumSystem;
 use crate::server::handler::context::ServerContext;
 use crate::server::handler::interceptor::{Next, ServerCall};
@@ -38,7 +44,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 pub(super) type Shared = Arc<dyn QuorumSystem + Send + Sync>;
 /// A handler's future, boxed so that its body is not recompiled as part of the server's generic code.
 pub(super) type HandlerFuture<T> = BoxFuture<'static, Result<T, Status>>;
-type Transfer = Box<dyn Fn(Members) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
+type CopyData = Box<dyn Fn(Members) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
 
 /// A service that makes a node a member of a system with dynamic membership. Add it to the node's server.
 ///
@@ -59,10 +65,17 @@ type Transfer = Box<dyn Fn(Members) -> BoxFuture<'static, Result<(), BoxError>> 
 /// # Ok(()) }
 /// ```
 ///
-/// It guards all of the server's services, including any added later. They handle quorum calls, uploads and
-/// `each` calls made through [`Members`] only if the node is in the caller's epoch. All other calls are
-/// handled in any epoch: calls to a single [`Node`](crate::Node), calls on an ordinary
-/// [`Configuration`](crate::Configuration), one-way messages and streaming calls.
+/// The set of members can change only if the nodes have a [`transfer`](Self::transfer) function, or are
+/// [`stateless`](Self::stateless).
+///
+/// It guards all of the server's services, including any added later. They handle quorum calls, uploads,
+/// streaming calls and `each` calls made through [`Members`] only if the node is in the caller's epoch. All
+/// other calls are handled in any epoch: calls to a single [`Node`](crate::Node), calls on an ordinary
+/// [`Configuration`](crate::Configuration), and one-way messages.
+///
+/// Once the node learns that it was removed, it ends its streaming calls and rejects all calls to these
+/// services with `UNAVAILABLE`, until it is added again. The remaining members end the removed node's
+/// streaming calls, and disconnect it.
 ///
 /// Before the node takes part in a new view, it finishes requests from older views. A handler should
 /// therefore stop when its call is [cancelled](crate::ServerContext::cancelled): one that never stops keeps
@@ -83,9 +96,24 @@ pub struct Member {
     /// Held while the node copies data to the next members.
     pub(super) copies: Semaphore,
     pub(super) transfer: Option<Transfer>,
+    pub(super) allow_changes: Option<AllowChanges>,
     on_lost_storage: Option<Box<dyn Fn() + Send + Sync>>,
     /// The read quorums and the write quorums.
     pub(super) quorums: Option<[Shared; 2]>,
+}
+
+/// How the application's data reaches the next members.
+pub(super) enum Transfer {
+    Copy(CopyData),
+    /// The application has no data.
+    Nothing,
+}
+
+/// The guards that an admitted request holds while it runs.
+struct Admitted {
+    running: Option<Running>,
+    /// Delays disconnecting the sender, so that it gets the reply even if the request removes it.
+    _connection: Option<TaskTrackerToken>,
 }
 
 /// The persistent state of the node.
@@ -153,13 +181,15 @@ impl Member {
             catch_up_lock: Semaphore::new(1),
             copies: Semaphore::new(1),
             transfer: None,
+            allow_changes: None,
             on_lost_storage: None,
             quorums: None,
         })
     }
 
-    /// Sets the function that transfers application data to the next members. By default, nothing is
-    /// transferred.
+    /// Sets the function that transfers application data to the next members. Set it on every node: a
+    /// node that has none and is not [`stateless`](Self::stateless) neither coordinates nor votes for a change
+    /// that adds or removes a member.
     ///
     /// When `transfer` returns, a majority of the next members must have everything that a majority of the
     /// members had when it was called. Values written in the meantime reach both majorities, and the transfer
@@ -182,10 +212,41 @@ impl Member {
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<BoxError>,
     {
-        self.transfer = Some(Box::new(move |members| {
+        self.transfer = Some(Transfer::Copy(Box::new(move |members| {
             let transfer = transfer(members);
             Box::pin(async { transfer.await.map_err(Into::into) })
-        }));
+        })));
+        self
+    }
+
+    /// Declares that a change needs no [`transfer`](Self::transfer), because the members store no data that
+    /// the next members need.
+    #[must_use]
+    pub fn stateless(mut self) -> Self {
+        self.transfer = Some(Transfer::Nothing);
+        self
+    }
+
+    /// Lets callers other than nodes change the membership, if `allow` returns true for their request. Set it
+    /// on every node.
+    ///
+    /// With mutual TLS or pinned keys, only callers whose certificate or key identifies a node may do so by
+    /// default. Others can read the view, but get `PERMISSION_DENIED` for a change. Where callers cannot
+    /// prove who they are, as without TLS, all of them may change the membership, and `allow` is not called.
+    ///
+    /// ```
+    /// # fn run(member: gorums::membership::Member) {
+    /// let member = member.allow_changes_from(|ctx| {
+    ///     ctx.peer_certificates().is_some_and(|peer| peer.uris().eq(["spiffe://example.org/operator"]))
+    /// });
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn allow_changes_from(
+        mut self,
+        allow: impl Fn(&ServerContext) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.allow_changes = Some(Box::new(allow));
         self
     }
 
@@ -230,12 +291,25 @@ impl Member {
     }
 
     /// Accepts or rejects a request. Starts a background task if the node needs a newer view or a cluster id.
-    fn admit(self: &Arc<Self>, call: &ServerCall) -> Result<Option<Running>, Status> {
-        let caller = Caller::of(call);
+    fn admit(self: &Arc<Self>, call: &ServerCall, caller: &Caller) -> Result<Admitted, Status> {
+        // The application's calls on `members` may have discovered a view that the gate has not entered yet.
+        let newest = (!caller.is_fenced || caller.is_streaming).then(|| self.members.shared_view());
+
         let mut gate = self.gate.lock();
-        let admitted = gate.admit(&caller);
-        let is_behind = gate.is_behind(&caller);
-        let is_lost = gate.has_founded_twice(&caller);
+        let mut admitted = gate.admit(caller);
+        let mut is_behind = gate.is_behind(caller);
+        if let Some(newest) = newest.filter(|_| admitted.is_ok())
+            && let Err(outside) = gate.check_in_view(caller, &newest)
+        {
+            admitted = Err(outside);
+            is_behind = newest.epoch > gate.view.epoch;
+        }
+
+        let connection = match caller.is_internal.then(|| call.context().sender()) {
+            Some(Some(PeerId::Node(sender))) => gate.keep_connected(sender),
+            _ => None,
+        };
+        let is_lost = gate.has_founded_twice(caller);
         let needs_id = caller.epoch.is_some() && !caller.is_internal && gate.try_begin_naming();
         drop(gate);
 
@@ -250,7 +324,7 @@ impl Member {
         if is_lost && let Some(notify) = &self.on_lost_storage {
             notify();
         }
-        admitted
+        admitted.map(|running| Admitted { running, _connection: connection })
     }
 
     /// Asks the other members for the newest view, unless the node is already doing so.
@@ -337,7 +411,13 @@ impl Member {
         // Update the server's peers first, because new members may call this node as soon as it starts
         // accepting requests in the new view.
         self.follow(&view);
-        self.gate.lock().enter(&view);
+        let departed = self.gate.lock().enter(&view);
+
+        if let Some(registry) = self.registry.get() {
+            for (id, requests) in departed {
+                disconnect_after(registry, id, requests);
+            }
+        }
         Ok(())
     }
 
@@ -391,6 +471,10 @@ impl Member {
                 if own.view.epoch != epoch {
                     return Err(overtaken());
                 }
+                if self.transfer.is_none() && own.view.needs_transfer_for(next) {
+                    // With a code that suggests a competing proposal, the coordinator would keep retrying.
+                    return Err(Status::unimplemented(no_transfer(id)));
+                }
                 if own.view.members.contains_key(&id) {
                     self.hand_over_id(own, &next.members).await?;
                 }
@@ -426,17 +510,33 @@ impl Service for Member {
         let member = Arc::new(self);
         let gate = member.clone();
         methods.add_interceptor(move |call: ServerCall, next: Next| {
-            let admitted = gate.admit(&call);
+            let caller = Caller::of(&call);
+            let is_denied = caller.is_internal && !gate.may_change_membership(call.context());
+            let admitted = if is_denied {
+                Err(gate.clone().deny(call.method(), caller.epoch))
+            } else {
+                Ok(gate.admit(&call, &caller))
+            };
+            let views = caller.is_streaming.then(|| (gate.id, gate.members.subscribe()));
             let transfers = call.metadata().contains_key(TRANSFER).then(|| gate.clone());
+
             async move {
-                let admitted = admitted?;
-                if let (Some(gate), Some((_running, older))) = (transfers, &admitted) {
+                let admitted = match admitted {
+                    Ok(admitted) => admitted?,
+                    Err(denial) => return Err(denial.await),
+                };
+
+                if let (Some(gate), Some((_running, older))) = (transfers, &admitted.running) {
                     // Release the turn, because the older requests may be waiting for calls queued behind
                     // this one.
                     call.context().release();
                     gate.finish(older).await;
                 }
-                next.run(call).await
+
+                match views {
+                    Some((id, views)) => stream_until_departure(id, views, call, next).await,
+                    None => next.run(call).await,
+                }
             }
         });
 
@@ -447,6 +547,10 @@ impl Service for Member {
                 registry.set_node_id(id);
             }
             follower.follow(&follower.view());
+
+            if follower.transfer.is_none() {
+                tracing::warn!("{}", no_transfer(follower.id));
+            }
         });
 
         methods.two_way(&VIEW, &member, |member, _, ()| async move { Ok(member.view()) });

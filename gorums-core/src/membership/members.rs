@@ -141,7 +141,9 @@ impl Members {
     /// messages, streaming calls, and calls to one node.
     ///
     /// For quorum calls, uploads and `each`, use [`call`](Self::call) instead: on this configuration, they
-    /// fail after a change, because nodes reject their requests. Nodes handle all other calls in any epoch. A
+    /// fail after a change, because nodes reject their requests. Nodes also reject a streaming call from
+    /// another epoch, so [`refresh`](Self::refresh) before you open one. Members handle all other calls in
+    /// any epoch. A
     /// call to one [`Node`](crate::Node) does not carry an epoch, but a quorum call on
     /// [`only`](Configuration::only) one node does.
     pub fn configuration(&self) -> Configuration {
@@ -270,6 +272,9 @@ impl Members {
     /// [timeout](crate::QuorumErrorKind::DeadlineExceeded), the change may continue: request it again to wait
     /// for it.
     ///
+    /// Nodes reject the change if they have no [`transfer`](crate::membership::Member::transfer), or if the
+    /// caller [may not change the membership](crate::membership::Member::allow_changes_from).
+    ///
     /// # Cancel safety
     ///
     /// Dropping the future does not stop a change that has started.
@@ -379,6 +384,11 @@ impl Members {
 
     pub(super) fn current(&self) -> Current {
         self.current.borrow().clone()
+    }
+
+    /// Like [`view`](Self::view), but does not copy the view.
+    pub(super) fn shared_view(&self) -> Arc<View> {
+        self.current.borrow().view.clone()
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Current> {

@@ -3,7 +3,7 @@
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::error::{NodeError, details, with_detail};
+use crate::error::{Advice, NodeError, details, with_detail};
 use crate::membership::change::Change;
 use crate::membership::decree::{Accepted, Ballot, Claim, Vote};
 use crate::membership::lineage::Lineage;
@@ -92,6 +92,18 @@ pub(super) fn foreign(id: u32, own: &View, caller: Lineage) -> Status {
 
 pub(super) fn no_member(id: u32) -> String {
     format!("node {id} is not a member, but is running at a member's address")
+}
+
+pub(super) fn outside_view(id: u32, view: &View) -> String {
+    format!("node {id} is not a member in epoch {}: call the current members instead", view.epoch)
+}
+
+pub(super) fn no_transfer(id: u32) -> String {
+    let advice = "set `Member::transfer` on every node, or `Member::stateless` if the nodes store nothing";
+    format!(
+        "members cannot be added or removed, because node {id} has no way to transfer their data{}",
+        Advice::ChangeCode(advice).after("; ")
+    )
 }
 
 /// Extracts the node's view from an error, if the node rejected the request because of its epoch or cluster.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::call::{Each, NO_RULE, QuorumCall, QuorumUpload, Replies, Run, WouldDecide};
 use crate::configuration::Configuration;
 use crate::error::QuorumError;
+use crate::method::reply_order::ReplyOrder;
 use crate::observe::CallOutcome;
 use crate::quorum::function::NodeReply;
 
@@ -59,6 +60,11 @@ pub trait ReplySource<Resp> {
 
     /// Records the failure in the call's span and metrics, if it has any.
     fn record_failure(&mut self, _error: &QuorumError) {}
+
+    /// Returns the order of the replies' versions.
+    fn order(&self) -> ReplyOrder<Resp> {
+        ReplyOrder::NONE
+    }
 }
 
 impl<Req, Resp> MemberRequest for QuorumCall<Req, Resp> {
@@ -111,6 +117,10 @@ impl<Resp> ReplySource<Resp> for Replies<Resp> {
     fn record_failure(&mut self, error: &QuorumError) {
         let outcome = if error.is_overloaded() { CallOutcome::Overloaded } else { error.kind().into() };
         self.flight_mut().record_outcome(outcome);
+    }
+
+    fn order(&self) -> ReplyOrder<Resp> {
+        self.reply_order()
     }
 }
 

@@ -115,6 +115,12 @@ impl View {
         nodes
     }
 
+    /// Returns the ids of the current and next members, each once.
+    pub(super) fn node_ids(&self) -> impl Iterator<Item = NodeId> {
+        let joining = self.next_members().filter(|(id, _)| !self.members.contains_key(&id.get()));
+        self.members().chain(joining).map(|(id, _)| id)
+    }
+
     /// Returns whether the node is a current or next member.
     pub(super) fn contains(&self, id: u32) -> bool {
         self.members.contains_key(&id) || self.next.contains_key(&id)
@@ -137,6 +143,12 @@ impl View {
     /// Returns the next view, with these members and no change in progress.
     pub(super) fn settled(&self, members: Nodes) -> Self {
         Self { epoch: self.epoch + 1, members, next: Nodes::new(), ..self.clone() }
+    }
+
+    /// Returns whether going from this view to `next` starts or finishes a change of the set of members.
+    /// Moving a member and undoing a change do neither.
+    pub(super) fn needs_transfer_for(&self, next: &Self) -> bool {
+        !next.latest().keys().eq(self.members.keys())
     }
 
     /// Returns whether this is the first view of a cluster with a single initial member.

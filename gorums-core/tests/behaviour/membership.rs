@@ -1,6 +1,11 @@
 //! Membership changes: nodes that join, leave, move and are replaced.
 
+mod access;
+mod removal;
 mod restarts;
+mod systems;
+mod transfers;
+mod views;
 pub(crate) mod world;
 
 use std::sync::Arc;
@@ -82,29 +87,6 @@ async fn requests_from_another_epoch_are_not_handled() {
     let handled = world.handled("old");
     assert_eq!(handled[0], 0);
     assert_eq!(handled[2], 0);
-}
-
-/// Node 3 missed the change, so it handles the request in the old view. The other nodes reject the request at
-/// first, and the call then continues with four members.
-#[tokio::test(start_paused = true)]
-async fn reply_from_the_old_view_still_counts_after_a_change() {
-    for (method, times) in [(&ECHO, 1), (&SAFE, 2)] {
-        let mut world = World::start();
-        let caller = world.members();
-        let operator = world.members();
-        caller.refresh().await.unwrap();
-
-        world.crash(3);
-        let join = world.join(4);
-        operator.change(join, SECOND).await.unwrap();
-        world.run(3, &address(3));
-        caller.configuration().only([3]).wait_connected().await.unwrap();
-
-        let call = caller.call(|nodes| nodes.quorum_call(method, text("once")));
-        let all = call.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap();
-        assert_eq!(all.len(), 4);
-        assert_eq!(world.handled("once"), [1, 1, times, 1], "only an idempotent call should start over");
-    }
 }
 
 /// The stragglers include both the node that had already failed and the node that replied late.
@@ -324,6 +306,7 @@ async fn change_succeeds_if_one_member_hangs_on_the_change_request() {
         sleep(SECOND).await;
 
         let member = Member::open(stuck, world.members(), Memory::default(), initial_view()).unwrap();
+        let member = member.stateless();
         let server = Server::builder().interceptor(|call: ServerCall, next: Next| async move {
             if call.method() == "gorums.Membership.Change" {
                 call.context().release();
@@ -715,7 +698,7 @@ async fn symmetric_system_can_grow_and_shrink() {
         let members = Members::new(bound.configuration().clone());
         let nodes = bound.configuration().iter().map(|node| (node.id(), node.address()));
         let first = if id <= 3 { View::first(nodes) } else { View::default() };
-        let member = Member::open(id, members.clone(), Memory::default(), first).unwrap();
+        let member = Member::open(id, members.clone(), Memory::default(), first).unwrap().stateless();
         systems.push((bound.add_service(Test::new(id.into())).add_service(member).serve(), members));
     }
 

@@ -231,7 +231,7 @@ impl Shared {
                 let write = writer.write(&members, key, value, how, millis(0..=longest_pause));
                 self.history.record(Op::Write(key, value), write).await
             } else {
-                self.history.record(Op::Read(key), register::read(&members, key)).await
+                self.history.record(Op::Read(key), register::read(&members, key, chance(0.5))).await
             };
 
             sim::reached(if result.is_ok() { "operation" } else { "failed operation" });

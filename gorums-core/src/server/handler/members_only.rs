@@ -31,11 +31,8 @@ use crate::transport::PeerCertificates;
 /// [`membership`](crate::ServerBuilder::membership). A process can always call itself.
 ///
 /// If the server has a [`Member`](crate::membership::Member) service or gets a new
-/// [committee](crate::ServerHandle::set_committee), the check tracks membership changes.
-///
-/// Membership is checked when a request starts. A member that a [`Change`](crate::membership::Change) removes
-/// keeps its open streaming calls and uploads until you [`ban`](crate::ServerHandle::ban) or
-/// [`disconnect`](crate::ServerHandle::disconnect) it.
+/// [committee](crate::ServerHandle::set_committee), the check tracks membership changes. A removed member
+/// is disconnected, which ends its open streaming calls and uploads.
 ///
 /// **Without mutual TLS, this does not stop attackers:** any caller can claim to be a member, so it only
 /// prevents mistakes. With mutual TLS, the caller's certificate must identify a member through a

@@ -1,8 +1,7 @@
 //! Tracks a server's members, and the connected nodes that it can call back: members, and clients that offer
 //! services.
 //!
-//! The builder, membership views and committees all update the same member set. Only a committee change also
-//! evicts the removed members.
+//! The builder, membership views and committees all update the same member set.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -161,6 +160,10 @@ impl Registry {
         }
     }
 
+    pub(crate) fn pool(&self) -> &Arc<Pool> {
+        &self.pool
+    }
+
     /// Returns this process's id, if it has one.
     pub(crate) fn own_id(&self) -> Option<NodeId> {
         self.own
@@ -188,8 +191,7 @@ impl Registry {
         self.state.lock().follows_views
     }
 
-    /// Adopts the members of a view, unless a newer view has already been adopted. Removed members stay
-    /// connected.
+    /// Adopts the members of a view, unless a newer view has already been adopted.
     pub(crate) fn follow(&self, epoch: u64, members: impl Iterator<Item = NodeId>) {
         self.state.lock().follows_views = true;
         if self.replace_members(Some(epoch), members.collect()).is_some() {

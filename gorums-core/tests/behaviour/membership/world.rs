@@ -44,7 +44,7 @@ impl World {
         let disk = self.hosts.get(&id).map(|host| host.disk.clone()).unwrap_or_default();
         let first = if id <= 3 { self.first.clone() } else { View::default() };
         let members = self.members();
-        let member = options(Member::open(id, members.clone(), disk.clone(), first).unwrap());
+        let member = options(Member::open(id, members.clone(), disk.clone(), first).unwrap().stateless());
 
         let test = Test::new(id.into());
         let services = Server::builder().add_service(test.clone()).add_service(coordinator(members));

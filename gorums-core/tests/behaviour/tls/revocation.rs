@@ -109,7 +109,7 @@ impl World {
         let view = if id <= 3 { View::first(nodes(3)) } else { View::default() };
         let member = Member::open(id, Members::new(bound.configuration().clone()), Memory::default(), view);
         bound
-            .add_service(member.unwrap())
+            .add_service(member.unwrap().stateless())
             .add_service(MembersOnly(ReplicaServer::new(self.activity.clone())))
             .serve()
     }
@@ -225,17 +225,13 @@ async fn node_banned_at_startup_cannot_connect_and_can_be_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removed_member_keeps_its_stream_until_banned() {
+async fn removed_member_loses_its_stream() {
     for world in World::standalone_and_mounted() {
         let [first, second, _third] = [1, 2, 3].map(|id| world.start(id, None));
         let stream = open_stream(&first.configuration().only([2]));
         sleep(SECOND).await;
 
         Members::new(second.configuration().clone()).change(Change::leave(1), MINUTE).await.unwrap();
-        sleep(MINUTE).await;
-        assert!(!stream.is_finished());
-
-        revoke_first(&second);
         sleep(SECOND).await;
         assert!(stream.is_finished());
     }

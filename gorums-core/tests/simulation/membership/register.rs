@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use gorums::membership::{Members, Storage};
 use gorums::testing::sim::{self, Model};
-use gorums::{Node, QuorumError, Requests, ServerContext, Status};
+use gorums::{Configuration, Node, QuorumError, Requests, ServerContext, Status};
 use tokio::time::sleep;
 
 use crate::draw::millis;
@@ -58,6 +58,9 @@ impl Model for OneCopy {
 pub trait Registers {
     #[quorumcall(idempotent, concurrent)]
     async fn query(&self, ctx: &ServerContext, key: u32) -> Result<Entry, Status>;
+    /// Like `query`, but cannot start over in a new view.
+    #[quorumcall(concurrent)]
+    async fn query_once(&self, ctx: &ServerContext, key: u32) -> Result<Entry, Status>;
     #[quorumcall(idempotent, concurrent)]
     async fn store(&self, ctx: &ServerContext, entry: Entry) -> Result<(), Status>;
     #[quorumcall(concurrent)]
@@ -119,6 +122,10 @@ impl Registers for Disk {
         Ok(self.entries.lock().unwrap().get(&key).copied().unwrap_or(Entry { key, ..Entry::default() }))
     }
 
+    async fn query_once(&self, ctx: &ServerContext, key: u32) -> Result<Entry, Status> {
+        Registers::query(self, ctx, key).await
+    }
+
     async fn store(&self, _: &ServerContext, entry: Entry) -> Result<(), Status> {
         begin().await?;
         self.keep(entry);
@@ -143,8 +150,9 @@ impl Registers for Disk {
     }
 }
 
-pub async fn read(members: &Members, key: u32) -> Result<u64, QuorumError> {
-    let newest = members.call(|nodes| nodes.query(key)).newest(|held| held.version).await?;
+pub async fn read(members: &Members, key: u32, is_idempotent: bool) -> Result<u64, QuorumError> {
+    let query = |nodes: &Configuration| if is_idempotent { nodes.query(key) } else { nodes.query_once(key) };
+    let newest = members.call(query).newest(|held| held.version).await?;
     let write_back = async |held| members.call(|nodes| nodes.store(held)).majority().await;
     Ok(newest.write_back(write_back).await?.value)
 }
@@ -152,7 +160,7 @@ pub async fn read(members: &Members, key: u32) -> Result<u64, QuorumError> {
 /// Copies all registers to the new members.
 pub async fn transfer(members: Members) -> Result<(), QuorumError> {
     for key in 0..KEYS {
-        read(&members, key).await?;
+        read(&members, key, true).await?;
     }
     Ok(())
 }
