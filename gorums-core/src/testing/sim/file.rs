@@ -23,8 +23,8 @@ const MAX_LEN: usize = 1 << 30;
 ///
 /// Reads see all writes immediately, but only [synced](Self::sync) writes are guaranteed to survive a crash.
 ///
-/// - Unsynced changes survive a process [crash](super::Host::crash) in the page cache. They are readable after
-///   a restart, but a later [power loss](super::Host::lose_power) can still destroy them.
+/// - Unsynced changes survive a process [crash](super::Host::crash) in the page cache. They are readable
+///   after a restart, but a later [power loss](super::Host::lose_power) can still destroy them.
 /// - A power loss keeps an arbitrary subset of the unsynced 512-byte sectors and truncations. A file may have
 ///   its new length, with zeros in place of the new data.
 /// - A `spawn_blocking` job is delayed by 1 to 15 ms, so the host may crash first. Tokio still runs the job
@@ -131,8 +131,8 @@ impl File {
     /// Syncs without taking virtual time. Use it in code that cannot await, such as an embedded database's
     /// backend.
     ///
-    /// The nemesis may crash the file's host inside this call. The call then fails, and the simulation ignores
-    /// the errors and panics that follow on that host.
+    /// The nemesis may crash the file's host inside this call. The call then fails, and the simulation
+    /// ignores the errors and panics that follow on that host.
     pub fn sync_blocking(&self) -> io::Result<()> {
         let changes = self.change_count()?;
         if let Some(host) = World::current().and_then(|world| world.running_host()) {

@@ -177,8 +177,8 @@ impl Host {
     /// A host that crashes itself keeps running until all of its tasks are waiting, but nothing that it sends
     /// arrives.
     ///
-    /// Unsynced changes to the host's [files](Self::file) stay in the page cache, until they are synced or the
-    /// host [loses power](Self::lose_power).
+    /// Unsynced changes to the host's [files](Self::file) stay in the page cache, until they are synced or
+    /// the host [loses power](Self::lose_power).
     pub fn crash(&self) {
         self.go_down(Crash::Process, self.damage_seed());
     }
@@ -188,7 +188,7 @@ impl Host {
     /// The host's connections go silent, and connection attempts get no answer. After the next
     /// [start](Self::start), an old connection breaks as soon as the peer sends on it.
     ///
-    /// The host's [files](Self::file) may lose or tear their unsynced changes, even if the host is already down.
+    /// The host's [files](Self::file) may lose or tear their unsynced changes, even if the host is down.
     pub fn lose_power(&self) {
         if !self.is_up() {
             self.crash_files(Crash::PowerLoss, self.damage_seed());

@@ -52,8 +52,8 @@ const LOST_DISK_SHARE: f64 = 0.5;
 /// message or disk activity and aimed at the hosts involved. Bursts prefer rarely called methods, because
 /// elections and recovery use them.
 ///
-/// A seed also has up to three disk stalls, and most seeds have *blackouts*: several hosts crash in the middle
-/// of their writes, or just when an operation succeeds with data still unsynced.
+/// A seed also has up to three disk stalls, and most seeds have *blackouts*: several hosts crash in the
+/// middle of their writes, or just when an operation succeeds with data still unsynced.
 #[derive(Clone)]
 #[must_use = "pass it to `Sim::nemesis`"]
 pub struct Nemesis {

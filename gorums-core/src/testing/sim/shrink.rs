@@ -110,7 +110,7 @@ impl Attempts<'_> {
         self.finish()
     }
 
-    /// Removes single faults until the run passes without any one of them.
+    /// Removes single faults until the failure needs every one that remains.
     ///
     /// This ignores the budget, because a report must not list a fault that the failure does not need. Its
     /// cost is quadratic in the number of faults, so it gives up if there are many.
@@ -133,18 +133,15 @@ impl Attempts<'_> {
 
     /// Makes the reproduction command list only the faults that actually occurred.
     fn leave_out_unused_faults(&mut self) {
-        let reduction = match self.best.reduction.plan() {
-            Some(plan) => {
-                let mut unused = plan.fault_numbers();
-                unused.retain(|number| !self.best.faults.contains_key(number));
-                (!unused.is_empty()).then(|| self.with_plan(plan.without_faults(&unused)))
-            }
-            None => {
-                let faults = Some(self.best.faults.keys().copied().collect());
-                let is_shrunk = self.best.reduction != Reduction::default();
-                (is_shrunk && self.best.reduction.faults != faults)
-                    .then(|| self.changed(|reduction| reduction.faults = faults))
-            }
+        let reduction = if let Some(plan) = self.best.reduction.plan() {
+            let mut unused = plan.fault_numbers();
+            unused.retain(|number| !self.best.faults.contains_key(number));
+            (!unused.is_empty()).then(|| self.with_plan(plan.without_faults(&unused)))
+        } else {
+            let faults = Some(self.best.faults.keys().copied().collect());
+            let is_shrunk = self.best.reduction != Reduction::default();
+            (is_shrunk && self.best.reduction.faults != faults)
+                .then(|| self.changed(|reduction| reduction.faults = faults))
         };
 
         if let Some(reduction) = reduction {

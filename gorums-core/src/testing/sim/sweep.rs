@@ -32,14 +32,15 @@ const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(600);
 /// - a history is empty;
 /// - a kind of operation never succeeded, or writes were tried and none succeeded (see
 ///   [`may_always_fail`](Self::may_always_fail));
-/// - a nemesis had no hosts to target, or stopped crashing nodes because none [recovered](super::Host::recovered);
+/// - a nemesis had no hosts to target, or stopped crashing nodes because none
+///   [recovered](super::Host::recovered);
 /// - no operation of a workload returned while its nemesis was running;
 /// - [`agree`](super::agree) never had two reports to compare (see
 ///   [`may_compare_nothing`](Self::may_compare_nothing));
 /// - the history was undecided in more than a fifth of the seeds.
 ///
-/// If `GORUMS_SEEDS` asks for fewer seeds than the test does, and those check nothing, the test's own seeds run
-/// and decide. A replay with `GORUMS_SEED` never fails for these reasons.
+/// If `GORUMS_SEEDS` asks for fewer seeds than the test does, and those check nothing, the test's own seeds
+/// run and decide. A replay with `GORUMS_SEED` never fails for these reasons.
 ///
 /// If stderr is a terminal, a long sweep or [shrink](Self::shrink) prints its progress there every 3 s.
 ///
@@ -185,7 +186,7 @@ impl Simulation {
     /// clients. The default is `true`.
     ///
     /// The search takes at most about 150 runs' worth of virtual time. If up to ten faults remain, it then
-    /// removes single faults until the run passes without any one of them. It uses all cores, but the result
+    /// removes single faults until the failure needs every one of them. It uses all cores, but the result
     /// does not depend on the core count. For a workload, some attempts use different latencies.
     pub fn shrink(mut self, shrinks: bool) -> Self {
         self.shrinks = shrinks;

@@ -107,8 +107,8 @@ impl<'a> Attempts<'a> {
 
     /// Like [`run_first`](Self::run_first), but counts as an attempt.
     pub(super) fn try_first(&mut self, reductions: &[Reduction]) -> bool {
-        // Each round starts with the same attempts as the previous one. Runs are deterministic, so there is no
-        // need to repeat them.
+        // Each round starts with the same attempts as the previous one. Runs are deterministic, so there is
+        // no need to repeat them.
         let is_better = !self.tried.contains(&reductions[0]) && self.run_first(reductions);
         self.tried.push(reductions[0].clone());
         self.progress.attempts.store(self.tried.len(), Relaxed);
