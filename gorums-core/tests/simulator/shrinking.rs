@@ -22,21 +22,20 @@ fn times(fault: &str) -> (f64, f64) {
 #[test]
 fn faults_that_only_an_idle_client_needed_are_not_listed() {
     let result = Simulation::new().fixed_seeds(1..21).try_run(async |sim| {
+        let node = idle_node(&sim, 1);
         let clients = Rc::new(Cell::new(0));
         let running = clients.clone();
-        sim.node(1, async move |host| {
-            assert!(host.starts() < 2 + running.get());
-            std::future::pending().await
-        });
 
         let nemesis = Nemesis::during(4 * SECOND).only([FaultKind::Crash]);
         let workload = Workload::<OneCopy>::new().write(Op::Write).clients(2).nemesis(nemesis);
         let register = RefCell::new(OneCopy::default());
         sim.workload(workload, async move |client| {
-            clients.set(clients.get() + 1);
+            running.set(running.get() + 1);
             client.run(async |op| sim::Result::Ok(register.borrow_mut().apply(&op))).await
         })
         .await;
+
+        assert!(node.starts() < 2 + clients.get());
     });
 
     let failure = result.unwrap_err();
