@@ -34,12 +34,10 @@ use crate::transport::PeerCertificates;
 /// [committee](crate::ServerHandle::set_committee), the check tracks membership changes. A removed member
 /// is disconnected, which ends its open streaming calls and uploads.
 ///
-/// **Without mutual TLS, this does not stop attackers:** any caller can claim to be a member, so it only
-/// prevents mistakes. With mutual TLS, the caller's certificate must identify a member through a
-/// `gorums://node/<id>` URI or `ServerTls::identify`, or its key must be pinned for one. A custom transport
-/// or host server can instead vouch for the caller with `verified_as`. A server that answers when this
-/// process dials a member counts as that member, so also call `ClientTls::require_node_id` or
-/// `ClientTls::identify`.
+/// **Without TLS, this does not stop attackers:** any caller can claim to be a member, so it only prevents
+/// mistakes. With TLS, the caller's certificate must identify a member through a `gorums://node/<id>` URI or
+/// `identify`, or its key must be pinned for one. A custom transport or host server can instead vouch for the
+/// caller with `verified_as`.
 #[derive(Clone, Copy, Debug)]
 pub struct MembersOnly<S>(pub S);
 
