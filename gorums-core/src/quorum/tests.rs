@@ -332,13 +332,13 @@ fn or_awaits_its_first_rule_through_other_combinators() {
         let expected = Some(expected);
         assert_eq!(replies_read(fast_or_slow(), values), expected);
         assert_eq!(replies_read(fast_or_slow().map(drop), values), expected);
-        assert_eq!(replies_read(any().and(fast_or_slow()), values), expected);
-        assert_eq!(replies_read(fast_or_slow().or(any()), values), expected);
+        assert_eq!(replies_read(threshold(1).and(fast_or_slow()), values), expected);
+        assert_eq!(replies_read(fast_or_slow().or(threshold(1)), values), expected);
         assert_eq!(replies_read(threshold(6).or(fast_or_slow()), values), expected);
         assert_eq!(replies_read(per_set([(nodes(5), fast_or_slow())]), values), expected);
     }
 
-    assert_eq!(replies_read(any().and(majority()), [7; 5]), None);
+    assert_eq!(replies_read(threshold(1).and(majority()), [7; 5]), None);
 }
 
 #[test]

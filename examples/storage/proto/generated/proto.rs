@@ -296,6 +296,7 @@ impl StorageMethods {
             ::gorums::codegen::prost::<ReadRequest>(),
             ::gorums::codegen::prost::<ReadResponse>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(ReadResponse))
         .idempotent();
     /// `proto.Storage.WriteQC`, a quorum call.
     pub const WRITE_QC: ::gorums::codegen::Method<WriteRequest, WriteResponse> = ::gorums::codegen::Method::with_codecs(
@@ -304,6 +305,7 @@ impl StorageMethods {
             ::gorums::codegen::prost::<WriteRequest>(),
             ::gorums::codegen::prost::<WriteResponse>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(WriteResponse))
         .idempotent();
     /// `proto.Storage.ReadNestedQC`, a quorum call.
     pub const READ_NESTED_QC: ::gorums::codegen::Method<ReadRequest, ReadResponse> = ::gorums::codegen::Method::with_codecs(
@@ -312,6 +314,7 @@ impl StorageMethods {
             ::gorums::codegen::prost::<ReadRequest>(),
             ::gorums::codegen::prost::<ReadResponse>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(ReadResponse))
         .idempotent();
     /// `proto.Storage.WriteNestedMulticast`, a quorum call.
     pub const WRITE_NESTED_MULTICAST: ::gorums::codegen::Method<
@@ -323,6 +326,7 @@ impl StorageMethods {
             ::gorums::codegen::prost::<WriteRequest>(),
             ::gorums::codegen::prost::<WriteResponse>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(WriteResponse))
         .idempotent();
     /// `proto.Storage.ReadCorrectable`, a streaming quorum call.
     pub const READ_CORRECTABLE: ::gorums::codegen::Method<ReadRequest, ReadResponse> = ::gorums::codegen::Method::with_codecs(
@@ -331,6 +335,7 @@ impl StorageMethods {
             ::gorums::codegen::prost::<ReadRequest>(),
             ::gorums::codegen::prost::<ReadResponse>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(ReadResponse))
         .idempotent();
 }
 /// Calls `proto.Storage` methods on a configuration.

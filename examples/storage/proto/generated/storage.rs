@@ -460,6 +460,7 @@ impl RegistersMethods {
             ::gorums::codegen::prost::<ReadRequest>(),
             ::gorums::codegen::prost::<Held>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(Held))
         .idempotent()
         .concurrent();
     /// `storage.Registers.Write`, a quorum call.
@@ -469,6 +470,7 @@ impl RegistersMethods {
             ::gorums::codegen::prost::<WriteRequest>(),
             ::gorums::codegen::prost::<()>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(()))
         .idempotent()
         .concurrent();
     /// `storage.Registers.List`, a quorum call.
@@ -478,6 +480,7 @@ impl RegistersMethods {
             ::gorums::codegen::prost::<Range>(),
             ::gorums::codegen::prost::<Part>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(Part))
         .idempotent()
         .concurrent();
     /// `storage.Registers.Hint`, an rpc.
@@ -514,6 +517,7 @@ impl RegistersMethods {
             ::gorums::codegen::prost::<CatchUpRequest>(),
             ::gorums::codegen::prost::<()>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(()))
         .idempotent()
         .concurrent();
     /// `storage.Registers.Founding`, a quorum call.
@@ -523,6 +527,7 @@ impl RegistersMethods {
             ::gorums::codegen::prost::<()>(),
             ::gorums::codegen::prost::<Founders>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(Founders))
         .idempotent()
         .concurrent();
     /// `storage.Registers.Collect`, a quorum call.
@@ -532,6 +537,7 @@ impl RegistersMethods {
             ::gorums::codegen::prost::<CollectRequest>(),
             ::gorums::codegen::prost::<CollectReply>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(CollectReply))
         .idempotent()
         .concurrent();
     /// `storage.Registers.Report`, a quorum call.
@@ -541,6 +547,7 @@ impl RegistersMethods {
             ::gorums::codegen::prost::<()>(),
             ::gorums::codegen::prost::<NodeStatus>(),
         )
+        .reply_order(::gorums::codegen::reply_order!(NodeStatus))
         .idempotent()
         .concurrent();
 }
