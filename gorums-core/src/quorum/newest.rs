@@ -47,8 +47,8 @@ use crate::quorum::tally::Quorum;
 ///
 /// The counting terminals learn of the implementation from a service's generated code. They return the first
 /// reply instead in an [`each`](crate::ConfigurationExt::each) call, for a handwritten
-/// [`Method`](crate::Method), and if the reply type is a service's type parameter without a `Versioned` bound.
-/// `newest()` works in all of these cases.
+/// [`Method`](crate::Method), and if the reply type is a service's type parameter without a `Versioned`
+/// bound. `newest()` works in all of these cases.
 #[diagnostic::on_unimplemented(
     message = "cannot tell which of two `{Self}` values is newer",
     label = "has no version",

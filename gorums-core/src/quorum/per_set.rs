@@ -16,8 +16,8 @@ pub struct PerSet<R> {
 /// Runs a rule for each set of nodes, and returns their outputs in order. Sets may overlap.
 ///
 /// The call fails as soon as one set does, with that set's reason. To get the results of the other sets
-/// instead, use [`partial`](PerSet::partial). A node that is in a set but not in the call counts as failed, so
-/// that it does not shrink the quorum.
+/// instead, use [`partial`](PerSet::partial). A node that is in a set but not in the call counts as failed,
+/// so that it does not shrink the quorum.
 ///
 /// # Memory
 ///

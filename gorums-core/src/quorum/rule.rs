@@ -159,8 +159,9 @@ pub trait QuorumRule<Resp> {
         And::new(self, other)
     }
 
-    /// Returns a rule that decides as soon as either rule decides, and fails when both have failed. The output is
-    /// a [`OneOf`](crate::quorum::OneOf), and comes from the first rule if that has decided when the call ends.
+    /// Returns a rule that decides as soon as either rule decides, and fails when both have failed. The
+    /// output is a [`OneOf`](crate::quorum::OneOf), and comes from the first rule if that has decided when
+    /// the call ends.
     ///
     /// If the first rule needs more replies than the second, give it time with a
     /// [grace period](crate::QuorumFuture::grace). The call then ends as soon as the first rule decides or
