@@ -7,7 +7,8 @@
 //! A handler fails with a [`Status`], as in gRPC, or with your own [`ServiceError`], which the caller
 //! receives as a typed error.
 //!
-//! Builders fail with a [`ConfigError`], a [`ServerError`] or a [`SystemError`].
+//! Builders fail with a [`ConfigError`], a [`ServerError`] or a [`SystemError`]. A graceful stop reports
+//! unfinished work as a [`DrainError`].
 //!
 //! Many messages end with [`Advice`] on which method or setting to use. An application can replace it with
 //! advice for its operators.
@@ -16,6 +17,6 @@
 pub use crate::{Code, NodeError, QuorumError, Status};
 
 pub use gorums_core::{
-    Advice, ConfigError, ErrorClass, IntoForwardedStatus, InvalidClusterId, InvalidNodeId, LeftBehind,
-    NodeErrorKind, QuorumErrorKind, ServerError, ServiceError, SystemError,
+    Advice, ConfigError, DrainError, ErrorClass, IntoForwardedStatus, InvalidClusterId, InvalidNodeId,
+    LeftBehind, NodeErrorKind, QuorumErrorKind, ServerError, ServiceError, SystemError,
 };

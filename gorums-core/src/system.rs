@@ -17,6 +17,7 @@ pub use self::builder::SystemBuilder;
 use crate::configuration::{Committee, Configuration};
 use crate::error::{ConfigError, SystemError};
 use crate::id::NodeId;
+use crate::link::pool::drain::DrainError;
 use crate::server::{ServerHandle, TcpIncoming};
 
 /// One member of a system of nodes that call each other: a server, its listener, and a configuration of all
@@ -191,7 +192,8 @@ impl System {
     /// In the first two steps, handlers can still make calls on the configuration. Do not await this in a
     /// handler: it would wait for itself until the drain timeout, and then be dropped.
     ///
-    /// When this returns, the listener is released, and all of the system's tasks have ended.
+    /// When this returns, the listener is released, and all of the system's tasks have ended. Work that did
+    /// not finish is logged as a warning; [`try_stop`](Self::try_stop) returns it instead.
     ///
     /// # Drop guards
     ///
@@ -212,11 +214,33 @@ impl System {
     ///
     /// Dropping the future aborts whatever is still running, just like dropping the system.
     pub async fn stop(self) -> Result<(), SystemError> {
+        let (stopped, drained) = self.stop_and_report().await;
+        drained.unwrap_or_else(DrainError::log);
+        stopped
+    }
+
+    /// Like [`stop`](Self::stop), but also fails if accepted work did not finish.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `stop`, if any, or else a [`SystemError::Stop`] whose source is a [`DrainError`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future aborts whatever is still running, just like dropping the system.
+    pub async fn try_stop(self) -> Result<(), SystemError> {
+        let (stopped, drained) = self.stop_and_report().await;
+        stopped.and(drained.map_err(|lost| SystemError::Stop(Box::new(lost))))
+    }
+
+    async fn stop_and_report(self) -> (Result<(), SystemError>, Result<(), DrainError>) {
         let Self { parts, serving } = self;
-        parts.server.shutdown().await;
+        parts.server.shared.shut_down().await;
         let served = serving.await.map_err(|error| SystemError::Stop(Box::new(error)));
         parts.finish_handlers().await;
-        served.and(parts.stop().await)
+
+        let (stopped, drained) = parts.stop().await;
+        (served.and(stopped), drained)
     }
 }
 

@@ -22,6 +22,7 @@ has_traits! {
     Configuration::wait_connected(any()) => Send + Sync;
     Configuration::watch(any(), any(), Configuration::clone) => Send + Sync + Unpin;
     ConfigurationExt::new_connections(any()) => Send + Sync + Unpin;
+    ConfigurationExt::try_close(any()) => Send + Sync;
     Node::states(any()) => Send + Sync + Unpin;
     TcpConnector::connect(any(), any()) => Send + Unpin;
     TcpConnector::resolve("") => Send + Sync;
@@ -46,6 +47,7 @@ has_traits! {
     ServerHandle::client_changes(any()) => Send + Sync + Unpin;
     ServerHandle::peer_changes(any()) => Send + Sync + Unpin;
     ServerHandle::shutdown(any()) => Send + Sync;
+    ServerHandle::try_shutdown(any()) => Send + Sync;
     ServerHandle::wait_for_clients(any(), |_| true) => Send + Sync;
     ServerHandle::wait_for_peers(any(), |_| true) => Send + Sync;
 }
@@ -60,6 +62,7 @@ type Intercept = fn(ServerCall, Next) -> Ready<Result<Reply, Status>>;
 has_traits! {
     Requests::<M>::into_stream(any()) => Send + Sync;
     Requests::<M>::message(any()) => Send + Sync;
+    Updates::<M>::closed(any()) => Send + Sync;
     Updates::<M>::send(any(), any()) => Send + Sync;
     ServerContext::cancelled(any()) => Send + Sync;
     ServerContext::detach(any(), any(), ready(())) => Send + Sync + UnwindSafe + RefUnwindSafe;
@@ -81,6 +84,7 @@ has_traits! {
     System::local_cluster_with(1, |builder| builder) => Send + Sync;
     System::peer_changes(any()) => Send + Sync + Unpin;
     System::stop(any()) => Send;
+    System::try_stop(any()) => Send;
     System::wait_for_clients(any(), |_| true) => Send + Sync;
     System::wait_for_peers(any(), |_| true) => Send + Sync;
 }

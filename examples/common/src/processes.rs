@@ -13,8 +13,9 @@ use tokio::time::timeout;
 use crate::Directory;
 use crate::options::node_list;
 
-/// How long a node may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node may take to stop. This covers the three steps of `System::stop`, each of which may use the
+/// whole drain timeout.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The only environment variable that a node inherits. On Windows, a process cannot open a socket without it.
 const SYSTEM_ROOT: &str = "SystemRoot";
 /// The Windows `CreateProcess` flag that starts a new process group.

@@ -308,7 +308,8 @@ impl Store {
         self.repairs.close();
         // The timeout can be ignored, because the nodes eventually make any unfinished repairs themselves.
         let _ = timeout(Duration::from_secs(1), self.repairs.wait()).await;
-        self.members.configuration().close().await;
+        // A node that misses a write is repaired later, so that is not worth a warning.
+        let _ = self.members.configuration().try_close().await;
     }
 
     fn time<Req: Clone + 'static, Resp: 'static>(

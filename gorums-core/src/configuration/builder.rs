@@ -15,6 +15,7 @@ use crate::link::calls::options::CallOptions;
 use crate::link::dial::claims::IdSource;
 use crate::link::dial::{ChannelTaskFactory, DialSettings};
 use crate::link::node::directory::Directory;
+use crate::link::pool::drain::DrainTimeout;
 use crate::link::pool::{Pool, PoolOptions};
 use crate::link::router::serving::Callbacks;
 use crate::observe::Propagator;
@@ -207,10 +208,13 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Sets how long closing waits for queued requests to be written and in-flight calls to finish; 1 s by
-    /// default.
+    /// Sets how long closing waits for queued requests to be written and in-flight calls to finish. The
+    /// default is 5 s, as for a call.
+    ///
+    /// By default, closing waits only 1 s for a streaming call with a longer timeout or none, and for a
+    /// silent node with no work left. A timeout that you set here applies to these too.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
-        self.options.drain_timeout = timeout;
+        self.options.drain_timeout = DrainTimeout::exactly(timeout);
         self
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::configuration::Configuration;
 use crate::link::node::members::Members;
+use crate::link::pool::drain::DrainError;
 use crate::peer::identity::ClusterId;
 
 /// Additional methods for [`Configuration`], which dereferences to this type.
@@ -29,6 +30,32 @@ impl ConfigurationExt {
         if let Some(directory) = self.members.directory() {
             directory.set_cluster(id);
         }
+    }
+
+    /// Like [`close`](Configuration::close), but reports whether all accepted work has finished. If it
+    /// returns `Ok`, no node missed a request while the configuration was closing, and the nodes that were
+    /// connected have read every one-way message.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node missed requests, because it is down or too slow, if a stream was closed with messages
+    /// in flight, or if handlers of the local node or of callbacks were dropped.
+    ///
+    /// # Cancel safety
+    ///
+    /// Closing continues if you drop the future.
+    pub async fn try_close(&self) -> Result<(), DrainError> {
+        let Some(directory) = self.members.directory() else { return Ok(()) };
+
+        let nodes = directory.nodes();
+        let missed = || nodes.iter().map(|node| node.channel().endpoint().stats(0).missed).sum::<u64>();
+        let missed_before = missed();
+
+        directory.begin_close();
+        directory.pool.close().await;
+
+        let missed_requests = missed().saturating_sub(missed_before);
+        DrainError { missed_requests, ..directory.pool.losses.snapshot() }.into_result()
     }
 
     pub(crate) fn to_configuration(&self) -> Configuration {

@@ -200,7 +200,7 @@ impl Dialler {
             self.renewal_state.record_accepted();
         }
 
-        let drain_timeout = self.channel.pool().options().drain_timeout;
+        let drain_timeout = self.channel.pool().options().drain_timeout.total;
         let Err(end) = served else {
             // The stream has retired. Let it drain in the background while the next one opens.
             let next_stream_attempted = CancellationToken::new();

@@ -1,6 +1,7 @@
 //! The state shared by the nodes of related configurations: in-flight calls, options and tasks.
 
 mod clock;
+pub(crate) mod drain;
 #[cfg(feature = "_metrics")]
 pub(crate) mod metrics;
 mod sent_metadata;
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::metadata::MetadataMap;
 
+use self::drain::{DrainTimeout, Losses};
 use self::sent_metadata::LastSentMetadata;
 pub(crate) use self::sent_metadata::{MetadataSnapshot, SentMetadata};
 use crate::balance::{Balancers, SharedBalancer};
@@ -46,7 +48,7 @@ pub(crate) struct PoolOptions {
     pub(crate) backoff: Option<Backoff>,
     pub(crate) connect_timeout: Duration,
     /// How long a closed channel may take to write its queued requests.
-    pub(crate) drain_timeout: Duration,
+    pub(crate) drain_timeout: DrainTimeout,
     pub(crate) transport: TransportOptions,
     pub(crate) security: ClientSecurity,
     pub(crate) access: Arc<Access>,
@@ -71,7 +73,7 @@ impl Default for PoolOptions {
             admission_control: true,
             backoff: None,
             connect_timeout: Duration::from_secs(2),
-            drain_timeout: Duration::from_secs(1),
+            drain_timeout: DrainTimeout::DEFAULT,
             transport: TransportOptions::default(),
             security: ClientSecurity::default(),
             access: Arc::default(),
@@ -101,6 +103,7 @@ pub(crate) struct Pool {
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock_runtime_id: AtomicU64,
     close_token: CancellationToken,
+    pub(crate) losses: Losses,
     /// Raised when the pool is aborted: its tasks then stop without writing their queued requests.
     pub(crate) abort_signal: AbortSignal,
     #[cfg(feature = "_metrics")]
@@ -127,6 +130,7 @@ impl Pool {
             home_runtime: Handle::try_current().ok(),
             clock_runtime_id: AtomicU64::new(0),
             close_token: CancellationToken::new(),
+            losses: Losses::default(),
             abort_signal: AbortSignal::default(),
         })
     }

@@ -404,14 +404,14 @@ impl Queue {
         self.fail_matching(&|request| !request.wait_for_ready && request.place < end)
     }
 
-    /// Returns whether requests can be held back instead of being sent, which requires the queue to be open
-    /// and at most half full. The other half leaves room for requests that arrive before the driver can drain
-    /// the queue.
+    /// Returns whether requests can be held back instead of being sent, which requires the queue to be at
+    /// most half full. The other half leaves room for requests that arrive before the driver can drain the
+    /// queue.
     pub(crate) fn can_hold_requests(&self) -> bool {
         let load = self.backlog.load();
         let is_half_full =
             load.backlog > load.backlog_limit / 2 || self.bytes() > self.eager_send_limit() / 2;
-        !self.is_closed() && !is_half_full && !load.has_blocked_calls
+        !is_half_full && !load.has_blocked_calls
     }
 
     pub(crate) fn is_failing_fast(&self) -> bool {

@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use self::credit::RequestCredit;
+use self::oversized::SizeLimits;
 use self::portion::WAITING_HANDLER_WEIGHT;
 use self::retirement::Retirement;
 use self::serving::{Dispatch, MAX_REPLY_BYTES, Request};
@@ -49,7 +50,7 @@ pub(crate) struct MessageRouter {
     outbox: Arc<Outbox>,
     /// Which end of the stream this is.
     local_end: Initiator,
-    max_metadata_size: usize,
+    pub(super) limits: SizeLimits,
     /// Starts the handlers for the peer's requests; `None` if this end serves no requests.
     pub(super) dispatcher: Option<Box<dyn Dispatch>>,
     /// The bytes of requests discarded since this end stopped accepting them, or `None` if it still accepts
@@ -70,9 +71,10 @@ impl MessageRouter {
         outbox: Arc<Outbox>,
         dispatcher: Option<Box<dyn Dispatch>>,
     ) -> Self {
+        let server_limits = dispatcher.as_deref().and_then(Dispatch::server_limits);
         Self {
             local_end: channel.pool().pending().initiator(),
-            max_metadata_size: channel.pool().options().transport.max_metadata_size,
+            limits: SizeLimits::new(&channel.pool().options().transport, server_limits),
             channel,
             outbox,
             dispatcher,
@@ -99,18 +101,19 @@ impl MessageRouter {
 
         let size = message.size();
         let id = MessageId::from_wire(message.id());
-        let limit = self.max_metadata_size;
-        let is_too_large = message.metadata_size() > limit;
 
         if id.initiator() == self.local_end {
-            if is_too_large && message.status_code().is_none() {
+            let limit = self.limits.reply_metadata;
+            if message.metadata_size() > limit && message.status_code().is_none() {
                 return Err(DecodeError::Metadata { limit });
             }
             self.route_reply(id, &message, now);
             self.batch_weight += 1;
             self.record_non_request_bytes(size);
-        } else if is_too_large {
-            self.refuse_large_metadata(id, size, now, cx);
+        } else if size > self.limits.request_with_prefix
+            || message.metadata_size() > self.limits.request_metadata
+        {
+            self.refuse_large_request(id, size, now, cx);
         } else if message.method_bytes().starts_with(wire::CONTROL) && self.try_handle_control(&message) {
             self.record_non_request_bytes(size);
         } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped_request_bytes) {
@@ -145,7 +148,7 @@ impl MessageRouter {
     /// Returns an error reply's status, including its metadata.
     #[cold]
     fn status_of(&self, message: &Message<'_>) -> Status {
-        let fits = message.metadata_size() <= self.max_metadata_size.max(wire::MAX_STATUS_METADATA);
+        let fits = message.metadata_size() <= self.limits.reply_metadata.max(wire::MAX_STATUS_METADATA);
         let metadata = message.with_metadata().filter(|_| fits).map(|message| Message::metadata(&message));
         message.status().unwrap_or_default().join(metadata.unwrap_or_default())
     }

@@ -11,6 +11,7 @@ use tonic::Status;
 
 use crate::error::ServerError;
 use crate::id::{AsNodeId, NodeId};
+use crate::link::pool::drain::DrainTimeout;
 use crate::peer::access::{Limits, PeerLimits};
 use crate::peer::identity::ClusterId;
 #[cfg(feature = "grpc")]
@@ -37,7 +38,7 @@ use crate::util::ordered::OrderedSet;
 /// let server = Server::builder()
 ///     .add_service(Storage)
 ///     .max_message_size(16 << 20)
-///     .drain_timeout(Duration::from_secs(5))
+///     .drain_timeout(Duration::from_secs(20))
 ///     .bind("127.0.0.1:0")
 ///     .await?;
 /// println!("listening on {}", server.local_addr());
@@ -68,7 +69,7 @@ impl ServerBuilder {
             options: ServerOptions {
                 handshake_timeout: Duration::from_secs(5),
                 idle_timeout: Duration::from_secs(5),
-                drain_timeout: Duration::from_secs(1),
+                drain_timeout: DrainTimeout::DEFAULT,
                 max_streams: None,
                 max_connections: 16_384,
                 trusts_claimed_ids: false,
@@ -153,14 +154,18 @@ impl ServerBuilder {
     /// let server = gorums::Server::builder().add_service(StorageServer::new(disk));
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Panics
+    ///
+    /// Panics if one of its methods has the same full name as a method that was added before.
     #[must_use]
     pub fn add_service(mut self, service: impl Service) -> Self {
         self.methods = self.methods.add_service(service);
         self
     }
 
-    /// Adds an interceptor around the handlers of all services, including those added later. The
-    /// first interceptor added is the outermost.
+    /// Adds an interceptor around the handlers of all services, including those added later and [tonic
+    /// services](Interceptor#tonic-services). The first interceptor added is the outermost.
     #[must_use]
     pub fn interceptor(mut self, interceptor: impl Interceptor) -> Self {
         self.methods = self.methods.interceptor(interceptor);
@@ -415,10 +420,14 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets how long shutdown waits for running handlers and unsent replies. Defaults to 1 s.
+    /// Sets how long shutdown waits for running handlers and unsent replies. The default is 5 s, as for a
+    /// call.
+    ///
+    /// By default, shutdown waits only 1 s for a streaming call with a longer timeout or none, and for a
+    /// silent client with no work left. A timeout that you set here applies to these too.
     #[must_use]
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
-        self.options.drain_timeout = timeout;
+        self.options.drain_timeout = DrainTimeout::exactly(timeout);
         self.options.tonic.drain_timeout = timeout;
         self
     }

@@ -121,10 +121,11 @@ impl Handling for ChannelHandling {
         permit: Option<Arc<Permit>>,
     ) -> Box<dyn Dispatch> {
         let drain = self.offered.drain.as_deref();
+        let server_limits = self.offered.services.server_limits.as_deref();
         let source = if self.channel.is_local() {
-            RequestSource::LocalNode { drain }
+            RequestSource::LocalNode { drain, server_limits }
         } else {
-            RequestSource::Dialled { certificates, permit, drain }
+            RequestSource::Dialled { certificates, permit, drain, server_limits }
         };
         let session = Session::new(
             source,
@@ -152,6 +153,12 @@ impl Handling for ChannelHandling {
                     () = self.tasks.wait() => {}
                     () = sleep_until(self.channel.drain_deadline().unwrap_or_else(Instant::now)) => {}
                     () = self.channel.pool().abort_signal.token().cancelled() => {}
+                }
+
+                // A node that is merely dropped is not part of a later `close`.
+                let pool = self.channel.pool();
+                if pool.closing().is_cancelled() {
+                    self.tasks.abort_and_count(&pool.losses);
                 }
             }
 

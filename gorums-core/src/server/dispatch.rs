@@ -46,6 +46,7 @@ use crate::server::overload::reporter::Reporter;
 use crate::server::peers::fence::ExpiredRequests;
 use crate::server::session::Session;
 use crate::server::session::drain::DrainHold;
+use crate::transport::TransportOptions;
 use crate::wire::{CancelReason, LoadReport, Message};
 
 pub(crate) struct Dispatcher {
@@ -169,6 +170,10 @@ impl Dispatcher {
 }
 
 impl Dispatch for Dispatcher {
+    fn server_limits(&self) -> Option<&TransportOptions> {
+        self.methods.services.server_limits.as_deref()
+    }
+
     fn let_next_stream_start(&mut self) {
         self.handover.begin();
     }

@@ -9,6 +9,7 @@ mod call;
 mod cutoff;
 #[cfg(feature = "health")]
 mod health;
+mod peer;
 mod plain;
 #[cfg(feature = "reflection")]
 mod reflection;
@@ -19,7 +20,6 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,52 +32,26 @@ use tower_service::Service;
 pub(super) use self::call::run;
 #[cfg(feature = "health")]
 pub use self::health::Health;
+pub use self::peer::GrpcPeer;
 pub use self::plain::GrpcContext;
 pub(crate) use self::plain::PlainGrpc;
-use crate::transport::PeerCertificates;
+use self::plain::{Hosted, InterceptedService};
 use crate::wire;
 
-/// The caller of a plain gRPC service, available in each request's extensions.
-///
-/// ```
-/// # use gorums::{GrpcPeer, Status};
-/// fn handle(request: tonic::Request<()>) -> Result<tonic::Response<String>, Status> {
-///     let peer = request.extensions().get::<GrpcPeer>().and_then(GrpcPeer::peer_addr);
-///     Ok(tonic::Response::new(format!("{peer:?}")))
-/// }
-/// # handle(tonic::Request::new(())).unwrap();
-/// ```
-#[derive(Clone, Debug)]
-pub struct GrpcPeer {
-    pub(crate) address: Option<SocketAddr>,
-    pub(crate) certificates: Option<PeerCertificates>,
-}
-
-impl GrpcPeer {
-    /// Returns the client's network address, or `None` if the transport has no addresses.
-    pub fn peer_addr(&self) -> Option<SocketAddr> {
-        self.address
-    }
-
-    /// Returns the client's certificates, or `None` without mutual TLS.
-    pub fn peer_certificates(&self) -> Option<&PeerCertificates> {
-        self.certificates.as_ref()
-    }
-}
-
-/// A type-erased tonic service. Calling it waits until the service is ready, and then starts the call.
-type Hosted = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
-
 /// The service that handles a call.
+#[derive(Clone)]
 pub(super) enum Route {
-    Hosted(Hosted),
+    Hosted(Arc<InterceptedService>),
+    /// The built-in health service, which bypasses the interceptors.
+    #[cfg(feature = "health")]
+    Health(Hosted),
     Plain(Arc<PlainGrpc>),
 }
 
 /// A server's gRPC services, keyed by name.
 #[derive(Default)]
 pub(crate) struct GrpcServices {
-    table: HashMap<&'static str, Hosted>,
+    table: HashMap<&'static str, Route>,
     /// Set if the gorums services also accept plain gRPC calls.
     pub(crate) plain: Option<Arc<PlainGrpc>>,
     #[cfg(feature = "health")]
@@ -99,6 +73,17 @@ impl GrpcServices {
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
+        self.insert(service, |service| Route::Hosted(Arc::new(InterceptedService::new(service))));
+    }
+
+    fn insert<S, B>(&mut self, service: S, route: fn(Hosted) -> Route)
+    where
+        S: Service<Request<Body>, Response = Response<B>, Error = Infallible>,
+        S: NamedService + Clone + Send + Sync + 'static,
+        S::Future: Send + 'static,
+        B: http_body::Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
         let call = move |request| -> BoxFuture<'static, Response<Body>> {
             let mut service = service.clone();
             Box::pin(async move {
@@ -107,7 +92,13 @@ impl GrpcServices {
                 response.map(Body::new)
             })
         };
-        self.table.insert(S::NAME, Arc::new(call));
+
+        assert!(
+            self.table.insert(S::NAME, route(Arc::new(call))).is_none(),
+            "the gRPC service {} was added twice: add each service only once, counting the built-in `health` \
+             and `reflection`",
+            S::NAME
+        );
     }
 
     /// Adds the health service, if it is enabled. It must be added last, because it records the names of the
@@ -119,7 +110,8 @@ impl GrpcServices {
         stopping: &tokio_util::sync::CancellationToken,
     ) {
         if let Some(health) = self.health.take() {
-            self.add(health.into_service(services, self.table.keys().copied(), stopping));
+            let service = health.into_service(services, self.table.keys().copied(), stopping);
+            self.insert(service, Route::Health);
         }
     }
 
@@ -139,7 +131,7 @@ impl GrpcServices {
     pub(super) fn route(&self, path: &str) -> Option<Route> {
         let parts = path.strip_prefix('/').and_then(|path| path.split_once('/'));
         match parts.and_then(|(service, _method)| self.table.get(service)) {
-            Some(service) => Some(Route::Hosted(service.clone())),
+            Some(route) => Some(route.clone()),
             None => self.plain.clone().filter(|_| path != wire::NODE_STREAM).map(Route::Plain),
         }
     }

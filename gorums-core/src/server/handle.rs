@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt};
 
 use crate::configuration::Configuration;
+use crate::link::pool::drain::DrainError;
 use crate::peer::identity::ClusterId;
 use crate::server::peers::registry::Group;
 use crate::server::serving::Shared;
@@ -43,7 +44,8 @@ impl ServerHandle {
     }
 
     /// Shuts the server down gracefully: running handlers may finish and reply within the drain timeout. When
-    /// this returns, every connection is closed and every task has ended.
+    /// this returns, every connection is closed and every task has ended. Work that did not finish is logged
+    /// as a warning; [`try_shutdown`](Self::try_shutdown) returns it instead.
     ///
     /// The listener is closed when [`serve`](crate::BoundServer::serve) returns. Await that, too, before you
     /// bind the same address again.
@@ -61,7 +63,22 @@ impl ServerHandle {
     ///
     /// The shutdown continues if you drop the future.
     pub async fn shutdown(&self) {
+        self.try_shutdown().await.unwrap_or_else(DrainError::log);
+    }
+
+    /// Like [`shutdown`](Self::shutdown), but reports whether all accepted work has finished. If the server
+    /// has already stopped, this returns the result of that shutdown.
+    ///
+    /// # Errors
+    ///
+    /// Fails if handlers were dropped, or if streams were closed with requests or replies in flight.
+    ///
+    /// # Cancel safety
+    ///
+    /// The shutdown continues if you drop the future.
+    pub async fn try_shutdown(&self) -> Result<(), DrainError> {
         self.shared.shut_down().await;
+        self.shared.pool.losses.snapshot().into_result()
     }
 
     /// Returns the connected members of this server's [system](crate::ServerBuilder::membership), ordered by

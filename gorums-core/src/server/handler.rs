@@ -16,6 +16,8 @@ mod parallel;
 pub(crate) mod replier;
 pub(crate) mod services;
 mod start;
+mod stream_end;
+mod stream_state;
 pub(crate) mod trace;
 
 pub use self::methods::{Methods, Service};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::link::pool::Pool;
+use crate::link::pool::drain::DrainTimeout;
 use crate::peer::identity::ClusterId;
 use crate::server::handler::services::Services;
 use crate::server::hooks::Hooks;
@@ -21,7 +22,7 @@ use crate::util::sync::Mutex;
 pub(crate) struct ServerOptions {
     pub(crate) handshake_timeout: Duration,
     pub(crate) idle_timeout: Duration,
-    pub(crate) drain_timeout: Duration,
+    pub(crate) drain_timeout: DrainTimeout,
     /// `None` selects the default, which depends on whether the server accepts plain gRPC.
     pub(crate) max_streams: Option<u32>,
     pub(crate) max_connections: usize,
@@ -127,8 +128,8 @@ impl Shared {
     /// Aborts all tasks without waiting for them.
     pub(super) fn abort_tasks(&self) {
         self.pool.closing().cancel();
-        self.tasks.abort();
-        self.grpc_tasks().abort();
+        self.tasks.abort_and_count(&self.pool.losses);
+        self.grpc_tasks().abort_and_count(&self.pool.losses);
         self.pool.abort_signal.raise();
     }
 
@@ -139,7 +140,7 @@ impl Shared {
     /// 3. Wait up to the drain timeout for running handlers to finish and for their replies to be written.
     /// 4. Abort the remaining tasks.
     /// 5. Wait until every task has ended.
-    pub(super) async fn shut_down(&self) {
+    pub(crate) async fn shut_down(&self) {
         self.pool.closing().cancel();
 
         let finished = async {
@@ -147,12 +148,12 @@ impl Shared {
             // Also wait for calls to the local node.
             self.pool.close().await;
         };
-        if timeout(self.options.drain_timeout, finished).await.is_err() {
-            self.tasks.abort();
+        if timeout(self.options.drain_timeout.total, finished).await.is_err() {
+            self.tasks.abort_and_count(&self.pool.losses);
             if let Some(tonic) = self.options.like_tonic() {
-                let remaining = tonic.drain_timeout.saturating_sub(self.options.drain_timeout);
+                let remaining = tonic.drain_timeout.saturating_sub(self.options.drain_timeout.total);
                 if timeout(remaining, self.wait_for_tasks()).await.is_err() {
-                    self.grpc_tasks().abort();
+                    self.grpc_tasks().abort_and_count(&self.pool.losses);
                 }
             }
             self.wait_for_tasks().await;

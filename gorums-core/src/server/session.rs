@@ -113,15 +113,17 @@ impl Session {
         tasks: Tasks,
         registry: Option<Arc<Registry>>,
     ) -> Arc<Self> {
+        let of_channel = &channel.pool().options().transport;
+        let limits = source.server_limits().unwrap_or(of_channel);
+        let default_limit = if channel.is_local() { of_channel } else { limits }.max_message_size;
         let (peer, drain) = source.into_parts(&channel);
-        let default_limit = channel.pool().options().transport.max_message_size;
 
         Arc::new(Self {
             max_message_size: peer.reply_limit_like_tonic().unwrap_or(default_limit),
             supports_end: AtomicBool::new(false),
             supports_short: AtomicBool::new(false),
             supports_load: AtomicBool::new(channel.is_local()),
-            handler_limit: channel.pool().options().transport.max_concurrent_requests,
+            handler_limit: limits.max_concurrent_requests,
             outbox_limit: if channel.is_local() { 1 } else { MAX_REPLY_BYTES },
             drain: drain.and_then(|drain| drain.join(channel.pool(), &outbox)),
             renewed_metadata: Mutex::default(),

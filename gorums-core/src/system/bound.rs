@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::configuration::Configuration;
 use crate::error::SystemError;
 use crate::id::NodeId;
+use crate::link::pool::drain::DrainError;
 use crate::server::handler::{Methods, Service};
 use crate::server::session::drain::Drain;
 use crate::server::{BoundServer, Incoming, ServerHandle};
@@ -53,22 +54,23 @@ impl SystemParts {
     /// Waits for the handlers that are running on the configuration's channels. The handlers can still make
     /// calls in the meantime.
     pub(crate) fn finish_handlers(&self) -> Task {
-        let limit = self.configuration.get().pool().options().drain_timeout.min(MAX_WAIT_FOR_HANDLERS);
+        let limit = self.configuration.get().pool().options().drain_timeout.total.min(MAX_WAIT_FOR_HANDLERS);
         let drain = self.drain.clone();
         // Any handlers that remain after the timeout are stopped when the configuration closes.
         Box::pin(async move { _ = timeout(limit, drain.run()).await })
     }
 
     /// Closes the configuration and awaits the `on_stop` futures, returning the first error. Call this only
-    /// after the server has stopped.
-    pub(crate) async fn stop(mut self) -> Result<(), SystemError> {
-        self.configuration.get().close().await;
+    /// after the server has stopped. Also returns the work that the server and the configuration have lost.
+    pub(crate) async fn stop(mut self) -> (Result<(), SystemError>, Result<(), DrainError>) {
+        let closed = self.configuration.get().try_close().await;
+        let lost = self.server.shared.pool.losses.snapshot().plus(closed.err().unwrap_or_default());
 
         let mut result = Ok(());
         for on_stop in std::mem::take(self.on_stop.get_mut()) {
             result = result.and(on_stop.await.map_err(SystemError::Stop));
         }
-        result
+        (result, lost.into_result())
     }
 }
 
@@ -138,6 +140,11 @@ impl BoundSystem {
 
     /// Adds a service, which clients, the other members and this member itself can call. The service is
     /// dropped when the system stops.
+    ///
+    /// # Panics
+    ///
+    /// Panics if one of its methods has the same full name as a method that was added before, here or to the
+    /// server's builder.
     pub fn add_service(mut self, service: impl Service) -> Self {
         self.methods = self.methods.add_service(service);
         self
@@ -180,8 +187,9 @@ impl BoundSystem {
     pub async fn stop(self) -> Result<(), SystemError> {
         let Self { parts, bound, methods } = self;
         drop(bound);
-        parts.server.shutdown().await;
-        let stopped = parts.stop().await;
+        parts.server.shared.shut_down().await;
+        let (stopped, drained) = parts.stop().await;
+        drained.unwrap_or_else(DrainError::log);
         drop(methods);
         stopped
     }

@@ -148,6 +148,11 @@ impl ServerConnection {
         self.keepalive.check_delivery(self.http2.has_streams())
     }
 
+    /// Returns whether any stream is open, or has data that has not been written to the socket yet.
+    pub(crate) fn has_streams(&self) -> bool {
+        self.http2.has_streams()
+    }
+
     /// Tells the client to open no more streams. The connection ends with the last one.
     pub(crate) fn graceful_shutdown(&mut self) {
         self.http2.graceful_shutdown();

@@ -8,6 +8,7 @@ mod handler_cleanup;
 mod health;
 mod hooks;
 mod independence;
+mod interceptors;
 pub(crate) mod plain;
 mod raw;
 mod reflection;

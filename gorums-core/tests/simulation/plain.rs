@@ -79,12 +79,21 @@ impl Front for FrontService {
 
     async fn list(&self, ctx: &ServerContext, call: u64, mut updates: Updates<u64>) -> Result<(), Status> {
         self.work(ctx, call).await.map_err(|refusal| refusal.to_status())?;
-        for part in 0..PARTS {
-            if timeout(PAUSE, ctx.cancelled()).await.is_ok() {
-                break;
+        let sending = async move {
+            for part in 0..PARTS {
+                if timeout(PAUSE, updates.closed()).await.is_ok() {
+                    break;
+                }
+                updates.send(call + part).await?;
             }
-            updates.send(call + part).await?;
+            Ok(())
+        };
+
+        // Half of the handlers leave the stream to a task, as tonic handlers do.
+        if call.is_multiple_of(2) {
+            return sending.await;
         }
+        tokio::spawn(sending);
         Ok(())
     }
 

@@ -52,6 +52,7 @@ fn serde_service_compiles_and_mock_can_be_served() {
     let mock = StorageMock::default();
     mock.run.replies(Some(Command::Nothing));
     mock.watch.replies([Ok(1), Err("no".to_owned())]);
-    let _ = Server::builder().add_service(StorageServer::new(mock.clone())).add_service(mock);
+    let _ = Server::builder().add_service(StorageServer::new(mock.clone()));
+    let _ = Server::builder().add_service(mock);
     let _ = calls;
 }

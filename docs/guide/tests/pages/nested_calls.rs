@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 const SECOND: Duration = Duration::from_secs(1);
-const DEFAULT_DRAIN: Duration = SECOND;
+const SHORT_DRAIN: Duration = SECOND;
 const LONG_DRAIN: Duration = Duration::from_secs(30);
 
 #[gorums::service]
@@ -101,7 +101,7 @@ impl Fixture {
 
 #[tokio::test(start_paused = true)]
 async fn lock_is_not_released_if_handler_outlasts_drain_timeout() {
-    let fixture = Fixture::start(DEFAULT_DRAIN).await;
+    let fixture = Fixture::start(SHORT_DRAIN).await;
     fixture.start_work(8).await;
 
     assert!(!fixture.stop_unlocks().await);
@@ -109,7 +109,7 @@ async fn lock_is_not_released_if_handler_outlasts_drain_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn lock_is_released_if_handler_stops_on_shutdown_signal() {
-    let fixture = Fixture::start(DEFAULT_DRAIN).await;
+    let fixture = Fixture::start(SHORT_DRAIN).await;
     fixture.start_work(8).await;
 
     fixture.shutdown.cancel();
@@ -135,7 +135,7 @@ async fn lock_is_not_released_after_ten_seconds_despite_longer_drain_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn error_omits_hung_replica_when_deadline_is_inherited() {
-    let fixture = Fixture::start(DEFAULT_DRAIN).await;
+    let fixture = Fixture::start(SHORT_DRAIN).await;
 
     let error = fixture.read_with_hung_replica(5).await;
 
@@ -145,7 +145,7 @@ async fn error_omits_hung_replica_when_deadline_is_inherited() {
 
 #[tokio::test(start_paused = true)]
 async fn error_names_hung_replica_when_nested_timeout_is_shorter() {
-    let fixture = Fixture::start(DEFAULT_DRAIN).await;
+    let fixture = Fixture::start(SHORT_DRAIN).await;
 
     let error = fixture.read_with_hung_replica(1).await;
 

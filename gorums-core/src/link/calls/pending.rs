@@ -260,6 +260,17 @@ impl PendingTable {
         self.occupied_slots().any(|slot| !slot.entry.is_past_deadline(now) && predicate(&slot.entry))
     }
 
+    /// Returns the ids of the in-flight calls that match `predicate`.
+    pub(crate) fn matching_calls(&self, predicate: &dyn Fn(&Entry) -> bool) -> Vec<MessageId> {
+        let id_if_matching = |index| {
+            let slot = self.lock_occupied_slot(index).filter(|slot| predicate(&slot.entry))?;
+            Some(MessageId::new(self.initiator, slot.generation << SLOT_BITS | u64::from(index)))
+        };
+
+        let used = self.free_slots.lock().used_slots();
+        used.into_iter().filter_map(id_if_matching).collect()
+    }
+
     /// Waits until every call currently in flight has ended, passed its deadline, or stopped matching
     /// `is_awaited`.
     pub(crate) async fn wait_for_calls(&self, is_awaited: impl Fn(&Entry) -> bool) {

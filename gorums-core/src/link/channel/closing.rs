@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Channel, wake};
-use crate::error::{NodeErrorKind, Source};
+use crate::error::{Fault, NodeErrorKind, Source};
+use crate::link::calls::entry::Entry;
 use crate::link::endpoint::state::Connectivity;
 use crate::link::ids::Epoch;
 use crate::link::queue::Queue;
@@ -75,14 +76,48 @@ impl Channel {
     /// open.
     pub(crate) fn drain_deadline(&self) -> Option<Instant> {
         let closed_at = *self.closed_at.get()?;
-        closed_at.checked_add(self.pool.options().drain_timeout).or_else(|| closed_at.checked_add(NEVER))
+        closed_at
+            .checked_add(self.pool.options().drain_timeout.total)
+            .or_else(|| closed_at.checked_add(NEVER))
+    }
+
+    /// Returns when a closed channel stops holding requests back for a token that may be rejected. This
+    /// leaves half of the drain timeout for sending them.
+    pub(crate) fn hold_deadline(&self) -> Option<Instant> {
+        self.closed_at.get()?.checked_add(self.pool.options().drain_timeout.total / 2)
+    }
+
+    /// Returns whether `entry` is a streaming call that may outlast this closed channel's drain timeout.
+    fn is_open_ended(&self, entry: &Entry) -> bool {
+        entry.is_streaming() && entry.deadline().is_none_or(|deadline| Some(deadline) > self.drain_deadline())
+    }
+
+    /// Fails and cancels the open-ended streaming calls on stream `epoch`.
+    pub(crate) fn end_open_ended_calls(&self, epoch: Epoch) {
+        let is_affected =
+            |entry: &Entry| self.is_open_ended(entry) && entry.awaits_reply_on_stream(self.ordinal, epoch);
+        for id in self.pool.pending().matching_calls(&is_affected) {
+            self.fail(id, Fault::sent(NodeErrorKind::Closed, self.with_queue(|queue| queue.close_cause())));
+            self.cancel(id);
+        }
     }
 
     /// Returns whether any call or straggler is waiting for a reply on stream `epoch`.
     pub(crate) fn awaits_replies_on(&self, epoch: Epoch) -> bool {
+        self.awaits_matching_replies_on(epoch, &|_| true)
+    }
+
+    /// Like [`awaits_replies_on`](Self::awaits_replies_on), but ignores open-ended streaming calls.
+    pub(crate) fn awaits_bounded_replies_on(&self, epoch: Epoch) -> bool {
+        self.awaits_matching_replies_on(epoch, &|entry| !self.is_open_ended(entry))
+    }
+
+    fn awaits_matching_replies_on(&self, epoch: Epoch, counts: &dyn Fn(&Entry) -> bool) -> bool {
         // Check the call table first. Requests move from the table to the ledger, so the opposite order could
         // miss one that moves concurrently.
-        self.pool.pending().any_unexpired_call(&|entry| entry.awaits_reply_on_stream(self.ordinal, epoch))
+        self.pool
+            .pending()
+            .any_unexpired_call(&|entry| entry.awaits_reply_on_stream(self.ordinal, epoch) && counts(entry))
             || self.endpoint.ledger().awaits_reply_on(self.ordinal, epoch, Instant::now())
     }
 

@@ -11,10 +11,38 @@ use super::MessageRouter;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::router::serving::{Request, RequestContent};
+use crate::transport::TransportOptions;
 use crate::wire::{self, FrameError, Message, signal};
 
 /// The router's submodules all log under one target, which users may rely on in their filters.
 const TRACING_TARGET: &str = "gorums_core::link::router";
+
+/// The size limits for a stream's incoming messages, in bytes. On a connection that a system has dialled, its
+/// server's limits apply to requests, and its configuration's limits apply to replies.
+pub(in crate::link) struct SizeLimits {
+    /// Longer messages are skipped without being buffered.
+    pub(in crate::link) message: usize,
+    pub(super) request_with_prefix: usize,
+    pub(super) request_metadata: usize,
+    pub(super) reply_metadata: usize,
+}
+
+impl SizeLimits {
+    pub(super) fn new(own: &TransportOptions, server: Option<&TransportOptions>) -> Self {
+        let server = server.unwrap_or(own);
+
+        // A limit that the user has set on the configuration applies to everything on its connections.
+        let is_default = own.max_message_size == TransportOptions::default().max_message_size;
+        let message = own.max_message_size.max(if is_default { server.max_message_size } else { 0 });
+
+        Self {
+            message,
+            request_with_prefix: server.max_message_size.saturating_add(wire::PREFIX),
+            request_metadata: server.max_metadata_size,
+            reply_metadata: own.max_metadata_size,
+        }
+    }
+}
 
 impl MessageRouter {
     /// Skips a message that exceeds the size limit. This fails only the call that the message belongs to.
@@ -51,16 +79,23 @@ impl MessageRouter {
         Ok(())
     }
 
+    /// Rejects a request that has been read, but whose length or metadata exceeds the limit.
     #[cold]
-    pub(super) fn refuse_large_metadata(
+    pub(super) fn refuse_large_request(
         &mut self,
         id: MessageId,
         size: usize,
         now: Instant,
         cx: &mut Context<'_>,
     ) {
-        let limit = self.max_metadata_size;
-        let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
+        let reason = if size > self.limits.request_with_prefix {
+            let limit = self.limits.request_with_prefix - wire::PREFIX;
+            FrameError::TooLong { len: size - wire::PREFIX, limit }.to_string()
+        } else {
+            let limit = self.limits.request_metadata;
+            format!("the metadata of the request is larger than the limit of {limit} bytes")
+        };
+
         self.credit.window.record_arrival(size);
         self.refuse(id, reason, size, now, cx);
     }

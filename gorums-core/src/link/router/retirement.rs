@@ -83,10 +83,21 @@ impl MessageRouter {
     /// Returns whether the stream has no work left: no request is waiting or running, and there is nothing to
     /// send.
     pub(crate) fn is_idle(&self) -> bool {
+        self.has_nothing_to_handle_or_send() && !self.is_needed_by_streaming_calls()
+    }
+
+    /// Returns whether ending the stream now would lose work. Open-ended streaming calls that this end has
+    /// started do not count.
+    pub(crate) fn has_unfinished_work(&self) -> bool {
+        !self.has_nothing_to_handle_or_send()
+            || self.local_end == Initiator::Client
+                && self.channel.awaits_bounded_replies_on(self.outbox.epoch())
+    }
+
+    fn has_nothing_to_handle_or_send(&self) -> bool {
         self.dispatcher.as_ref().is_none_or(|dispatcher| dispatcher.is_idle())
             && self.outbox.len() == 0
             && (self.retirement.is_retired || self.channel.with_queue(|queue| queue.is_empty()))
-            && !self.is_needed_by_streaming_calls()
     }
 
     /// Returns whether this end dialled the stream and must keep it open, to send upload chunks or credit for

@@ -16,7 +16,7 @@ use crate::link::channel::Channel;
 use crate::link::outbox::Outbox;
 use crate::link::queue::LocalRequest;
 use crate::peer::access::Permit;
-use crate::transport::PeerCertificates;
+use crate::transport::{PeerCertificates, TransportOptions};
 use crate::wire::{self, CancelReason, Message};
 
 /// No new requests start while this many bytes of replies are waiting to be written. This applies
@@ -75,6 +75,9 @@ impl RequestContent {
 
 /// Receives one stream's requests, and starts their handlers in order.
 pub(crate) trait Dispatch: Send {
+    /// Returns the limits of the server whose handlers these are, if there is one.
+    fn server_limits(&self) -> Option<&TransportOptions>;
+
     /// Begins a batch of [`push`](Self::push) calls, which must end with [`start`](Self::start). During the
     /// batch, handlers that release their turn do not wake the driver.
     fn begin(&mut self);

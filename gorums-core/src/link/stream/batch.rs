@@ -7,6 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use crate::link::calls::pending::PendingTable;
 use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
 use crate::link::queue::{Body, MAX_SCRATCH_PAYLOAD_LEN, Outgoing, wake_all};
@@ -27,6 +28,8 @@ pub(crate) struct Batch {
     /// Scratch space for newly dequeued requests, kept here to reuse its allocation.
     dequeued_requests: VecDeque<Outgoing>,
     pub(super) unanswered: Unanswered,
+    /// Whether the stream has carried a one-way message. Only a graceful end confirms that it was handled.
+    pub(super) has_sent_one_way: bool,
 }
 
 impl Batch {
@@ -96,6 +99,7 @@ impl Batch {
         if is_awaited {
             self.unanswered.calls.add(request.id);
         }
+        self.has_sent_one_way |= PendingTable::is_one_way(request.id);
         Some(is_awaited)
     }
 

@@ -20,9 +20,10 @@ use crate::link::ids::Epoch;
 use crate::link::queue::Queue;
 use crate::link::router::MessageRouter;
 use crate::link::router::serving::Dispatch;
+use crate::link::stream::drain::{Drain, Limit};
 use crate::link::stream::resend::{self, Unanswered};
 use crate::transport::TransportError;
-use crate::util::alarm::Alarm;
+use crate::util::outlined::Outlined;
 use crate::util::parts::{Part, Parts};
 
 /// The number of receive-and-send passes that the driver makes before it yields to other tasks.
@@ -53,6 +54,15 @@ pub(crate) trait Transport {
     /// Advances the graceful shutdown of the stream, if either end has begun one. Returns true once the
     /// stream is closed.
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool;
+
+    /// Returns whether ending the stream now could lose accepted work.
+    fn has_unfinished_work(&self, router: &MessageRouter) -> bool;
+
+    /// Returns whether the stream has lost accepted work by ending in this way while its pool is closing.
+    fn has_lost_work(&self, router: &MessageRouter, end: &End) -> bool;
+
+    /// Returns how much the transport has received, in any unit.
+    fn received(&self) -> u64;
 
     /// Frees spare memory. Returns whether more memory may be freed later, even if the stream stays idle.
     fn trim(&mut self) -> bool;
@@ -95,8 +105,8 @@ pub(crate) struct Driver<T: Transport> {
     /// Whether this retired stream has allowed the channel's next stream to start.
     may_next_stream_start: bool,
     has_ended: bool,
-    /// The timer for the drain timeout. It is created once the channel is closed.
-    drain_timer: Alarm,
+    /// Created once this end starts closing.
+    drain: Outlined<Box<Drain>>,
     /// Fires after [`TRIM_DELAY`] to free spare memory. `None` while the stream is idle.
     trim_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -108,7 +118,7 @@ impl<T: Transport> Driver<T> {
             router,
             may_next_stream_start: false,
             has_ended: false,
-            drain_timer: Alarm::default(),
+            drain: Outlined::default(),
             trim_timer: None,
         }
     }
@@ -277,9 +287,35 @@ impl<T: Transport> Driver<T> {
         Ok(if more_to_receive || can_start_handler() { NextPass::Now } else { next })
     }
 
-    /// Returns whether the channel is closed and its drain timeout has passed.
+    /// Returns whether this end is closing, and has waited long enough.
     fn is_drain_time_over(&mut self, cx: &mut Context<'_>) -> bool {
-        self.channel().drain_deadline().is_some_and(|end| self.drain_timer.poll_at(Some(end), cx).is_ready())
+        (self.router.retirement.go_away.is_sent || self.channel().is_closed())
+            && self.enforce_drain_limits(cx)
+    }
+
+    /// Acts on the time limits of a closing stream. Returns whether the stream must end.
+    #[cold]
+    fn enforce_drain_limits(&mut self, cx: &mut Context<'_>) -> bool {
+        let channel = self.router.channel();
+        let is_server_end = channel.pool().is_inbound() && !channel.is_local();
+        let drain = self.drain.get_or_insert_with(|| Box::new(Drain::new(channel)));
+
+        // A client may still be sending the requests that it started before it learned of the shutdown.
+        if is_server_end {
+            drain.record_received(self.transport.received());
+        }
+
+        let has_work = self.transport.has_unfinished_work(&self.router);
+        while let Poll::Ready(limit) = drain.poll(channel, has_work, cx) {
+            match limit {
+                // End the stream gracefully, because replies may still be on their way to the client.
+                Limit::Idle if is_server_end => channel.close(),
+                Limit::Grace if is_server_end => {}
+                Limit::Grace => channel.end_open_ended_calls(self.router.outbox().epoch()),
+                Limit::Timeout | Limit::Idle => return true,
+            }
+        }
+        false
     }
 
     /// Tears down the stream, and returns its dispatcher, which still needs to [finish](Dispatch::finish).
@@ -288,6 +324,11 @@ impl<T: Transport> Driver<T> {
     pub(crate) fn end(&mut self, end: &End) -> Option<Box<dyn Dispatch>> {
         self.has_ended = true;
         self.router.clear_load_report();
+        let pool = self.router.channel().pool();
+        if pool.closing().is_cancelled() && self.transport.has_lost_work(&self.router, end) {
+            pool.losses.record_interrupted_streams(1);
+        }
+
         let unanswered = self.transport.abandon(self.router.channel(), end);
 
         let channel = self.channel();

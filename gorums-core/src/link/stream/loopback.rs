@@ -114,6 +114,18 @@ impl Transport for Loopback {
         router.channel().is_closed() && router.is_idle()
     }
 
+    fn has_unfinished_work(&self, router: &MessageRouter) -> bool {
+        !router.is_idle()
+    }
+
+    fn has_lost_work(&self, router: &MessageRouter, _: &End) -> bool {
+        !router.is_idle()
+    }
+
+    fn received(&self) -> u64 {
+        0
+    }
+
     fn trim(&mut self) -> bool {
         self.dequeued_requests.shrink_to_fit();
         false

@@ -127,6 +127,7 @@ async fn run(
     let mut is_node = false;
     // Closes a gorums peer's connection at the drain timeout, even if shutdown waits longer for gRPC clients.
     let mut drained: Option<BoxFuture<'_, ()>> = None;
+    let mut lingering: Option<BoxFuture<'_, ()>> = None;
     let mut parts = Parts::<3>::new();
 
     loop {
@@ -135,6 +136,15 @@ async fn run(
                 STOPPING => {
                     if !stopping.is_terminated() && stopping.as_mut().poll(cx).is_ready() {
                         connection.graceful_shutdown();
+                        let grace =
+                            server.options.drain_timeout.grace.filter(|_| is_node || like_tonic.is_none());
+                        lingering = grace.map(|grace| linger(&streams, grace).boxed());
+                    }
+                    while lingering.as_mut().is_some_and(|lingering| lingering.as_mut().poll(cx).is_ready()) {
+                        if !connection.has_streams() {
+                            return Part::Ready(Ok(None));
+                        }
+                        lingering = Some(linger(&streams, HANG_UP_DELAY).boxed());
                     }
                     if drained.as_mut().is_some_and(|drained| drained.as_mut().poll(cx).is_ready()) {
                         return Part::Ready(Ok(None));
@@ -169,7 +179,7 @@ async fn run(
             connection.treat_as_node(&server.pool.options().transport);
 
             let draining =
-                || server.pool.closing().cancelled().then(|()| sleep(server.options.drain_timeout));
+                || server.pool.closing().cancelled().then(|()| sleep(server.options.drain_timeout.total));
             drained = like_tonic.map(|_| draining().boxed());
             parts.wake(STOPPING);
         }
@@ -191,6 +201,13 @@ async fn run(
 async fn idle(streams: &TaskTracker, idle_timeout: Duration) {
     streams.wait().await;
     sleep(idle_timeout).await;
+}
+
+/// Resolves when a stopping server should stop waiting for a client to close an unused connection: after the
+/// grace period, and after the client has had time to read the end of its last stream.
+async fn linger(streams: &TaskTracker, grace: Duration) {
+    sleep(grace.saturating_sub(HANG_UP_DELAY)).await;
+    idle(streams, HANG_UP_DELAY).await;
 }
 
 fn accept_stream(

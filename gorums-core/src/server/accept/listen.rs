@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::ServerError;
 use crate::link::channel::Channel;
+use crate::link::pool::drain::DrainError;
 use crate::peer::access::ConnectionId;
 use crate::server::accept::connection::{self, Acceptor};
 use crate::server::accept::failures::AcceptFailures;
@@ -117,10 +118,11 @@ where
         };
 
         serve_itself(server);
+        let mut is_signalled = false;
         tokio::select! {
             biased;
             () = server.pool.closing().cancelled() => {}
-            () = signal => {}
+            () = signal => is_signalled = true,
             never = follow_cluster_id(server) => match never {},
             never = server.pool.options().access.forget_departed_peers() => match never {},
             () = accept(&acceptor, incoming) => {}
@@ -128,6 +130,10 @@ where
         }
 
         server.shut_down().await;
+        // If a handle has requested the shutdown, it reports the lost work.
+        if is_signalled {
+            server.pool.losses.snapshot().into_result().unwrap_or_else(DrainError::log);
+        }
     }
 }
 

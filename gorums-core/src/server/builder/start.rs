@@ -143,7 +143,7 @@ impl ServerBuilder {
             ..PoolOptions::default()
         };
         let pool = Pool::new(Initiator::Server, options);
-        let services = Services::default();
+        let services = Services::of_server(self.transport);
 
         #[cfg(feature = "reflection")]
         self.grpc.add_reflection();

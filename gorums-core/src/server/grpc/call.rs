@@ -1,5 +1,6 @@
 //! Runs a plain gRPC call on a connection that the server accepted itself.
 
+use std::future::pending;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,16 +10,15 @@ use futures_util::FutureExt;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::request::Parts;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
-use tonic::transport::server::TcpConnectInfo;
 
+use super::Route;
 use super::body::RequestBody;
 use super::cutoff::{deadline, deadline_passed, permit_revoked, until};
 use super::plain::{self, PlainCall};
 use super::reply::Reply;
 use super::writer::Gone;
-use super::{GrpcPeer, Route};
 use crate::server::handler::replier::panic_text;
 use crate::server::peers::origin::Origin;
 use crate::server::refusal;
@@ -83,30 +83,29 @@ async fn serve(
         (Ok(client), _) => client,
         (Err(status), Route::Plain(_)) => {
             let is_paced = false;
-            return reply.send(plain::refusal(status), is_paced).await;
+            return reply.send(plain::refusal(status), is_paced, pending()).await;
         }
-        (Err(status), Route::Hosted(_)) => {
+        (Err(status), _) => {
             reply.fail(&status);
             return Ok(());
         }
     };
 
+    let deadline = deadline(&head.headers, arrived).ok().flatten();
     let permit = client.permit.clone();
     let (body, _guard) = RequestBody::new(body);
     let body = tonic::body::Body::new(body);
 
     let responding = pin!(async {
+        let call = PlainCall { head: &mut head, body, origin: &origin, client, arrived };
         match route {
+            // Boxed, so that interceptors do not enlarge the task of every call.
             Route::Hosted(service) => {
-                head.extensions
-                    .insert(GrpcPeer { address: origin.address, certificates: client.certificates });
-                head.extensions.insert(TcpConnectInfo { local_addr: None, remote_addr: origin.address });
-                service(http::Request::from_parts(head, body)).await
+                Box::pin(service.answer(server, call)).await.unwrap_or_else(plain::refusal)
             }
-            Route::Plain(services) => {
-                let call = PlainCall { head: &mut head, body, origin: &origin, client, arrived };
-                services.answer(server, call).await.unwrap_or_else(plain::refusal)
-            }
+            #[cfg(feature = "health")]
+            Route::Health(service) => service(call.into_request()).await,
+            Route::Plain(services) => services.answer(server, call).await.unwrap_or_else(plain::refusal),
         }
     });
 
@@ -114,7 +113,7 @@ async fn serve(
         let response = reply.unless_gone(responding).await?;
         has_begun.store(true, Relaxed);
         let is_paced = server.options.like_tonic().is_some();
-        reply.send(response, is_paced).await
+        reply.send(response, is_paced, pin!(overdue(server, route, deadline))).await
     };
 
     let reason = tokio::select! {
@@ -126,4 +125,18 @@ async fn serve(
     reply.fail(&permit_revoked(&reason));
     origin.hang_up();
     Ok(())
+}
+
+/// Resolves with an error once a hosted service's open-ended stream has delayed a shutdown for the grace
+/// period. A gorums handler applies this limit itself.
+async fn overdue(server: &Serving, route: &Route, deadline: Option<Instant>) -> Status {
+    let drain_timeout = server.options.drain_timeout;
+    let is_limited = matches!(route, Route::Hosted(_))
+        && server.options.like_tonic().is_none()
+        && drain_timeout.is_outlasted_by(deadline);
+    let Some(grace) = drain_timeout.grace.filter(|_| is_limited) else { return pending().await };
+
+    // Boxed, so that this rare path does not enlarge the task of every call.
+    Box::pin(server.pool.closing().cancelled().then(|()| sleep(grace))).await;
+    Status::unavailable("the node shut down before the call was complete")
 }

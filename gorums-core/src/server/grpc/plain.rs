@@ -8,6 +8,7 @@ mod compression;
 mod context;
 mod end_check;
 mod handler;
+mod hosted;
 #[cfg(feature = "_mount")]
 mod mounted;
 mod requests;
@@ -21,17 +22,19 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{HeaderMap, Response};
+use http::{HeaderMap, Request, Response};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
+use tonic::transport::server::TcpConnectInfo;
 
 pub use self::context::GrpcContext;
 use self::context::call_id;
 use self::end_check::EndCheck;
 use self::handler::Resources;
+pub(super) use self::hosted::{Hosted, InterceptedService};
 use self::requests::RequestReader;
 pub(super) use self::response::refusal;
 use self::slots::HandlerSlots;
@@ -42,6 +45,7 @@ use crate::link::channel::Channel;
 use crate::method::Exchange;
 use crate::peer::access::REQUEST_OVERHEAD;
 use crate::server::grpc::cutoff::deadline;
+use crate::server::grpc::peer::GrpcPeer;
 use crate::server::handler::active::{Metadata, RequestInfo, RequestSlot};
 use crate::server::handler::{Handler, Methods};
 use crate::server::peers::origin::Origin;
@@ -71,6 +75,17 @@ pub(super) struct PlainCall<'a> {
     pub(super) origin: &'a Origin,
     pub(super) client: Admitted,
     pub(super) arrived: Instant,
+}
+
+impl PlainCall<'_> {
+    /// Converts the call into the request for a hosted service.
+    pub(super) fn into_request(self) -> Request<Body> {
+        let Self { head, body, origin, client, .. } = self;
+        let mut head = mem::replace(head, Request::new(()).into_parts().0);
+        head.extensions.insert(GrpcPeer { address: origin.address, certificates: client.certificates });
+        head.extensions.insert(TcpConnectInfo { local_addr: None, remote_addr: origin.address });
+        Request::from_parts(head, body)
+    }
 }
 
 impl PlainGrpc {
@@ -146,18 +161,7 @@ impl PlainGrpc {
             extensions: mem::take(&mut head.extensions),
         };
 
-        let channel =
-            self.channel.get_or_init(|| Channel::new(server.pool.clone(), NodeId::MAX, "gRPC".into()));
-        let outbox = context.outbox.clone();
-        let registry = Some(server.registry.clone());
-        let session = Session::new(
-            RequestSource::Accepted(peer),
-            channel.clone(),
-            outbox,
-            server.grpc_tasks().clone(),
-            registry,
-        );
-
+        let session = open_session(server, &self.channel, peer, &context);
         let request = RequestSlot::default().start(&session, info);
         let resources = Resources { _slot: slot, _charge: charge };
         handler::start(server, handler, (&request, &context), payload, resources, arrived);
@@ -168,6 +172,24 @@ impl PlainGrpc {
             Some(never) = OptionFuture::from(confirming_end) => match never {},
         }
     }
+}
+
+/// Creates the session for one call. `channel` caches the placeholder through which it finds the server's
+/// options.
+fn open_session(
+    server: &Serving,
+    channel: &OnceLock<Arc<Channel>>,
+    peer: Peer,
+    context: &GrpcContext,
+) -> Arc<Session> {
+    let channel = channel.get_or_init(|| Channel::new(server.pool.clone(), NodeId::MAX, "gRPC".into()));
+    Session::new(
+        RequestSource::Accepted(peer),
+        channel.clone(),
+        context.outbox.clone(),
+        server.grpc_tasks().clone(),
+        Some(server.registry.clone()),
+    )
 }
 
 /// Removes the claimed node id before a plain gRPC call is admitted. Only a certificate can identify a gRPC

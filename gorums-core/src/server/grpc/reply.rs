@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use h2::server::SendResponse;
 use http::Response;
 use tokio::time::timeout;
@@ -53,8 +54,13 @@ impl Reply {
     }
 
     /// Sends a complete response. If `is_paced` is set, the body is read only as fast as the data is written
-    /// to the connection.
-    pub(super) async fn send(&mut self, response: Response<Body>, is_paced: bool) -> Result<(), Gone> {
+    /// to the connection. If `cutoff` resolves while the body is pending, the call ends with its status.
+    pub(super) async fn send(
+        &mut self,
+        response: Response<Body>,
+        is_paced: bool,
+        mut cutoff: impl Future<Output = Status> + Unpin,
+    ) -> Result<(), Gone> {
         let (head, body) = response.into_parts();
         let mut body = std::pin::pin!(body);
         let is_empty = http_body::Body::is_end_stream(&*body);
@@ -66,9 +72,11 @@ impl Reply {
             return Ok(());
         }
 
-        while let Some(frame) =
-            self.ready_unless_gone(poll_fn(|cx| http_body::Body::poll_frame(body.as_mut(), cx))).await?
-        {
+        let mut poll_frame = |cx: &mut Context<'_>| match http_body::Body::poll_frame(body.as_mut(), cx) {
+            Poll::Pending => cutoff.poll_unpin(cx).map(|status| Some(Err(status))),
+            ready @ Poll::Ready(_) => ready,
+        };
+        while let Some(frame) = self.ready_unless_gone(poll_fn(&mut poll_frame)).await? {
             match frame.map(http_body::Frame::into_data) {
                 Ok(Ok(data)) => self.writer()?.write(data).await?,
                 Ok(Err(frame)) => {

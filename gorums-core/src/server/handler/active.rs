@@ -1,13 +1,15 @@
 //! The state of a request in progress, shared by its handler, its replier and its nested calls.
 
 use std::future::pending;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::select;
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -17,7 +19,9 @@ use crate::link::channel::Channel;
 use crate::link::handling::CurrentRequest;
 use crate::method::{CallType, Exchange};
 use crate::server::handler::memory::HandlerMemory;
+use crate::server::handler::stream_state::StreamState;
 use crate::server::session::Session;
+use crate::util::cooperation::cooperate;
 use crate::util::one_line::OneLine;
 use crate::util::sync::Mutex;
 use crate::wire::{self, CancelReason, Message};
@@ -30,9 +34,8 @@ pub(crate) struct Active {
     /// Set if the handler was asked to stop, either because this end of the link is closing or to make room
     /// for other handlers.
     cut_short: AtomicBool,
-    /// Set once a streaming handler has returned, after which further replies are lost. Only streaming calls
-    /// set and reset this flag.
-    pub(super) has_ended_stream: AtomicBool,
+    /// Only streaming calls use and reset this.
+    pub(super) stream: StreamState,
     /// The number of nested calls that the handler has in flight.
     calls: AtomicUsize,
     /// The code of the error reply, or 0 if there was none.
@@ -190,12 +193,32 @@ impl Active {
     /// For a streaming request, resolves when this end of the link starts closing, because its handler may
     /// otherwise run forever and block shutdown. Never resolves for other requests or under
     /// `plain_grpc_like_tonic`, where handlers are given time to finish.
-    pub(crate) async fn cut_short(&self) {
+    pub(crate) fn cut_short(&self) -> impl Future<Output = ()> {
+        self.cut_short_after(Duration::ZERO)
+    }
+
+    /// Like [`cut_short`](Self::cut_short), but resolves `grace` later.
+    pub(super) async fn cut_short_after(&self, grace: Duration) {
         if !self.is_streaming() || self.session.is_like_tonic() {
             return pending().await;
         }
+
         self.session.closing(self.info.turn).cancelled().await;
+        if !grace.is_zero() {
+            // Boxed, so that the futures of waiting handlers do not reserve space for a timer.
+            Box::pin(sleep(grace)).await;
+        }
         self.cut_short.store(true, Relaxed);
+    }
+
+    /// Resolves when `cancellation` is cancelled, the deadline passes, or the request is cut short.
+    pub(super) async fn interrupted(&self, cancellation: &CancellationToken) {
+        let expired = pin!(self.expired());
+        let cut_short = pin!(self.cut_short());
+
+        // Unlike `select!`, this polls its futures even when the task has exhausted its budget.
+        cancellation.run_until_cancelled(select(expired, cut_short)).await;
+        cooperate().await;
     }
 
     /// Ends a streaming call with an error, and tells its handler to return.
@@ -308,7 +331,7 @@ impl RequestSlot {
             info,
             asked_for_cancellation: AtomicBool::new(false),
             cut_short: AtomicBool::new(false),
-            has_ended_stream: AtomicBool::new(false),
+            stream: StreamState::default(),
             calls: AtomicUsize::new(0),
             code: AtomicI32::new(0),
             scratch: Mutex::default(),

@@ -10,8 +10,6 @@ use crate::method::{Exchange, Method};
 
 /// A [`Method`] with its message types erased.
 pub(crate) trait AnyMethod: Sync {
-    fn name(&self) -> &'static str;
-
     fn request(&'static self) -> MessageType;
 
     /// Returns the reply type, as interceptors see it.
@@ -19,10 +17,6 @@ pub(crate) trait AnyMethod: Sync {
 }
 
 impl<Req, Resp> AnyMethod for Method<Req, Resp> {
-    fn name(&self) -> &'static str {
-        self.name()
-    }
-
     fn request(&'static self) -> MessageType {
         MessageType::of(&self.request)
     }
@@ -30,6 +24,21 @@ impl<Req, Resp> AnyMethod for Method<Req, Resp> {
     fn reply(&'static self) -> MessageType {
         let is_streaming = self.call_type().exchange() == Exchange::ReplyStream;
         if is_streaming { MessageType::of(&NOTHING) } else { MessageType::of(&self.response) }
+    }
+}
+
+/// A method of a hosted tonic service, whose messages interceptors cannot read or replace.
+#[cfg(feature = "grpc")]
+pub(super) struct Opaque;
+
+#[cfg(feature = "grpc")]
+impl AnyMethod for Opaque {
+    fn request(&'static self) -> MessageType {
+        MessageType { name: "message of a tonic service", codec: &() }
+    }
+
+    fn reply(&'static self) -> MessageType {
+        self.request()
     }
 }
 

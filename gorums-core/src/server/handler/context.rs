@@ -2,12 +2,10 @@
 
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
-use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::select;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataMap;
@@ -23,7 +21,6 @@ use crate::server::handler::active::{Active, ReadMetadata};
 use crate::server::peers::registry::Group;
 use crate::server::session::Session;
 use crate::transport::PeerCertificates;
-use crate::util::cooperation::cooperate;
 use crate::util::task::Task;
 
 /// The context of a request: its sender, deadline and metadata.
@@ -243,13 +240,7 @@ impl ServerContext {
     ///
     /// You can drop the future and call this again.
     pub async fn cancelled(&self) {
-        let token = self.request.cancellation();
-        let expired = pin!(self.request.expired());
-        let cut_short = pin!(self.request.cut_short());
-
-        // Unlike `select!`, this polls its futures even when the task has exhausted its budget.
-        token.run_until_cancelled(select(expired, cut_short)).await;
-        cooperate().await;
+        self.request.interrupted(&self.request.cancellation()).await;
     }
 
     /// Runs `work` in a separate task for at most `limit`, even if the caller goes away or the handler

@@ -3,7 +3,7 @@
 //! The design follows gRPC and Connect: interceptors form a chain, and each one receives the call and the
 //! rest of the chain.
 
-pub(super) mod chain;
+pub(crate) mod chain;
 
 use bytes::Bytes;
 use tonic::Status;
@@ -62,6 +62,17 @@ use crate::server::handler::context::{ServerContext, Turn};
 /// The reply to a one-way or streaming call is empty: its result only indicates how the handler ended.
 /// Interceptors do not see upload chunks or a streaming call's updates.
 ///
+/// # Tonic services
+///
+/// Interceptors also see the calls to services added with `add_grpc_service`, and to reflection, but not to
+/// the built-in health service. They can read and change the metadata, and reject the call. The path
+/// `/admin.Admin/Reset` appears as the method `admin.Admin.Reset`, even if the service has no such method,
+/// and the call type is always `Rpc`.
+///
+/// The messages are opaque: [`is`](ServerCall::is) returns `false`, and the payload is empty. `next.run`
+/// returns when the response begins, so it does not report an error in the middle of a stream. If the client
+/// gives up, the interceptors are dropped along with the handler.
+///
 /// # Panics
 ///
 /// If an interceptor or a handler panics, the caller gets an `INTERNAL` status. Interceptors see a handler
@@ -117,7 +128,7 @@ pub struct ServerCall {
 impl ServerCall {
     /// Returns the method's full name, such as `storage.Storage.ReadQC`.
     pub fn method(&self) -> &'static str {
-        self.method.name()
+        self.context.method()
     }
 
     /// Returns the method's call type.
@@ -162,12 +173,9 @@ impl ServerCall {
     /// `INVALID_ARGUMENT` if the request cannot be decoded, or `INTERNAL` if the method's request type is not
     /// `T`.
     pub fn message<T: 'static>(&self) -> Result<T, Status> {
-        let codec = self.method.request().codec::<T>("request", self.method.name())?;
+        let codec = self.method.request().codec::<T>("request", self.method())?;
         (codec.open)(Payload::Encoded(self.payload.clone())).map_err(|error| {
-            Status::invalid_argument(format!(
-                "could not decode the request of {}: {error}",
-                self.method.name()
-            ))
+            Status::invalid_argument(format!("could not decode the request of {}: {error}", self.method()))
         })
     }
 
@@ -177,7 +185,7 @@ impl ServerCall {
     ///
     /// `INTERNAL` if the method's request type is not `T`, or `message` cannot be encoded.
     pub fn set_message<T: 'static>(&mut self, message: &T) -> Result<(), Status> {
-        self.payload = self.method.request().encoded(message, "request", self.method.name())?;
+        self.payload = self.method.request().encoded(message, "request", self.method())?;
         Ok(())
     }
 
@@ -188,7 +196,7 @@ impl ServerCall {
     ///
     /// `INTERNAL` if the method's reply type is not `T`, or `message` cannot be encoded.
     pub fn reply<T: 'static>(&self, message: &T) -> Result<Reply, Status> {
-        let mut reply = Reply { payload: Bytes::new(), method: self.method };
+        let mut reply = Reply { payload: Bytes::new(), name: self.method(), method: self.method };
         reply.set_message(message)?;
         Ok(reply)
     }
@@ -214,6 +222,7 @@ impl_debug! { ServerCall, |call| context = call.context, payload_len = call.payl
 /// ```
 pub struct Reply {
     payload: Bytes,
+    name: &'static str,
     method: &'static dyn AnyMethod,
 }
 
@@ -234,9 +243,9 @@ impl Reply {
     ///
     /// `INTERNAL` if the method's reply type is not `T`.
     pub fn message<T: 'static>(&self) -> Result<T, Status> {
-        let codec = self.method.reply().codec::<T>("reply", self.method.name())?;
+        let codec = self.method.reply().codec::<T>("reply", self.name)?;
         (codec.open)(Payload::Encoded(self.payload.clone())).map_err(|error| {
-            Status::internal(format!("could not decode the reply of {}: {error}", self.method.name()))
+            Status::internal(format!("could not decode the reply of {}: {error}", self.name))
         })
     }
 
@@ -246,9 +255,9 @@ impl Reply {
     ///
     /// `INTERNAL` if the method's reply type is not `T`, or `message` cannot be encoded.
     pub fn set_message<T: 'static>(&mut self, message: &T) -> Result<(), Status> {
-        self.payload = self.method.reply().encoded(message, "reply", self.method.name())?;
+        self.payload = self.method.reply().encoded(message, "reply", self.name)?;
         Ok(())
     }
 }
 
-impl_debug! { Reply, |reply| method = reply.method.name(), payload_len = reply.payload.len() }
+impl_debug! { Reply, |reply| method = reply.name, payload_len = reply.payload.len() }

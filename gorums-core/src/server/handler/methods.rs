@@ -1,7 +1,6 @@
 //! A server's method table, and the layers that wrap its handlers.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -22,6 +21,7 @@ use crate::server::handler::interceptor::chain::AnyInterceptor;
 use crate::server::handler::limit::{charging_decompression, limited};
 use crate::server::handler::parallel::detach_if_parallel;
 use crate::server::handler::replier::{Replier, Updates};
+use crate::server::handler::stream_end::Streaming;
 use crate::server::handler::{Handler, Start};
 use crate::server::overload::load::MethodLoad;
 use crate::server::peers::registry::Registry;
@@ -54,14 +54,14 @@ pub trait Service: Sized {
 /// let nodes = Configuration::builder().nodes(["10.0.0.1:8080"]).serve_callbacks(services).connect_lazy()?;
 /// # Ok(()) }
 /// ```
-///
-/// If two services have the same method, the one added last handles it.
 #[derive(Default)]
 pub struct Methods {
     pub(crate) table: Vec<Handler>,
     /// Each method's index in `table`.
     pub(crate) places: foldhash::HashMap<&'static str, usize>,
     pub(crate) interceptors: Vec<Arc<dyn AnyInterceptor>>,
+    /// The interceptors that also apply to hosted tonic services.
+    pub(crate) hosted_interceptors: Vec<Arc<dyn AnyInterceptor>>,
     /// The maximum number of concurrent handlers, by method name.
     pub(crate) limits: HashMap<String, usize>,
     pub(crate) drops_abandoned_handlers: bool,
@@ -80,6 +80,10 @@ impl Methods {
     }
 
     /// Adds a service.
+    ///
+    /// # Panics
+    ///
+    /// Panics if one of its methods has the same full name as a method that was added before.
     #[must_use]
     pub fn add_service(mut self, service: impl Service) -> Self {
         service.register(&mut self);
@@ -90,7 +94,11 @@ impl Methods {
     /// first interceptor added is the outermost.
     #[must_use]
     pub fn interceptor(mut self, interceptor: impl Interceptor) -> Self {
-        self.add_interceptor(interceptor);
+        let interceptor: Arc<dyn AnyInterceptor> = Arc::new(interceptor);
+        if !is_metrics(&*interceptor) {
+            self.hosted_interceptors.push(interceptor.clone());
+        }
+        self.interceptors.push(interceptor);
         self
     }
 
@@ -114,6 +122,7 @@ impl Methods {
         self.on_offer.push(Box::new(start));
     }
 
+    /// Adds an interceptor that applies only to gorums services.
     pub(crate) fn add_interceptor(&mut self, interceptor: impl Interceptor) {
         self.interceptors.push(Arc::new(interceptor));
     }
@@ -251,7 +260,8 @@ impl Methods {
     {
         let handle = move |service, context, request, replier: &Replier| {
             let updates = Updates::new(&method.response, replier);
-            ending_flow(&replier.request, handle(service, context, request, updates))
+            let handler = handle(service, context, request, updates);
+            ending_flow(&replier.request, Streaming::new(&replier.request, handler))
         };
         let answer = |replier: &Replier, _, result: Result<(), Status>| match result {
             Ok(()) => replier.end(),
@@ -267,8 +277,9 @@ impl Methods {
         service: impl Service,
         check: fn(&ServerContext) -> Result<(), Status>,
     ) {
-        let Self { table, interceptors, on_offer, .. } = Self::from(service);
+        let Self { table, interceptors, hosted_interceptors, on_offer, .. } = Self::from(service);
         self.interceptors.extend(interceptors);
+        self.hosted_interceptors.extend(hosted_interceptors);
         self.on_offer.extend(on_offer);
 
         for handler in table {
@@ -305,13 +316,13 @@ impl Methods {
     }
 
     fn put(&mut self, handler: Handler) {
-        match self.places.entry(handler.name()) {
-            Entry::Occupied(entry) => self.table[*entry.get()] = handler,
-            Entry::Vacant(entry) => {
-                entry.insert(self.table.len());
-                self.table.push(handler);
-            }
-        }
+        let name = handler.name();
+        assert!(
+            self.places.insert(name, self.table.len()).is_none(),
+            "the method {name} was added twice: add each service only once, and give services with the same \
+             name different packages"
+        );
+        self.table.push(handler);
     }
 }
 
@@ -325,6 +336,16 @@ impl fmt::Debug for Methods {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.places.keys()).finish()
     }
+}
+
+/// Whether this interceptor records metrics. Callers can invent the method names of a tonic service, so those
+/// must not become metric labels.
+#[cfg_attr(not(feature = "_metrics"), expect(unused_variables, reason = "there is no such interceptor"))]
+fn is_metrics(interceptor: &dyn AnyInterceptor) -> bool {
+    #[cfg(feature = "_metrics")]
+    return (interceptor as &dyn std::any::Any).is::<crate::MeasureHandlers>();
+    #[cfg(not(feature = "_metrics"))]
+    false
 }
 
 /// Wraps every handler in a layer.

@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Bytes, BytesMut};
 use tokio::task::coop::consume_budget;
@@ -98,8 +97,8 @@ impl Replier {
     /// Waits for the credit and outbox space needed to send a streaming reply. Fails if the caller is no
     /// longer listening.
     async fn wait_for_update_room(&self, flow: Option<&FlowHandle>) -> Result<(), Status> {
-        if self.request.has_ended_stream.load(Relaxed) {
-            self.warn_about_late_reply();
+        if self.request.stream.has_ended() {
+            return Err(self.cancel_updates());
         }
 
         // Yield to other tasks, even if this handler never has to wait.
@@ -111,7 +110,7 @@ impl Replier {
         let limit = if self.session().is_like_tonic() { MAX_PLAIN_REPLY_BYTES } else { MAX_REPLY_BYTES };
         self.session().outbox.wait_until_len_below(limit).await;
 
-        if self.session().is_closed() || self.request.is_cancelled() {
+        if self.session().is_closed() || self.request.is_cancelled() || self.request.stream.has_ended() {
             return Err(self.cancel_updates());
         }
         Ok(())
@@ -213,20 +212,7 @@ impl Replier {
         self.refuse(&Status::internal(reason));
     }
 
-    #[cold]
-    fn warn_about_late_reply(&self) {
-        // Warn only once per call.
-        self.request.has_ended_stream.store(false, Relaxed);
-        tracing::warn!(
-            method = self.method(),
-            "a reply was sent after its handler returned and ended the stream: await the task that sends the \
-             replies, or set `plain_grpc_like_tonic` if the caller uses plain gRPC"
-        );
-    }
-
     pub(crate) fn end(&self) {
-        let is_over = !self.request.is_cut_short() && !self.session().is_like_tonic();
-        self.request.has_ended_stream.store(is_over, Relaxed);
         if !self.is_intercepted && !self.request.is_cut_short() {
             self.session().reply_end(self.id(), self.method());
         }
@@ -288,9 +274,11 @@ impl Replier {
 
 /// Sends any number of replies to a streaming request.
 ///
-/// The reply stream ends when the handler returns; later replies are dropped, and a warning is logged. For
-/// gRPC clients of a server that uses `plain_grpc_like_tonic`, the stream instead stays open until this value
-/// is dropped.
+/// The stream ends normally once the handler has returned `Ok` and this value is dropped, so a handler may
+/// move it to a task and return. That releases the handler's turn, but the call keeps its deadline, and
+/// counts towards the handler limits until the stream ends. If the handler returns an error, the stream ends
+/// immediately with that error. If the task panics, the stream ends with `INTERNAL`. A task has no other way
+/// to fail the stream, so a handler whose task can fail should await it.
 ///
 /// If the handler waits for anything other than [`send`](Self::send), it should also wait for
 /// [`cancelled`](crate::ServerContext::cancelled), which resolves when the caller goes away or the server is
@@ -336,17 +324,18 @@ pub struct Updates<Resp: 'static> {
     replier: Replier,
     /// `None` if the caller does not use flow control.
     flow: Option<FlowHandle>,
-    #[cfg(feature = "grpc")]
-    _open_stream: Option<tokio_util::sync::DropGuard>,
 }
 
 impl<Resp> Updates<Resp> {
     pub(crate) fn new(codec: &'static Format<Resp>, replier: &Replier) -> Self {
-        replier.request.has_ended_stream.store(false, Relaxed);
+        replier.request.stream.open();
+        #[cfg(feature = "grpc")]
+        if let Some(grpc) = &replier.session().peer.grpc {
+            grpc.start_stream();
+        }
+
         Self {
             codec,
-            #[cfg(feature = "grpc")]
-            _open_stream: replier.session().peer.grpc.as_ref().and_then(|grpc| grpc.start_stream()),
             replier: Replier::new(replier.request.clone()),
             flow: FlowHandle::of_replies(&replier.request),
         }
@@ -357,9 +346,9 @@ impl<Resp> Updates<Resp> {
     ///
     /// # Errors
     ///
-    /// `Cancelled` if the caller has gone away, or if this reply is too large or cannot be encoded, which
-    /// fails the call. `DeadlineExceeded` if the deadline passes while waiting for the caller. In either
-    /// case, the handler should return.
+    /// `Cancelled` if the stream has ended or the caller has gone away, or if this reply is too large or
+    /// cannot be encoded, which fails the call. `DeadlineExceeded` if the deadline passes while waiting for
+    /// the caller. In either case, stop sending.
     ///
     /// # Cancel safety
     ///
@@ -368,6 +357,28 @@ impl<Resp> Updates<Resp> {
         self.replier.wait_for_update_room(self.flow.as_ref()).await?;
         let len = self.replier.update(self.codec, response);
         self.replier.finish_update(self.flow.as_ref(), len)
+    }
+
+    /// Resolves when no more replies are needed. This is [`cancelled`](crate::ServerContext::cancelled) for a
+    /// task that has no context. It also resolves when the handler has ended the stream with an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// You can drop the future and call this again.
+    pub async fn closed(&self) {
+        let request = &self.replier.request;
+        // Take the token first, so that the stream cannot end unnoticed between the check and the wait.
+        let cancellation = request.cancellation();
+        if request.stream.has_ended() {
+            cancellation.cancel();
+        }
+        request.interrupted(&cancellation).await;
+    }
+}
+
+impl<Resp> Drop for Updates<Resp> {
+    fn drop(&mut self) {
+        self.replier.request.stream.record_sender_dropped();
     }
 }
 

@@ -6,6 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::server::handler::Methods;
 use crate::server::overload::load::Overloads;
+use crate::transport::TransportOptions;
 
 /// A process's method table, shared by all of its dispatchers.
 ///
@@ -20,6 +21,8 @@ pub(crate) struct Services {
     /// Cancelled once the services have been offered.
     pub(crate) offered: CancellationToken,
     pub(crate) overloads: Arc<Overloads>,
+    /// The request limits of the server that offers these services, if there is one.
+    pub(crate) server_limits: Option<Arc<TransportOptions>>,
 }
 
 impl Services {
@@ -28,6 +31,11 @@ impl Services {
         let services = Self::default();
         services.offer(methods);
         services
+    }
+
+    /// Creates a server's services, which are offered later.
+    pub(crate) fn of_server(limits: TransportOptions) -> Self {
+        Self { server_limits: Some(Arc::new(limits)), ..Self::default() }
     }
 
     pub(crate) fn offer(&self, methods: Methods) {

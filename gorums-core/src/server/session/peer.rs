@@ -18,9 +18,8 @@ pub(crate) trait PlainGrpcCall: std::any::Any + Send + Sync {
     /// Returns the maximum reply size, if the server uses `plain_grpc_like_tonic`.
     fn reply_limit_like_tonic(&self) -> Option<usize>;
 
-    /// Records that a streaming handler has passed the interceptors and limits, and is starting. If this
-    /// returns a guard, the stream stays open until the guard is dropped.
-    fn start_stream(&self) -> Option<tokio_util::sync::DropGuard>;
+    /// Records that a streaming handler has passed the interceptors and limits, and is starting.
+    fn start_stream(&self);
 
     /// Ends the call with an error, which is sent after the replies already in the outbox.
     fn fail(&self, status: Status);

@@ -146,6 +146,7 @@ impl ServerSetting {
             table,
             places: _,
             interceptors,
+            hosted_interceptors: _,
             limits,
             drops_abandoned_handlers,
             drops_abandoned_grpc_handlers: _,

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::tokens::token;
 use super::{FAR, GIGABIT};
-use crate::common::{ECHO, MS, NOTE, OnConfiguration, OnNode, SECOND, Test, Text};
+use crate::common::{ECHO, MS, NOTE, OnNode, SECOND, Test, Text};
 
 const MESSAGES: u64 = 40;
 /// A queue limit with room for fewer than half of the messages.
@@ -93,7 +93,6 @@ async fn held_messages_are_sent_before_the_queue_overflows() {
 
 #[tokio::test(start_paused = true)]
 async fn held_messages_are_sent_at_close() {
-    // The link is so slow that the node accepts the stream only after the drain timeout has passed.
     let fixture = Fixture::new(1_200 * MS, DEFAULT_QUEUE, &[FIRST_TOKEN, OLD_TOKEN, NEW_TOKEN]).await;
 
     fixture.renew_and_send(MESSAGES).await;
@@ -112,17 +111,16 @@ async fn held_messages_use_the_new_token_if_the_node_rejects_the_old_one() {
     assert_eq!(fixture.received().await, (1..=MESSAGES).collect::<Vec<_>>());
 }
 
-/// Tests the advice on token renewal in the guide's `security.md`.
 #[tokio::test(start_paused = true)]
-async fn awaiting_every_node_before_close_delivers_held_messages() {
-    // Node 1 fails the call long before node 2 has decided, so `all()` would not wait long enough.
+async fn close_delivers_held_messages_whichever_token_the_node_accepts() {
     for accepted in [&[FIRST_TOKEN, NEW_TOKEN][..], &[FIRST_TOKEN, OLD_TOKEN, NEW_TOKEN]] {
-        let fixture = Fixture::new(FAR, DEFAULT_QUEUE, accepted).await;
-        fixture.renew_and_send(1).await;
+        for round_trip in [FAR, 1_200 * MS] {
+            let fixture = Fixture::new(round_trip, DEFAULT_QUEUE, accepted).await;
 
-        fixture.nodes.quorum_call(&ECHO, message(0)).order_key(1).send().into_map().await;
-        fixture.nodes.close().await;
+            fixture.renew_and_send(1).await;
+            fixture.nodes.close().await;
 
-        assert_eq!(fixture.received().await, [1], "node 2 accepts {accepted:?}");
+            assert_eq!(fixture.received().await, [1], "node 2 accepts {accepted:?} after {round_trip:?}");
+        }
     }
 }

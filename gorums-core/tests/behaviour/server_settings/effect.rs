@@ -81,7 +81,8 @@ impl Effect {
                     sleep(100 * MS).await;
                     fixture.system.stop().await.unwrap();
                 };
-                let (reply, ()) = join(caller.call(working(3 * SECOND)), stop).await;
+                let (reply, ()) =
+                    join(caller.call(Call { timeout: MINUTE, ..working(20 * SECOND) }), stop).await;
                 reply.is_some()
             }
             Self::SilenceBreaksCall => {

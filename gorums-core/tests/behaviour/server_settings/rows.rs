@@ -166,8 +166,8 @@ fn main_row(setting: ServerSetting) -> Row {
             .if_seen_anyway("always")
         }
         S::DrainTimeout => {
-            Row::new("`drain_timeout`", SlowHandlerOutlivesStop, |server, _| server.drain_timeout(5 * SECOND))
-                .or_configuration(|nodes| nodes.drain_timeout(5 * SECOND))
+            Row::new("`drain_timeout`", SlowHandlerOutlivesStop, |server, _| server.drain_timeout(MINUTE))
+                .or_configuration(|nodes| nodes.drain_timeout(MINUTE))
         }
 
         S::RequestsPerSecond => Row::new("`peer_limits`: requests", BurstRejected, |server, _| {

@@ -157,7 +157,7 @@ impl Limits {
                 millis(300..=600),
                 2 * SECOND,
             ),
-            drain_timeout: either(client(ConfigurationSetting::DrainTimeout), millis(0..=500), SECOND),
+            drain_timeout: either(client(ConfigurationSetting::DrainTimeout), millis(0..=500), 5 * SECOND),
             queue: either(
                 client(ConfigurationSetting::QueueLimit),
                 one_of(&[500, 2_000, 256 * KIB, MIB]),

@@ -166,7 +166,8 @@ impl Runner {
     pub(crate) async fn close(self) {
         // Close the clients first, so that the nodes need not wait for them.
         self.store.close().await;
-        self.nodes.close().await;
+        // Each command has already reported the nodes that did not answer it.
+        let _ = self.nodes.try_close().await;
         if let Some(local) = self.local {
             local.shutdown().await;
         }

@@ -2,12 +2,30 @@
 
 use super::Network;
 use crate::link::router::MessageRouter;
+use crate::transport::TransportError;
 
 impl Network {
     /// Returns whether the stream has closed gracefully: this end has finished sending and, if it is the
     /// client, so has the server.
     pub(super) fn has_closed_gracefully(&self) -> bool {
         self.has_output_ended && (self.has_input_ended || self.is_server_end())
+    }
+
+    /// Returns whether requests or replies have yet to be handled, written or confirmed.
+    pub(super) fn has_work_in_flight(&self, router: &MessageRouter) -> bool {
+        self.has_unconfirmed_messages() || !self.outgoing_batch.is_empty() || router.has_unfinished_work()
+    }
+
+    /// Returns whether this client has sent one-way messages, which the server confirms by ending the stream.
+    pub(super) fn has_unconfirmed_messages(&self) -> bool {
+        self.outgoing_batch.has_sent_one_way && !self.is_server_end()
+    }
+
+    /// Returns whether `error` only means that the server ended the stream after it had read the last
+    /// request. A Go server does so with an error status.
+    pub(super) fn is_orderly_end(&self, router: &MessageRouter, error: &TransportError) -> bool {
+        let is_ended_by_server = matches!(error, TransportError::Ended | TransportError::Status(_));
+        is_ended_by_server && !error.is_refusal() && (self.has_output_ended || router.is_retired())
     }
 
     /// Advances the graceful shutdown of the stream. Returns true once the shutdown is complete.

@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::stream::try_unfold;
 use http::HeaderMap;
-use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -75,8 +74,6 @@ pub struct GrpcContext {
     /// been queued yet.
     has_new_stream: AtomicBool,
     reply_limit_like_tonic: Option<usize>,
-    /// Cancelled when the handler's `Updates` is dropped. Set only if the stream stays open until then.
-    pub(super) updates_dropped: OnceLock<CancellationToken>,
     /// The call's final result.
     pub(super) ending: OnceLock<Result<(), Status>>,
     slots: Mutex<Slots>,
@@ -137,7 +134,6 @@ impl GrpcContext {
             is_request_compressed: AtomicBool::new(false),
             has_new_stream: AtomicBool::new(false),
             reply_limit_like_tonic: like_tonic.map(|tonic| tonic.max_reply_size),
-            updates_dropped: OnceLock::new(),
             ending: OnceLock::new(),
             slots: Mutex::new(slots),
         }
@@ -213,10 +209,8 @@ impl PlainGrpcCall for GrpcContext {
         self.reply_limit_like_tonic
     }
 
-    fn start_stream(&self) -> Option<DropGuard> {
+    fn start_stream(&self) {
         self.has_new_stream.store(true, Relaxed);
-        self.reply_limit_like_tonic?;
-        Some(self.updates_dropped.get_or_init(CancellationToken::new).clone().drop_guard())
     }
 
     fn fail(&self, status: Status) {

@@ -2,7 +2,6 @@
 //! a task if it is pending. That task may outlive the call.
 
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
@@ -58,10 +57,6 @@ pub(super) fn start(
         (handler.start)(context, Payload::Encoded(payload), replier, &mut HandlerMemory::default(), cx)
     });
 
-    // Even a handler that has returned may have moved its reply stream to another task.
-    let has_open_stream = context.updates_dropped.get().is_some_and(|dropped| !dropped.is_cancelled());
-    let running = running.or_else(|| has_open_stream.then(|| Running::new(async {})));
-
     let load = handler.load.as_ref().filter(|_| running.is_some());
     let started = Started {
         request: request.clone(),
@@ -90,18 +85,11 @@ impl Started {
     /// because it is not polled while the client is not reading.
     async fn finish_stream(&self, mut running: Running) {
         let Self { request, context, .. } = self;
-        let running = poll_fn(|cx| {
+        let mut handler = poll_fn(|cx| {
             let polled = run_with_current_request(request, || running.poll(cx));
             context.announce_stream();
             context.charge_outbox();
             polled
-        });
-
-        let mut handler = pin!(async {
-            running.await;
-            if let Some(dropped) = context.updates_dropped.get() {
-                request.cancellation().run_until_cancelled(dropped.cancelled()).await;
-            }
         });
 
         let status = tokio::select! {

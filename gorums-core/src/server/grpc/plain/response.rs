@@ -222,7 +222,7 @@ impl http_body::Body for ResponseBody {
 
 impl Drop for ResponseBody {
     fn drop(&mut self) {
-        // A streaming handler may have passed its `Updates` to a task that outlives it.
+        // A stream can have its result while replies are still in the outbox, or a task is still sending.
         if self.outcome.is_none() || self.request.is_streaming() {
             self.context.cancel(&self.request);
         }

@@ -111,11 +111,43 @@ impl Next {
 
         // A one-way handler that succeeds sets no outcome.
         let payload = request.scratch.lock().outcome.take().unwrap_or(Ok(Bytes::new()))?;
-        Ok(Reply { payload, method })
+        Ok(Reply { payload, name: request.info.method, method })
     }
 }
 
 impl_debug! { Next, |next| interceptors = next.chain.interceptors.len() - next.index }
+
+/// Runs `interceptors` around a request whose messages they cannot see. `handle` gets the metadata that they
+/// pass on.
+#[cfg(feature = "grpc")]
+pub(crate) async fn intercept_opaque(
+    interceptors: &[Arc<dyn AnyInterceptor>],
+    request: Arc<crate::server::handler::active::Active>,
+    handle: impl FnOnce(tonic::metadata::MetadataMap) -> BoxFuture<'static, Result<(), Status>> + Send + 'static,
+) -> Result<(), Status> {
+    use crate::server::handler::any_method::Opaque;
+    use crate::server::handler::context::ServerContext;
+    use crate::util::sync::Mutex;
+
+    // `Next::run` consumes the chain, so this function is called at most once.
+    let handle = Mutex::new(Some(handle));
+    let start: Start = Box::new(move |mut context, _, replier, memory, cx| {
+        let handle = handle.lock().take()?;
+        let handling = handle(std::mem::take(context.metadata_mut()));
+        let running = async move {
+            match AssertUnwindSafe(handling).catch_unwind().await {
+                Ok(Ok(())) => {}
+                Ok(Err(status)) => replier.refuse(&status),
+                Err(panic) => replier.panicked(&*panic),
+            }
+        };
+        memory.start(running, cx)
+    });
+
+    let chain = Arc::new(Chain { interceptors: interceptors.to_vec(), start });
+    let call = ServerCall { context: ServerContext::new(request), payload: Bytes::new(), method: &Opaque };
+    Next { chain, index: 0, was_run: None }.run(call).await.map(drop)
+}
 
 /// Sends the outermost interceptor's result to the caller, and lets the next request start.
 fn answer(replier: &Replier, result: Result<Reply, Status>) {

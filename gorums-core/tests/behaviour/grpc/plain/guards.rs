@@ -46,7 +46,8 @@ async fn hooks_and_interceptors_guard_every_method() {
 
 #[tokio::test(start_paused = true)]
 async fn members_only_requires_a_verified_identity() {
-    let guarded = |server: ServerBuilder| {
+    let guarded = || {
+        let server = Server::builder().plain_grpc(true);
         server.membership(1, [1, 2]).unwrap().add_service(MembersOnly(Desk::default())).on_connect(
             async |client| {
                 client.claimed_id().map_or(Ok(()), |_| Err(Status::aborted("the claim was believed")))
@@ -54,7 +55,7 @@ async fn members_only_requires_a_verified_identity() {
         )
     };
 
-    for world in World::both(guarded) {
+    for world in World::both(|_| guarded()) {
         for path in PATHS {
             assert_eq!(
                 world.code(path, &[("gorums-node-id", "2")], command("x")).await,
@@ -65,7 +66,7 @@ async fn members_only_requires_a_verified_identity() {
 
     let network = Network::new();
     let verified = network.listen(ADDRESS).map_ok(|connection| connection.verified_as(NodeId::new(2)));
-    spawn(guarded(Server::builder().plain_grpc(true)).serve_with_incoming(verified));
+    spawn(guarded().serve_with_incoming(verified));
     let channel = tonic_client::channel(network, ADDRESS);
     assert_eq!(tonic_client::call(&channel, ONE, Request::new(vec!["x".to_owned()])).await.unwrap(), ["x"]);
 }

@@ -1,11 +1,9 @@
-//! Tests the behaviour that `plain_grpc_like_tonic` does not change, and the warnings for users who migrate
-//! from tonic. The `twin` module tests what it does change.
+//! Tests the behaviour that `plain_grpc_like_tonic` does not change. The `twin` module tests what it does
+//! change.
 
 use gorums_core::testing::{Direction, Traffic};
 use gorums_core::{Configuration, Updates};
-use test_support::Log;
 use tokio::time::{Instant, timeout};
-use tracing::Level;
 
 use super::*;
 use crate::common::OnConfiguration;
@@ -71,7 +69,7 @@ async fn does_not_affect_timeouts_or_handlers_for_gorums_clients() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_gives_grpc_calls_a_longer_but_bounded_drain() {
-    for (command, expected) in [("x", 1), ("sleep", 9), ("wait", 30)] {
+    for (command, expected) in [("x", 5), ("sleep", 9), ("wait", 30)] {
         let world = World::start(false, &ServerBuilder::plain_grpc_like_tonic);
         let client = gorums_client(&world);
 
@@ -86,7 +84,7 @@ async fn shutdown_gives_grpc_calls_a_longer_but_bounded_drain() {
         };
 
         let (gorums_result, grpc_result, took) =
-            tokio::join!(timeout(3 * SECOND, gorums_call), world.call(MANY, command), shutdown);
+            tokio::join!(timeout(7 * SECOND, gorums_call), world.call(MANY, command), shutdown);
         assert!(gorums_result.is_ok(), "{command}");
         assert_eq!(grpc_result.is_ok(), command != "wait", "{command}");
         assert_eq!(took, expected, "{command}");
@@ -111,18 +109,14 @@ trait Feed {
 impl Feed for Desk {}
 
 #[tokio::test(start_paused = true)]
-async fn warns_once_about_sending_after_the_stream_has_ended() {
-    let (log, _guard) = Log::capture(Level::WARN);
-    for (is_like_tonic, replies, warnings) in [(false, 0, 1), (true, 2, 0)] {
+async fn stream_lasts_until_its_updates_is_dropped_in_both_modes() {
+    for is_like_tonic in [false, true] {
         let world = World::start(false, &|server| {
             let server = server.add_service(FeedServer::new(Desk::default()));
             if is_like_tonic { server.plain_grpc_like_tonic() } else { server }
         });
 
-        assert_eq!(world.call("/plain.Feed/List", "x").await.unwrap().len(), replies);
-        world.call(MANY, "x").await.unwrap();
-        sleep(3 * SECOND).await;
-        assert_eq!(log.take_lines("plain_grpc_like_tonic").len(), warnings);
+        assert_eq!(world.call("/plain.Feed/List", "x").await.unwrap().len(), 2);
         world.assert_idle().await;
     }
 }
