@@ -120,8 +120,9 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Accepts only servers that belong to this cluster or have no cluster id. Other servers handle no
-    /// requests, and calls to them fail with [`Unavailable`](crate::NodeErrorKind::Unavailable).
+    /// Accepts only servers that belong to this cluster, or may still [learn](crate::ServerIdentity) their
+    /// cluster id. Other servers handle no requests, and calls to them fail with
+    /// [`Unavailable`](crate::NodeErrorKind::Unavailable).
     pub fn cluster_id(mut self, id: ClusterId) -> Self {
         self.cluster = Some(id);
         self

@@ -97,7 +97,7 @@ impl ServerBuilder {
     /// If the server has a [`Member`](crate::membership::Member) service, its views replace `members`.
     ///
     /// A client that connects as another member appears among the [peers](crate::ServerHandle::peers), and so
-    /// does this server itself. Without mutual TLS, the server trusts the id a client claims.
+    /// does this server itself. Without TLS, the server trusts the id a client claims.
     ///
     /// # Errors
     ///
@@ -135,7 +135,8 @@ impl ServerBuilder {
         self.cluster_id_from(watch::channel(Some(id)).1)
     }
 
-    /// Takes the [cluster id](Self::cluster_id) from a service that learns it at runtime.
+    /// Takes the [cluster id](Self::cluster_id) from a service that learns it at runtime. While the channel
+    /// is open and has no id, the server accepts clients that expect any cluster.
     #[must_use]
     pub fn cluster_id_from(mut self, id: watch::Receiver<Option<ClusterId>>) -> Self {
         self.cluster_id = id;
@@ -375,9 +376,10 @@ impl ServerBuilder {
         self
     }
 
-    /// Trusts the node id claimed by a client without a certificate, even over a host server's TLS or a
-    /// custom rustls configuration. Use this only if a layer in the host server or a [hook](Self::on_connect)
-    /// checks the claim. Has no effect with pinned keys.
+    /// Lets peers act as members over TLS without proving their ids. The server believes a client that has no
+    /// certificate, and its [`System`](crate::System) accepts a server whose certificate names no node. Use
+    /// this only if something else checks the ids, such as a [hook](Self::on_connect) or a layer in the host
+    /// server. Has no effect with pinned keys.
     #[cfg(feature = "_tls")]
     #[must_use]
     pub fn trust_claimed_ids(mut self) -> Self {

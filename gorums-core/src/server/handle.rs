@@ -38,7 +38,8 @@ pub struct ServerHandle {
 
 impl ServerHandle {
     /// Sets the [cluster id](crate::ServerBuilder::cluster_id) of a running server. Closes the streams of
-    /// clients that expect a different cluster.
+    /// clients that expect a different cluster. To serve clients that have the id before the server does, use
+    /// [`cluster_id_from`](crate::ServerBuilder::cluster_id_from) instead.
     pub fn set_cluster_id(&self, id: ClusterId) {
         self.shared.registry.set_cluster_id(id);
     }
