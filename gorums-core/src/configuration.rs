@@ -17,6 +17,8 @@ mod watch;
 use std::fmt;
 use std::sync::Arc;
 
+use tonic::metadata::MetadataMap;
+
 pub(crate) use self::addition::NodeSpec;
 pub use self::builder::ConfigurationBuilder;
 pub use self::committee::Committee;
@@ -83,13 +85,11 @@ impl Configuration {
     }
 
     pub(crate) fn from_nodes(pool: Arc<Pool>, nodes: Vec<Node>) -> Self {
-        let call_options = pool.options().call_options.clone();
-        Self::from_members(Members::new(pool, None, nodes, call_options))
+        Self::from_members(Members::new(pool, None, nodes))
     }
 
     fn from_directory(directory: Arc<Directory>, nodes: Vec<Node>) -> Self {
-        let call_options = directory.pool.options().call_options.clone();
-        Self::from_members(Members::new(directory.pool.clone(), Some(directory), nodes, call_options))
+        Self::from_members(Members::new(directory.pool.clone(), Some(directory), nodes))
     }
 
     fn from_members(members: Members) -> Self {
@@ -149,10 +149,8 @@ impl Configuration {
     /// Returns a configuration with the same nodes and connections, but different default call options.
     ///
     /// Per-call options override these defaults. Anything not set in `options` keeps its current value.
-    /// Configurations derived from the new one inherit its options.
-    ///
-    /// These options do not apply to calls on an individual node. For those, set options on the
-    /// [builder](ConfigurationBuilder::call_options).
+    /// The options also apply to calls on the new configuration's nodes, to failovers, and to the configurations
+    /// derived from it.
     ///
     /// ```
     /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
@@ -161,11 +159,12 @@ impl Configuration {
     /// ```
     #[must_use]
     pub fn with_options(&self, options: CallOptions) -> Self {
-        let options = match self.members.call_options() {
-            Some(defaults) => options.with_defaults(defaults),
-            None => options,
-        };
-        Self::from_members(self.members().with_nodes(self.nodes().to_vec(), Some(Arc::new(options))))
+        Self::from_members(self.members.with_options(options))
+    }
+
+    /// Returns a configuration whose calls identify a membership view with this metadata.
+    pub(crate) fn with_view_metadata(&self, metadata: MetadataMap) -> Self {
+        Self::from_members(self.members.with_view_metadata(metadata))
     }
 
     /// Returns the number of calls in flight, including awaited one-way calls and calls on other

@@ -25,7 +25,7 @@ pub(crate) use self::run::Run;
 use self::state::{Options, RunState};
 use crate::call::stage::Stage;
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind, QuorumError, Source};
-use crate::link::calls::options::Retry;
+use crate::link::calls::options::{Retry, Timeout};
 use crate::method::reply_order::ReplyOrder;
 use crate::quorum::function::{FunctionRule, QuorumFunction};
 use crate::quorum::newest::Versioned;
@@ -35,8 +35,10 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// A call's nodes. Typical configurations fit without an allocation.
 type Peers = SmallVec<[Peer; 5]>;
 
-/// The user's function, which takes the index of a node and returns the future to run for that node.
-type Function<'a, T, E> = Box<dyn FnMut(usize) -> BoxFuture<'static, Result<T, E>> + Send + 'a>;
+/// The user's function. It takes the index of a node and the timeout that was set on the call, and returns the
+/// future to run for that node.
+type Function<'a, T, E> =
+    Box<dyn FnMut(usize, Option<Timeout>) -> BoxFuture<'static, Result<T, E>> + Send + 'a>;
 
 /// A quorum call that runs an async function for each node, created by
 /// [`ConfigurationExt::each`](crate::ConfigurationExt::each) or [`Clients::each`].
@@ -64,12 +66,13 @@ pub struct Each<'a, T, E> {
 impl<'a, T, E> Each<'a, T, E> {
     pub(crate) fn new(
         peers: Peers,
-        timeout: Option<Duration>,
+        default_timeout: Option<Duration>,
         function_type_name: &'static str,
         function: Function<'a, T, E>,
     ) -> Self {
         let options = Options {
-            timeout,
+            default_timeout,
+            own_timeout: None,
             retry: None,
             stage: None,
             max_stragglers: 1024,
@@ -93,16 +96,15 @@ impl<'a, T, E> Each<'a, T, E> {
     }
 
     /// Sets the timeout for the call and its stragglers. Defaults to the configuration's timeout, or 5 s for
-    /// [`Clients`]. Calls made inside the function keep their own timeouts, so raise those too if you set a
-    /// long one.
+    /// [`Clients`]. Calls on the node that the function gets have this timeout too, unless they set their own.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.options.timeout = Some(timeout);
+        self.options.own_timeout = Some(Timeout::After(timeout));
         self
     }
 
     /// Disables the timeout for the call and its stragglers.
     pub fn no_timeout(mut self) -> Self {
-        self.options.timeout = None;
+        self.options.own_timeout = Some(Timeout::Never);
         self
     }
 
@@ -116,9 +118,8 @@ impl<'a, T, E> Each<'a, T, E> {
         self
     }
 
-    /// Runs the function on a quorum first, and on other nodes only if the first ones fail or are slow. As
-    /// with [`QuorumCall::staged`](crate::QuorumCall::staged), a `Retry` applies only if it uses
-    /// [rounds](Retry::rounds). Stragglers are dropped.
+    /// Runs the function on a quorum first, and on other nodes only if the first ones fail or are slow. A
+    /// `Retry` then applies in [rounds](Retry::rounds). Stragglers are dropped.
     pub fn staged(mut self, stage: Stage) -> Self {
         self.options.stage = Some(stage);
         self
@@ -161,8 +162,8 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
 
     pub(crate) fn into_run(self) -> Run<'a, T> {
         let Self { peers, mut function, classify_error: classify, options, admission } = self;
-        let function: Function<'a, T, Fault> = Box::new(move |target| {
-            let running = function(target);
+        let function: Function<'a, T, Fault> = Box::new(move |target, timeout| {
+            let running = function(target, timeout);
             let failed = move |error: E| {
                 fault_from_function_error(classify.map(|class| class(&error)), Source::from(error.into()))
             };

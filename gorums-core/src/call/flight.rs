@@ -17,7 +17,6 @@ use tonic::Code;
 
 use crate::call::detach::{PendingDetach, left_behind};
 use crate::call::expiry::Expiry;
-use crate::call::ignored_options;
 use crate::call::observed::CallTelemetry;
 use crate::call::stage::Order;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind};
@@ -36,7 +35,7 @@ use crate::util::outlined::Outlined;
 
 /// A node may report that the deadline has passed up to this long before the caller's own timer fires. The
 /// node measures the timeout in whole milliseconds from when the request arrives.
-const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
+pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
 
 /// For each target, the position of its request in the node's queue; `None` if it was not queued.
 pub(super) type Places = SmallVec<[Option<Place>; INLINE_PLACES]>;
@@ -360,11 +359,7 @@ impl Flight {
             fault.kind = NodeErrorKind::DeadlineExceeded;
         }
 
-        let mut error = fault.into_node_error(self.node(target));
-        if matches!(error.kind(), NodeErrorKind::DeadlineExceeded) {
-            ignored_options::note_timeout_of_each(self, &mut error);
-        }
-        error
+        fault.into_node_error(self.node(target))
     }
 
     /// Takes an error for each node that was not asked, because it is lagging or the call was rejected.

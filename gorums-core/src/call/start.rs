@@ -2,17 +2,16 @@
 //! these steps waits.
 
 use std::mem;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use smallvec::SmallVec;
 use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use crate::call::expiry::Expiry;
 use crate::call::failover::postpone_first_node_if_long_down;
 use crate::call::flight::{Flight, INLINE_PLACES, Kind, Places};
-use crate::call::ignored_options::{
-    reject_uncancellable_stages, warn_about_attempt_timeout, warn_about_staged_call,
-};
 use crate::call::observed::{CallTelemetry, inject_trace_context};
 use crate::call::prepared::PreparedRequests;
 use crate::call::reader::Reader;
@@ -20,7 +19,7 @@ use crate::call::request::{CallRequests, Template, Timing, offer};
 use crate::call::schedule::{Attempts, Schedule};
 use crate::call::scheduler::Scheduler;
 use crate::call::stage::{NO_RULE, Rank, Stage, StageContext, WouldDecide};
-use crate::error::{Fault, NodeErrorKind};
+use crate::error::{Fault, NodeErrorKind, never_sent};
 use crate::id::MessageId;
 use crate::link::calls::entry::{Entry, Mode, Staging};
 use crate::link::calls::options::{CallOptions, Timeout};
@@ -38,6 +37,7 @@ use crate::util::outlined::Outlined;
 pub(crate) struct Setup {
     pub(crate) targets: Targets,
     pub(crate) method: &'static MethodInfo,
+    /// The options that were set on the call itself. `prepare` adds the inherited ones.
     pub(crate) options: CallOptions,
     /// The call's span and metrics, set by `prepare`. `None` if neither is enabled.
     pub(super) telemetry: Outlined<Box<CallTelemetry>>,
@@ -63,15 +63,10 @@ pub(super) enum Start<'a> {
 
 impl Setup {
     pub(super) fn new(targets: Targets, method: &'static MethodInfo) -> Self {
-        let mut options = targets.call_options().cloned().unwrap_or_default();
-        if matches!(&targets, Targets::One(node) if node.order_key().is_some()) {
-            options.order_key = None;
-        }
-
         Self {
             targets,
             method,
-            options,
+            options: CallOptions::new(),
             telemetry: Outlined::NONE,
             stage: None,
             is_sent_eagerly: false,
@@ -80,11 +75,22 @@ impl Setup {
     }
 
     pub(crate) fn order_key(&self) -> u8 {
-        self.options.order_key.unwrap_or(0)
+        let mut options = CallOptions { order_key: self.options.order_key, ..CallOptions::new() };
+        self.targets.add_defaults_to(&mut options);
+        options.order_key.unwrap_or(0)
     }
 
-    /// Applies the order key, and starts the call's tracing and metrics.
+    /// Completes the call's options, applies the order key, and starts the call's tracing and metrics.
     pub(super) fn prepare(&mut self) {
+        // A staged call can only retry in rounds. An inherited policy is meant for all kinds of call, so it has
+        // to ask for rounds explicitly.
+        if self.stage.is_some()
+            && let Some(retry) = &mut self.options.retry
+        {
+            *retry = Arc::new(retry.rounds());
+        }
+        self.targets.add_defaults_to(&mut self.options);
+
         if let Some(key) = self.options.order_key {
             self.targets = self.targets.with_order_key(key);
         }
@@ -136,7 +142,6 @@ impl Setup {
         let Some(stage) = self.stage.take() else {
             let mut retry = *self.options.retry.as_deref()?;
             if self.is_uncancellable {
-                warn_about_attempt_timeout(&self.targets, &self.options, self.method.name);
                 retry = retry.without_attempt_timeout();
             }
             if !retry.has_retries_or_attempt_timeout() {
@@ -158,8 +163,6 @@ impl Setup {
             call.flight.refuse(NodeErrorKind::Status(status), None);
             return Some(call);
         }
-
-        warn_about_staged_call(&self.targets, &self.options, self.method.name, stage.is_failover());
 
         let prepared = self.prepare_requests(has_local_node, requests);
         let mut call = self.unregistered_call(Kind::Unary, requests, Instant::now());
@@ -382,6 +385,21 @@ impl Setup {
         }
         places
     }
+}
+
+/// Returns the error for a call that is both uncancellable and staged. Also logs the error, because
+/// uncancellable calls are often not awaited.
+#[cold]
+fn reject_uncancellable_stages(method: &str, is_failover: bool) -> Status {
+    static LOGGED: Once = Once::new();
+
+    let other = if is_failover { "failover" } else { "staged" };
+    let text = format!(
+        "`uncancellable` cannot be combined with `{other}`, which contacts only some nodes, so nothing was \
+         sent: remove one of them"
+    );
+    LOGGED.call_once(|| tracing::warn!(method, "{text}"));
+    never_sent(Code::InvalidArgument, text)
 }
 
 /// The nodes to which a request is offered.

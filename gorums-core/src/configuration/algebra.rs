@@ -14,7 +14,7 @@ use crate::util::ordered::OrderedSet;
 
 impl Configuration {
     fn with_nodes(&self, nodes: Vec<Node>) -> Self {
-        Self::from_members(self.members().with_nodes(nodes, self.members().call_options().cloned()))
+        Self::from_members(self.members().with_nodes(nodes))
     }
 
     /// Returns a configuration in the same pool that contains `nodes` plus the nodes in `specs`.

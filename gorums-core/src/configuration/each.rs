@@ -1,12 +1,10 @@
 //! Quorum calls that run a function for each node of a configuration.
 
-use std::sync::Arc;
-
 use futures_util::future::BoxFuture;
 
 use crate::call::{Admission, Each, Peer};
 use crate::configuration::ConfigurationExt;
-use crate::link::calls::options::{CallOptions, Timeout};
+use crate::link::calls::options::Timeout;
 use crate::link::node::Node;
 
 impl ConfigurationExt {
@@ -25,38 +23,28 @@ impl ConfigurationExt {
     /// # Ok(()) }
     /// ```
     ///
-    /// A timeout set through [`with_options`](crate::Configuration::with_options) applies to the whole call.
-    /// The order key and metadata apply to the calls that the function makes on its node.
+    /// The node that the function gets carries the configuration's options, and the call's
+    /// [timeout](Each::timeout).
     pub fn each<'a, T, E, F>(&self, mut function: impl FnMut(Node) -> F + Send + 'a) -> Each<'a, T, E>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let options = self.members.call_options();
-        let timeout = match options.and_then(|options| options.timeout) {
-            None => Some(self.members.pool().options().timeout),
-            Some(Timeout::After(timeout)) => Some(timeout),
-            Some(Timeout::Never) => None,
-        };
+        let timeout = options.and_then(|options| options.timeout);
+        let timeout = timeout.map_or(Some(self.members.pool().options().timeout), Timeout::duration);
 
         let key = options.and_then(|options| options.order_key);
         let members = key.map_or_else(|| self.members.clone(), |key| self.members.with_order_key(key));
         let peers = members.nodes().iter().cloned().map(Peer::Node).collect();
 
-        // Forward the metadata to the function's calls. It carries the view's epoch, which members need in
-        // order to reject calls from an outdated view.
-        let with_metadata = options.and_then(|options| options.metadata.clone()).map(|metadata| {
-            let defaults = members.pool().options().call_options.as_deref().cloned().unwrap_or_default();
-            Arc::new(CallOptions { metadata: Some(metadata), ..defaults })
-        });
-
         let short_pauses = members.pool().options().short_pauses;
         let name = std::any::type_name_of_val(&function);
         let admission = Admission::new(members.clone());
-        let start = move |index: usize| -> BoxFuture<'static, _> {
-            let node = &members.nodes()[index];
-            Box::pin(function(
-                with_metadata.clone().map_or_else(|| node.clone(), |options| node.with_call_options(options)),
-            ))
+
+        let mut options_of_steps = None;
+        let start = move |index: usize, own_timeout| -> BoxFuture<'static, _> {
+            let options = options_of_steps.get_or_insert_with(|| members.options_of_steps(own_timeout));
+            Box::pin(function(members.nodes()[index].clone().with_call_options(options.as_ref())))
         };
 
         Each::new(peers, timeout, name, Box::new(start)).with_admission(admission).short_pauses(short_pauses)

@@ -42,17 +42,16 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// errors](NodeError::earlier_errors) from the other nodes. It is ambiguous if the request may have taken
     /// effect on any node.
     ///
-    /// The call tries each node once. To survive an election or a restart, give it a `Retry` with
-    /// [rounds](crate::Retry::rounds). Any other `Retry` is ignored.
+    /// The call tries each node once. To survive an election or a restart, give it a
+    /// [`retry`](Self::retry) policy, which it follows in [rounds](crate::Retry::rounds).
     ///
-    /// The call skips nodes that are down, unless it uses [`wait_for_ready`](Self::wait_for_ready) without
-    /// rounds. In that case, it waits for such a node and treats it as unresponsive, so a non-idempotent call
+    /// The call skips nodes that are down, unless it uses [`wait_for_ready`](Self::wait_for_ready) and is in
+    /// its last round. In that case, it waits for such a node and treats it as unresponsive, so a non-idempotent call
     /// could get stuck on a dead node. If the first node has been down for longer than the call's timeout,
     /// such a call tries the live nodes first, and waits only if none of them answers.
     ///
-    /// The call uses the RPC's options, not those set on `nodes` through
-    /// [`with_options`](Configuration::with_options). To apply those too, pass them to
-    /// [`options`](Self::options).
+    /// The call uses the [options](Configuration::with_options) of both this node and `nodes`. If they conflict,
+    /// this node's take precedence.
     ///
     /// `nodes` must be this node's configuration, or one derived from it. Otherwise, the call fails with an
     /// `INVALID_ARGUMENT` status, and nothing is sent.
@@ -70,7 +69,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// # impl Log for gorums::Node { fn append(&self, _: u64) -> gorums::Rpc<u64, u64> { unreachable!() } }
     /// async fn append(nodes: &Configuration, first: &mut NodeId, entry: u64) -> Result<u64, NodeError> {
     ///     let hint = |error: &NodeError| error.status()?.metadata().get("leader")?.to_str().ok()?.parse().ok();
-    ///     let retry = Retry::until_deadline().rounds().attempt_timeout(Duration::from_secs(1));
+    ///     let retry = Retry::until_deadline().attempt_timeout(Duration::from_secs(1));
     ///     let result = nodes.node(*first).unwrap().append(entry).retry(retry).failover_with(nodes, hint).await;
     ///     *first = match &result {
     ///         Ok((leader, _)) => *leader,

@@ -41,8 +41,6 @@ struct Details {
     fault: Fault,
     /// The errors from the other nodes in a failover.
     earlier_errors: Vec<NodeError>,
-    /// A hint about the call's options. Usually empty.
-    note: String,
     /// The requests that produced this error. A test cluster uses them to trace the error to a handler panic.
     #[cfg(feature = "testing")]
     requests: Box<[crate::probe::RequestId]>,
@@ -57,7 +55,6 @@ impl Fault {
             address,
             fault: self,
             earlier_errors: Vec::new(),
-            note: String::new(),
             #[cfg(feature = "testing")]
             requests: Box::default(),
         }))
@@ -94,11 +91,6 @@ impl NodeError {
 
         self.0.earlier_errors = errors;
         self
-    }
-
-    /// Adds a hint to the error message.
-    pub(crate) fn set_note(&mut self, note: String) {
-        self.0.note = note;
     }
 
     /// Records that an earlier attempt of the call may have taken effect.
@@ -238,7 +230,7 @@ impl NodeError {
 
 impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Details { node, address, fault, earlier_errors, note, .. } = &*self.0;
+        let Details { node, address, fault, earlier_errors, .. } = &*self.0;
         let earlier = if fault.earlier { ", where an earlier attempt may have taken effect" } else { "" };
         let what = fault.description();
         print(f, format_args!("node {node} ({address}){earlier}: {what}"), self.source())?;
@@ -250,9 +242,6 @@ impl fmt::Display for NodeError {
 
         if !f.alternate() && self.find_source().is_some_and(StreamStatus::is_outdated) {
             write!(f, " ({OUTDATED})")?;
-        }
-        if !note.is_empty() {
-            write!(f, " ({note})")?;
         }
 
         let listed = if f.alternate() { &earlier_errors[..] } else { &[] };

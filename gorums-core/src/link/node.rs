@@ -39,6 +39,9 @@ use crate::util::sync::watch;
 /// # Ok(()) }
 /// ```
 ///
+/// Calls on a node use the [options](crate::Configuration::with_options) of the configuration that you got it
+/// from.
+///
 /// Two handles are equal if they refer to the same node, either in one configuration or in configurations
 /// derived from one another.
 #[derive(Clone)]
@@ -76,7 +79,9 @@ pub struct Handle {
     owned_channels: Option<Box<NodeChannels>>,
     /// The original handle, if this one was derived from it with an order key or call options.
     base_node: Option<Node>,
-    /// Overrides the pool's call options for calls on this handle.
+    /// Whether the handle was given an order key, which then overrides the key in any call options.
+    has_order_key: bool,
+    /// The options of the configuration that this handle belongs to. They override the pool's.
     call_options: Option<Arc<CallOptions>>,
 }
 
@@ -90,17 +95,37 @@ impl Node {
     ) -> Self {
         let channels = Box::new(NodeChannels::start(directory, &channel, task_factory.as_ref(), listing));
         drop(task_factory);
-        Self::new(Handle { channel, owned_channels: Some(channels), base_node: None, call_options: None })
+        Self::original(channel, Some(channels))
     }
 
     /// Creates a handle that does not own its channel. The channel closes when its stream ends, rather than
     /// when the last handle is dropped.
     pub(crate) fn borrowing_channel(channel: Arc<Channel>) -> Self {
-        Self::new(Handle { channel, owned_channels: None, base_node: None, call_options: None })
+        Self::original(channel, None)
     }
 
-    fn new(handle: Handle) -> Self {
+    fn original(channel: Arc<Channel>, owned_channels: Option<Box<NodeChannels>>) -> Self {
+        let handle =
+            Handle { channel, owned_channels, base_node: None, has_order_key: false, call_options: None };
         Self { handle: Arc::new(handle) }
+    }
+
+    fn derive(
+        &self,
+        channel: Arc<Channel>,
+        has_order_key: bool,
+        call_options: Option<Arc<CallOptions>>,
+    ) -> Self {
+        let base_node = Some(self.base_node().clone());
+        Self {
+            handle: Arc::new(Handle {
+                channel,
+                owned_channels: None,
+                base_node,
+                has_order_key,
+                call_options,
+            }),
+        }
     }
 
     fn upgrade(handle: &Weak<Handle>) -> Option<Self> {
@@ -132,31 +157,38 @@ impl Node {
             // A node that has dialled this process has only one channel, which all order keys share.
             _ => node.channel().clone(),
         };
-        self.with_channel_and_options(channel, self.handle.call_options.clone())
+        self.derive(channel, true, self.handle.call_options.clone())
     }
 
-    /// Returns a handle with the same node and order key, whose calls use `options`.
-    pub(crate) fn with_call_options(&self, options: Arc<CallOptions>) -> Self {
-        self.with_channel_and_options(self.channel().clone(), Some(options))
+    /// Returns a handle with the same node and order key, whose calls use `options` instead of this handle's.
+    pub(crate) fn with_call_options(self, options: Option<&Arc<CallOptions>>) -> Self {
+        if self.call_options().map(Arc::as_ptr) == options.map(Arc::as_ptr) {
+            return self;
+        }
+        self.derive(self.channel().clone(), self.handle.has_order_key, options.cloned())
     }
 
-    fn with_channel_and_options(
-        &self,
-        channel: Arc<Channel>,
-        call_options: Option<Arc<CallOptions>>,
-    ) -> Self {
-        let base_node = Some(self.base_node().clone());
-        Self::new(Handle { channel, owned_channels: None, base_node, call_options })
+    /// Returns the options that this handle carries, without the pool's.
+    pub(crate) fn call_options(&self) -> Option<&Arc<CallOptions>> {
+        self.handle.call_options.as_ref()
     }
 
-    /// Returns the default options for calls on this handle.
-    pub(crate) fn default_options(&self) -> Option<&CallOptions> {
-        self.handle.call_options.as_deref().or(self.channel().pool().options().call_options.as_deref())
+    /// Fills in the options that a call on this handle has not set itself.
+    #[inline]
+    pub(crate) fn add_defaults_to(&self, options: &mut CallOptions) {
+        let own_key = options.order_key;
+        options.add_defaults(self.call_options());
+        options.add_defaults(self.channel().pool().options().call_options.as_ref());
+
+        // The handle already uses the channel of its key.
+        if self.handle.has_order_key {
+            options.order_key = own_key;
+        }
     }
 
     /// Returns this handle's order key, if it has its own.
     pub(crate) fn order_key(&self) -> Option<u8> {
-        self.handle.base_node.as_ref().map(|_| self.channel().order_key())
+        self.handle.has_order_key.then(|| self.channel().order_key())
     }
 
     /// Returns the node's original handle, which uses the main channel.

@@ -82,7 +82,7 @@ impl Current {
     fn new(view: View, nodes: &Configuration) -> Self {
         let mut metadata = cluster_metadata(&view);
         metadata.insert(EPOCH, MetadataValue::from(view.epoch));
-        Self { nodes: nodes.with_options(CallOptions::new().metadata(metadata)), view: Arc::new(view) }
+        Self { nodes: nodes.with_view_metadata(metadata), view: Arc::new(view) }
     }
 }
 
@@ -378,7 +378,7 @@ impl Members {
         metadata.insert(TRANSFER, MetadataValue::from_static("yes"));
 
         let Current { view, nodes } = self.current();
-        let nodes = nodes.with_options(CallOptions::new().metadata(metadata));
+        let nodes = nodes.with_view_metadata(metadata);
         Self { current: Arc::new(watch::Sender::new(Current { view, nodes })), shared: self.shared.clone() }
     }
 

@@ -115,7 +115,11 @@ pub struct RunningCall {
 
 impl RunningCall {
     /// Runs the call until the caller is done with it. The call starts on the first poll.
-    pub async fn run(self) {
+    pub async fn run(mut self) {
+        if let Some(options) = self.options_of_configuration() {
+            self.nodes = self.nodes.with_options(options);
+        }
+
         sim::note(format_args!("starts call {}: {:?}", self.number, self.call()));
         sim::reached(&format!("{:?}", self.call().kind));
         let now = self.scenario.record().now();
@@ -307,7 +311,8 @@ impl RunningCall {
             let this = self.clone();
             async move {
                 let rpc = NodeTarget::rpc(&node, this.quorum_method(), this.work());
-                let result = rpc.options(this.options_without_retry()).await;
+                let is_inherited = this.options_of_configuration().is_some();
+                let result = if is_inherited { rpc } else { rpc.options(this.options_without_retry()) }.await;
                 match &result {
                     Ok(done) => this.replied(node.id().get(), done),
                     Err(error) => {
@@ -414,13 +419,31 @@ impl RunningCall {
         }
     }
 
+    /// Returns the options that the call inherits instead of setting them itself, if any. Either way, they must
+    /// have the same effect.
+    fn options_of_configuration(&self) -> Option<CallOptions> {
+        let options = self.options_without_retry();
+        match self.call().options.retry {
+            // `each` would pass an inherited policy on to its steps.
+            Some(retries) if retries.is_inherited && !matches!(self.call().shape, Shape::Each { .. }) => {
+                Some(options.retry(retry(retries).rounds()))
+            }
+            Some(_) => None,
+            None => (self.number % 2 == 1).then_some(options),
+        }
+    }
+
+    /// Returns the options that are set on the call itself.
     fn options(&self) -> CallOptions {
         let mut options = self.options_without_retry();
         if let Some(retries) = self.call().options.retry {
             options = options.retry(retry(retries));
         }
         CallOption::of(&options).for_each(|option| sim::reached(&format!("{option:?}")));
-        options
+
+        let is_inherited = self.options_of_configuration().is_some();
+        sim::count("a call inherited its options", is_inherited.into());
+        if is_inherited { CallOptions::new() } else { options }
     }
 
     fn options_without_retry(&self) -> CallOptions {
@@ -557,7 +580,6 @@ impl RunningCall {
 
 fn retry(retries: Retries) -> Retry {
     let retry = Retry::up_to(retries.attempts);
-    let retry = if retries.has_rounds { retry.rounds() } else { retry };
     match retries.attempt_timeout {
         Some(timeout) => retry.attempt_timeout(timeout),
         None => retry,

@@ -10,8 +10,8 @@ use futures_util::future::poll_immediate;
 use gorums::testing::catalog::{CallKind, ConfigurationSetting};
 use gorums::testing::sim;
 use gorums::{
-    Code, Configuration, MetadataMap, Methods, Requests, ServerContext, Service, ServiceError, Status,
-    Updates,
+    Code, Configuration, MetadataMap, Methods, NodeError, Requests, ServerContext, Service, ServiceError,
+    Status, Updates,
 };
 use tokio::time::sleep;
 
@@ -198,6 +198,12 @@ impl RunningHandler<'_> {
             Outcome::IsBusyOnce if is_first => Err(self.refusal(true)),
             Outcome::Panics => {
                 self.update(|run| run.has_effect = true);
+                if self.call.handler.nested.is_some() {
+                    sim::reached("a handler propagated an error after an effect");
+                    let peer = &self.replica.peers.nodes()[0];
+                    return Err(NodeError::from_status(peer, Status::unavailable("told to fail")).into());
+                }
+
                 sim::reached("a handler panicked");
                 std::panic::resume_unwind(Box::new("told to panic"))
             }

@@ -1,4 +1,4 @@
-//! The rows of the table in `call-options.md`, and the call that each row represents.
+//! The kinds of call, and how to make each of them.
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, stream};
@@ -32,7 +32,7 @@ pub enum Row {
 }
 
 impl Row {
-    /// The table rows for callbacks, which are calls over a connection that the callee opened.
+    /// The rows for callbacks, which are calls over a connection that the callee opened.
     pub const CALLBACKS: &[Self] = &[Self::Peers, Self::Clients, Self::Caller];
 
     /// Returns the rows for a kind of call. The match is exhaustive, so a new kind does not compile until it
@@ -47,31 +47,6 @@ impl Row {
             CallKind::Upload => &[Self::Upload],
             CallKind::QuorumUpload => &[Self::QuorumUpload],
             CallKind::Each => &[Self::Each, Self::StagedEach, Self::Step],
-        }
-    }
-
-    /// Returns the text of the row's first cell in the guide.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Rpc => "rpc",
-            Self::Failover => "failover",
-            Self::Unicast => "unicast",
-            Self::Multicast => "multicast",
-            Self::QuorumCall => "quorum call",
-            Self::Staged => "staged call",
-            Self::Correctable => "correctable call",
-            Self::MembersCall => "`members.call`",
-            Self::Stream => "streaming quorum call",
-            Self::CorrectableStream => "correctable streaming call",
-            Self::NodeStream => "streaming rpc",
-            Self::Upload => "upload to one node",
-            Self::QuorumUpload => "upload to all nodes",
-            Self::Each => "`each` as a whole",
-            Self::StagedEach => "staged `each` as a whole",
-            Self::Step => "an rpc inside `each`",
-            Self::Peers => "calls on `peers()`",
-            Self::Clients => "calls on `clients()`",
-            Self::Caller => "calls on `ctx.caller()`",
         }
     }
 }

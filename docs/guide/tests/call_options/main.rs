@@ -1,5 +1,5 @@
-//! Checks each cell of the table in `call-options.md`, which shows where an option must be set to affect each
-//! kind of call.
+//! Checks the rule in `call-options.md`: every kind of call takes the options that it can use, wherever they are
+//! set.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 mod calls;
@@ -10,14 +10,14 @@ use gorums::testing::catalog::{CallKind, CallOption};
 
 use self::calls::Row;
 use self::nodes::{Place, World};
-use self::probes::{Probe, columns_of};
+use self::probes::{Probe, probes_of};
 
-const PAGE: &str = include_str!("../../src/call-options.md");
+const PLACES: [Option<Place>; 3] = [Some(Place::Builder), Some(Place::Configuration), Some(Place::Call)];
 
 #[test]
 fn every_option_affects_some_call() {
     for option in CallOption::ALL {
-        for probe in columns_of(*option).iter().flat_map(|(_, probes)| *probes) {
+        for probe in probes_of(*option) {
             let is_affected =
                 |row| has_effect(row, *probe, Some(Place::Call)) && !has_effect(row, *probe, None);
             assert!(
@@ -32,51 +32,90 @@ fn every_option_affects_some_call() {
 
 #[test]
 #[ignore = "slow: starts a cluster for each of 900 calls"]
-fn options_apply_where_documented() {
+fn options_apply_wherever_they_are_set() {
     let mut wrong = Vec::new();
-    for (column, probes) in CallOption::ALL.iter().flat_map(|option| columns_of(*option)) {
-        for probe in *probes {
-            wrong.extend(rows().filter_map(|row| compare(row, column, *probe, &places(row, *probe))));
+    for probe in CallOption::ALL.iter().flat_map(|option| probes_of(*option)) {
+        for row in rows() {
+            let (observed, expected) = (observed_places(row, *probe), expected_places(row, *probe));
+            if observed != expected {
+                wrong.push(format!("{row:?}, {probe:?}: applies at {observed:?}, not at {expected:?}"));
+            }
         }
     }
 
-    assert!(wrong.is_empty(), "correct the code, or the table in docs/guide/src/call-options.md: {wrong:#?}");
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
-fn view_checks_and_early_failure_match_documentation() {
-    let mut wrong = Vec::new();
-    for (column, probe) in [("view is checked", Probe::CheckedView), ("fails early", Probe::EarlyFailure)] {
-        for row in rows() {
-            let observed = match probe.makes_sense_for(row) {
-                false => "–",
-                true if has_effect(row, probe, None) => "yes",
-                true => "no",
-            };
-            wrong.extend(compare(row, column, probe, observed));
-        }
-    }
+fn members_check_the_view_of_calls_that_count_acknowledgements() {
+    let is_on_members =
+        |row: &Row| !matches!(row, Row::Each | Row::StagedEach) && !Row::CALLBACKS.contains(row);
 
-    assert!(wrong.is_empty(), "correct the code, or the table in docs/guide/src/call-options.md: {wrong:#?}");
+    let checked: Vec<_> =
+        rows().filter(is_on_members).filter(|row| has_effect(*row, Probe::CheckedView, None)).collect();
+
+    assert_eq!(
+        checked,
+        [Row::QuorumCall, Row::Staged, Row::Correctable, Row::MembersCall, Row::QuorumUpload, Row::Step]
+    );
+}
+
+#[test]
+fn calls_fail_as_soon_as_their_quorum_is_out_of_reach() {
+    for row in [Row::QuorumCall, Row::Staged, Row::Correctable, Row::QuorumUpload, Row::Each, Row::StagedEach]
+    {
+        assert!(has_effect(row, Probe::EarlyFailure, None), "{row:?}");
+    }
 }
 
 fn rows() -> impl Iterator<Item = Row> {
     CallKind::ALL.iter().flat_map(|kind| Row::of(*kind)).chain(Row::CALLBACKS).copied()
 }
 
-/// Returns the expected text of a cell, which lists the places where setting the option takes effect.
-fn places(row: Row, probe: Probe) -> String {
-    if has_effect(row, probe, None) {
-        return "always".to_owned();
-    }
+/// Returns the places where the option must take effect. `None` stands for a call without the option.
+fn expected_places(row: Row, probe: Probe) -> Vec<Option<Place>> {
+    let is_each = matches!(row, Row::Each | Row::StagedEach);
+    let is_staged = matches!(row, Row::Failover | Row::Staged);
+    let is_callback = Row::CALLBACKS.contains(&row);
+    let is_one_way = matches!(row, Row::Unicast | Row::Multicast);
+    let is_stream = matches!(row, Row::Stream | Row::CorrectableStream | Row::NodeStream);
+    let is_unary = !is_one_way && !is_stream && !matches!(row, Row::Upload | Row::QuorumUpload);
 
-    let all = [(Place::Builder, "B"), (Place::Configuration, "W"), (Place::Call, "C")];
-    let letters: Vec<_> = all
-        .iter()
-        .filter(|(place, _)| has_effect(row, probe, Some(*place)))
-        .map(|(_, letter)| *letter)
-        .collect();
-    if letters.is_empty() { "no".to_owned() } else { letters.join(" ") }
+    let can_use = match probe {
+        Probe::Timeout | Probe::NoTimeout => true,
+        Probe::Metadata => !is_each,
+        Probe::WaitForReady | Probe::OrderKey => !is_each && !is_callback,
+        Probe::Retry { .. } | Probe::AttemptTimeout { .. } | Probe::Essential => is_unary,
+        Probe::Overflow => is_one_way || is_callback,
+        Probe::Mailbox => matches!(row, Row::Stream | Row::NodeStream) || is_callback,
+        Probe::CheckedView | Probe::EarlyFailure => unreachable!("{probe:?} is not an option"),
+    };
+    let is_inherited = match probe {
+        Probe::Retry { has_rounds } | Probe::AttemptTimeout { has_rounds } => {
+            !is_each && (has_rounds || !is_staged)
+        }
+        _ => true,
+    };
+
+    match row {
+        // Overload control never rejects these calls.
+        _ if probe == Probe::Essential && (!is_unary || row == Row::Step) => vec![None],
+        _ if !can_use => vec![],
+        _ if !is_inherited => vec![Some(Place::Call)],
+        // The `each` call of this row has no timeout, which overrides the defaults.
+        Row::Step if matches!(probe, Probe::Timeout | Probe::NoTimeout) => vec![None],
+        // Callbacks do not come from a builder, and `caller()` does not come from a configuration.
+        Row::Caller => vec![Some(Place::Call)],
+        Row::Peers | Row::Clients => vec![Some(Place::Configuration), Some(Place::Call)],
+        _ => PLACES.to_vec(),
+    }
+}
+
+fn observed_places(row: Row, probe: Probe) -> Vec<Option<Place>> {
+    if has_effect(row, probe, None) {
+        return vec![None];
+    }
+    PLACES.into_iter().filter(|place| has_effect(row, probe, *place)).collect()
 }
 
 /// Makes one call on a fresh cluster with the probe's option set at `place`, and returns whether the option
@@ -85,21 +124,4 @@ fn has_effect(row: Row, probe: Probe, place: Option<Place>) -> bool {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async { probe.observe(World::start(row, probe, place).await).await })
-}
-
-/// Compares a cell in the guide with the `observed` behaviour, and describes the mismatch if there is one.
-fn compare(row: Row, column: &str, probe: Probe, observed: &str) -> Option<String> {
-    let cells = |line: &'static str| line.split('|').map(str::trim).skip(1).collect::<Vec<_>>();
-    let mut table = PAGE.lines().skip_while(|line| !line.starts_with("| kind of call |")).map(cells);
-
-    let column_index = table.next().unwrap().iter().position(|name| *name == column);
-    let row_cells = table.find(|cells| cells.first() == Some(&row.name()));
-    let documented = row_cells.zip(column_index).map(|(cells, index)| cells[index]);
-
-    (documented != Some(observed)).then(|| {
-        format!(
-            "{}, {column}: {probe:?} observed {observed:?}, but the guide says {documented:?}",
-            row.name()
-        )
-    })
 }

@@ -7,7 +7,6 @@ use gorums::testing::catalog::CallOption;
 use gorums::{CallOptions, Code, MailboxOverflow, MetadataMap, NodeErrorKind, Overflow, Retry};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::calls::Row;
 use crate::nodes::{SECOND, TENANT, WorkClient, World};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -32,24 +31,22 @@ pub enum Probe {
     EarlyFailure,
 }
 
-/// Returns the table columns for an option, each paired with the probes that verify that column. The match is
-/// exhaustive, so a new option does not compile until it has a column.
-pub fn columns_of(option: CallOption) -> &'static [(&'static str, &'static [Probe])] {
+/// Returns the probes for an option. The match is exhaustive, so a new option does not compile until it has one.
+pub fn probes_of(option: CallOption) -> &'static [Probe] {
     match option {
-        CallOption::Timeout => &[("`timeout`", &[Probe::Timeout, Probe::NoTimeout])],
-        CallOption::Metadata => &[("`metadata`", &[Probe::Metadata])],
-        CallOption::WaitForReady => &[("`wait_for_ready`", &[Probe::WaitForReady])],
+        CallOption::Timeout => &[Probe::Timeout, Probe::NoTimeout],
+        CallOption::Metadata => &[Probe::Metadata],
+        CallOption::WaitForReady => &[Probe::WaitForReady],
         CallOption::Retry => &[
-            ("`retry`", &[Probe::Retry { has_rounds: false }, Probe::AttemptTimeout { has_rounds: false }]),
-            (
-                "`retry` with `rounds`",
-                &[Probe::Retry { has_rounds: true }, Probe::AttemptTimeout { has_rounds: true }],
-            ),
+            Probe::Retry { has_rounds: false },
+            Probe::Retry { has_rounds: true },
+            Probe::AttemptTimeout { has_rounds: false },
+            Probe::AttemptTimeout { has_rounds: true },
         ],
-        CallOption::Essential => &[("`essential`", &[Probe::Essential])],
-        CallOption::OrderKey => &[("`order_key`", &[Probe::OrderKey])],
-        CallOption::Overflow => &[("`overflow`", &[Probe::Overflow])],
-        CallOption::Mailbox => &[("`mailbox`", &[Probe::Mailbox])],
+        CallOption::Essential => &[Probe::Essential],
+        CallOption::OrderKey => &[Probe::OrderKey],
+        CallOption::Overflow => &[Probe::Overflow],
+        CallOption::Mailbox => &[Probe::Mailbox],
     }
 }
 
@@ -81,25 +78,6 @@ impl Probe {
             _ => return None,
         };
         Some(if has_rounds { retry.rounds() } else { retry })
-    }
-
-    pub fn makes_sense_for(self, row: Row) -> bool {
-        match self {
-            Self::CheckedView => {
-                !matches!(row, Row::Each | Row::StagedEach) && !Row::CALLBACKS.contains(&row)
-            }
-            Self::EarlyFailure => matches!(
-                row,
-                Row::QuorumCall
-                    | Row::Staged
-                    | Row::Correctable
-                    | Row::MembersCall
-                    | Row::QuorumUpload
-                    | Row::Each
-                    | Row::StagedEach
-            ),
-            _ => true,
-        }
     }
 
     /// Makes the call, and returns whether it behaved as if the option applied.

@@ -24,15 +24,12 @@ fn every_call_option_has_both_setters() {
 }
 
 #[test]
-fn every_call_option_is_in_both_tables() {
+fn every_call_option_is_in_the_table() {
     let listed: Vec<_> =
         rows("call-options.md", "option").iter().flat_map(|row| code_spans(&row[0])).collect();
-    let page = fs::read_to_string(source().join("call-options.md")).unwrap();
-    let columns = code_spans(page.lines().find(|line| line.starts_with("| kind of call |")).unwrap());
 
     for name in CallOption::ALL.iter().map(|option| option.name().to_owned()) {
         assert!(listed.contains(&name), "add a row for `{name}` to docs/guide/src/call-options.md");
-        assert!(columns.contains(&name), "add a column for `{name}` to docs/guide/src/call-options.md");
     }
 }
 

@@ -5,7 +5,6 @@ use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -13,10 +12,8 @@ use tokio::time::Instant;
 
 use crate::call::each::admission::NestedMethodRecorder;
 use crate::call::each::peer::StragglerPermit;
-use crate::call::ignored_options::with_timeout_of_each;
 use crate::error::{ErrorClass, Fault, NodeErrorKind};
 use crate::essential;
-use crate::link::calls::options::Timeout;
 use crate::link::handling;
 use crate::util::alarm::Alarm;
 
@@ -53,16 +50,6 @@ impl<T: 'static> Attempt<T> {
     /// its caller must not see the panic.
     pub(super) fn contain_panics(&mut self) {
         self.contains_panics = true;
-    }
-
-    /// Makes the `each` call's longer `timeout` available to the calls inside the function, so that their
-    /// timeout errors can mention it.
-    #[cold]
-    pub(super) fn naming_timeout(self, timeout: Option<Duration>) -> Self {
-        Self {
-            future: with_timeout_of_each(timeout.map_or(Timeout::Never, Timeout::After), self.future),
-            ..self
-        }
     }
 
     /// Collects the requests that the attempt makes, so that a test cluster can trace its error to a panic.

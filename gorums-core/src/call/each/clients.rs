@@ -61,7 +61,12 @@ impl<C> Clients<C> {
         let timeout = Some(Duration::from_secs(5));
         let name = std::any::type_name_of_val(&function);
 
-        Each::new(peers, timeout, name, Box::new(move |target| Box::pin(function(clients[target].1.clone()))))
+        Each::new(
+            peers,
+            timeout,
+            name,
+            Box::new(move |target, _| Box::pin(function(clients[target].1.clone()))),
+        )
     }
 
     /// Selects clients (such as a shard's replicas) by id, in the order given. They share their counters with

@@ -6,6 +6,7 @@ mod catalog;
 mod methods;
 mod retry;
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,21 +19,30 @@ use crate::link::calls::entry::MailboxOverflow;
 use crate::link::queue::Overflow;
 use crate::util::debug::metadata_keys;
 
-/// How long a call may take. A longer timeout compares as greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// How long a call may take.
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Timeout {
     After(Duration),
     Never,
+}
+
+impl Timeout {
+    pub(crate) fn duration(self) -> Option<Duration> {
+        match self {
+            Self::After(timeout) => Some(timeout),
+            Self::Never => None,
+        }
+    }
 }
 
 call_options! {
     /// Call options: deadline, retries, ordering, and what happens when a node is down or its queue is full.
     ///
     /// Set them for all calls with
-    /// [`ConfigurationBuilder::call_options`](crate::ConfigurationBuilder::call_options), or for the quorum
-    /// calls and multicasts on a configuration with
-    /// [`Configuration::with_options`](crate::Configuration::with_options). For a single call, use its
-    /// `options` method or its identically named setters.
+    /// [`ConfigurationBuilder::call_options`](crate::ConfigurationBuilder::call_options), or for the calls on a
+    /// configuration and its nodes with [`Configuration::with_options`](crate::Configuration::with_options).
+    /// For a single call, use its `options` method or its identically named setters. A call takes from the set
+    /// those options for which it has a setter.
     ///
     /// Per-call options override the configuration's options, which in turn override the builder's. Unset
     /// options use the defaults documented on their methods.
@@ -114,8 +124,7 @@ impl CallOptions {
     /// Sets whether requests wait, up to their deadline, for a node that is known to be down. By default,
     /// they fail immediately on such a node, so quorum calls decide early.
     ///
-    /// A [failover](crate::Rpc::failover) has its own rules. With [rounds](crate::Retry::rounds), it ignores
-    /// this option.
+    /// A [failover](crate::Rpc::failover) with [rounds](crate::Retry::rounds) waits only in its last round.
     #[must_use]
     pub fn wait_for_ready(mut self, wait: bool) -> Self {
         self.wait_for_ready = Some(wait);
@@ -204,6 +213,24 @@ impl CallOptions {
             order_key: self.order_key.or(defaults.order_key),
             retry: self.retry.or_else(|| defaults.retry.clone()),
             mailbox: self.mailbox.or(defaults.mailbox),
+        }
+    }
+
+    /// Like [`with_defaults`](Self::with_defaults), but in place, and free if there are no defaults.
+    #[inline]
+    pub(crate) fn add_defaults(&mut self, defaults: Option<&Arc<Self>>) {
+        if let Some(defaults) = defaults {
+            *self = mem::take(self).with_defaults(defaults);
+        }
+    }
+
+    /// Merges two optional sets, of which `options` takes precedence. Allocates only if both are present.
+    pub(crate) fn merge(options: Option<&Arc<Self>>, defaults: Option<&Arc<Self>>) -> Option<Arc<Self>> {
+        match (options, defaults) {
+            (Some(options), Some(defaults)) if !Arc::ptr_eq(options, defaults) => {
+                Some(Arc::new(Self::clone(options).with_defaults(defaults)))
+            }
+            _ => options.or(defaults).cloned(),
         }
     }
 }

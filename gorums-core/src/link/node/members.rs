@@ -3,8 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tonic::metadata::MetadataMap;
+
 use crate::id::NodeId;
-use crate::link::calls::options::CallOptions;
+use crate::link::calls::options::{CallOptions, Timeout};
 use crate::link::endpoint::roster::Roster;
 use crate::link::node::Node;
 use crate::link::node::directory::Directory;
@@ -24,27 +26,90 @@ pub(crate) struct Members {
     /// The directory of the pool's dialled nodes; `None` if the nodes are clients that have connected to a
     /// server.
     directory: Option<Arc<Directory>>,
-    /// The default call options, which each call can override.
-    call_options: Option<Arc<CallOptions>>,
+    options: Defaults,
     /// A cache with a copy of these members for each order key that calls have used.
     by_order_key: Mutex<OrderedMap<u8, Arc<Self>>>,
 }
 
+/// The default call options of a set of nodes, which each call can override.
+#[derive(Clone)]
+struct Defaults {
+    /// The options from `with_options`. Each node carries them too.
+    configured: Option<Arc<CallOptions>>,
+    /// Metadata that identifies a membership view. It applies to calls on the set as a whole, because only
+    /// those learn about newer views.
+    of_view: Option<Arc<CallOptions>>,
+    /// Both of the above, merged with the pool's options.
+    merged: Option<Arc<CallOptions>>,
+}
+
+impl Defaults {
+    fn new(pool: &Pool, configured: Option<Arc<CallOptions>>, of_view: Option<Arc<CallOptions>>) -> Self {
+        let own = CallOptions::merge(of_view.as_ref(), configured.as_ref());
+        let merged = CallOptions::merge(own.as_ref(), pool.options().call_options.as_ref());
+        Self { configured, of_view, merged }
+    }
+}
+
 impl Members {
-    pub(crate) fn new(
+    /// Creates a set of nodes that has only the pool's call options.
+    pub(crate) fn new(pool: Arc<Pool>, directory: Option<Arc<Directory>>, nodes: Vec<Node>) -> Self {
+        let options = Defaults::new(&pool, None, None);
+        Self::assemble(pool, directory, nodes, options)
+    }
+
+    fn assemble(
         pool: Arc<Pool>,
         directory: Option<Arc<Directory>>,
         nodes: Vec<Node>,
-        call_options: Option<Arc<CallOptions>>,
+        options: Defaults,
     ) -> Self {
         let roster = Roster::new(nodes.iter().map(|node| node.channel().as_target_channel()).collect());
         let ids = nodes.iter().map(Node::id).collect();
-        Self { pool, nodes, ids, roster, directory, call_options, by_order_key: Mutex::default() }
+        Self { pool, nodes, ids, roster, directory, options, by_order_key: Mutex::default() }
     }
 
-    /// Creates a new set of nodes that shares this set's pool and directory.
-    pub(crate) fn with_nodes(&self, nodes: Vec<Node>, call_options: Option<Arc<CallOptions>>) -> Self {
-        Self::new(self.pool.clone(), self.directory.clone(), nodes, call_options)
+    /// Creates a set that shares this set's pool and directory, and whose nodes carry its options.
+    fn derive(&self, nodes: Vec<Node>, options: Defaults) -> Self {
+        let nodes =
+            nodes.into_iter().map(|node| node.with_call_options(options.configured.as_ref())).collect();
+        Self::assemble(self.pool.clone(), self.directory.clone(), nodes, options)
+    }
+
+    /// Creates a set of other nodes with the same options.
+    pub(crate) fn with_nodes(&self, nodes: Vec<Node>) -> Self {
+        self.derive(nodes, self.options.clone())
+    }
+
+    /// Creates a set of the same nodes, in which `options` override the current ones.
+    pub(crate) fn with_options(&self, options: CallOptions) -> Self {
+        let Defaults { configured, of_view, .. } = &self.options;
+        let configured = CallOptions::merge(Some(&Arc::new(options)), configured.as_ref());
+        self.derive(self.nodes.clone(), Defaults::new(&self.pool, configured, of_view.clone()))
+    }
+
+    /// Creates a set of the same nodes, whose calls also send this metadata. Calls to single nodes do not.
+    pub(crate) fn with_view_metadata(&self, metadata: MetadataMap) -> Self {
+        let Defaults { configured, of_view, .. } = &self.options;
+        let of_view =
+            CallOptions::merge(Some(&Arc::new(CallOptions::new().metadata(metadata))), of_view.as_ref());
+        self.derive(self.nodes.clone(), Defaults::new(&self.pool, configured.clone(), of_view))
+    }
+
+    /// Creates the targets of a failover to this set. The options of its `first` node override the set's.
+    pub(crate) fn for_failover(&self, ordered: Vec<Node>, first: &Node) -> Self {
+        let configured = CallOptions::merge(first.call_options(), self.options.configured.as_ref());
+        let options = Defaults::new(&self.pool, configured, None);
+        Self::assemble(self.pool.clone(), self.directory.clone(), ordered, options)
+    }
+
+    /// Returns the options for the nodes that an `each` call passes to its function. `timeout` is the one that
+    /// was set on the call itself.
+    pub(crate) fn options_of_steps(&self, timeout: Option<Timeout>) -> Option<Arc<CallOptions>> {
+        let Defaults { configured, of_view, .. } = &self.options;
+        let own =
+            timeout.map(|timeout| Arc::new(CallOptions { timeout: Some(timeout), ..CallOptions::new() }));
+        CallOptions::merge(own.as_ref(), CallOptions::merge(of_view.as_ref(), configured.as_ref()).as_ref())
     }
 
     pub(crate) fn directory(&self) -> Option<&Arc<Directory>> {
@@ -68,14 +133,14 @@ impl Members {
     }
 
     pub(crate) fn call_options(&self) -> Option<&Arc<CallOptions>> {
-        self.call_options.as_ref()
+        self.options.merged.as_ref()
     }
 
     /// Returns the same nodes, with handles that use the channels of this order key.
     pub(crate) fn with_order_key(&self, key: u8) -> Arc<Self> {
         let mut cache = self.by_order_key.lock();
         let nodes = || self.nodes.iter().map(|node| node.with_order_key(key)).collect();
-        let members = || Arc::new(self.with_nodes(nodes(), self.call_options.clone()));
+        let members = || Arc::new(self.with_nodes(nodes()));
         cache.get_or_insert_with(key, members).clone()
     }
 }
@@ -125,12 +190,13 @@ impl Targets {
         }
     }
 
-    /// Returns the configuration's default options for calls on these nodes.
-    pub(crate) fn call_options(&self) -> Option<&CallOptions> {
+    /// Fills in the options that a call on these nodes has not set itself.
+    #[inline]
+    pub(crate) fn add_defaults_to(&self, options: &mut CallOptions) {
         match self {
-            Self::Nobody => None,
-            Self::One(node) => node.default_options(),
-            Self::Many(members) => members.call_options().map(|options| &**options),
+            Self::Nobody => {}
+            Self::One(node) => node.add_defaults_to(options),
+            Self::Many(members) => options.add_defaults(members.call_options()),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Call options that are set on a call, on a configuration, or on the builder.
 
-use gorums_core::{CallOptions, MetadataMap, NodeErrorKind, QuorumErrorKind, Retry, Status};
+use gorums_core::{
+    CallOptions, Configuration, MetadataMap, NodeErrorKind, QuorumErrorKind, Retry, Stage, Status,
+};
 use tokio::time::Instant;
 
 use super::*;
@@ -92,4 +94,110 @@ async fn handler_deadline_error_is_not_reported_as_the_call_deadline() {
 
     drop(configuration);
     cluster.finish().await;
+}
+
+fn tenant(name: &str) -> CallOptions {
+    let mut metadata = MetadataMap::new();
+    metadata.insert("tenant", name.parse().unwrap());
+    CallOptions::new().metadata(metadata)
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_and_failovers_use_the_options_of_their_configuration() {
+    let (mut cluster, nodes) = flaky(1).await;
+    let system = cluster.configure(|builder| builder.call_options(tenant("system"))).unwrap();
+    let alice = system.with_options(tenant("alice"));
+    let bob = alice.with_options(tenant("bob"));
+    let patient = system.with_options(CallOptions::new().timeout(30 * SECOND));
+    let rpc = |nodes: &Configuration| nodes.nodes()[0].rpc(&ECHO, text("x"));
+
+    for (call, expected) in [
+        (rpc(&system), "system"),
+        (rpc(&alice), "alice"),
+        (rpc(&alice).options(tenant("carol")), "carol"),
+        (alice.nodes()[0].with_order_key(1).rpc(&ECHO, text("x")), "alice"),
+        (rpc(&bob.take(1)), "bob"),
+        (rpc(&system.without([1]).union(&alice).unwrap()), "system"),
+        (rpc(&alice.without([1]).extend([(1, system.nodes()[0].address())]).unwrap()), "alice"),
+        (rpc(&alice).failover(&system), "alice"),
+        (rpc(&system).failover(&alice), "alice"),
+        (rpc(&patient).failover(&alice), "alice"),
+        (rpc(&alice).failover(&bob), "alice"),
+    ] {
+        call.await.unwrap();
+        assert_eq!(nodes[0].requests.lock().unwrap().pop().unwrap(), format!("x of {expected}"));
+    }
+
+    let start = Instant::now();
+    system.nodes()[0].rpc(&ECHO, text("hang")).failover(&patient).await.unwrap_err();
+    assert_eq!(start.elapsed().as_secs(), 30);
+}
+
+#[tokio::test(start_paused = true)]
+async fn steps_of_each_get_its_timeout() {
+    let (mut cluster, _nodes) = flaky(3).await;
+    let nodes = cluster.configuration();
+    let patient = nodes.with_options(CallOptions::new().timeout(20 * SECOND));
+    let hang = |node: gorums_core::Node| node.rpc(&ECHO, text("hang"));
+
+    for (call, seconds) in [
+        (nodes.each(hang), 5),
+        (nodes.each(hang).timeout(SECOND), 1),
+        (nodes.each(hang).timeout(30 * SECOND), 30),
+        (patient.each(hang), 20),
+        (patient.each(hang).timeout(30 * SECOND), 30),
+    ] {
+        let start = Instant::now();
+        let error = call.majority().await.unwrap_err();
+
+        assert_eq!(start.elapsed().as_secs_f64().round(), f64::from(seconds), "{error}");
+        assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded, "{error}");
+    }
+
+    let start = Instant::now();
+    let error = patient.each(|node| hang(node).timeout(SECOND)).majority().await.unwrap_err();
+    assert_eq!((start.elapsed().as_secs(), error.kind()), (1, QuorumErrorKind::Incomplete));
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_retry_means_rounds_but_a_default_has_to_ask_for_them() {
+    let retry = Retry::up_to(2);
+    let with = |retry| CallOptions::new().retry(retry);
+
+    for (inherited, own, has_rounds) in [
+        (CallOptions::new(), with(retry), true),
+        (with(retry), CallOptions::new(), false),
+        (with(retry.rounds()), CallOptions::new(), true),
+        (with(retry.rounds()), with(Retry::up_to(1)), false),
+    ] {
+        for is_failover in [true, false] {
+            let (mut cluster, servers) = flaky(2).await;
+            let nodes = cluster.configuration().with_options(inherited.clone());
+            for server in &servers {
+                server.fail(1, Status::unavailable("no leader"));
+            }
+
+            let has_succeeded = if is_failover {
+                nodes.nodes()[0].rpc(&ECHO, text("x")).failover(&nodes).options(own.clone()).await.is_ok()
+            } else {
+                let call = nodes.quorum_call(&ECHO, text("x")).options(own.clone());
+                call.staged(Stage::balanced()).first().await.is_ok()
+            };
+            assert_eq!(has_succeeded, has_rounds, "{inherited:?}, {own:?}, failover: {is_failover}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failover_waits_for_a_node_in_its_last_round() {
+    let (mut cluster, _servers) = flaky(1).await;
+    let nodes = cluster.configuration();
+    cluster.stop(1).await;
+
+    let call = nodes.nodes()[0].rpc(&ECHO, text("x")).wait_for_ready(true).retry(Retry::up_to(2));
+    let call = spawn(call.failover(&nodes));
+    tokio::time::sleep(SECOND).await;
+    cluster.start(1).await;
+
+    call.await.unwrap().unwrap();
 }

@@ -95,6 +95,7 @@ impl Causes<'_> {
                     || self.is_longer(reply, limits.server_message)
                     || self.is_too_long_to_compress(reply)
             }
+            Code::Unavailable => call.handler.outcome == Outcome::Panics && call.handler.nested.is_some(),
             Code::DeadlineExceeded => self.can_be_late(),
             Code::Cancelled => {
                 // A chunk that cannot be sent cancels the upload, just like an error from the source.

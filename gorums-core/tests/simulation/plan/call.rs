@@ -147,8 +147,8 @@ pub enum Timeout {
 pub struct Retries {
     pub attempts: u32,
     pub attempt_timeout: Option<Duration>,
-    /// Whether to enable retry rounds. Without rounds, failovers and staged calls ignore the retry policy.
-    pub has_rounds: bool,
+    /// Whether the policy is set on the configuration, with rounds, rather than on the call.
+    pub is_inherited: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -197,6 +197,7 @@ pub enum Outcome {
     Refuses,
     /// Rejects the first request at each node with a transient error.
     IsBusyOnce,
+    /// Fails after it has had an effect. A handler with a nested call uses `?` instead of panicking.
     Panics,
 }
 
@@ -336,8 +337,7 @@ impl Call {
 
     /// Returns the maximum number of attempts per node, not counting resends after a broken connection.
     pub fn attempts(&self) -> usize {
-        let retries = self.options.retry.filter(|retries| retries.has_rounds || !self.is_staged());
-        retries.map_or(1, |retries| retries.attempts as usize)
+        self.options.retry.map_or(1, |retries| retries.attempts as usize)
     }
 
     /// Returns whether G1 guarantees this call's order relative to the client's other calls.
@@ -494,7 +494,7 @@ impl Options {
                 CallOption::Retry if has_one_reply && chance(if shape.is_staged() { 0.9 } else { 0.5 }) => {
                     let attempt_timeout = chance(0.3).then(|| millis(30..=500));
                     let attempts = number(2..=5) as u32;
-                    options.retry = Some(Retries { attempts, attempt_timeout, has_rounds: chance(0.8) });
+                    options.retry = Some(Retries { attempts, attempt_timeout, is_inherited: chance(0.8) });
                 }
                 CallOption::Mailbox if matches!(shape, Shape::Stream { .. }) && chance(0.4) => {
                     let overflow = one_of(&[MailboxOverflow::Fail, MailboxOverflow::KeepNewest]);

@@ -101,7 +101,7 @@ macro_rules! single_reply_options {
         }
 
         /// Retries transient node failures when it is safe to do so. See [`Retry`](crate::Retry). A staged
-        /// call or a failover needs a `Retry` with [rounds](crate::Retry::rounds).
+        /// call or a failover retries in [rounds](crate::Retry::rounds).
         pub fn retry(self, retry: crate::link::calls::options::Retry) -> Self {
             self.configure_call(|description| {
                 description.setup.options.retry = Some(::std::sync::Arc::new(retry))

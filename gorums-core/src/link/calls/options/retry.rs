@@ -25,9 +25,8 @@ use crate::link::backoff::Backoff;
 /// the method, and up to ten unused retries can accumulate. When the budget is exhausted, failures are final.
 ///
 /// Only RPCs and quorum calls are retried; one-way calls, streaming calls and uploads are not.
-/// [Staged](crate::QuorumCall::staged) calls and failovers try the next node instead, and ignore a `Retry`
-/// unless it uses [`rounds`](Self::rounds). Unsent requests, and idempotent ones whose connection broke, are
-/// sent after a reconnect even without a `Retry`.
+/// [Staged](crate::QuorumCall::staged) calls and failovers retry in [rounds](Self::rounds). Unsent requests, and
+/// idempotent ones whose connection broke, are sent after a reconnect even without a `Retry`.
 ///
 /// - *Order*: a retried request may reach its node after calls that were started later.
 /// - *Cancel safety*: retries happen only while the call is polled. Dropping the call stops the retries.
@@ -67,8 +66,8 @@ impl Retry {
         Self { attempts, attempt_timeout: None, backoff, filter: None, has_rounds: false }
     }
 
-    /// Retries each node until the call's deadline. Use it to survive node restarts, which take longer than a
-    /// few attempts. To survive an election, add [`rounds`](Self::rounds).
+    /// Retries each node until the call's deadline. Use it to survive restarts and elections, which take longer
+    /// than a few attempts.
     pub fn until_deadline() -> Self {
         Self::up_to(u32::MAX)
     }
@@ -101,17 +100,19 @@ impl Retry {
         self
     }
 
-    /// Extends this policy to [failovers](crate::Rpc::failover) and [staged](crate::QuorumCall::staged)
-    /// calls. When such a call runs out of nodes, it [backs off](Self::backoff) and then retries the failed
-    /// nodes in another *round*. This lets it survive an election or a restart.
+    /// Extends a configuration's policy to its [failovers](crate::Rpc::failover) and
+    /// [staged](crate::QuorumCall::staged) calls, which otherwise ask each node once. A policy that you set on
+    /// such a call itself does not need this method.
+    ///
+    /// When the call runs out of nodes, it [backs off](Self::backoff) and then retries the failed nodes in
+    /// another *round*. This lets it survive an election or a restart.
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # trait Register { fn version(&self, _: ()) -> gorums::Rpc<(), u64>; }
-    /// # async fn run(node: impl Register, nodes: gorums::Configuration) -> Result<(), gorums::NodeError> {
+    /// # fn run(nodes: gorums::Configuration) {
     /// let retry = gorums::Retry::until_deadline().rounds().attempt_timeout(Duration::from_secs(1));
-    /// let version = node.version(()).retry(retry).failover(&nodes).await?;
-    /// # Ok(()) }
+    /// let nodes = nodes.with_options(gorums::CallOptions::new().retry(retry));
+    /// # }
     /// ```
     ///
     /// - A node is retried after any error that triggers a failover: transient errors, `FAILED_PRECONDITION`,
@@ -127,9 +128,8 @@ impl Retry {
     /// - A staged call replaces a retryable node with the next one in order, even if its rule cannot use the
     ///   replacement.
     /// - A node is not retried if the retry budget is exhausted. A failover then runs at most one more round.
-    /// - A failover ignores `wait_for_ready`. It skips a node that is down, and retries it in the next round.
-    ///
-    /// This method does not affect other calls.
+    /// - A failover skips a node that is down, and retries it in the next round. With `wait_for_ready`, it waits
+    ///   for the node in the last round.
     #[must_use]
     pub fn rounds(mut self) -> Self {
         self.has_rounds = true;
@@ -157,6 +157,10 @@ impl Retry {
         self.attempts > 1 || self.attempt_timeout.is_some()
     }
 
+    pub(crate) fn has_attempts_after(&self, attempts: u32) -> bool {
+        attempts < self.attempts
+    }
+
     /// Returns when an attempt that starts at `now` times out.
     pub(crate) fn attempt_deadline(&self, now: Instant) -> Option<Instant> {
         now.checked_add(self.attempt_timeout?)
@@ -169,7 +173,7 @@ impl Retry {
 
     /// Like [`wants_retry`](Self::wants_retry), but does not require the error to be transient.
     pub(crate) fn allows_retry(&self, error: &NodeError, attempts: u32) -> bool {
-        attempts < self.attempts && self.filter.is_none_or(|filter| filter(error))
+        self.has_attempts_after(attempts) && self.filter.is_none_or(|filter| filter(error))
     }
 
     /// Returns the delay before retrying a node that has failed `failures` times.
