@@ -140,17 +140,13 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// Hedges the call: contacts a quorum first, and the other nodes only if those are slow or fail.
     ///
     /// ```
-    /// # use std::time::Duration;
     /// # struct Value(u64);
     /// # impl gorums::Versioned for Value { type Version = u64; fn version(&self) -> u64 { self.0 } }
     /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>; }
     /// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
     /// use gorums::Stage;
     ///
-    /// // Spreads calls over the nodes.
     /// let value = nodes.read(()).staged(Stage::balanced()).newest().await?;
-    /// // Prefers the fastest nodes.
-    /// let value = nodes.read(()).staged(Stage::after(Duration::from_millis(5))).newest().await?;
     /// # Ok(()) }
     /// ```
     ///
@@ -160,13 +156,9 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// The call needs the same quorum as an unstaged call, counted over the whole configuration. It fails for
     /// the same reasons, with an error that lists every node.
     ///
-    /// - The first [`Stage`] contacts a minimal quorum of the fastest nodes. As long as enough of them answer
-    ///   in time, the other nodes never see the request, and no connection is made to them.
-    /// - When a node fails, the fastest nodes that can replace it are contacted immediately. If all contacted
-    ///   nodes have answered and a quorum function still needs more replies, the rest are contacted
-    ///   immediately.
-    /// - After the delay, all other nodes are contacted. They must still answer by the call's original
-    ///   deadline.
+    /// The [`Stage`] decides which nodes are contacted, and when. As long as enough of the first ones answer in
+    /// time, the others never see the request. If all contacted nodes have answered and a quorum function still
+    /// needs more replies, the rest are contacted immediately.
     ///
     /// A staged call differs from other calls in these ways:
     ///
@@ -174,9 +166,9 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     ///   started later. Later stages are sent only while the call is polled.
     /// - *Delivery*: when the quorum is reached, unsent requests are withdrawn. Nodes that have already
     ///   received the request handle it, and their late replies still count towards their latency. Only a
-    ///   [balanced](Stage::balanced) call that has hedged cancels such requests.
-    /// - *Retries*: after a failure, the call tries the next node. Failed nodes are retried only if the
-    ///   `Retry` uses [rounds](crate::Retry::rounds).
+    ///   call that has hedged cancels such requests.
+    /// - *Retries*: after a failure, the call tries the next node. With a `Retry`, it then retries the failed nodes
+    ///   in [rounds](crate::Retry::rounds).
     ///
     /// If the call fails, its error lists the nodes that were never contacted as
     /// [`NodeErrorKind::Cancelled`]. These errors are not ambiguous, and their message says that the node was

@@ -21,7 +21,7 @@ use crate::call::scheduler::Scheduler;
 use crate::call::stage::{NO_RULE, Rank, Stage, StageContext, WouldDecide};
 use crate::error::{Fault, NodeErrorKind, never_sent};
 use crate::id::MessageId;
-use crate::link::calls::entry::{Entry, Mode, Staging};
+use crate::link::calls::entry::{Entry, Mode};
 use crate::link::calls::options::{CallOptions, Timeout};
 use crate::link::ids::Target;
 use crate::link::node::Node;
@@ -191,8 +191,7 @@ impl Setup {
             && postpone_first_node_if_long_down(flight, &mut stages);
 
         let later = stages.selection.first_and_later_stages().1.iter().copied().map(Target::at);
-        let staging = if stage.is_failover() { Staging::Failover } else { Staging::Quorum };
-        self.register(flight, Mode::Each, &|entry| entry.hold_for_later_stage(staging, later.clone()));
+        self.register(flight, Mode::Each, &|entry| entry.hold_for_later_stage(later.clone()));
 
         let scheduler = Scheduler::new(Some(stages), self.options.retry.as_deref(), jitter_seed);
         let attempts = Attempts::start(scheduler, prepared, flight, has_postponed_first_node);

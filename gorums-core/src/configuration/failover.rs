@@ -15,12 +15,12 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// # Ok(()) }
     /// ```
     ///
-    /// The other nodes are tried fastest first, in the order described for [`Stage`](crate::Stage). The
-    /// deadline covers the whole call. A failover sends no [latency probes](crate::Stage#latency-probes), so
-    /// a node that was slow keeps its low rank until other calls measure it again. Nodes that failed to
-    /// answer a failover are tried after the others, oldest failure first. A node regains its rank when it
-    /// replies to a failover or reconnects. Replies to other calls also restore it, unless a staged call has
-    /// probed these nodes.
+    /// The deadline covers the whole call. The other nodes are tried in order of
+    /// [latency](crate::Node::latency), to which the call adds the time that this method has lost to each node's
+    /// errors. [Failing](crate::Stage) nodes follow, and nodes that left a request unanswered come last, oldest
+    /// silence first. A node regains its place when
+    /// it reconnects, or replies to a failover or a staged call of this method. A failover never asks a node just
+    /// to measure it.
     ///
     /// A reply counts as an answer. So does a [`Permanent`](crate::ErrorClass::Permanent) status such as
     /// `NOT_FOUND`, because other nodes would return it too. After any other failure, the call immediately

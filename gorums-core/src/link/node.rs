@@ -232,8 +232,7 @@ impl Node {
     ///
     /// If a [staged](crate::QuorumCall::staged) call ends before this node replies, the time spent waiting
     /// counts as a sample, provided it exceeds the average. So does an error that arrives after its call has
-    /// ended. The result of a [latency probe](crate::Stage#latency-probes) replaces the average if the probe
-    /// was faster.
+    /// ended.
     pub fn latency(&self) -> Option<Duration> {
         self.counters().latency()
     }

@@ -107,7 +107,7 @@ fn block_on_completes_every_kind_of_call() {
         for _ in 0..ROUNDS {
             block_on(nodes.wait_connected()).unwrap();
             block_on(nodes.nodes()[0].ping().failover(nodes)).unwrap();
-            block_on(nodes.ping().staged(Stage::adaptive()).majority()).unwrap();
+            block_on(nodes.ping().staged(Stage::balanced()).majority()).unwrap();
             block_on(nodes.each(|node: Node| FeedNodeClient::ping(&node)).all()).unwrap();
             block_on(nodes.note().all()).unwrap();
             block_on(nodes.note().queued()).unwrap();

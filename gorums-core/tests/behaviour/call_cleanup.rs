@@ -387,7 +387,7 @@ async fn detached_call_rejected_as_overloaded_counts_as_missed() {
     let before = node.stats();
 
     let hurried = || call().timeout(SHORT);
-    hurried().staged(gorums_core::Stage::after(SECOND)).send().detach().await;
+    hurried().staged(gorums_core::Stage::balanced_after(SECOND).in_order()).send().detach().await;
     assert_eq!(node.stats().refused, before.refused + 1);
     assert_eq!(node.stats().missed, before.missed);
 

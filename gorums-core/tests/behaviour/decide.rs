@@ -37,7 +37,7 @@ async fn quorum_rules_work_with_every_kind_of_quorum_call() {
 
     assert_eq!(ids(&two_reply(&configuration).decide(quorum::majority()).await.unwrap()), [1, 2]);
     assert_eq!(ids(&two_reply(&configuration).send().decide(quorum::majority()).await.unwrap()), [1, 2]);
-    let staged = two_reply(&configuration).staged(Stage::after(MS).size(1));
+    let staged = two_reply(&configuration).staged(Stage::balanced_after(MS).in_order().size(1));
     assert_eq!(ids(&staged.decide(quorum::majority()).await.unwrap()), [1, 2]);
 
     let either = quorum::all().map(|_| ()).or(quorum::newest(|text: &Text| text.number));
@@ -192,7 +192,10 @@ async fn grace_period_ends_when_first_rule_of_or_decides_or_fails() {
 #[tokio::test(start_paused = true)]
 async fn staged_call_contacts_more_nodes_for_first_rule_of_or() {
     let (mut cluster, _) = faulty(Transport::Memory, 5).await;
-    let call = cluster.configuration().quorum_call(&ECHO, text("x")).staged(Stage::after(1_000 * MS));
+    let call = cluster
+        .configuration()
+        .quorum_call(&ECHO, text("x"))
+        .staged(Stage::balanced_after(1_000 * MS).in_order());
 
     let path = call.decide(quorum::threshold(4).or(quorum::majority())).grace(100 * MS).await;
 

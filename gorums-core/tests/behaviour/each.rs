@@ -178,17 +178,19 @@ async fn busy_stragglers_end_at_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn staged_call_prefers_clients_that_were_fastest_before() {
-    let clients = clients([NEVER, 2, 1]);
-    for expected in [&[NEVER, 2, 1][..], &[1, 2]] {
-        let mut asked = Vec::new();
+async fn staged_calls_soon_avoid_a_client_that_never_answers() {
+    let clients = clients([NEVER, 2, 2]);
+
+    let mut wasted = 0;
+    for _ in 0..30 {
         let call = clients.each(|millis| {
-            asked.push(millis);
+            wasted += usize::from(millis == NEVER);
             answer(millis)
         });
-        call.staged(Stage::after(10 * MS)).majority().await.unwrap();
-        assert_eq!(asked, expected);
+        call.staged(Stage::balanced_after(10 * MS)).majority().await.unwrap();
     }
+
+    assert!((1..=5).contains(&wasted), "{wasted}");
 }
 
 #[test]

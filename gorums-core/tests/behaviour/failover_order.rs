@@ -74,7 +74,7 @@ async fn only_one_write_fails_when_a_disk_hangs() {
         let mut lost = 0;
         for _ in 0..120 {
             if has_staged_reads {
-                nodes.read().staged(Stage::adaptive()).majority().await.unwrap();
+                nodes.read().staged(Stage::balanced()).majority().await.unwrap();
             }
             let result = timeout(limit, append_from(FOLLOWER, &nodes)).await;
             lost += u32::from(!matches!(result, Ok(Ok(FAR))));
@@ -92,8 +92,9 @@ async fn node_regains_rank_after_replying_to_failover() {
     append_from(FOLLOWER, &nodes).await.unwrap_err();
     hung.store(0, SeqCst);
 
-    for _ in 0..30 {
-        nodes.read().staged(Stage::adaptive()).majority().await.unwrap();
+    // The reads bring the node's average latency back down.
+    for _ in 0..60 {
+        nodes.read().staged(Stage::balanced()).majority().await.unwrap();
         sleep(SECOND).await;
     }
 
@@ -116,7 +117,7 @@ async fn currently_hung_node_ranks_below_previously_hung_node() {
                     nodes
                         .only(staged.iter().copied())
                         .read()
-                        .staged(Stage::adaptive())
+                        .staged(Stage::balanced())
                         .first()
                         .await
                         .unwrap();
@@ -146,26 +147,21 @@ async fn currently_hung_node_ranks_below_previously_hung_node() {
     }
 }
 
+/// A node with a hung disk still answers reads, so they do not show that it has recovered.
 #[tokio::test(start_paused = true)]
-async fn recovered_node_is_preferred_again_after_plain_calls_or_reconnect() {
-    for has_staged_reads in [false, true] {
-        let (cluster, nodes, hung) = start().await;
-        hung.store(NEAR, SeqCst);
-        append_from(FOLLOWER, &nodes).await.unwrap_err();
-        hung.store(0, SeqCst);
+async fn recovered_node_is_preferred_again_after_a_reconnect_but_not_after_reads() {
+    let (cluster, nodes, hung) = start().await;
+    hung.store(NEAR, SeqCst);
+    append_from(FOLLOWER, &nodes).await.unwrap_err();
+    hung.store(0, SeqCst);
 
-        for _ in 0..60 {
-            if has_staged_reads {
-                nodes.read().staged(Stage::adaptive()).majority().await.unwrap();
-            }
-            nodes.read().all().await.unwrap();
-            sleep(SECOND).await;
-        }
-        if has_staged_reads {
-            cluster.faults(NEAR).reset();
-            sleep(SECOND).await;
-        }
-
-        assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), NEAR, "{has_staged_reads}");
+    for _ in 0..60 {
+        nodes.read().all().await.unwrap();
+        sleep(SECOND).await;
     }
+    assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), FAR);
+
+    cluster.faults(NEAR).reset();
+    sleep(SECOND).await;
+    assert_eq!(append_from(FOLLOWER, &nodes).await.unwrap(), NEAR);
 }

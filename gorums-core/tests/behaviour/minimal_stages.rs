@@ -26,7 +26,7 @@ async fn assert_contacts(rule: impl QuorumRule<Text> + Clone, request: &str, exp
         // Give the first node a latency sample, which would put it last if nodes were ordered by latency.
         nodes.nodes()[0].rpc(&ECHO, text("warm")).await.unwrap();
 
-        let stage = Stage::after(DELAY).in_order();
+        let stage = Stage::balanced_after(DELAY).in_order();
         let start = Instant::now();
         if is_each {
             nodes

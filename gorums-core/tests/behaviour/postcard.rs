@@ -32,7 +32,8 @@ async fn every_call_type_supports_serde_messages() {
     assert_eq!(replies, vec![entry("all"); 3]);
     assert_eq!(configuration.quorum_call(&ECHO, entry("new")).newest().await.unwrap(), entry("new"));
 
-    let staged = configuration.quorum_call(&ECHO, entry("stage")).staged(Stage::after(Duration::ZERO));
+    let staged =
+        configuration.quorum_call(&ECHO, entry("stage")).staged(Stage::balanced_after(Duration::ZERO));
     assert_eq!(staged.all().await.unwrap(), entry("stage"));
 
     for node in configuration.nodes() {

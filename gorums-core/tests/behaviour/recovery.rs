@@ -44,14 +44,14 @@ async fn time(calls: usize, pause: Duration, call: impl AsyncFn()) -> Vec<Durati
 }
 
 async fn staged_read(nodes: &Configuration) {
-    nodes.quorum_call(&ECHO, text("x")).staged(Stage::adaptive()).majority().await.unwrap();
+    nodes.quorum_call(&ECHO, text("x")).staged(Stage::balanced()).majority().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn staged_calls_return_to_near_node_after_it_recovers() {
     for kind in ["staged", "each"] {
         let (cluster, _, nodes) = near_and_far().await;
-        let each = || nodes.each(|node| node.rpc(&ECHO, text("x"))).staged(Stage::adaptive());
+        let each = || nodes.each(|node| node.rpc(&ECHO, text("x"))).staged(Stage::balanced());
         let call = async || match kind {
             "staged" => staged_read(&nodes).await,
             _ => drop(each().majority().await.unwrap()),
@@ -82,23 +82,6 @@ async fn failovers_return_to_near_node_once_other_calls_measure_it() {
 
     time(30, SECOND, async || staged_read(&nodes).await).await;
     assert!(time(1, SECOND, failover).await[0] < FAR / 4);
-}
-
-#[tokio::test(start_paused = true)]
-async fn latency_probes_of_far_node_are_rare_and_do_not_delay_calls() {
-    // Each case gives the pause between calls, and how many of the 200 calls may reach the far node.
-    for (pause, max_probes) in [(SECOND / 4, 5), (60 * SECOND, 40)] {
-        let (_cluster, services, nodes) = near_and_far().await;
-        time(3, SECOND, async || staged_read(&nodes).await).await;
-
-        let far_requests = || services[2].seen.texts.lock().unwrap().len();
-        let before = far_requests();
-        let latencies = time(200, pause, async || staged_read(&nodes).await).await;
-
-        assert!(latencies.iter().all(|latency| *latency < FAR / 4), "{latencies:?}");
-        let probes = far_requests() - before;
-        assert!(probes <= max_probes, "{probes}");
-    }
 }
 
 async fn echo(nodes: &Configuration, order_key: u8) -> Result<Text, QuorumError> {

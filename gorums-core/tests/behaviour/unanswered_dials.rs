@@ -72,7 +72,7 @@ async fn quorum_calls_report_the_unfinished_dial() {
 
     let errors = [
         call().all().await.unwrap_err(),
-        call().staged(Stage::after(MS)).all().await.unwrap_err(),
+        call().staged(Stage::balanced_after(MS)).all().await.unwrap_err(),
         call().retry(Retry::up_to(1).attempt_timeout(100 * MS)).all().await.unwrap_err(),
         nodes.streaming_call(&COUNT, text("x")).correctable(1).done().await.unwrap_err(),
         nodes.multicast(&NOTE, text("x")).all().await.unwrap_err(),

@@ -261,10 +261,10 @@ async fn rejects_uncancellable_staged_calls_and_failovers() {
     let anything = |_: &mut ReplySet<Text>| Some(());
 
     for (error, name) in [
-        (first(call().uncancellable().staged(Stage::adaptive()).majority().await.unwrap_err()), "staged"),
-        (first(call().staged(Stage::adaptive()).uncancellable().send().first().await.unwrap_err()), "staged"),
+        (first(call().uncancellable().staged(Stage::balanced()).majority().await.unwrap_err()), "staged"),
+        (first(call().staged(Stage::balanced()).uncancellable().send().first().await.unwrap_err()), "staged"),
         (
-            first(call().staged(Stage::adaptive()).uncancellable().quorum(anything).await.unwrap_err()),
+            first(call().staged(Stage::balanced()).uncancellable().quorum(anything).await.unwrap_err()),
             "staged",
         ),
         (rpc().uncancellable().failover(&nodes).await.unwrap_err(), "failover"),

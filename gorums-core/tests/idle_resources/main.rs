@@ -149,7 +149,7 @@ async fn short_calls_reuse_their_buffers(nodes: &Configuration, violations: &mut
     const CALLS: usize = 400;
     let calls: [(_, &dyn Fn() -> _); 3] = [
         ("plain", &|| nodes.read(0)),
-        ("staged", &|| nodes.read(0).staged(gorums::Stage::adaptive())),
+        ("staged", &|| nodes.read(0).staged(gorums::Stage::balanced())),
         ("with a request for each node", &|| nodes.read(0).map_request(|len, _| Some(*len))),
     ];
 

@@ -413,8 +413,8 @@ impl RunningCall {
 
     fn stage(&self) -> Stage {
         match self.number % 3 {
-            0 => Stage::adaptive(),
-            1 => Stage::after(50 * MS).in_order(),
+            0 => Stage::balanced_after(50 * MS),
+            1 => Stage::balanced().in_order(),
             _ => Stage::balanced(),
         }
     }

@@ -86,7 +86,7 @@ impl Call {
 
     pub(crate) async fn make(self, nodes: &Configuration) -> Result<(), Failure> {
         let [follower, faulty] = [FOLLOWER, FAULTY[0]].map(|id| &nodes.nodes()[id as usize - 1]);
-        let staged_read = || nodes.read(ANY_NODE).staged(Stage::adaptive()).majority();
+        let staged_read = || nodes.read(ANY_NODE).staged(Stage::balanced()).majority();
         let balanced_read = || nodes.read(ANY_NODE).staged(Stage::balanced());
         let each = || nodes.each(|node: Node| StoreNodeClient::write(&node, ANY_NODE));
 
@@ -100,7 +100,7 @@ impl Call {
             Self::Balanced => _ = balanced_read().majority().await?,
             Self::BalancedFirst => _ = balanced_read().first().await?,
             Self::Each => _ = each().majority().await?,
-            Self::StagedEach => _ = each().staged(Stage::adaptive()).majority().await?,
+            Self::StagedEach => _ = each().staged(Stage::balanced()).majority().await?,
             Self::Rpc => _ = faulty.write(ANY_NODE).await?,
             Self::WaitForReady => _ = faulty.write(ANY_NODE).wait_for_ready(true).await?,
             Self::Failover => _ = follower.write(LEADER_ONLY).failover(nodes).await?,

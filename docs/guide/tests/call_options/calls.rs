@@ -57,7 +57,7 @@ impl World {
     pub fn call(&self) -> LocalBoxFuture<'_, bool> {
         let Self { nodes, node, .. } = self;
         let options = if self.is_set_on_call { self.probe.options() } else { CallOptions::new() };
-        let stage = Stage::adaptive();
+        let stage = Stage::balanced();
         let chunks = || stream::iter([1, 2]);
 
         Box::pin(async move {

@@ -22,7 +22,9 @@ use crate::wire;
 const MS: Duration = Duration::from_millis(1);
 
 fn call(nodes: &Configuration) -> crate::call::QuorumFuture<String, String> {
-    QuorumTarget::quorum_call(nodes, &ASK, "ask".to_owned()).staged(Stage::after(10 * MS)).first()
+    QuorumTarget::quorum_call(nodes, &ASK, "ask".to_owned())
+        .staged(Stage::balanced_after(10 * MS).in_order())
+        .first()
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,7 +89,7 @@ const COUNTED: Method<String, String> = {
 async fn request_is_encoded_once_and_carries_remaining_timeout() {
     let nodes = Node::detached(3);
     let call = QuorumTarget::quorum_call(&nodes, &COUNTED, "ask".to_owned()).timeout(1_000 * MS);
-    let mut call = Box::pin(call.staged(Stage::after(10 * MS)).first());
+    let mut call = Box::pin(call.staged(Stage::balanced_after(10 * MS).in_order()).first());
 
     assert!(call.as_mut().now_or_never().is_none());
     advance(10 * MS).await;

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use self::record::AmbiguityCause;
 pub(crate) use self::record::{Progress, Record, Records};
-pub(crate) use self::staged::{Staging, StartTimes};
+pub(crate) use self::staged::StartTimes;
 pub use self::streamed::MailboxOverflow;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};

@@ -45,8 +45,8 @@ async fn unencodable_request_fails_for_every_node() {
     let call = || configuration.quorum_call(&WRONG, Wrong::Fails);
     let errors = [
         call().majority().await.unwrap_err(),
-        call().staged(Stage::after(Duration::ZERO)).all().await.unwrap_err(),
-        call().staged(Stage::after(Duration::from_secs(1))).majority().await.unwrap_err(),
+        call().staged(Stage::balanced_after(Duration::ZERO)).all().await.unwrap_err(),
+        call().staged(Stage::balanced_after(Duration::from_secs(1))).majority().await.unwrap_err(),
     ];
     for error in errors {
         assert_eq!(error.kind(), QuorumErrorKind::Incomplete);

@@ -95,7 +95,7 @@ async fn balanced_each_calls_are_spread_evenly_over_nodes_and_clients() {
 #[tokio::test(start_paused = true)]
 async fn node_that_alone_returns_errors_is_avoided() {
     let nodes = equal_nodes(3).await;
-    nodes.set(1, Action::FailWith(Code::NotFound));
+    nodes.set(1, Action::FailWith(Code::InvalidArgument));
 
     for _ in 0..100 {
         nodes.call().staged(Stage::balanced()).first().await.unwrap();

@@ -152,6 +152,7 @@ impl Nodes {
     }
 }
 
+/// Returns a stage that asks the fastest nodes first, and hedges after 20 ms.
 pub(crate) fn later() -> gorums_core::Stage {
-    gorums_core::Stage::after(20 * MS)
+    gorums_core::Stage::balanced_after(20 * MS).in_order()
 }

@@ -1,7 +1,5 @@
 //! A staged call has the same outcome as a plain call, however the nodes respond.
 
-use std::time::Duration;
-
 use gorums_core::{QuorumError, QuorumErrorKind, ReplySet, Stage};
 use proptest::prelude::*;
 use tokio::time::sleep;
@@ -29,9 +27,8 @@ fn action() -> impl Strategy<Value = Action> {
 
 fn stage() -> impl Strategy<Value = Stage> {
     let delay = prop_oneof![
-        (0..60_u32).prop_map(|ms| Stage::after(ms * MS)),
-        Just(Stage::after(Duration::MAX)),
-        Just(Stage::adaptive()),
+        (0..60_u32).prop_map(|ms| Stage::balanced_after(ms * MS)),
+        Just(Stage::balanced().in_order()),
         Just(Stage::balanced()),
     ];
     (delay, prop::option::of(0..7_usize)).prop_map(|(stage, size)| match size {

@@ -12,6 +12,7 @@ use crate::staged::cluster::{Action, MS, Nodes, later};
 async fn request_is_mapped_once_per_node_in_every_stage() {
     let nodes = Nodes::measured(5).await;
     nodes.set(1, Action::Hang);
+    nodes.set(3, Action::Hang);
     let start = Instant::now();
 
     let mapped = Arc::new(AtomicUsize::new(0));

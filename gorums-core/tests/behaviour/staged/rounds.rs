@@ -71,12 +71,11 @@ async fn failover_keeps_retrying_until_leader_is_elected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retry_without_rounds_asks_each_node_once_and_rounds_respect_attempt_limit() {
+async fn rounds_respect_the_attempt_limit() {
     let nodes = nodes_with_action(3, Action::FailWith(Code::Unavailable)).await;
     let each = || nodes.configuration.each(|node| node.rpc(&READ, String::new()));
 
-    for (retry, asked) in [(Retry::up_to(4).rounds(), 4), (Retry::up_to(1).rounds(), 1), (Retry::up_to(4), 1)]
-    {
+    for (retry, asked) in [(Retry::up_to(4).rounds(), 4), (Retry::up_to(1), 1), (Retry::up_to(4), 4)] {
         failover(&nodes, &READ).retry(retry).await.unwrap_err();
         assert_eq!(times_asked(&nodes), [asked; 3]);
 
@@ -185,7 +184,7 @@ async fn hung_node_does_not_block_rounds_on_other_nodes() {
 #[tokio::test(start_paused = true)]
 async fn staged_call_retries_only_when_needed() {
     let nodes = Nodes::measured(3).await;
-    let call = || nodes.call().staged(Stage::after(100 * MS).in_order()).retry(rounds()).majority();
+    let call = || nodes.call().staged(Stage::balanced_after(100 * MS).in_order()).retry(rounds()).majority();
 
     nodes.set(1, Action::Fail(MS));
     nodes.set(3, Action::Reply(80 * MS));
@@ -469,9 +468,9 @@ async fn retry_rounds_succeed_after_all_nodes_restart() {
 
     let call = spawn(failover(&nodes, &READ).retry(rounds()).send());
     let waiting = spawn(failover(&nodes, &READ).wait_for_ready(true).retry(rounds()).send());
-    let staged = spawn(nodes.call().timeout(5 * SECOND).staged(Stage::adaptive()).retry(rounds()).majority());
+    let staged = spawn(nodes.call().timeout(5 * SECOND).staged(Stage::balanced()).retry(rounds()).majority());
     let each = nodes.configuration.each(|node| node.rpc(&READ, String::new()));
-    let each = spawn(each.staged(Stage::adaptive()).retry(rounds()).majority());
+    let each = spawn(each.staged(Stage::balanced()).retry(rounds()).majority());
 
     sleep(2 * SECOND).await;
     for id in 1..=3 {

@@ -49,24 +49,14 @@ async fn latency_of_a_reply_excludes_the_dial() {
 async fn hedge_during_a_dial_leaves_the_node_unmeasured() {
     let nodes = near_and_distant();
 
-    nodes.quorum_call(&ECHO, text("x")).staged(Stage::after(100 * MS)).first().await.unwrap();
+    nodes
+        .quorum_call(&ECHO, text("x"))
+        .staged(Stage::balanced_after(100 * MS).in_order())
+        .first()
+        .await
+        .unwrap();
 
     assert_eq!(nodes.nodes()[0].latency(), None);
-}
-
-#[tokio::test(start_paused = true)]
-async fn staged_calls_avoid_a_node_only_until_its_slow_dial_ends() {
-    let nodes = near_and_distant();
-    let call = || nodes.quorum_call(&ECHO, text("x")).staged(Stage::after(100 * MS)).first();
-    let near_requests = || nodes.nodes()[0].stats().queue.offered;
-
-    call().await.unwrap();
-    call().await.unwrap();
-    assert_eq!(near_requests(), 1);
-
-    sleep(DIAL_TIME).await;
-    call().await.unwrap();
-    assert_eq!(near_requests(), 2);
 }
 
 #[tokio::test(start_paused = true)]

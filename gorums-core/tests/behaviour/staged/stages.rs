@@ -1,9 +1,7 @@
 //! Tests which nodes a staged call asks, and when.
 
-use std::time::Duration;
-
-use gorums_core::{Decision, MetadataMap, NodeReply, NodeState, QuorumFunction, ReplySet, Stage};
-use tokio::time::{Instant, advance, sleep};
+use gorums_core::{Decision, MetadataMap, NodeState, QuorumFunction, ReplySet, Stage};
+use tokio::time::{Instant, sleep};
 
 use crate::staged::cluster::{Action, MS, Nodes, later};
 
@@ -32,8 +30,8 @@ async fn slow_node_triggers_second_stage_exactly_after_delay() {
     nodes.call().metadata(metadata).staged(later()).majority().await.unwrap();
 
     assert_eq!(start.elapsed(), 24 * MS, "node 4 should complete the quorum");
-    assert_eq!(nodes.asked_after(start), [Some(0), Some(0), Some(0), Some(20), Some(20)]);
-    for (peer, left) in nodes.peers.iter().zip([1_000, 1_000, 1_000, 980, 980]) {
+    assert_eq!(nodes.asked_after(start), [Some(0), Some(0), Some(0), Some(20), None]);
+    for (peer, left) in nodes.peers.iter().zip([1_000, 1_000, 1_000, 980]) {
         let asked = peer.asked.lock().unwrap().pop().unwrap();
         assert_eq!(asked.request, "read");
         assert_eq!(asked.trace.as_deref(), Some("seven"));
@@ -195,23 +193,6 @@ async fn quorum_function_can_take_replies_and_give_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unmeasured_nodes_are_tried_once_before_fastest_are_preferred() {
-    let nodes = Nodes::unmeasured(5).await;
-    nodes.set(1, Action::Reply(9 * MS));
-
-    let start = Instant::now();
-    for expected in
-        [[true, true, true, false, false], [false, true, false, true, true], [false, true, true, true, false]]
-    {
-        nodes.clear_requests();
-        nodes.call().staged(later()).majority().await.unwrap();
-        let asked: Vec<_> = nodes.asked_after(start).iter().map(Option::is_some).collect();
-        assert_eq!(asked, expected);
-    }
-    nodes.finish().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn hung_node_delays_calls_only_until_known_to_be_slow() {
     let nodes = Nodes::measured(5).await;
     nodes.set(1, Action::Hang);
@@ -219,78 +200,11 @@ async fn hung_node_delays_calls_only_until_known_to_be_slow() {
     let mut delayed = 0;
     for _ in 0..20 {
         let start = Instant::now();
-        nodes.call().staged(later()).majority().await.unwrap();
+        nodes.call().staged(Stage::balanced_after(20 * MS)).majority().await.unwrap();
         delayed += u32::from(start.elapsed() >= 20 * MS);
     }
 
     assert!((1..=2).contains(&delayed), "{delayed} of 20 calls were delayed");
     sleep(1_000 * MS).await;
-    nodes.finish().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn adaptive_delay_is_zero_without_measurements() {
-    let nodes = Nodes::unmeasured(5).await;
-
-    // Start between two timer ticks, so that even a zero-length sleep would show up as a delay.
-    advance(MS / 3).await;
-    let start = Instant::now();
-    nodes.call().staged(Stage::adaptive()).majority().await.unwrap();
-    sleep(10 * MS).await;
-
-    let asked: Vec<_> = nodes.peers.iter().map(|peer| peer.asked.lock().unwrap()[0].at).collect();
-    assert_eq!(asked, [start; 5], "all nodes should be asked immediately");
-    nodes.finish().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn adaptive_delay_follows_first_stage_latency() {
-    for (stage, delay) in [
-        (Stage::adaptive(), 9),
-        (Stage::adaptive_within(2, 8 * MS..=1_000 * MS), 8),
-        (Stage::adaptive_within(20, MS..=50 * MS), 50),
-    ] {
-        let nodes = Nodes::unmeasured(5).await;
-        nodes.call().all().await.unwrap();
-        sleep(10 * MS).await;
-        nodes.set(2, Action::Hang);
-        nodes.clear_requests();
-
-        let start = Instant::now();
-        nodes.call().staged(stage).majority().await.unwrap();
-        assert_eq!(nodes.asked_after(start)[3..], [Some(delay); 2], "{stage:?}");
-        sleep(1_000 * MS).await;
-        nodes.finish().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn stage_delay_is_at_most_half_the_timeout() {
-    for stage in [Stage::after(Duration::MAX), Stage::after(60 * MS)] {
-        let nodes = Nodes::measured(3).await;
-        nodes.set(1, Action::Hang);
-
-        let start = Instant::now();
-        let call = nodes.call().staged(stage).timeout(100 * MS);
-        assert_eq!(call.threshold(2).await.unwrap(), 2);
-        assert_eq!(nodes.asked_after(start)[2], Some(50));
-        sleep(100 * MS).await;
-        nodes.finish().await;
-    }
-}
-
-/// Replies that are streamed from a plain call also provide latency measurements for later staged calls.
-#[tokio::test(start_paused = true)]
-async fn staged_call_uses_latencies_measured_by_plain_calls() {
-    let nodes = Nodes::unmeasured(3).await;
-
-    let mut replies = nodes.call().send();
-    while let Some(NodeReply { result, .. }) = replies.next().await {
-        result.unwrap();
-    }
-
-    nodes.clear_requests();
-    nodes.call().staged(later()).first().await.unwrap();
-    assert_eq!(nodes.requests(), 1);
     nodes.finish().await;
 }

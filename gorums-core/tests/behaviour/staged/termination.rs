@@ -55,7 +55,7 @@ async fn call_fails_as_soon_as_quorum_is_impossible() {
 
     let empty = nodes.configuration.take(0);
     let call = gorums_core::QuorumTarget::quorum_call(&empty, &crate::staged::cluster::READ, String::new());
-    let error = call.staged(Stage::adaptive()).majority().await.unwrap_err();
+    let error = call.staged(Stage::balanced()).majority().await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete, "{error}");
     assert_eq!(error.size(), 0, "{error}");
 
@@ -160,7 +160,7 @@ async fn aborting_configuration_ends_staged_call() {
     let nodes = Nodes::measured(5).await;
     (1..=5).for_each(|id| nodes.set(id, Action::Hang));
 
-    let call = nodes.call().staged(Stage::after(400 * MS)).majority();
+    let call = nodes.call().staged(Stage::balanced_after(400 * MS).in_order()).majority();
     let configuration = nodes.configuration.clone();
     let (result, ()) = tokio::join!(call, async {
         sleep(MS).await;
@@ -191,7 +191,7 @@ async fn calls_dropped_at_any_point_leak_no_requests() {
     {
         nodes.set(step % 5 + 1, action);
         for after in 0..30 {
-            let call = nodes.call().staged(Stage::after(5 * MS)).majority();
+            let call = nodes.call().staged(Stage::balanced_after(5 * MS).in_order()).majority();
             let _ = timeout(after * MS, call).await;
             nodes.assert_idle();
         }

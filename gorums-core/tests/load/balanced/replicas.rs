@@ -232,7 +232,7 @@ impl Replicas {
             Choice::RotatedByHand => {
                 let rotated = nodes.sorted_by(|node| (node.id().get() as usize + rotation * needed) % size);
                 QuorumTarget::quorum_call(&rotated, &READ, rows)
-                    .staged(Stage::after(Duration::MAX).in_order())
+                    .staged(Stage::balanced_after(Duration::MAX).in_order())
             }
         }
     }

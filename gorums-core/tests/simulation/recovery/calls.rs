@@ -51,7 +51,7 @@ impl Call {
     pub fn draw() -> Self {
         Self {
             kind: one_of(&Self::KINDS),
-            stage: one_of(&[Stage::adaptive(), Stage::after(200 * MS), Stage::balanced()]),
+            stage: one_of(&[Stage::balanced(), Stage::balanced_after(200 * MS), Stage::balanced()]),
             millis: number(0..=3) as u64,
             bytes: one_of(&[0, 0, 0, 16 * KIB]),
         }

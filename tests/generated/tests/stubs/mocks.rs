@@ -63,7 +63,7 @@ async fn configuration_quorum_applies_to_every_way_of_waiting() {
             let _ = nodes.read_all(Id::default()).send().count().await;
             let results = [
                 nodes.read_all(Id::default()).await.map(drop),
-                nodes.read_all(Id::default()).staged(gorums::Stage::adaptive()).await.map(drop),
+                nodes.read_all(Id::default()).staged(gorums::Stage::balanced()).await.map(drop),
                 nodes.tell_all(Any::default()).await,
                 nodes.tell_all(Any::default()).queued().await,
                 nodes.tell_all(Any::default()).send(),
@@ -135,7 +135,7 @@ async fn partial_per_set_returns_results_of_other_sets_when_one_set_hangs() {
     mocks.node(5).latest.hangs();
 
     let sets = [[1, 2, 4], [3, 4, 5]].map(|ids| nodes.select(ids).unwrap());
-    let stage = gorums::Stage::adaptive();
+    let stage = gorums::Stage::balanced();
     let retry = gorums::Retry::up_to(2);
     for call in [nodes.latest(0), nodes.latest(0).staged(stage), nodes.latest(0).retry(retry)] {
         let rule = per_set(sets.iter().map(|set| (set.node_ids(), agreement(gorums::Quorum::Majority))));

@@ -118,7 +118,7 @@ async fn every_kind_of_quorum_call_returns_newest_reply() {
     assert_eq!(nodes.all().read().await.unwrap().version, 7);
     assert_eq!(nodes.majority().read().with_stragglers().await.unwrap().0.version, 7);
     assert_eq!(nodes.read().send().all().await.unwrap().version, 7);
-    assert_eq!(nodes.read().staged(Stage::adaptive()).all().await.unwrap().version, 7);
+    assert_eq!(nodes.read().staged(Stage::balanced()).all().await.unwrap().version, 7);
     assert_eq!(nodes.read().correctable(3).done().await.unwrap().version, 7);
     assert_eq!(nodes.watch().send().all().await.unwrap().version, 7);
     assert_eq!(nodes.restore(stream::iter([1])).all().await.unwrap().version, 7);
