@@ -109,8 +109,8 @@ pub fn refuse_strangers(server: fn() -> ServerBuilder, transfer: Transfer) {
         let handle = stranger.handle();
         tokio::spawn(stranger.serve());
         let dialled = systems[0].configuration().extend([(9, "stranger:1")])?;
-        dialled.wait_connected().await?;
-        assert_rejected("a server that the member has dialled", handle.peers().node(1).unwrap()).await;
+        dialled.wait_connected().await.expect_err("a member should not connect to a server without a node id");
+        assert!(!handle.peers().contains(1));
 
         let members = Members::new(seeds);
         members.change(Change::replace(1, 4, address(4)), MINUTE).await.unwrap_err();
