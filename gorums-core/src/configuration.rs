@@ -33,6 +33,7 @@ use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::link::node::members::Members;
 use crate::link::pool::Pool;
+use crate::link::pool::drain::DrainError;
 use crate::util::ordered::OrderedSet;
 
 /// An immutable, ordered set of nodes that you make calls on.
@@ -182,6 +183,9 @@ impl Configuration {
     /// background. The connector, the local node's services and any callback services are dropped when the
     /// last task exits, even if you keep the configuration.
     ///
+    /// Work that did not finish is logged as a warning; [`try_close`](ConfigurationExt::try_close) returns it
+    /// instead.
+    ///
     /// This does not close a server's peers and clients; they close with the server.
     ///
     /// ```
@@ -195,9 +199,7 @@ impl Configuration {
     ///
     /// Closing continues if you drop the future.
     pub async fn close(&self) {
-        if let Some(pool) = self.begin_close() {
-            pool.close().await;
-        }
+        ConfigurationExt::try_close(self).await.unwrap_or_else(DrainError::log);
     }
 
     /// Like [`close`](Self::close), but immediately fails all in-flight calls with

@@ -157,7 +157,7 @@ async fn retries_end_with_call_and_attempt_timeout_is_ignored() {
 
 #[tokio::test(start_paused = true)]
 async fn close_waits_for_uncancellable_request_up_to_drain_timeout() {
-    for (request, expected) in [("sleep:300", 300 * MS), ("hang", SECOND)] {
+    for (request, expected) in [("sleep:300", 300 * MS), ("hang", 5 * SECOND)] {
         let (mut cluster, services) = faulty(Transport::Memory, 1).await;
         let nodes = cluster.configure(|builder| builder).unwrap();
 
