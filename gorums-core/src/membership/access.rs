@@ -25,7 +25,7 @@ impl Member {
         let peer = &context.request().session.peer;
         let is_trusted = match &peer.certificates {
             Some(certificates) => !certificates.node_ids().is_empty(),
-            None => true,
+            None => !peer.needs_proof,
         };
         is_trusted || self.allow_changes.as_ref().is_some_and(|allow| allow(context))
     }

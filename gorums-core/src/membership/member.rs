@@ -188,8 +188,8 @@ impl Member {
     }
 
     /// Sets the function that transfers application data to the next members. Set it on every node: a
-    /// node that has none and is not [`stateless`](Self::stateless) neither coordinates nor votes for a change
-    /// that adds or removes a member.
+    /// node that has none and is not [`stateless`](Self::stateless) neither coordinates nor votes for a
+    /// change that adds or removes a member.
     ///
     /// When `transfer` returns, a majority of the next members must have everything that a majority of the
     /// members had when it was called. Values written in the meantime reach both majorities, and the transfer

@@ -143,8 +143,7 @@ impl Members {
     /// For quorum calls, uploads and `each`, use [`call`](Self::call) instead: on this configuration, they
     /// fail after a change, because nodes reject their requests. Nodes also reject a streaming call from
     /// another epoch, so [`refresh`](Self::refresh) before you open one. Members handle all other calls in
-    /// any epoch. A
-    /// call to one [`Node`](crate::Node) does not carry an epoch, but a quorum call on
+    /// any epoch. A call to one [`Node`](crate::Node) does not carry an epoch, but a quorum call on
     /// [`only`](Configuration::only) one node does.
     pub fn configuration(&self) -> Configuration {
         self.current.borrow().nodes.clone()

@@ -104,6 +104,15 @@ impl ServerSecurity {
         }
     }
 
+    /// Returns whether the server uses TLS, but never asks its clients for a certificate.
+    pub(crate) fn lacks_client_ca(&self) -> bool {
+        match self {
+            Self::Plain => false,
+            #[cfg(feature = "_tls")]
+            Self::Tls(tls) => tls.lacks_client_ca(),
+        }
+    }
+
     /// Returns the server's own key, if the server uses pinned keys.
     #[cfg(feature = "_tls")]
     pub(crate) fn pinned_key(&self) -> Option<&crate::transport::tls::PublicKey> {

@@ -49,7 +49,7 @@ use crate::server::grpc::peer::GrpcPeer;
 use crate::server::handler::active::{Metadata, RequestInfo, RequestSlot};
 use crate::server::handler::{Handler, Methods};
 use crate::server::peers::origin::Origin;
-use crate::server::refusal::Admitted;
+use crate::server::refusal::{Admitted, needs_proof};
 use crate::server::serving::Serving;
 use crate::server::session::source::RequestSource;
 use crate::server::session::{Peer, Session};
@@ -153,6 +153,7 @@ impl PlainGrpc {
             address: origin.address,
             metadata,
             certificates,
+            needs_proof: needs_proof(server, origin),
             refused: None,
             node: None,
             permit: Some(permit),

@@ -37,6 +37,9 @@ pub(crate) struct Peer {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) metadata: MetadataMap,
     pub(crate) certificates: Option<PeerCertificates>,
+    /// Whether the server expects nodes to present a certificate or key. If so, a peer without one is not a
+    /// node.
+    pub(crate) needs_proof: bool,
     /// The peer as a node, if it can be called back.
     pub(crate) node: Option<Node>,
     /// `None` for the local node.

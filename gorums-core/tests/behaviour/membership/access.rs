@@ -2,17 +2,20 @@
 
 use std::convert::identity;
 
-use gorums_core::membership::{Change, Member, Members};
+use gorums_core::membership::{Change, Member, Members, Memory};
 use gorums_core::quorum::gather;
 use gorums_core::testing::{Network, Traffic};
-use gorums_core::{CallType, Code, Configuration, Method, Quorum, Server, Status};
+use gorums_core::{
+    CallType, ClientTls, Code, Configuration, Method, PinnedKeys, PrivateKey, Quorum, Server, ServerTls,
+    Status,
+};
 use test_support::{Ca, node_uri};
 use tokio::time::sleep;
 
 use super::ids;
 use super::systems::{Host, connect, dialler};
 use super::world::{address, initial_view};
-use crate::common::{ECHO, OnConfiguration, OnNode, SECOND, text};
+use crate::common::{ECHO, OnConfiguration, OnNode, SECOND, spawn_at, text};
 
 static GUARDED: [Method<(), ()>; 4] = [
     Method::prost("gorums.Membership.Change", CallType::Rpc),
@@ -82,6 +85,39 @@ async fn application_can_allow_other_callers() {
 
     let operator = Members::new(fixture.client(OPERATOR));
     assert_eq!(ids(&operator.change(Change::leave(3), SECOND).await.unwrap()), [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_without_a_key_may_not_change_the_membership() {
+    let network = Network::new();
+    let key = |id: u32| PrivateKey::ed25519([id as u8; 32]);
+    let pins = PinnedKeys::new([1, 2, 3].map(|id| (id, key(id).public_key()))).unwrap();
+    let hosts = [1, 2, 3].map(|id| {
+        let server = Server::builder().tls(ServerTls::pinned(&key(id), &pins)).allow_anonymous_clients();
+        let dialler = dialler(&network, &address(id)).tls(ClientTls::pinned(&key(id), &pins));
+        Host::start_with(&network, id, (server, dialler), Member::stateless)
+    });
+
+    let anonymous = dialler(&network, "client").tls(ClientTls::pinned_anonymous(&pins));
+    assert_denied(connect(anonymous, [1, 2, 3])).await;
+
+    assert_eq!(ids(&hosts[0].members.change(Change::leave(3), SECOND).await.unwrap()), [1, 2]);
+}
+
+/// Not even the members can prove who they are.
+#[tokio::test(start_paused = true)]
+async fn any_client_may_change_the_membership_without_a_client_ca() {
+    let Fixture { network, ca } = Fixture::new();
+    let members = || Members::new(connect(dialler(&network, "client").tls(ca.client()), [1, 2, 3]));
+    let _servers = [1, 2, 3].map(|id| {
+        let member = Member::open(id, members(), Memory::default(), initial_view()).unwrap().stateless();
+        let server = Server::builder().tls(ca.server(&[&format!("node{id}")])).add_service(member);
+        spawn_at(server, &network, &address(id))
+    });
+
+    let view = members().change(Change::leave(3), SECOND).await.unwrap();
+
+    assert_eq!(ids(&view), [1, 2]);
 }
 
 /// The node must not take the view from the client, so it has to fetch it from the other members.

@@ -26,6 +26,7 @@ use crate::method::CallType;
 use crate::server::grpc::cutoff::deadline;
 use crate::server::handler::active::{Active, Metadata, RequestInfo, RequestSlot};
 use crate::server::handler::interceptor::chain::intercept_opaque;
+use crate::server::refusal::needs_proof;
 use crate::server::serving::Serving;
 use crate::server::session::Peer;
 use crate::util::sync::Mutex;
@@ -129,6 +130,7 @@ impl InterceptedService {
             address: origin.address,
             metadata: MetadataMap::from_headers(head.headers.clone()),
             certificates: client.certificates.clone(),
+            needs_proof: needs_proof(server, origin),
             permit: Some(client.permit.clone()),
             grpc: Some(context.clone()),
             ..Peer::default()
