@@ -17,6 +17,7 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use crate::descriptor;
 use crate::editions;
 use crate::emit;
+use crate::enum_aliases;
 use crate::error::{Error, ErrorKind};
 use crate::json_names;
 use crate::reader::Context;
@@ -80,6 +81,9 @@ impl Descriptors {
                 invalid.map_or_else(|| format!("{error:?}"), |file| utf8::invalid_file(file, &error));
             Error::new(ErrorKind::Proto, message).with_source(error)
         })?;
+        for file in &mut lowered {
+            enum_aliases::resolve_defaults(file, &pool);
+        }
         Ok(Self { pool, files: lowered, only_imported: HashSet::new() })
     }
 

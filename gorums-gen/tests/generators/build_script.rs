@@ -141,3 +141,20 @@ fn resolves_same_imports_as_protoc() {
     assert_eq!(project.outputs(), ["test.rs"]);
     assert!(project.output("test.rs").contains("trait SClient"));
 }
+
+/// prost generates no variant for an alias.
+#[test]
+fn default_that_names_an_enum_alias_uses_the_generated_variant() {
+    for (syntax, label) in [("syntax = \"proto2\";", "optional"), ("edition = \"2023\";", "")] {
+        let source = format!(
+            "{syntax} package test;
+enum State {{ option allow_alias = true; IDLE = 0; STARTED = 1; RUNNING = 1; }}
+message Job {{ message Step {{ {label} State state = 1 [default = RUNNING]; }} }}"
+        );
+        let project = Project::new(&[("test.proto", &source)]);
+        project.compile(configure()).unwrap();
+
+        let code = project.output("test.rs");
+        assert!(code.contains("default = \"Started\""), "{code}");
+    }
+}
