@@ -22,6 +22,7 @@ mod reason;
 mod service;
 mod stream;
 mod system;
+mod upload;
 
 use std::error::Error;
 use std::fmt;
@@ -41,6 +42,7 @@ pub use self::reason::Reason;
 pub use self::service::{HandlerResult, ServiceError};
 pub(crate) use self::stream::StreamStatus;
 pub use self::system::SystemError;
+pub(crate) use self::upload::upload_aborted;
 pub use crate::advice::Advice;
 use crate::util::one_line::OneLine;
 

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use tokio::time::Instant;
-use tonic::Status;
 
 use self::slack::Slack;
 use self::source::{Chunks, Step};
@@ -22,7 +21,7 @@ use crate::backlog::LeftBehind;
 use crate::backlog::budget::UPLOAD_PATIENCE;
 use crate::call::flight::Flight;
 use crate::call::stage::{Order, WouldDecide};
-use crate::error::{Fault, NodeErrorKind, Source};
+use crate::error::{Fault, NodeErrorKind, Source, upload_aborted};
 use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::RawReply;
 use crate::link::node::Node;
@@ -220,10 +219,11 @@ impl Feed {
         }
     }
 
-    /// Fails the upload at every node, because the user's stream has failed.
+    /// Fails the upload at every node, because the user's stream has failed or yielded a chunk that cannot be
+    /// sent.
     fn abort(&mut self, id: MessageId, nodes: &[Node], error: Source) {
         self.chunk_source = None;
-        let status = Status::cancelled(format!("the caller's request stream failed: {error}"));
+        let status = upload_aborted(&*error);
         let fault = Fault::sent(NodeErrorKind::Status(status), Some(error));
         for node in nodes {
             fail_upload_at_node(node, id, fault.clone());

@@ -4,7 +4,7 @@ use std::fmt;
 
 use tonic::Status;
 
-use crate::error::{Advice, ErrorClass, ambiguity};
+use crate::error::{Advice, ErrorClass, ambiguity, upload};
 use crate::util::debug::RedactedStatus;
 use crate::util::one_line::OneLine;
 
@@ -94,6 +94,9 @@ impl fmt::Display for NodeErrorKind {
             Self::Function(_) => "the function failed",
             Self::Status(status) if ambiguity::is_unsent(status) => {
                 return write!(f, "rejected locally: {}", OneLine(status.message()));
+            }
+            Self::Status(status) if upload::is_aborted(status) => {
+                return write!(f, "{}", OneLine(status.message()));
             }
             Self::Status(status) if status.message().is_empty() => {
                 return write!(f, "the node answered {:?}", status.code());

@@ -87,7 +87,9 @@ async fn interrupted_upload_never_looks_complete_to_handler() {
             let error =
                 put(nodes, parts(3, MIB).map(Ok).chain(stream::iter([last]))).all().await.unwrap_err();
             assert!(error.nodes()[0].is_ambiguous(), "{error}");
-            assert!(error.nodes()[0].to_string().contains(text), "{error}");
+            let message = error.nodes()[0].to_string();
+            assert!(message.contains("the caller aborted the upload") && message.contains(text), "{error}");
+            assert!(!message.contains("the node answered"), "{error}");
             assert_eq!(blobs.ends().await, [Code::Cancelled]);
         }
     }
