@@ -36,15 +36,28 @@ pub(crate) struct Client {
     /// connection open.
     requests: Option<SendRequest<Bytes>>,
     goes_away: bool,
+    /// The server's limit on streams, as of the last poll.
+    stream_limit: usize,
+    has_stream_limit_changed: bool,
 }
 
 impl Client {
     pub(super) fn new(connection: h2::client::Connection<BoxedIo>, requests: SendRequest<Bytes>) -> Self {
-        Self { connection, requests: Some(requests), goes_away: false }
+        Self {
+            connection,
+            requests: Some(requests),
+            goes_away: false,
+            stream_limit: 0,
+            has_stream_limit_changed: false,
+        }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         let ended = Pin::new(&mut self.connection).poll(cx);
+
+        let limit = self.connection.max_concurrent_send_streams();
+        self.has_stream_limit_changed |= std::mem::replace(&mut self.stream_limit, limit) != limit;
+
         if let Some(Poll::Ready(Err(error))) = self.requests.as_mut().map(|requests| requests.poll_ready(cx))
         {
             self.goes_away = error.reason() == Some(h2::Reason::NO_ERROR);
@@ -102,6 +115,11 @@ impl ClientConnection {
     /// Returns whether the peer has requested a graceful shutdown since the last call.
     pub(crate) fn take_go_away(&mut self) -> bool {
         std::mem::take(&mut self.http2.goes_away)
+    }
+
+    /// Returns whether the server has changed its limit on streams since the last call.
+    pub(crate) fn take_stream_limit_change(&mut self) -> bool {
+        std::mem::take(&mut self.http2.has_stream_limit_changed)
     }
 
     /// Allows the connection to close once its last stream has ended.

@@ -7,6 +7,7 @@ use tonic::{Code, Status};
 
 use crate::error::{Source, StreamStatus};
 use crate::id::NodeId;
+use crate::transport::Hop;
 use crate::util::one_line::OneLine;
 use crate::wire;
 
@@ -25,6 +26,11 @@ pub(crate) enum TransportError {
     Unconnected(Source),
     #[error("no connection within {0:?}")]
     ConnectTimeout(Duration),
+    #[error(
+        "no response to a new connection within {0:?}; \
+         is the server hung, or has it reached its `max_connections`?"
+    )]
+    NoResponse(Duration),
     #[error(
         "no stream for this order key became available within {0:?}; \
          does the server's `max_streams` allow this many keys?"
@@ -84,6 +90,13 @@ pub(crate) enum TransportError {
 }
 
 impl TransportError {
+    /// Returns the error for a stream whose headers exceed the limit of `hop`.
+    pub(crate) fn metadata_too_large(hop: &Hop) -> Self {
+        let limit = hop.max_header_list_size().map(|bytes| format!(" of {bytes} bytes")).unwrap_or_default();
+        let reason = "the configuration's metadata is larger than the server's `max_metadata_size`";
+        Self::Status(StreamStatus::new(Status::out_of_range(format!("{reason}{limit}")), true))
+    }
+
     /// Converts this error into the source of a call's error. An operating system error is passed on
     /// unwrapped, so that users can find the [`std::io::Error`] in the source chain.
     pub(crate) fn into_source(self) -> Source {

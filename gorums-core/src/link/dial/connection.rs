@@ -81,7 +81,20 @@ impl Connection {
         if http2.take_go_away() {
             self.shared.retire_signal.cancel();
         }
+        if http2.take_stream_limit_change() {
+            self.shared.stream_slots.notify_limit_changed();
+        }
         Poll::Pending
+    }
+
+    /// Drives the connection until the server's settings have arrived, or the connection has ended.
+    pub(super) async fn wait_for_settings(&mut self) {
+        poll_fn(|cx| {
+            _ = self.poll(self.main_stream_traffic, cx);
+            let is_waiting = self.http2.as_ref().is_some_and(|http2| !http2.hop.has_responded());
+            if is_waiting { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
     }
 
     /// Aborts the connection and all of its streams.

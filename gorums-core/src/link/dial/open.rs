@@ -20,11 +20,16 @@ use crate::link::stream::network::Network;
 use crate::peer::access::Permit;
 use crate::peer::identity::{NodeName, ServerIdentity, Token, set_header};
 use crate::transport::{
-    self, Connected, Duplex, PeerCertificates, PingPolicy, Streams, TcpDialler, TransportError,
+    self, Connected, Duplex, Hop, PeerCertificates, PingPolicy, Streams, TcpDialler, TransportError,
+    header_list_size,
 };
 use crate::util::sync::{Mutex, watch};
 use crate::util::task::boxed;
 use crate::wire;
+
+/// Larger metadata waits for the server's settings, which allow larger frames. Until they arrive, frames hold
+/// 16 KiB, and `h2` rejects a header list of more than seven frames, whatever the server's limit.
+const MAX_METADATA_BEFORE_SETTINGS: usize = 32 << 10;
 
 /// The state that all channels to one dialled node share.
 pub(super) struct DialledNode {
@@ -136,10 +141,16 @@ impl Opener {
         channel.counters().record_connection();
 
         let mut connection = Connection::new(connection, certificates);
+        if header_list_size(options.headers.borrow().as_ref()) > MAX_METADATA_BEFORE_SETTINGS {
+            let waited = timeout(limit, connection.wait_for_settings()).await;
+            waited.map_err(|_| TransportError::NoResponse(limit))?;
+        }
+
         let expected_server = self.node.listing.expected_server_name();
         let mut duplex = self.send_open_request(&mut streams, expected_server)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
-        let headers = headers.map_err(|error| connection.prefer_connection_error(error))?;
+        let headers =
+            headers.map_err(|error| self.explain(connection.prefer_connection_error(error), duplex.hop()))?;
 
         let shared = connection.shared.clone();
         let permit = self.acquire_permit(&shared)?;
@@ -192,16 +203,35 @@ impl Opener {
         let limit = self.channel.pool().options().connect_timeout;
 
         // The main stream counts towards the server's limit too.
-        let slot = timeout(limit, shared.stream_slots.acquire(streams.limit().saturating_sub(1))).await;
+        let slot = timeout(limit, shared.stream_slots.acquire(|| streams.limit().saturating_sub(1))).await;
         let slot = slot.map_err(|_| TransportError::NoMoreStreams(limit))?;
         let role = Role::Secondary { _token: token, _slot: slot };
 
         let expected_server = self.node.listing.expected_server_name();
         let mut duplex = self.send_open_request(&mut streams, expected_server)?;
-        let headers = accepted(&mut duplex, None, limit).await?;
+        let headers = accepted(&mut duplex, None, limit).await;
+        let headers = headers.map_err(|error| self.explain(error, duplex.hop()))?;
 
         let permit = self.acquire_permit(&shared)?;
         Ok(self.start_driver(duplex, headers, permit, shared, role))
+    }
+
+    /// Replaces the error of a stream that was not accepted, if its symptom hides a likely cause.
+    fn explain(&self, error: TransportError, hop: &Hop) -> TransportError {
+        let metadata_size = self.sent_metadata.as_ref().map_or(0, |sent| sent.snapshot.size());
+        match error {
+            // A full server leaves new connections in its listener's backlog.
+            TransportError::KeepaliveTimeout(limit) if !hop.has_responded() => {
+                TransportError::NoResponse(limit)
+            }
+            // `h2` treats headers far beyond its limit as a flood, and closes the whole connection.
+            TransportError::Http2(_) | TransportError::Io(_) | TransportError::Ended
+                if hop.max_header_list_size().is_some_and(|limit| metadata_size > limit) =>
+            {
+                TransportError::metadata_too_large(hop)
+            }
+            error => error,
+        }
     }
 
     /// Gets the access permit for a new stream. Fails if the node was banned, left the committee, or lost its

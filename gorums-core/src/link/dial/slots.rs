@@ -20,20 +20,27 @@ impl Default for StreamSlots {
 }
 
 impl StreamSlots {
-    /// Waits until fewer than `limit` slots are in use, and takes one. Cancel safe.
-    pub(super) async fn acquire(&self, limit: usize) -> StreamSlot {
-        let take_if_free = |used: &mut usize| {
-            let is_free = *used < limit;
-            *used += usize::from(is_free);
-            is_free
+    /// Waits until fewer than `limit()` slots are in use, and takes one. Cancel safe.
+    pub(super) async fn acquire(&self, limit: impl Fn() -> usize) -> StreamSlot {
+        let take_if_below = |limit: usize| {
+            self.0.send_if_modified(|used| {
+                let is_free = *used < limit;
+                *used += usize::from(is_free);
+                is_free
+            })
         };
 
         let mut changes = self.0.subscribe();
-        while !self.0.send_if_modified(take_if_free) {
+        while !take_if_below(limit()) {
             // This cannot fail, because `self` keeps the channel open.
             let _ = changes.changed().await;
         }
         StreamSlot(self.0.clone())
+    }
+
+    /// Makes the waiting tasks read the limit again, which a server may change at any time (RFC 9113, 6.5.2).
+    pub(super) fn notify_limit_changed(&self) {
+        self.0.send_if_modified(|_| true);
     }
 }
 

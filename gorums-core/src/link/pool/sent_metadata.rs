@@ -26,6 +26,11 @@ impl MetadataSnapshot {
         HeaderMap::clone(&self.0)
     }
 
+    /// Returns the size of the metadata, as HTTP/2 measures it.
+    pub(crate) fn size(&self) -> usize {
+        crate::transport::header_list_size(&self.0)
+    }
+
     /// Returns whether the user has replaced this metadata with a different value.
     pub(crate) fn is_renewed(&self, latest: &watch::Receiver<MetadataMap>) -> bool {
         self.differs_from(&latest.borrow())

@@ -1,4 +1,4 @@
-//! Decides whether the accept loop pauses after an error.
+//! Logs why the accept loop cannot accept connections, and decides whether it pauses after an error.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -26,6 +26,8 @@ pub(super) struct AcceptFailures {
     /// When the current burst of errors ends, unless the listener reports another error first.
     burst_end: Option<Instant>,
     log_limit: LogLimit,
+    /// When the server was last logged as full.
+    logged_full_at: Option<Instant>,
 }
 
 impl AcceptFailures {
@@ -48,6 +50,15 @@ impl AcceptFailures {
         // error-free period.
         self.burst_end = Some(now + 2 * PAUSE);
         Some(PAUSE)
+    }
+
+    /// Logs that the server is full. It fills up again whenever a client replaces another, so this logs at
+    /// most once per period.
+    pub(super) fn record_full(&mut self, limit: usize, now: Instant) {
+        if self.logged_full_at.is_none_or(|logged| now - logged >= LOG_PERIOD) {
+            self.logged_full_at = Some(now);
+            tracing::warn!(limit, "the server has reached its `max_connections`, so new clients must wait");
+        }
     }
 
     /// Ends a burst of errors.

@@ -177,6 +177,9 @@ where
                 accepted += 1;
                 failures.reset();
                 spawn_connection(acceptor, io.into(), ConnectionId::Own(accepted), slot);
+                if slots.available_permits() == 0 {
+                    failures.record_full(server.options.max_connections, Instant::now());
+                }
             }
             Some(Err(error)) => {
                 if let Some(pause) = failures.record(&error, Instant::now()) {

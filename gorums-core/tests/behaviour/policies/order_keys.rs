@@ -1,9 +1,10 @@
 //! Calls with different order keys share a connection, but do not wait for one another.
 
-use futures_util::FutureExt;
-use gorums_core::testing::Traffic;
-use gorums_core::{CallOptions, Configuration, NodeErrorKind, System};
-use tokio::time::timeout;
+use futures_util::{FutureExt, StreamExt};
+use gorums_core::testing::{Network, Traffic};
+use gorums_core::{CallOptions, Configuration, Connector, NodeErrorKind, System};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, split};
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::common::{NOTE, OnConfiguration, OnNode, Test, text};
@@ -246,6 +247,63 @@ async fn member_is_identified_on_every_key() {
     for system in systems {
         system.stop().await.unwrap();
     }
+}
+
+/// A proxy may change its limit on streams at any time.
+#[tokio::test(start_paused = true)]
+async fn waiting_key_gets_a_stream_when_the_limit_is_raised() {
+    const SETTINGS: u8 = 4;
+    async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
+        let mut frame = vec![0; 9];
+        from.read_exact(&mut frame).await.ok()?;
+        frame.resize(9 + u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize, 0);
+        from.read_exact(&mut frame[9..]).await.ok().map(|_| frame)
+    }
+
+    let network = Network::new();
+    let server = Server::builder().add_service(Test::new(1)).max_streams(16);
+    tokio::spawn(server.serve_with_incoming(network.listen("node:1")));
+    let mut relay = network.listen("relay:1");
+    let nodes =
+        Configuration::builder().nodes(["relay:1"]).connector(network.clone()).connect_lazy().unwrap();
+    let node = nodes.node(1).unwrap();
+
+    // The relay sends settings of its own, and hides the client's acknowledgements of them from the server.
+    let (to_client, mut frames) = tokio::sync::mpsc::unbounded_channel::<Vec<u8>>();
+    let forward = to_client.clone();
+    tokio::spawn(async move {
+        let (mut client_in, mut client_out) = split(relay.next().await.unwrap().unwrap().into_io());
+        let (mut server_in, mut server_out) = split(network.connect("node:1".into()).await.unwrap());
+        tokio::spawn(async move {
+            while let Some(frame) = read_frame(&mut server_in).await {
+                _ = forward.send(frame);
+            }
+        });
+        tokio::spawn(async move {
+            while let Some(frame) = frames.recv().await {
+                _ = client_out.write_all(&frame).await;
+            }
+        });
+
+        tokio::io::copy(&mut (&mut client_in).take(24), &mut server_out).await.unwrap();
+        let mut has_acknowledged = false;
+        while let Some(frame) = read_frame(&mut client_in).await {
+            if frame[3..5] != [SETTINGS, 1] || !std::mem::replace(&mut has_acknowledged, true) {
+                _ = server_out.write_all(&frame).await;
+            }
+        }
+    });
+    let set_limit =
+        |streams| to_client.send(vec![0, 0, 6, SETTINGS, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, streams]).unwrap();
+
+    node.rpc(&ECHO, text("x")).await.unwrap();
+    set_limit(1);
+    sleep(SECOND).await;
+    let mut call = tokio::spawn(node.rpc(&ECHO, text("x")).order_key(VOTES).into_future());
+    timeout(SECOND, &mut call).await.unwrap_err();
+
+    set_limit(2);
+    timeout(SECOND / 10, call).await.unwrap().unwrap().unwrap();
 }
 
 /// Each key needs a stream, and the server limits the number of streams per client.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use gorums_core::testing::Cluster;
 use gorums_core::{Code, Connector, MetadataMap};
-use test_support::Ca;
+use test_support::{Ca, Log};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
+use tracing::Level;
 
 use crate::common::{ECHO, NOTE, OnNode, Test, eventually, number, spawn, text};
 use crate::tls::fixture::{Fixture, failure};
@@ -54,6 +55,13 @@ async fn rejects_oversized_connection_metadata() {
     let error = fixture.undisturbed(failure(refused.node(1).unwrap())).await;
     assert!(format!("{error:#}").contains(reported), "{error}");
 
+    // HTTP/2 closes the whole connection for metadata that is far beyond the limit.
+    for len in [10_000, 200_000, 3_000_000] {
+        let refused = fixture.configure(|builder| builder.metadata(metadata(1, len)));
+        let error = fixture.undisturbed(failure(refused.node(1).unwrap())).await;
+        assert!(format!("{error:#}").contains(&format!("{reported} of 1000 bytes")), "{len}: {error:#}");
+    }
+
     let fits = fixture.configure(|builder| builder.metadata(metadata(1, 300)));
     fits.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
     let call = fits.node(1).unwrap().rpc(&ECHO, text("x")).metadata(metadata(1, 1000));
@@ -61,6 +69,32 @@ async fn rejects_oversized_connection_metadata() {
 
     drop((refused, fits));
     fixture.cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn raised_metadata_limit_admits_large_connection_metadata() {
+    let server = |_| gorums_core::Server::builder().add_service(Test::new(1)).max_metadata_size(1 << 20);
+    let mut cluster = Cluster::in_memory(1, server).await;
+    let configuration = cluster.configure(|builder| builder.metadata(metadata(1, 500_000))).unwrap();
+
+    configuration.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_server_is_reported_at_both_ends() {
+    let (log, _guard) = Log::capture(Level::WARN);
+    let server = |_| gorums_core::Server::builder().add_service(Test::new(1)).max_connections(2);
+    let mut cluster = Cluster::in_memory(1, server).await;
+    let clients = [(); 3].map(|()| cluster.configure(|builder| builder).unwrap());
+
+    let mut errors = Vec::new();
+    for client in &clients {
+        errors.extend(client.node(1).unwrap().rpc(&ECHO, text("x")).await.err());
+    }
+
+    assert_eq!(errors.len(), 1, "{errors:?}");
+    assert!(format!("{:#}", errors[0]).contains("`max_connections`"), "{errors:?}");
+    assert_eq!(log.take_lines("`max_connections`").len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
