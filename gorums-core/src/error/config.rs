@@ -142,6 +142,16 @@ pub enum ServerError {
         /// The underlying I/O error.
         source: Arc<io::Error>,
     },
+    /// A per-method setting names a method that the server does not offer, or to which it cannot apply.
+    #[error(fmt = unknown_method)]
+    UnknownMethod {
+        /// The setting, such as `latency_target`.
+        setting: &'static str,
+        /// The name that the setting was given.
+        method: String,
+        /// The methods to which the setting can apply.
+        candidates: Vec<&'static str>,
+    },
     /// The server cannot be [mounted](crate::ServerBuilder::mount).
     #[cfg(feature = "_mount")]
     #[error("cannot mount this server: {reason}")]
@@ -153,6 +163,19 @@ pub enum ServerError {
 
 fn cannot_listen(address: &str, source: &Arc<io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     print(f, format_args!("cannot listen on {address}"), Some(source))
+}
+
+fn unknown_method(
+    setting: &str,
+    method: &str,
+    candidates: &[&str],
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    write!(f, "`{setting}` names the method {method:?}, but ")?;
+    match candidates {
+        [] => write!(f, "there is no method to which it can apply: add the method's service"),
+        _ => write!(f, "it can apply only to these methods: {}", candidates.join(", ")),
+    }
 }
 
 impl ServerError {

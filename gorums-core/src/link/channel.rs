@@ -26,7 +26,7 @@ use tokio::time::Instant;
 pub(crate) use self::closing::{KeepOpenGuard, NEVER};
 use self::drops::DropLog;
 use self::load::ReportedLoad;
-pub(crate) use self::load::quorum_queue_delay;
+pub(crate) use self::load::quorum_load;
 use crate::id::NodeId;
 use crate::link::endpoint::roster::{Roster, TargetChannel};
 use crate::link::endpoint::state::Connectivity;

@@ -15,6 +15,9 @@
 //! example, if three nodes report 0.1, 0.2 and 3 s, a majority takes 0.2 s, so the expected wait is 0.4 s.
 //! The closer the expected wait is to the call's timeout, the more likely the call is to be rejected.
 //!
+//! If the nodes report a [latency target](crate::ServerBuilder::latency_target) for the method, it replaces
+//! any longer timeout, both here and in the meters.
+//!
 //! # Bounds
 //!
 //! `tests/load/shapes.rs` generates random mixes of clients, methods, order keys, costs, timeouts, stalls and
@@ -30,7 +33,7 @@
 //! are:
 //!
 //! - The first `each` calls with a new function ignore queueing in handlers, because the methods that the
-//!   function calls are not known yet.
+//!   function calls are not known yet. For the same reason, they ignore latency targets.
 //! - The wait is hard to predict if the handlers of several methods wait for the same workers, if calls have
 //!   an `attempt_timeout`, or if request durations vary widely and a node answers fewer than 100 requests per
 //!   timeout.
@@ -74,6 +77,8 @@ const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(1);
 struct AdmissionGateState {
     calls_in_flight: usize,
     meter: Meter,
+    /// The latency target that `meter` applies, as of the latest call.
+    latency_target: Option<Duration>,
     /// The number of calls that must be admitted before the retry budget is full again.
     calls_until_retry_budget_full: u32,
     /// The number of random admission decisions so far. It is part of the seed for the next decision.
@@ -104,10 +109,21 @@ pub(crate) struct Candidate {
     pub(crate) method: &'static str,
     pub(crate) now: Instant,
     pub(crate) deadline: Instant,
-    /// How long the call would wait for its quorum, according to the nodes' load reports.
-    pub(crate) reported_queue_delay: Duration,
+    pub(crate) reported: QuorumLoad,
+    /// Whether the reported latency target also applies to the duration of the whole call. It does not for an
+    /// `each` function, which may make several calls or do other work.
+    pub(crate) is_bound_by_target: bool,
     /// Whether the call is exempt from rejection. Its latency is still measured.
     pub(crate) is_essential: bool,
+}
+
+/// What the nodes' load reports say about a call.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct QuorumLoad {
+    /// How long the call would wait for its quorum.
+    pub(crate) queue_delay: Duration,
+    /// The method's latency target, plus one round trip.
+    pub(crate) latency_target: Option<Duration>,
 }
 
 /// Caches the admission gate of each method for one set of channels.
@@ -126,7 +142,8 @@ impl GateCache {
         let gate = self.get_or_insert(gates, call.method, ordinals).clone();
 
         let mut state = gate.lock();
-        let is_calm = !state.meter.is_overloaded() && call.reported_queue_delay.is_zero();
+        state.latency_target = call.reported.latency_target.filter(|_| call.is_bound_by_target);
+        let is_calm = !state.meter.is_overloaded() && call.reported.queue_delay.is_zero();
         let ahead = (is_calm || state.decide_admission(call)).then_some(state.calls_in_flight);
         if ahead.is_some() {
             state.calls_in_flight += 1;
@@ -155,11 +172,12 @@ impl GateCache {
 }
 
 impl AdmissionGateState {
-    /// Decides whether to admit a call under load. The closer the expected wait is to the call's timeout, the
-    /// more likely the call is to be rejected.
+    /// Decides whether to admit a call under load. The closer the expected wait is to the call's timeout or
+    /// latency target, the more likely the call is to be rejected.
     #[cold]
     fn decide_admission(&mut self, call: &Candidate) -> bool {
-        let Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential } = *call;
+        let Candidate { method, now, deadline, reported, is_essential, .. } = *call;
+        let QuorumLoad { queue_delay: reported_wait, latency_target } = reported;
 
         // Use the local estimate only if it exceeds what the nodes report, for example because requests queue
         // in the network. If every caller always used its own estimate, each would apply a different
@@ -167,21 +185,31 @@ impl AdmissionGateState {
         let estimate = self.meter.estimate(self.calls_in_flight, now);
         let measured =
             estimate.filter(|own| own.queue_delay > reported_wait).map(|own| own.wait_for_admission);
-        let wait = reported_wait.max(measured.unwrap_or_default());
+        let measured_wait = measured.unwrap_or_default();
 
         let time = deadline - now;
-        let chance =
-            (wait.div_duration_f64(time) - REFUSAL_RAMP.start) / (REFUSAL_RAMP.end - REFUSAL_RAMP.start);
+        let share = |wait: Duration, target: Option<Duration>| {
+            wait.div_duration_f64(target.map_or(time, |target| target.min(time)))
+        };
+        let used_share = share(reported_wait, latency_target).max(share(measured_wait, self.latency_target));
+        let chance = (used_share - REFUSAL_RAMP.start) / (REFUSAL_RAMP.end - REFUSAL_RAMP.start);
 
         // Seed the random draw from the wait and a counter, so that tests on a paused clock stay
         // reproducible.
         self.random_draw_count += 1;
-        let seed = u64::from(wait.subsec_nanos()) << 32 ^ self.random_draw_count;
+        let seed = u64::from(reported_wait.max(measured_wait).subsec_nanos()) << 32 ^ self.random_draw_count;
         let draw = fastrand::Rng::with_seed(seed).f64();
 
         let is_refused = draw < chance && !is_essential && !essential::overrules_rejection(method);
         if is_refused {
-            tracing::debug!(method, ?reported_wait, ?measured, ?time, "rejected a call because of overload");
+            tracing::debug!(
+                method,
+                ?reported_wait,
+                ?measured,
+                ?time,
+                ?latency_target,
+                "rejected a call because of overload"
+            );
         }
         !is_refused
     }
@@ -258,6 +286,6 @@ impl Ticket {
         };
         let sample =
             Sample { arrived: self.started, ended, deadline, requests_ahead: self.calls_ahead, outcome };
-        state.meter.record(&sample, state.calls_in_flight);
+        state.meter.record(&sample, state.latency_target, state.calls_in_flight);
     }
 }

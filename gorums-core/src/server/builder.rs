@@ -223,7 +223,8 @@ impl ServerBuilder {
     }
 
     /// Limits how many handlers of a method run concurrently, across all clients. `method` is the full name,
-    /// such as `storage.Storage.Write`; an unknown name logs a warning. By default there is no limit.
+    /// such as `storage.Storage.Write`; an unknown name is an [error](ServerError::UnknownMethod) at startup.
+    /// By default there is no limit.
     ///
     /// Use this instead of a semaphore in the handler. Excess requests queue in arrival order, and are
     /// dropped if they are cancelled or expire while queued, so the server wastes no work on them.
@@ -241,6 +242,29 @@ impl ServerBuilder {
     #[must_use]
     pub fn max_concurrent_handlers(mut self, method: impl Into<String>, handlers: usize) -> Self {
         self.methods = self.methods.max_concurrent_handlers(method, handlers);
+        self
+    }
+
+    /// Sets how long a request for `method` should take at this node, including its time in queues. Admission
+    /// control uses this target in place of any longer timeout: once many requests miss it, callers reject
+    /// enough calls to keep the others within it. A request that misses the target still runs.
+    ///
+    /// By default, a method has no target, and its queue may grow as far as the calls' timeouts allow. Choose
+    /// at least three times the handler's usual duration, more than its slow requests take, and at least
+    /// twice the round-trip time to the callers. The minimum is 1 ms.
+    ///
+    /// `method` is the full name of a method with one request and one reply, because other calls are never
+    /// rejected. Any other name is an [error](ServerError::UnknownMethod) at startup.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// // A write takes about 20 ms.
+    /// let target = Duration::from_millis(60);
+    /// let server = gorums::Server::builder().latency_target("storage.Storage.Write", target);
+    /// ```
+    #[must_use]
+    pub fn latency_target(mut self, method: impl Into<String>, target: Duration) -> Self {
+        self.methods = self.methods.latency_target(method, target);
         self
     }
 

@@ -32,6 +32,10 @@ impl ConfigurationBuilder {
     /// Adds this process as the local node, with the given id (1 or higher). Calls to it stay within the
     /// process, and are handled by `services`: pass one service, or several as [`Methods`]. Ordering and
     /// [release](crate::ServerContext::release) work as they do over a connection.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a setting of `services` names an [unknown method](crate::ServerError::UnknownMethod).
     pub fn local_node(self, id: impl AsNodeId, services: impl Into<Methods>) -> Self {
         self.add_local_node(id.number(), LOCAL.to_owned(), Offered::without_server(services.into()))
     }
@@ -62,6 +66,10 @@ impl ConfigurationBuilder {
     ///
     /// A server lists this client in [`clients`](crate::ServerHandle::clients), and a handler can reach it
     /// through [`caller`](crate::ServerContext::caller).
+    ///
+    /// # Panics
+    ///
+    /// Panics if a setting of `services` names an [unknown method](crate::ServerError::UnknownMethod).
     pub fn serve_callbacks(self, services: impl Into<Methods>) -> Self {
         self.offers(Offered::without_server(services.into()))
     }

@@ -278,7 +278,10 @@ impl ServerBuilder {
     /// [`ServerError::Mount`] if called outside a Tokio runtime, or if this builder has plain gRPC services
     /// or TLS other than pinned keys. With pinned keys, the host server performs the handshakes using
     /// [`PrivateKey::tls_incoming`](crate::PrivateKey::tls_incoming).
+    ///
+    /// [`ServerError::UnknownMethod`] if a setting names an unknown method.
     pub fn mount(self) -> Result<MountedServer, ServerError> {
+        self.methods.check_settings()?;
         let runtime = self.check_mount()?;
         let bound = self.with_incoming(stream::pending::<io::Result<Incoming>>());
         let stop = CancellationToken::new();

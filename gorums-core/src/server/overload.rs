@@ -2,3 +2,4 @@
 
 pub(crate) mod load;
 pub(crate) mod reporter;
+mod running;

@@ -165,7 +165,8 @@ impl BoundSystem {
     ///
     /// # Panics
     ///
-    /// Panics if called outside a Tokio runtime.
+    /// Panics if called outside a Tokio runtime, or if a server setting names an [unknown
+    /// method](crate::ServerError::UnknownMethod).
     pub fn serve(self) -> System {
         let Self { parts, bound, methods } = self;
         let bound = bound.into_inner();

@@ -44,6 +44,10 @@ pub(crate) struct LoadReport {
     /// Those of the slow methods that have recently wasted work on a cancelled request.
     #[prost(string, repeated, tag = "7")]
     pub(crate) wasteful_methods: Vec<String>,
+    /// The latency target of each method that has one. Every report in a stream lists them, even without an
+    /// overload. The report in the response headers does not, because proxies limit the size of headers.
+    #[prost(btree_map = "string, uint64", tag = "8")]
+    pub(crate) latency_targets: BTreeMap<String, u64>,
 }
 
 impl LoadReport {
@@ -57,6 +61,10 @@ impl LoadReport {
     pub(crate) fn wait(&self, method: Option<&str>) -> Duration {
         let in_handler = method.and_then(|method| self.method_waits.get(method)).copied().unwrap_or(0);
         Duration::from_micros(self.turn_wait.saturating_add(in_handler))
+    }
+
+    pub(crate) fn latency_target(&self, method: &str) -> Option<Duration> {
+        self.latency_targets.get(method).copied().map(Duration::from_micros)
     }
 
     /// Decodes a report. An oversized or malformed report is treated as empty.

@@ -7,6 +7,7 @@ mod arguments;
 mod calls;
 mod forwarding;
 mod peer_text;
+mod prost_nesting;
 mod round_trip;
 mod serde_types;
 mod skipped_variants;

@@ -11,6 +11,7 @@
 mod balanced;
 mod deadlines;
 mod distance;
+mod latency_target;
 mod limit;
 mod operations;
 mod overload;

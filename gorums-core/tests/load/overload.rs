@@ -254,6 +254,50 @@ async fn mass_cancellation_does_not_cause_rejections_during_burst() {
     log.assert_no_errors(WHOLE_RUN);
 }
 
+/// The trickle of essential calls takes long enough to look like evidence of a queue.
+#[tokio::test(start_paused = true)]
+async fn hung_handlers_do_not_keep_calls_rejected() {
+    for has_trickle in [false, true] {
+        let nodes = World::new(1).client().await;
+        let work = |millis| call(&nodes, &PARALLEL, millis, 0).timeout(SECOND);
+        let log = Log::new();
+        let trickle = Log::new();
+
+        let mut calls = 0;
+        let sick = || {
+            calls += 1;
+            work(if calls % 3 == 0 { u32::MAX / 2 } else { 1_500 })
+        };
+        log.offer(30.0, 1, None, || work(20)).await;
+        log.offer(30.0, 4, None, sick).await;
+        tokio::join!(
+            log.offer(10.0, 20, None, || work(200)),
+            trickle.offer(1.0, if has_trickle { 20 } else { 0 }, None, || work(200).essential(true))
+        );
+
+        assert!(log.counts(0..10).rejected > 0, "the stall should look like an overload");
+        log.assert_no_errors(15..99);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
+async fn bursts_of_slow_calls_without_a_queue_are_not_rejected() {
+    for (quick_rate, slow_millis) in [(5.0, 2_000..2_001), (5.0, 1_500..2_500), (100.0, 2_000..2_200)] {
+        let nodes = World::new(1).client().await;
+        let log = Log::new();
+        let mut rng = fastrand::Rng::with_seed(1);
+        for burst in [0, 900, 900, 900] {
+            for _ in 0..burst {
+                tokio::spawn(log.clone().run(call(&nodes, &PARALLEL, rng.u32(slow_millis.clone()), 0)));
+            }
+            log.offer(quick_rate, 6, None, || call(&nodes, &PARALLEL, 30, 0)).await;
+        }
+
+        log.assert_no_errors(WHOLE_RUN);
+    }
+}
+
 mod sustained {
     use super::*;
 

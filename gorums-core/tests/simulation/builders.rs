@@ -14,7 +14,7 @@ use tracing::Span;
 
 use crate::SECOND;
 use crate::draw::{chance, millis, number};
-use crate::messages::Work;
+use crate::messages::{LogMethods, Work};
 use crate::plain::{FrontServer, FrontService};
 use crate::plan::call::Outcome;
 use crate::plan::limits::{Limits, Setting};
@@ -77,9 +77,16 @@ pub fn server(host: &Host, scenario: &Arc<Scenario>) -> ServerBuilder {
             builder.interceptor(move |call, next| intercept(scenario.clone(), call, next))
         }
         ServerSetting::MaxConcurrentHandlers => {
-            let methods = plan.swarm.codec.methods().names().into_iter().chain(["simulation.Relay.Relay"]);
+            let relay = plan.swarm.has(Feature::Members).then_some("simulation.Relay.Relay");
+            let methods = plan.swarm.codec.methods().names().into_iter().chain(relay);
             let limit = limits.handlers_per_method.unwrap();
             methods.fold(builder, |builder, method| builder.max_concurrent_handlers(method, limit))
+        }
+        ServerSetting::LatencyTarget => {
+            let LogMethods { add_one, set_one, add, set, .. } = plan.swarm.codec.methods();
+            let target = millis(1..=300);
+            let methods = [add_one, set_one, add, set];
+            methods.into_iter().fold(builder, |builder, method| builder.latency_target(method.name(), target))
         }
         ServerSetting::DropAbandonedHandlers => builder.drop_abandoned_handlers(true),
         ServerSetting::Keepalive => builder.keepalive(limits.server_keepalive.0, limits.server_keepalive.1),

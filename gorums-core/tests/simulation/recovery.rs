@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::calls::Call;
-use self::node::{Cluster, HandlerFault, WorkClient};
+use self::node::{Cluster, FOREVER, HandlerFault, WorkClient};
 use crate::draw::{chance, millis, number, one_of};
 use crate::messages::padding;
 use crate::verdict::{Reach, Verdict};
@@ -90,6 +90,7 @@ fn recovered_configuration_performs_like_a_fresh_one() {
     let report = Simulation::new().seeds(4).latency(MS..=MS).time_limit(3_600 * SECOND).run(script);
 
     let mut states: Vec<_> = Call::KINDS.iter().map(|kind| format!("{kind:?}")).collect();
+    states.push("handlers never returned".to_owned());
     states.extend(HandlerFault::ALL.map(|fault| format!("{fault:?}")));
     states.extend(
         ["a token was renewed", "a renewal was refused", "a flood", "a node lagged"].map(String::from),
@@ -101,7 +102,7 @@ fn recovered_configuration_performs_like_a_fresh_one() {
 async fn script(sim: Sim) {
     let plan = Plan::draw();
     sim::note(format_args!("{plan:?}"));
-    let cluster = Cluster::new(plan.distances.len());
+    let cluster = Cluster::new(plan.distances.len(), chance(0.8));
     let nodes = cluster.start(&sim);
 
     let phase = Rc::new(Cell::new(Phase::Faults));
@@ -133,7 +134,10 @@ async fn script(sim: Sim) {
         paused.resume();
         phase.set(Phase::Faults);
     }
-    if chance(0.1) {
+    if !cluster.limits_handlers {
+        phase.set(Phase::Recovery);
+        lose_requests(&sim, &cluster).await;
+    } else if chance(0.1) {
         // A client that is idle during the flood receives fewer and fewer load reports.
         phase.set(Phase::Recovery);
         flood(&sim, &cluster).await;
@@ -199,6 +203,32 @@ async fn flood(sim: &Sim, cluster: &Arc<Cluster>) {
         Ok(())
     });
     flooder.finished().await;
+}
+
+/// Simulates a failing backend from another client: for a few seconds, handlers miss their deadlines, and
+/// some never return.
+async fn lose_requests(sim: &Sim, cluster: &Arc<Cluster>) {
+    const INTERVAL: Duration = Duration::from_millis(25);
+    sim::reached("handlers never returned");
+
+    let cluster = cluster.clone();
+    let lost_one_in = one_of(&[2, 5]);
+    let client = sim.client("unlucky", async move |host| {
+        let nodes = host.configuration().metadata(cluster.token()).timeout(TIMEOUT).connect_lazy()?;
+        let call = async |number: u32| {
+            sleep(number * INTERVAL).await;
+            let millis = match number {
+                // The nodes first learn how long a healthy handler takes.
+                0..20 => 20,
+                _ if number.is_multiple_of(lost_one_in) => FOREVER,
+                _ => 3 * TIMEOUT.as_millis() as u64 / 2,
+            };
+            nodes.work(millis, 0, padding(0)).majority().await
+        };
+        futures_util::stream::iter(0..300).map(call).buffer_unordered(usize::MAX).count().await;
+        Ok(())
+    });
+    client.finished().await;
 }
 
 async fn run_client(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::link::channel::{Channel, quorum_queue_delay};
+use crate::link::channel::{Channel, quorum_load};
 use crate::link::node::members::Members;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
 use crate::quorum::tally::Quorum;
@@ -50,19 +50,19 @@ impl Admission {
 
         let needed = quorum.map_or(1, |quorum| quorum.needed(nodes.len()));
         let channels = nodes.iter().map(|node| &**node.channel());
-        // Looking up the method takes a lock, so do it only if a node reports a queue delay.
+        // Looking up the method takes a lock, so do it only if the reports can affect the decision.
         let nested_method = channels
             .clone()
-            .any(Channel::reports_queue_delay)
+            .any(Channel::affects_admission)
             .then(|| roster.overloaded_nested_method(&pool.admission_gates, function_type_name));
-        let reported_queue_delay =
-            nested_method.map_or(Duration::ZERO, |method| quorum_queue_delay(channels, method, needed));
+        let reported = nested_method.map(|method| quorum_load(channels, method, needed)).unwrap_or_default();
 
         let call = Candidate {
             method: function_type_name,
             now,
             deadline,
-            reported_queue_delay,
+            reported,
+            is_bound_by_target: false,
             is_essential: self.is_essential,
         };
         let ticket = roster.admit(&pool.admission_gates, &call);

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::{CLOCK_TOLERANCE, Flight, Kind, Phase, Refusal};
 use crate::error::NodeErrorKind;
 use crate::link::calls::entry::{Entry, Mode};
-use crate::link::channel::quorum_queue_delay;
+use crate::link::channel::quorum_load;
 use crate::link::ids::Target;
 use crate::link::pool::Pool;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
@@ -73,8 +73,8 @@ impl Flight {
 
         let method = self.method;
         let channels = self.targets.iter().map(|node| &**node.channel());
-        let reported_queue_delay = quorum_queue_delay(channels, Some(method), needed);
-        Candidate { method, now: self.started, deadline, reported_queue_delay, is_essential }
+        let reported = quorum_load(channels, Some(method), needed);
+        Candidate { method, now: self.started, deadline, reported, is_bound_by_target: true, is_essential }
     }
 
     /// Rejects the call, failing it on every node. If `error_delay` is set, the error is reported after that

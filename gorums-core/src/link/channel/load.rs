@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Channel;
 use crate::balance::Slowness;
 use crate::error::{Advice, Source};
+use crate::overload::admission::QuorumLoad;
 use crate::util::one_line::OneLine;
 use crate::util::ordered::sort_by_key;
 use crate::util::sync::Mutex;
@@ -18,6 +19,8 @@ pub(super) struct ReportedLoad {
     report: Mutex<LoadReport>,
     /// Whether `report` shows a queueing delay at the node. Calls check this flag to avoid locking `report`.
     has_queue_delay: AtomicBool,
+    /// Whether `report` has a queueing delay or a latency target.
+    affects_admission: AtomicBool,
 }
 
 /// The cause of a timeout if the node had reached its limit of concurrent handlers for this caller.
@@ -41,7 +44,14 @@ impl Channel {
 
         let has_queue_delay = report.turn_wait > 0 || !report.method_waits.is_empty();
         self.reported_load.has_queue_delay.store(has_queue_delay, Relaxed);
+        let affects_admission = has_queue_delay || !report.latency_targets.is_empty();
+        self.reported_load.affects_admission.store(affects_admission, Relaxed);
         *self.reported_load.report.lock() = report;
+    }
+
+    /// Returns whether the node's latest load report has a queueing delay or a latency target for any method.
+    pub(crate) fn affects_admission(&self) -> bool {
+        self.reported_load.affects_admission.load(Relaxed)
     }
 
     /// Returns whether the node's latest load report shows a queueing delay for any method.
@@ -54,6 +64,12 @@ impl Channel {
     pub(crate) fn expected_reply_delay(&self, method: Option<&str>) -> Duration {
         let wait = self.reported_load.report.lock().wait(method);
         if wait.is_zero() { wait } else { wait.saturating_add(self.counters().round_trip()) }
+    }
+
+    /// Returns the latency target that the node reports for `method`, plus one round trip.
+    fn latency_target(&self, method: &str) -> Option<Duration> {
+        let target = self.reported_load.report.lock().latency_target(method)?;
+        Some(target.saturating_add(self.counters().round_trip()))
     }
 
     /// Returns what the node reports about the slow requests of `method`, or `None` if it is not connected.
@@ -75,6 +91,23 @@ impl Channel {
     }
 }
 
+/// Combines the load reports of these channels, for a call that needs `quorum_size` of them. If the nodes
+/// state different latency targets, the longest applies.
+#[inline]
+pub(crate) fn quorum_load<'a>(
+    channels: impl Iterator<Item = &'a Channel> + Clone,
+    method: Option<&str>,
+    quorum_size: usize,
+) -> QuorumLoad {
+    if !channels.clone().any(Channel::affects_admission) {
+        return QuorumLoad::default();
+    }
+
+    let reporting = channels.clone().filter(|channel| channel.affects_admission());
+    let latency_target = reporting.filter_map(|channel| channel.latency_target(method?)).max();
+    QuorumLoad { queue_delay: quorum_queue_delay(channels, method, quorum_size), latency_target }
+}
+
 /// Admission control uses the slowest node's wait, capped at this multiple of the quorum's wait. Using the
 /// slowest wait lets all nodes keep up if their speeds are similar. The cap prevents a very slow minority
 /// from causing every call to be rejected.
@@ -82,8 +115,7 @@ const MAX_SLOWEST_TO_QUORUM_WAIT_RATIO: u32 = 2;
 
 /// Estimates how long a call that needs `quorum_size` of these channels will wait, based on the nodes' load
 /// reports.
-#[inline]
-pub(crate) fn quorum_queue_delay<'a>(
+fn quorum_queue_delay<'a>(
     channels: impl Iterator<Item = &'a Channel> + Clone,
     method: Option<&str>,
     quorum_size: usize,

@@ -8,7 +8,12 @@
 //!    despite a long wait.
 //! 3. **A correction factor** compensates for errors in the estimate. Missed deadlines raise the factor, and
 //!    answers with time to spare lower it.
-//! 4. **The overload ends** once the wait has stayed too short to cause rejections.
+//! 4. **The overload ends** once the wait has stayed too short to cause rejections, or once no slow request
+//!    has ended for as long. Otherwise, hung requests would look like a queue that never drains, and the
+//!    estimate would reject the calls that could disprove it.
+//!
+//! A [latency target](crate::ServerBuilder::latency_target) replaces any longer timeout in all of these
+//! steps.
 
 use std::time::Duration;
 
@@ -90,6 +95,19 @@ pub(crate) struct Sample {
     pub(crate) outcome: Outcome,
 }
 
+impl Sample {
+    /// Returns the sample as it would be if the request's timeout had been at most `target`.
+    fn within(mut self, target: Duration) -> Self {
+        if let Some(due) = self.arrived.checked_add(target).filter(|due| *due < self.deadline) {
+            self.deadline = due;
+            if self.outcome == Outcome::InTime && self.ended >= due {
+                self.outcome = Outcome::Late;
+            }
+        }
+        self
+    }
+}
+
 /// How long a new request would wait in an overloaded queue.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Estimate {
@@ -123,6 +141,8 @@ pub(crate) struct Meter {
     /// The timeout of the latest request, in seconds. Under overload, only requests that miss their deadline
     /// or take longer than this value update it.
     timeout: f64,
+    /// The caller's own timeout for the latest request with a latency target.
+    timeout_without_target: f64,
     /// The fraction of the timeout that is still left when callers give up.
     unused_timeout_share: f64,
     /// A ring buffer with the latencies of recent requests that did not have to queue. `service_sample_count`
@@ -131,10 +151,19 @@ pub(crate) struct Meter {
     service_sample_count: usize,
     /// When the fraction of missed deadlines reached `OVERLOAD_MISS_SHARE`, or `None` while it is lower.
     many_misses_since: Option<Instant>,
-    /// The latency at the moment when the estimated wait rose above the timeout; `None` while the wait is
-    /// below the timeout.
-    latency_before_backlog: Option<f64>,
+    /// Present while the estimated wait is above the timeout.
+    backlog: Option<Backlog>,
     overload: Option<Overload>,
+}
+
+/// Many unanswered requests, which are either queueing or running concurrently.
+#[derive(Debug)]
+struct Backlog {
+    /// The latency at the moment when the estimated wait rose above the timeout.
+    initial_latency: f64,
+    /// How much of the latency's rise since then can be due to queueing. A queue's delay grows by at most one
+    /// second per second, so a sudden jump comes from requests that are slow by themselves.
+    queueing_rise: f64,
 }
 
 #[derive(Debug)]
@@ -143,6 +172,8 @@ struct Overload {
     wait_correction_factor: f64,
     /// The last time that the estimated queueing delay was long enough to cause rejections.
     last_long_wait_at: Instant,
+    /// The last time that a request ended with a latency that was not negligible.
+    last_slow_end_at: Instant,
 }
 
 impl Meter {
@@ -152,7 +183,11 @@ impl Meter {
 
     /// Records a finished request. `unanswered` is the number of requests that are still outstanding.
     #[inline]
-    pub(crate) fn record(&mut self, sample: &Sample, unanswered: usize) {
+    pub(crate) fn record(&mut self, sample: &Sample, latency_target: Option<Duration>, unanswered: usize) {
+        if let Some(target) = latency_target {
+            return self.record_with_target(sample, target, unanswered);
+        }
+
         // Fast path: replies in the same batch share an arrival time. If the first one was quick, just count
         // the others and skip the costly update of the averages.
         if sample.outcome == Outcome::InTime && self.last_quick_answer_at == Some(sample.ended) {
@@ -161,6 +196,12 @@ impl Meter {
         } else if !self.is_redundant(sample, unanswered) {
             self.update_averages_and_overload(sample, unanswered);
         }
+    }
+
+    #[inline(never)]
+    fn record_with_target(&mut self, sample: &Sample, target: Duration, unanswered: usize) {
+        self.timeout_without_target = (sample.deadline - sample.arrived).as_secs_f64();
+        self.record(&sample.within(target), None, unanswered);
     }
 
     /// Returns whether a sample adds no information, because its request ran alone and was answered just
@@ -182,15 +223,21 @@ impl Meter {
         let overload = self.overload.as_mut()?;
         let corrected = overload.wait_correction_factor * wait / (1.0 - self.unused_timeout_share);
 
-        let recovery_time =
-            (RECOVERY_TIME_IN_TIMEOUTS * self.timeout).min(MAX_RECOVERY_SECONDS).max(self.timeout);
         if corrected > NO_REFUSAL_WAIT_SHARE * self.timeout {
             overload.last_long_wait_at = now;
-        } else if (now - overload.last_long_wait_at).as_secs_f64() > recovery_time {
+        }
+
+        let recovery_time =
+            (RECOVERY_TIME_IN_TIMEOUTS * self.timeout).min(MAX_RECOVERY_SECONDS).max(self.timeout);
+        let has_drained = (now - overload.last_long_wait_at).as_secs_f64() > recovery_time;
+        // A request that misses its target still runs, so it counts as hung only after its real timeout.
+        let are_requests_hung =
+            (now - overload.last_slow_end_at).as_secs_f64() > recovery_time.max(self.timeout_without_target);
+        if has_drained || are_requests_hung {
             tracing::debug!(wait, self.timeout, "overload ended");
             self.overload = None;
             self.many_misses_since = None;
-            self.latency_before_backlog = None;
+            self.backlog = None;
             return None;
         }
 
@@ -241,9 +288,12 @@ impl Meter {
         self.recent_requests = kept * self.recent_requests + 1.0;
         self.recent_misses = kept * self.recent_misses + f64::from(is_miss);
 
-        if self.is_overloaded() {
+        if let Some(overload) = &mut self.overload {
+            if latency > SHORT_WAIT_SHARE * self.timeout {
+                overload.last_slow_end_at = ended;
+            }
             self.adjust_wait_correction(sample, latency, unanswered);
-        } else if self.detect_overload_from_backlog(sample, latency, unanswered)
+        } else if self.detect_overload_from_backlog(sample, latency, elapsed, unanswered)
             || self.detect_overload_from_misses(sample, latency, unanswered)
         {
             tracing::debug!(
@@ -257,6 +307,7 @@ impl Meter {
                 began: ended,
                 wait_correction_factor: INITIAL_WAIT_CORRECTION,
                 last_long_wait_at: ended,
+                last_slow_end_at: ended,
             });
         }
     }
@@ -328,11 +379,6 @@ impl Meter {
         (self.seconds_to_answer(unanswered) - self.service_time_seconds()).max(0.0)
     }
 
-    /// Returns whether the average latency exceeds the baseline by a significant fraction of the timeout.
-    fn is_latency_well_above(&self, baseline_seconds: f64) -> bool {
-        self.latency - baseline_seconds > SHORT_WAIT_SHARE * self.timeout
-    }
-
     fn has_many_misses(&self) -> bool {
         self.recent_misses >= OVERLOAD_MISS_SHARE * self.recent_requests.max(MIN_SAMPLES)
     }
@@ -357,23 +403,33 @@ impl Meter {
         // spike.
         lasted > SHORT_WAIT_SHARE * self.effective_timeout()
             && answer_latency > SLOW_ANSWER_SHARE * self.effective_timeout()
-            && self.is_latency_well_above(self.service_time_seconds())
+            && self.latency - self.service_time_seconds() > SHORT_WAIT_SHARE * self.timeout
     }
 
     /// Detects overload early: returns true if the estimated wait far exceeds the timeout and latency is
     /// rising. The latency check rules out a node that is merely running many handlers concurrently, which
-    /// does not raise latency.
-    fn detect_overload_from_backlog(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
+    /// does not raise latency gradually. `elapsed` is the time since the previous sample.
+    fn detect_overload_from_backlog(
+        &mut self,
+        sample: &Sample,
+        latency: f64,
+        elapsed: f64,
+        unanswered: usize,
+    ) -> bool {
         let wait = self.seconds_to_answer(unanswered);
         if wait < self.timeout || self.has_many_misses() {
-            self.latency_before_backlog = None;
+            self.backlog = None;
             return false;
         }
 
-        let before = *self.latency_before_backlog.get_or_insert(self.latency.max(latency));
+        let initial_latency = self.latency.max(latency);
+        let backlog = self.backlog.get_or_insert(Backlog { initial_latency, queueing_rise: 0.0 });
+        let rise = (self.latency - backlog.initial_latency).max(0.0);
+        backlog.queueing_rise = rise.min(backlog.queueing_rise + elapsed);
+
         sample.outcome == Outcome::InTime
             && wait > OVERLOAD_WAIT_IN_TIMEOUTS * self.timeout
-            && self.is_latency_well_above(before)
+            && backlog.queueing_rise > SHORT_WAIT_SHARE * self.timeout
     }
 
     fn adjust_wait_correction(&mut self, sample: &Sample, latency: f64, unanswered: usize) {

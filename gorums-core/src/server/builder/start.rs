@@ -40,8 +40,10 @@ impl ServerBuilder {
     ///
     /// # Errors
     ///
-    /// [`ServerError::Bind`] if the server cannot listen on this address.
+    /// [`ServerError::Bind`] if the server cannot listen on this address, and [`ServerError::UnknownMethod`]
+    /// if a setting names an unknown method.
     pub async fn bind(self, address: impl ToSocketAddrs) -> Result<BoundServer<TcpIncoming>, ServerError> {
+        self.methods.check_settings()?;
         Ok(self.with_incoming(TcpIncoming::bind(address, "the given address").await?))
     }
 
@@ -62,16 +64,22 @@ impl ServerBuilder {
     /// # Errors
     ///
     /// [`ServerError::Bind`] if the listener's address cannot be determined, or if you pass a standard
-    /// library listener outside a Tokio runtime.
+    /// library listener outside a Tokio runtime. [`ServerError::UnknownMethod`] if a setting names an unknown
+    /// method.
     pub fn with_listener(
         self,
         listener: impl TryInto<TcpIncoming, Error = io::Error>,
     ) -> Result<BoundServer<TcpIncoming>, ServerError> {
+        self.methods.check_settings()?;
         Ok(self.with_incoming(TcpIncoming::of(listener)?))
     }
 
     /// Accepts connections from a stream, such as a custom transport or a simulated network. See [`Incoming`]
     /// for an example.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a setting names an [unknown method](ServerError::UnknownMethod).
     pub fn with_incoming<S, I>(self, incoming: S) -> BoundServer<S>
     where
         S: Stream<Item = io::Result<I>>,
@@ -120,12 +128,14 @@ impl ServerBuilder {
     ///
     /// # Errors
     ///
-    /// Currently never fails. Accept errors are logged, and do not stop the server.
+    /// [`ServerError::UnknownMethod`] if a setting names an unknown method. Accept errors are logged, and do
+    /// not stop the server.
     pub async fn serve_with_incoming<S, I>(self, incoming: S) -> Result<(), ServerError>
     where
         S: Stream<Item = io::Result<I>>,
         I: Into<Incoming>,
     {
+        self.methods.check_settings()?;
         self.with_incoming(incoming).serve().await
     }
 

@@ -1,16 +1,18 @@
 //! A server's method table, and the layers that wrap its handlers.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use pin_project_lite::pin_project;
 use tonic::Status;
 
 use crate::codec::Format;
+use crate::error::ServerError;
 use crate::method::{Exchange, Method, MethodInfo, UploadMethod};
 use crate::server::handler::abandon::DropPolicy;
 use crate::server::handler::any_method::AnyMethod;
@@ -23,8 +25,11 @@ use crate::server::handler::parallel::detach_if_parallel;
 use crate::server::handler::replier::{Replier, Updates};
 use crate::server::handler::stream_end::Streaming;
 use crate::server::handler::{Handler, Start};
-use crate::server::overload::load::MethodLoad;
+use crate::server::overload::load::{LatencyTargets, MethodLoad};
 use crate::server::peers::registry::Registry;
+
+/// The shortest latency target, which is the resolution of the timer that paces load reports.
+const MIN_LATENCY_TARGET: Duration = Duration::from_millis(1);
 
 /// A service that a [`Server`](crate::Server) can offer. Generated code implements it.
 pub trait Service: Sized {
@@ -63,7 +68,8 @@ pub struct Methods {
     /// The interceptors that also apply to hosted tonic services.
     pub(crate) hosted_interceptors: Vec<Arc<dyn AnyInterceptor>>,
     /// The maximum number of concurrent handlers, by method name.
-    pub(crate) limits: HashMap<String, usize>,
+    pub(crate) limits: BTreeMap<String, usize>,
+    pub(crate) latency_targets: LatencyTargets,
     pub(crate) drops_abandoned_handlers: bool,
     /// Like `drops_abandoned_handlers`, but only for plain gRPC calls.
     pub(crate) drops_abandoned_grpc_handlers: bool,
@@ -110,6 +116,14 @@ impl Methods {
         self
     }
 
+    /// Sets how long a request for a method should take under overload. See
+    /// [`ServerBuilder::latency_target`](crate::ServerBuilder::latency_target).
+    #[must_use]
+    pub fn latency_target(mut self, method: impl Into<String>, target: Duration) -> Self {
+        self.latency_targets.insert(method.into(), target.max(MIN_LATENCY_TARGET));
+        self
+    }
+
     /// Sets whether a handler is dropped when its caller stops waiting. See
     /// [`ServerBuilder::drop_abandoned_handlers`](crate::ServerBuilder::drop_abandoned_handlers).
     #[must_use]
@@ -146,9 +160,33 @@ impl Methods {
         &self.table[index]
     }
 
+    /// Checks that each per-method setting names a method to which it can apply.
+    pub(crate) fn check_settings(&self) -> Result<(), ServerError> {
+        let check = |setting, method: &String, applies: fn(&Handler) -> bool| {
+            if self.get(method).is_some_and(applies) {
+                return Ok(());
+            }
+            let candidates = self.table.iter().filter(|handler| applies(handler) && !handler.is_internal());
+            let candidates = candidates.map(Handler::name).collect();
+            Err(ServerError::UnknownMethod { setting, method: method.clone(), candidates })
+        };
+
+        self.limits.keys().try_for_each(|method| check("max_concurrent_handlers", method, |_| true))?;
+        self.latency_targets
+            .keys()
+            .try_for_each(|method| check("latency_target", method, |handler| handler.load.is_some()))
+    }
+
     /// Wraps every handler in its layers. From the inside out, these are the drop policy, the concurrency
     /// limit, the interceptors and parallel dispatch. Layers that are not configured add no overhead.
+    ///
+    /// Panics if the [settings](Self::check_settings) are invalid. Callers that can return an error check
+    /// first.
     pub(crate) fn finish(mut self) -> Arc<Self> {
+        if let Err(error) = self.check_settings() {
+            panic!("{error}");
+        }
+
         let drops_all = self.drops_abandoned_handlers;
         let drops_any = drops_all || self.drops_abandoned_grpc_handlers;
         let is_only_for_grpc = !drops_all;
@@ -162,14 +200,6 @@ impl Methods {
             Some(limit) => limited(handler, limit),
             None => handler,
         });
-        for method in self.limits.keys() {
-            let offered: Vec<_> = self.table.iter().map(Handler::name).collect();
-            tracing::warn!(
-                method,
-                ?offered,
-                "`max_concurrent_handlers` names a method that is not registered"
-            );
-        }
 
         // If metrics are the only interceptor, measure the handlers directly instead of building a chain.
         #[cfg(feature = "_metrics")]

@@ -39,6 +39,7 @@ impl Services {
     }
 
     pub(crate) fn offer(&self, methods: Methods) {
+        self.overloads.set_latency_targets(&methods.latency_targets);
         self.methods.get_or_init(|| methods.finish());
         self.offered.cancel();
     }

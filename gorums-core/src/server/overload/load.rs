@@ -2,8 +2,9 @@
 //!
 //! Handlers that finish on their first poll never waited, so they are not measured.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,6 +13,7 @@ use tonic::Code;
 use crate::balance::{EndedRequest, SlowRequests, Slowness};
 use crate::link::outbox::Outbox;
 use crate::overload::admission::meter::{Meter, Outcome, Sample};
+use crate::server::overload::running::{Generation, RunningHandlers};
 use crate::server::session::cancellations::EndedAttempt;
 use crate::util::alarm::earlier;
 use crate::util::ordered::OrderedMap;
@@ -25,7 +27,12 @@ pub(crate) struct Overloads {
     /// Whether any method is overloaded or slow. Every stream checks this each time it is polled.
     is_any: AtomicBool,
     is_any_overloaded: AtomicBool,
+    /// Unset until the process offers its services.
+    latency_targets: OnceLock<LatencyTargets>,
 }
+
+/// The latency target of each method that has one, by method name.
+pub(crate) type LatencyTargets = BTreeMap<String, Duration>;
 
 #[derive(Default)]
 struct OverloadState {
@@ -41,7 +48,7 @@ pub(crate) struct MethodLoad {
 
 #[derive(Default)]
 struct State {
-    running: usize,
+    running: RunningHandlers,
     meter: Meter,
     slow_requests: SlowRequests,
 }
@@ -53,6 +60,21 @@ impl Overloads {
 
     pub(crate) fn is_any_overloaded(&self) -> bool {
         self.is_any_overloaded.load(Relaxed)
+    }
+
+    pub(crate) fn set_latency_targets(&self, targets: &LatencyTargets) {
+        self.latency_targets.get_or_init(|| targets.clone());
+    }
+
+    /// Returns the latency targets, or `None` if the services have not been offered yet.
+    pub(super) fn latency_targets(&self) -> Option<&LatencyTargets> {
+        self.latency_targets.get()
+    }
+
+    /// Returns a method's latency target. Calls `method` only if there are any targets.
+    #[inline]
+    pub(super) fn latency_target<'a>(&self, method: impl FnOnce() -> &'a str) -> Option<Duration> {
+        self.latency_targets().filter(|targets| !targets.is_empty())?.get(method()).copied()
     }
 
     /// Wakes this stream's driver whenever a method becomes overloaded or slow. Returns a key for
@@ -82,7 +104,7 @@ impl Overloads {
                 report.wasteful_methods.extend(has_waste.then(|| load.method.to_owned()));
             }
 
-            let Some(estimate) = meter.estimate(*running, now) else { return slowness.is_some() };
+            let Some(estimate) = meter.estimate(running.count(), now) else { return slowness.is_some() };
             let wait = LoadReport::micros(estimate.wait_for_admission);
             report.method_waits.insert(load.method.to_owned(), wait);
             report.longest_wait = report.longest_wait.max(LoadReport::micros(estimate.queue_delay));
@@ -126,14 +148,15 @@ pub(crate) struct Measurement {
     overloads: Arc<Overloads>,
     arrived: Instant,
     ahead: usize,
+    generation: Generation,
 }
 
 impl Measurement {
     pub(crate) fn begin(load: &Arc<MethodLoad>, overloads: &Arc<Overloads>, arrived: Instant) -> Self {
         let mut state = load.state.lock();
-        let ahead = state.running;
-        state.running += 1;
-        Self { load: load.clone(), overloads: overloads.clone(), arrived, ahead }
+        let ahead = state.running.count();
+        let generation = state.running.insert(arrived);
+        Self { load: load.clone(), overloads: overloads.clone(), arrived, ahead, generation }
     }
 
     /// Stops counting the handler as running, and records its outcome.
@@ -145,8 +168,7 @@ impl Measurement {
 
         let mut state = self.load.state.lock();
         let State { running, meter, slow_requests } = &mut *state;
-        debug_assert!(*running > 0, "more handlers have ended than were started");
-        *running -= 1;
+        running.remove(self.generation);
 
         let was_overloaded = meter.is_overloaded();
 
@@ -165,9 +187,12 @@ impl Measurement {
                 (false, true) => Outcome::Late,
                 (false, false) => Outcome::Missed,
             };
+            if is_wanted {
+                running.record_answer(self.generation, arrived, deadline);
+            }
 
             let sample = Sample { arrived, ended, deadline, requests_ahead: Some(self.ahead), outcome };
-            meter.record(&sample, *running);
+            meter.record(&sample, self.overloads.latency_target(|| self.load.method), running.count());
         }
 
         let has_become_overloaded = meter.is_overloaded() && !was_overloaded;

@@ -45,6 +45,8 @@ pub(crate) struct Reporter {
     schedule: Option<Schedule>,
     /// Whether the schedule is only for slow methods, so that an overload must not wait for it.
     has_slow_pace: bool,
+    /// Whether the caller may still need a first report, to learn the latency targets.
+    may_owe_targets: bool,
 }
 
 /// The schedule for the next report.
@@ -70,6 +72,7 @@ impl Reporter {
             sent_delay: None,
             schedule: None,
             has_slow_pace: false,
+            may_owe_targets: true,
         }
     }
 
@@ -79,6 +82,7 @@ impl Reporter {
             || self.schedule.is_some()
             || self.sent.handler_limit > 0
             || self.sent_delay.is_some()
+            || self.may_owe_targets
     }
 
     /// Records that a request has received its turn. `waiting` is the number of requests still queued.
@@ -104,7 +108,8 @@ impl Reporter {
             Outcome::InTime
         };
 
-        self.turns.record(&Sample { arrived, ended: now, deadline, requests_ahead: None, outcome }, waiting);
+        let sample = Sample { arrived, ended: now, deadline, requests_ahead: None, outcome };
+        self.turns.record(&sample, self.overloads.latency_target(|| request.content.method()), waiting);
     }
 
     /// Records that a request has expired or was cancelled before its turn.
@@ -117,7 +122,7 @@ impl Reporter {
             requests_ahead: None,
             outcome: Outcome::Missed,
         };
-        self.turns.record(&sample, waiting);
+        self.turns.record(&sample, self.overloads.latency_target(|| request.content.method()), waiting);
     }
 
     /// Sends a report if one is due. `waiting` is the number of queued requests, and `started` is the number
@@ -131,8 +136,14 @@ impl Reporter {
         cx: &mut Context<'_>,
     ) {
         if !session.supports_reports() {
+            // The caller announces its features before its first request.
+            self.may_owe_targets &= started == 0;
             return;
         }
+
+        let targets = self.overloads.latency_targets();
+        let owes_targets = self.may_owe_targets && targets.is_some_and(|targets| !targets.is_empty());
+        self.may_owe_targets = targets.is_none();
 
         let handler_limit = if session.has_room_for_handler() { 0 } else { session.handler_limit as u64 };
         let is_due = match &mut self.schedule {
@@ -144,13 +155,16 @@ impl Reporter {
             }
             None => self.overloads.is_any() || self.turns.is_overloaded(),
         };
-        if !is_due && handler_limit == self.sent.handler_limit && delay == self.sent_delay {
+        if !is_due && !owes_targets && handler_limit == self.sent.handler_limit && delay == self.sent_delay {
             return;
         }
 
         let now = Instant::now();
         let (mut report, mut timeout) = self.overloads.report(now);
         report.handler_limit = handler_limit;
+        for (method, target) in targets.into_iter().flatten() {
+            report.latency_targets.insert(method.clone(), LoadReport::micros(*target));
+        }
         report.delay_cause = delay.map(|delay| delay.to_string()).unwrap_or_default();
         if let Some(estimate) = self.turns.estimate(waiting, now) {
             report.turn_wait = LoadReport::micros(estimate.wait_for_admission);

@@ -39,7 +39,7 @@ listed! {
     MaxMetadataSize, MaxConcurrentRequests, LeanFrames, HandshakeTimeout, IdleTimeout, DrainTimeout, MaxStreams,
     MaxConnections, TrustClaimedIds, AllowAnonymousClients, RequestsPerSecond, BytesPerSecond, PeerConnections,
     MaxPeerMemory, Membership, NodeId, ClusterId, Tls, OnConnect, Metrics, GrpcServices, PlainGrpc,
-    PlainGrpcLikeTonic
+    PlainGrpcLikeTonic, LatencyTarget
 }
 
 listed! {
@@ -148,6 +148,7 @@ impl ServerSetting {
             interceptors,
             hosted_interceptors: _,
             limits,
+            latency_targets,
             drops_abandoned_handlers,
             drops_abandoned_grpc_handlers: _,
             on_offer: _,
@@ -157,6 +158,7 @@ impl ServerSetting {
             (Self::Services, !table.is_empty()),
             (Self::Interceptor, !interceptors.is_empty()),
             (Self::MaxConcurrentHandlers, !limits.is_empty()),
+            (Self::LatencyTarget, !latency_targets.is_empty()),
             (Self::DropAbandonedHandlers, *drops_abandoned_handlers),
         ])
     }

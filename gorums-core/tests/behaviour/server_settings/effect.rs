@@ -21,6 +21,9 @@ pub enum Effect {
     /// The caller is rejected if another client with the same identity connected first.
     RejectedAsSecond,
     BurstRejected,
+    /// Some calls are rejected at twice the rate that one handler can serve, although all would meet their
+    /// timeout.
+    OverloadRejected,
     LongRequestRejected,
     LongRequestDelayed,
     LongMetadataRejected,
@@ -55,6 +58,13 @@ impl Effect {
                 !is_answered(caller).await
             }
             Self::BurstRejected => join_all((0..20).map(|_| is_answered(caller))).await.contains(&false),
+            Self::OverloadRejected => {
+                let call = async |number: u32| {
+                    sleep(number * 10 * MS).await;
+                    caller.call(working(20 * MS)).await
+                };
+                join_all((0..100).map(call)).await.contains(&None)
+            }
             Self::LongRequestRejected => caller.call(with_text(MIB)).await.is_none(),
             Self::LongRequestDelayed => {
                 let start = Instant::now();

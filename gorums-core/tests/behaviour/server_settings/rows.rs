@@ -156,9 +156,15 @@ fn main_row(setting: ServerSetting) -> Row {
         }
         S::MaxConcurrentHandlers => {
             Row::new("`max_concurrent_handlers`", NotConcurrent([0, 0]), |server, _| {
-                server.max_concurrent_handlers(WORK.name(), 1).max_concurrent_handlers("test.Hosted.Work", 1)
+                server.max_concurrent_handlers(WORK.name(), 1)
             })
         }
+        S::LatencyTarget => Row {
+            base: |server, _| server.max_concurrent_handlers(WORK.name(), 1),
+            ..Row::new("`latency_target`", OverloadRejected, |server, _| {
+                server.latency_target(WORK.name(), 60 * MS)
+            })
+        },
         S::DropAbandonedHandlers => {
             Row::new("`drop_abandoned_handlers`", AbandonedHandlerDropped, |server, _| {
                 server.drop_abandoned_handlers(true)

@@ -4,7 +4,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use gorums::testing::catalog::CallKind;
+use gorums::testing::catalog::{CallKind, ServerSetting};
 use gorums::{Code, MailboxOverflow, NodeError, NodeErrorKind};
 
 use super::limits::{Load, exceeds};
@@ -139,7 +139,7 @@ impl Causes<'_> {
     }
 
     /// Returns whether admission control could have rejected the call. An overload begins when requests miss
-    /// their deadlines, or when a queue is so long that they are certain to.
+    /// their deadlines or a latency target, or when a queue is so long that they are certain to.
     fn can_be_overloaded(&self) -> bool {
         let Case { call, plan, .. } = self.case;
         let can_have_expired = |other: &Case<'_>| {
@@ -153,7 +153,8 @@ impl Causes<'_> {
         plan.has_admission_control()
             && !call.options.is_essential
             && !call.is_uncancellable
-            && (self.earlier().any(|other| can_have_expired(other) || self.expires_in_queue(other))
+            && (plan.swarm.limits.servers_have(ServerSetting::LatencyTarget)
+                || self.earlier().any(|other| can_have_expired(other) || self.expires_in_queue(other))
                 || !plan.is_calm && plan.nodes().any(|node| self.would_expire_in_queue(node)))
     }
 

@@ -14,6 +14,8 @@ use crate::MS;
 /// The metadata key that carries the token.
 pub const TOKEN: &str = "token";
 const SLOW_HANDLER: Duration = Duration::from_millis(300);
+/// The duration of work whose handler never returns, even after all faults have ended.
+pub const FOREVER: u64 = u64::MAX;
 
 #[gorums_macros::service(package = "recovery")]
 pub trait Work {
@@ -43,12 +45,14 @@ impl HandlerFault {
 pub struct Cluster {
     faults: Vec<Mutex<Option<HandlerFault>>>,
     valid_token: AtomicU64,
+    /// Whether `work` handlers run one at a time. If so, one that never returns would block all others.
+    pub limits_handlers: bool,
 }
 
 impl Cluster {
-    pub fn new(size: usize) -> Arc<Self> {
+    pub fn new(size: usize, limits_handlers: bool) -> Arc<Self> {
         let faults = (0..size).map(|_| Mutex::new(None)).collect();
-        Arc::new(Self { faults, valid_token: AtomicU64::new(1) })
+        Arc::new(Self { faults, valid_token: AtomicU64::new(1), limits_handlers })
     }
 
     pub fn start(self: &Arc<Self>, sim: &Sim) -> Vec<Host> {
@@ -56,12 +60,17 @@ impl Cluster {
             let cluster = self.clone();
             sim.node(id, async move |host| {
                 let worker = Worker { id: host.id(), cluster: cluster.clone() };
+                let mut server = Server::builder().add_service(WorkServer::new(worker));
+                if cluster.limits_handlers {
+                    server = server.max_concurrent_handlers("recovery.Work.Work", 1);
+                }
+
                 let cluster = cluster.clone();
-                let server = Server::builder().add_service(WorkServer::new(worker)).on_connect(move |client| {
+                let server = server.on_connect(move |client| {
                     let is_valid = client.metadata().get(TOKEN) == cluster.token().get(TOKEN);
                     async move { is_valid.then_some(()).ok_or_else(|| Status::unauthenticated("old token")) }
                 });
-                host.serve(server.max_concurrent_handlers("recovery.Work.Work", 1)).await
+                host.serve(server).await
             })
         };
         (1..=self.faults.len() as u32).map(start).collect()
@@ -95,6 +104,10 @@ struct Worker {
 
 impl Worker {
     async fn handle(&self, millis: u64) -> Result<(), Status> {
+        if millis == FOREVER {
+            std::future::pending::<()>().await;
+        }
+
         let fault = || *self.cluster.fault(self.id).lock().unwrap();
         while fault() == Some(HandlerFault::Hangs) {
             sleep(100 * MS).await;

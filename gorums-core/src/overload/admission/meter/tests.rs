@@ -7,11 +7,12 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 struct Feed {
     meter: Meter,
     now: Instant,
+    target: Option<Duration>,
 }
 
 impl Feed {
     fn new() -> Self {
-        let mut feed = Self { meter: Meter::default(), now: Instant::now() + 10 * TIMEOUT };
+        let mut feed = Self { meter: Meter::default(), now: Instant::now() + 10 * TIMEOUT, target: None };
         feed.run(200, 0, |_| (20, Outcome::InTime));
         feed
     }
@@ -31,7 +32,7 @@ impl Feed {
                 requests_ahead: Some(unanswered),
                 outcome,
             };
-            self.meter.record(&sample, unanswered);
+            self.meter.record(&sample, self.target, unanswered);
             self.meter.estimate(unanswered, ended);
         }
     }
@@ -150,4 +151,38 @@ fn recovery_time_is_capped_for_long_timeouts() {
         assert!(meter.estimate(0, end - MS).is_some(), "{timeout}");
         assert!(meter.estimate(0, end + MS).is_none(), "{timeout}");
     }
+}
+
+#[test]
+fn overload_ends_if_unanswered_requests_never_end() {
+    let mut feed = Feed::overloaded();
+
+    // Quick answers, such as those to essential calls, are no evidence of a queue.
+    feed.run(590, 200, |_| (20, Outcome::InTime));
+    assert!(feed.meter.is_overloaded());
+
+    feed.run(20, 200, |_| (20, Outcome::InTime));
+    assert!(!feed.meter.is_overloaded());
+}
+
+#[test]
+fn latency_target_replaces_only_a_longer_timeout() {
+    for (target, millis, outcome, effective) in
+        [(60 * MS, 100, Outcome::InTime, 60 * MS), (Duration::MAX, 1010, Outcome::Late, TIMEOUT)]
+    {
+        let mut feed = Feed { target: Some(target), ..Feed::new() };
+        feed.run(150, 200, |_| (millis, outcome));
+
+        let estimate = feed.meter.estimate(200, feed.now).unwrap();
+        assert!(estimate.effective_timeout.abs_diff(effective) < MS, "{estimate:?}");
+    }
+}
+
+#[test]
+fn stall_beyond_latency_target_does_not_end_overload() {
+    let mut feed = Feed { target: Some(60 * MS), ..Feed::new() };
+    feed.run(150, 20, |_| (100, Outcome::InTime));
+
+    assert!(feed.meter.estimate(20, feed.now + TIMEOUT - MS).is_some());
+    assert!(feed.meter.estimate(20, feed.now + TIMEOUT + MS).is_none());
 }

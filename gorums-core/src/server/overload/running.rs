@@ -1,0 +1,116 @@
+//! Counts the running handlers of a method that a new request may have to wait for.
+//!
+//! A handler that never returns must not count forever, or the method would seem to have a queue that never
+//! drains. Such a handler shows itself by being overtaken: a request that arrives a whole timeout later is
+//! answered in time, while the handler is still running. To avoid a record per handler, handlers are counted
+//! in two generations, and only the older one is ever written off.
+
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub(super) struct RunningHandlers {
+    /// The generation that new handlers join.
+    generation: Generation,
+    /// When that generation began.
+    generation_start: Option<Instant>,
+    current: usize,
+    previous: usize,
+}
+
+/// Identifies the handlers that started in the same period.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Generation(u64);
+
+impl RunningHandlers {
+    pub(super) fn count(&self) -> usize {
+        self.current + self.previous
+    }
+
+    /// Counts a handler whose request arrived at this time.
+    pub(super) fn insert(&mut self, arrived: Instant) -> Generation {
+        if self.previous == 0 && self.current > 0 {
+            self.start_generation(arrived);
+        }
+
+        self.current += 1;
+        self.generation
+    }
+
+    /// Stops counting a handler, unless it has already been written off.
+    pub(super) fn remove(&mut self, generation: Generation) {
+        match self.generation.0 - generation.0 {
+            0 => self.current -= 1,
+            1 => self.previous -= 1,
+            _ => {}
+        }
+    }
+
+    /// Records that a request was answered in time, and writes off the handlers that it has overtaken.
+    pub(super) fn record_answer(&mut self, generation: Generation, arrived: Instant, deadline: Instant) {
+        if generation == self.generation
+            && self.previous > 0
+            && self.generation_start.is_some_and(|start| arrived - start > deadline - arrived)
+        {
+            self.start_generation(Instant::now());
+        }
+    }
+
+    fn start_generation(&mut self, now: Instant) {
+        self.previous = std::mem::take(&mut self.current);
+        self.generation.0 += 1;
+        self.generation_start = Some(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(1);
+
+    /// Runs a handler that answers immediately.
+    fn answer(running: &mut RunningHandlers) {
+        let now = Instant::now();
+        let generation = running.insert(now);
+        running.remove(generation);
+        running.record_answer(generation, now, now + TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn handlers_count_until_they_are_overtaken_by_a_whole_timeout() {
+        let mut running = RunningHandlers::default();
+        let hung = [(); 3].map(|()| running.insert(Instant::now()));
+
+        let mut counts = Vec::new();
+        for _ in 0..4 {
+            tokio::time::advance(TIMEOUT * 3 / 5).await;
+            answer(&mut running);
+            counts.push(running.count());
+        }
+        assert_eq!(counts, [3, 2, 2, 0]);
+
+        // Handlers that return after all do not affect the count of the others.
+        running.insert(Instant::now());
+        hung.into_iter().for_each(|generation| running.remove(generation));
+        assert_eq!(running.count(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn handlers_in_a_queue_count_however_long_they_wait() {
+        let mut running = RunningHandlers::default();
+        let mut queue = std::collections::VecDeque::new();
+
+        for step in 0..100 {
+            queue.push_back((running.insert(Instant::now()), Instant::now()));
+            tokio::time::advance(TIMEOUT / 4).await;
+            if step % 2 == 1 {
+                let (generation, arrived) = queue.pop_front().unwrap();
+                running.remove(generation);
+                running.record_answer(generation, arrived, arrived + TIMEOUT);
+            }
+            assert_eq!(running.count(), queue.len());
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! A latency target keeps an overloaded method's queue short. The nodes can answer 200 calls per second.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use gorums_core::testing::{Network, Traffic};
+use gorums_core::{
+    CallType, Configuration, Method, Methods, Node, NodeTarget, QuorumCall, Retry, Server, ServerBuilder,
+    ServerError, Stage,
+};
+use test_support::{ServiceFn, service_fn};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use crate::world::{Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, WHOLE_RUN, Work, World, call};
+
+const TARGET: Duration = Duration::from_millis(60);
+
+fn world(method: &'static Kind) -> World {
+    World::with_servers(Network::new(), 3, || Server::builder().latency_target(method.name(), TARGET))
+}
+
+fn median(mut latencies: Vec<Duration>) -> Duration {
+    latencies.sort_unstable();
+    latencies[latencies.len() / 2]
+}
+
+#[tokio::test(start_paused = true)]
+async fn overload_keeps_goodput_within_the_target_and_ends_with_the_load() {
+    for (method, millis) in [(&SHARED, 20), (&SERIAL, 5)] {
+        let world = world(method);
+        let nodes = world.client().await;
+        let log = Log::new();
+        for (rate, seconds) in [(600.0, 3), (100.0, 2)] {
+            log.offer(rate, seconds, None, || call(&nodes, method, millis, 0)).await;
+        }
+        sleep(SECOND).await;
+
+        let latencies = log.latencies(Outcome::Ok, 1..3);
+        assert!(latencies.len() >= 2 * 180, "{}", latencies.len());
+        assert!(median(latencies) < TARGET);
+        log.assert_no_errors(4..99);
+
+        // Requests that missed the target still ran, and rejected calls ran nowhere.
+        let counts = log.counts(WHOLE_RUN);
+        assert_eq!(counts.failed, 0);
+        assert_eq!(world.handled(), [counts.succeeded; 3]);
+    }
+}
+
+/// Starts `rate` operations per second for 4 s. Returns the goodput and the median latency of those that
+/// start in the last 2 s.
+async fn offer<F>(rate: u32, operation: impl Fn() -> F) -> (usize, Duration)
+where
+    F: Future<Output = bool> + Send + 'static,
+{
+    let mut ticks = interval(SECOND / rate);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
+    let mut operations = JoinSet::new();
+    for number in 0..4 * rate {
+        ticks.tick().await;
+        let (operation, start) = (operation(), Instant::now());
+        operations.spawn(async move { (operation.await && number >= 2 * rate).then(|| start.elapsed()) });
+    }
+
+    let latencies: Vec<_> = operations.join_all().await.into_iter().flatten().collect();
+    (latencies.len() / 2, median(latencies))
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Style {
+    Rpc,
+    Failover,
+    All,
+    Staged,
+    Retried,
+    Each,
+    /// An `each` function that takes longer than the target, because it does other work after its call.
+    SlowEach,
+}
+
+impl Style {
+    const OTHER_WORK: Duration = Duration::from_millis(200);
+
+    async fn succeeds(self, nodes: Configuration) -> bool {
+        let rpc = |node: &Node| NodeTarget::rpc(node, &SHARED, Work { millis: 20, ..Work::default() });
+        let quorum_call = || -> QuorumCall<_, _> { call(&nodes, &SHARED, 20, 0) };
+        match self {
+            Self::Rpc => rpc(&nodes.nodes()[0]).await.is_ok(),
+            Self::Failover => rpc(&nodes.nodes()[0]).failover(&nodes).await.is_ok(),
+            Self::All => quorum_call().all().await.is_ok(),
+            Self::Staged => quorum_call().staged(Stage::balanced()).majority().await.is_ok(),
+            Self::Retried => quorum_call().retry(Retry::up_to(3)).majority().await.is_ok(),
+            Self::Each => nodes.each(move |node: Node| rpc(&node).into_future()).majority().await.is_ok(),
+            Self::SlowEach => {
+                let function = move |node: Node| async move {
+                    let reply = rpc(&node).await;
+                    sleep(Self::OTHER_WORK).await;
+                    reply
+                };
+                nodes.each(function).majority().await.is_ok()
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
+async fn target_applies_to_every_kind_of_call() {
+    use Style::*;
+    for style in [Rpc, Failover, All, Staged, Retried, Each, SlowEach] {
+        let nodes = world(&SHARED).client().await;
+        let other_work = if matches!(style, SlowEach) { Style::OTHER_WORK } else { Duration::ZERO };
+
+        let (goodput, latency) = offer(1_000, || style.succeeds(nodes.clone())).await;
+        eprintln!("{style:?}: {goodput}/s, {latency:?}");
+        assert!(goodput >= 180, "{style:?}: {goodput}");
+        assert!(latency - other_work <= TARGET, "{style:?}: {latency:?}");
+
+        let (goodput, _) = offer(100, || style.succeeds(nodes.clone())).await;
+        assert_eq!(goodput, 100, "{style:?}");
+    }
+}
+
+/// The nodes see no queue, so the caller must have learned the target before the overload.
+#[tokio::test(start_paused = true)]
+async fn target_limits_a_queue_in_the_network() {
+    let world = world(&PARALLEL);
+    for link in &world.links {
+        link.set_link(2 * MS, 8_000_000);
+    }
+    let nodes = world.client().await;
+    let log = Log::new();
+    log.offer(300.0, 4, None, || call(&nodes, &PARALLEL, 0, 10_000)).await;
+
+    let latencies = log.latencies(Outcome::Ok, 2..4);
+    assert!(latencies.len() >= 2 * 80, "{}", latencies.len());
+    assert!(median(latencies) < TARGET);
+}
+
+#[tokio::test(start_paused = true)]
+async fn target_does_not_affect_other_methods_or_calls_that_avoid_a_hung_node() {
+    let world = world(&SHARED);
+    let nodes = world.client().await;
+    world.links[2].set_both(Traffic::Hold);
+    let log = Log::new();
+    tokio::join!(
+        log.offer(100.0, 3, Some(1), || call(&nodes, &SHARED, 20, 0)),
+        log.offer(100.0, 3, Some(2), || call(&nodes, &PARALLEL, 500, 0))
+    );
+
+    log.assert_no_errors(WHOLE_RUN);
+}
+
+/// With so short a target, a handful of hung handlers look like a full queue.
+#[tokio::test(start_paused = true)]
+async fn calls_recover_from_hung_handlers_with_a_target() {
+    let world = world(&PARALLEL);
+    let nodes = world.client().await;
+    let work = |millis| call(&nodes, &PARALLEL, millis, 0).timeout(SECOND);
+    let log = Log::new();
+    log.offer(20.0, 1, None, || work(20)).await;
+    log.offer(20.0, 1, None, || work(u32::MAX / 8)).await;
+
+    world.nodes.iter().for_each(|node| node.slowdown.store(5, Relaxed));
+    log.offer(50.0, 1, None, || work(20)).await;
+    world.nodes.iter().for_each(|node| node.slowdown.store(1, Relaxed));
+    let heartbeats = Log::new();
+    tokio::join!(
+        log.offer(20.0, 7, None, || work(20)),
+        heartbeats.offer(5.0, 7, None, || work(20).essential(true))
+    );
+
+    assert!(log.counts(2..4).rejected > 0, "the slow handlers should look like an overload");
+    log.assert_no_errors(8..99);
+}
+
+/// The handlers hold their thread for 5 ms without awaiting, like handlers that compute.
+#[tokio::test]
+#[ignore = "slow: seconds of load in real time"]
+async fn target_applies_to_cpu_bound_handlers_over_tcp() {
+    static INLINE: Kind = Method::prost("load.Node.Inline", CallType::QuorumCall);
+    static IN_TASK: Kind = Method::prost("load.Node.InTask", CallType::QuorumCall).parallel();
+
+    for method in [&INLINE, &IN_TASK] {
+        let service = service_fn(move |methods| {
+            methods.two_way(method, &std::sync::Arc::new(()), async |_, _, _| {
+                std::thread::sleep(5 * MS);
+                Ok(0)
+            });
+        });
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let server = Server::builder().add_service(service).latency_target(method.name(), TARGET);
+        let server = runtime.spawn(server.bind("127.0.0.1:0")).await.unwrap().unwrap();
+        let nodes = Configuration::builder().nodes([server.local_addr()]);
+        runtime.spawn(server.serve());
+        let nodes = nodes.connect().await.unwrap();
+
+        let (goodput, latency) = offer(600, || {
+            let call = call(&nodes, method, 0, 0).all();
+            async { call.await.is_ok() }
+        })
+        .await;
+        runtime.shutdown_background();
+
+        // Without a target, the calls would take seconds. The margin is for busy machines.
+        eprintln!("{}: {goodput}/s, {latency:?}", method.name());
+        assert!(goodput >= 50 && latency < 8 * TARGET, "{}: {goodput}/s, {latency:?}", method.name());
+    }
+}
+
+static NOTE: Method<Work, ()> = Method::prost("load.Node.Note", CallType::Multicast);
+
+fn service() -> ServiceFn {
+    service_fn(|methods| {
+        let state = std::sync::Arc::new(());
+        methods.two_way(&SHARED, &state, async |_, _, _| Ok(0));
+        methods.one_way(&NOTE, &state, async |_, _, _| {});
+    })
+}
+
+#[tokio::test]
+async fn setting_for_a_wrong_method_is_an_error_at_startup() {
+    let settings: [(fn(ServerBuilder) -> ServerBuilder, _); 3] = [
+        (|server| server.latency_target("load.Node.shared", TARGET), "`latency_target`"),
+        (|server| server.latency_target(NOTE.name(), TARGET), "`latency_target`"),
+        (|server| server.max_concurrent_handlers("Shared", 1), "`max_concurrent_handlers`"),
+    ];
+    for (set, name) in settings {
+        let server = || set(Server::builder()).add_service(service());
+        for error in [
+            server().bind("127.0.0.1:0").await.unwrap_err(),
+            server().with_listener(std::net::TcpListener::bind("127.0.0.1:0").unwrap()).unwrap_err(),
+            server().serve_with_incoming(Network::new().listen("node:1")).await.unwrap_err(),
+        ] {
+            assert!(matches!(error, ServerError::UnknownMethod { .. }), "{error}");
+            assert!(error.to_string().contains(name) && error.to_string().contains(SHARED.name()), "{error}");
+        }
+    }
+}
+
+#[test]
+#[should_panic(expected = "`latency_target` names the method \"Shared\"")]
+fn setting_for_a_wrong_method_panics_where_no_error_can_be_returned() {
+    _ = Configuration::builder().local_node(1, Methods::from(service()).latency_target("Shared", TARGET));
+}
