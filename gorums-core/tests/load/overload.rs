@@ -209,7 +209,7 @@ async fn stages_retries_and_failovers_are_rejected_like_other_calls() {
     log.offer(2_000.0, 2, None, || call(&nodes, &SERIAL, 5, 0)).await;
 
     let plain = || call(&nodes, &SERIAL, 5, 0);
-    for call in [plain().staged(Stage::after(MS)), plain().retry(Retry::up_to(3))] {
+    for call in [plain().staged(Stage::balanced_after(MS)), plain().retry(Retry::up_to(3))] {
         assert!(call.majority().await.unwrap_err().is_overloaded());
     }
 
