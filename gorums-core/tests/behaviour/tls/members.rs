@@ -132,10 +132,10 @@ async fn dialled_server_acts_as_member_only_if_its_id_is_proved_or_trusted() {
 
         let server = Server::builder().tls(ca.mutual(&["node1", "gorums://node/1"]));
         let server = if trusts { server.trust_claimed_ids() } else { server };
-        let dialler = Configuration::builder().connector(network.clone());
-        let dialler = dialler.tls(ca.client_named(&["gorums://node/1"]));
+        let client = Configuration::builder().connector(network.clone());
+        let client = client.tls(ca.client_named(&["gorums://node/1"]));
         let member =
-            System::builder().own(1).nodes(["node1:1", "node2:1"]).server(server).configuration(dialler);
+            System::builder().own(1).nodes(["node1:1", "node2:1"]).server(server).configuration(client);
         let member = member.with_incoming(network.listen("node1:1")).unwrap();
         let member = member.add_service(MembersOnly(Test::new(1))).serve();
 

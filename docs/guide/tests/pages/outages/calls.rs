@@ -17,8 +17,7 @@ fn pipelined_writes_and_staged_reads_succeed() {
 
         let write_and_read = async |_| {
             recipe!("calls.md#pipelining-with-send");
-            recipe!("calls.md#staged-calls");
-            assert_eq!(value.version, 10);
+            assert_eq!(configuration.read(()).newest().await?.version, 10);
             Ok(())
         };
         cluster.check_all_outages(|| &write_and_read).await;
@@ -37,7 +36,7 @@ fn balanced_reads_succeed() {
         configuration.write(Value { version: 7, ..Value::default() }).all().await.unwrap();
 
         let read = async |_| {
-            recipe!("calls.md#balancing-load");
+            recipe!("calls.md#staged-calls");
             assert_eq!(value.version, 7);
             Ok(())
         };
