@@ -23,9 +23,9 @@ fn watcher() -> ServiceFn {
         methods.streaming(&WATCH, &Arc::new(()), |_, ctx, request: Text, _updates| async move {
             ctx.release();
             if request.text == "attentive" {
-                ctx.cancelled().await
+                ctx.cancelled().await;
             } else {
-                pending().await
+                pending::<()>().await;
             }
             Ok(())
         });

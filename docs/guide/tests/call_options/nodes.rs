@@ -21,7 +21,7 @@ pub const TENANT: &str = "tenant";
 const QUEUE_LIMIT: usize = 8 << 10;
 
 /// Where an option is set.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Place {
     Builder,
     Configuration,

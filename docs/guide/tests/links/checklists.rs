@@ -4,8 +4,8 @@ use std::fs;
 
 use gorums::testing::catalog::{CallKind, CallOption};
 
+use crate::repository;
 use crate::source::{code, code_spans, rows, runtime};
-use crate::{repository, source};
 
 #[test]
 fn every_call_option_has_both_setters() {

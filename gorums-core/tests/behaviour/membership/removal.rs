@@ -58,7 +58,9 @@ async fn node_rejects_calls_once_its_own_handle_has_learned_of_its_removal() {
     let network = Network::new();
     let hosts = stateless_hosts(&network, 3);
     let links = [1, 2].map(|id| network.between(&address(id), &address(3)));
-    links.iter().for_each(|link| link.set_both(Traffic::Drop));
+    for link in &links {
+        link.set_both(Traffic::Drop);
+    }
     let view = hosts[0].members.change(Change::leave(3), MINUTE).await.unwrap();
 
     hosts[2].members.adopt(&view).unwrap();

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::harness::{self, Cluster};
 
 #[test]
-fn pipelined_writes_and_staged_reads_succeed() {
+fn pipelined_writes_succeed() {
     harness::run(async |place| {
         let mut cluster = Cluster::of_registers(3, place).await;
         cluster.crowd_size = 10;

@@ -33,21 +33,39 @@ fn quorum_function_and_rules_survive_outages() {
     });
 }
 
-#[test]
-fn slow_path_succeeds_when_replies_differ() {
-    harness::run(async |place| {
-        let cluster = Cluster::of_registers(4, place).await;
-        let configuration = &cluster.nodes;
-        for node in configuration {
-            node.write(value("x", node.id().get().into())).await.unwrap();
-        }
+#[gorums::service]
+trait Acceptor {
+    #[quorumcall]
+    async fn propose(&self, value: u64) -> Result<u64, Status>;
+}
 
-        let read = async |_| {
-            recipe!("quorums.md#combined-rules-and-grace-periods/2");
+/// An acceptor that has already been offered this value.
+struct Offered(u64);
+
+impl Acceptor for Offered {
+    async fn propose(&self, _: u64) -> Result<u64, Status> {
+        Ok(self.0)
+    }
+}
+
+#[test]
+fn fast_round_never_chooses_a_value_that_two_acceptors_lack() {
+    harness::run(async |place| {
+        let cluster = Cluster::serving(5, place, |node, index| {
+            node.add_service(AcceptorServer::new(Offered(if index < 2 { 8 } else { 7 })))
+        })
+        .await;
+        recipe!("quorums.md#fast-paths");
+
+        let propose = async |_| {
+            match fast_round(&cluster.nodes, 7).await? {
+                Round::Chosen(value) => panic!("{value} was chosen without a fast quorum"),
+                Round::Undecided(votes) => assert!(votes.len() >= 3),
+            }
             Ok(())
         };
 
-        cluster.check_all_outages(|| &read).await;
+        cluster.check_all_outages(|| &propose).await;
     });
 }
 
