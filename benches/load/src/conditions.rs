@@ -39,6 +39,9 @@ pub(crate) struct Conditions {
     /// for gorums and tonic
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, conflicts_with = "remotes")]
     pub(crate) work: Option<Duration>,
+    /// With `--work`, make each node take this much longer per request than the node before it
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, requires = "work")]
+    pub(crate) work_step: Option<Duration>,
     /// With `--work` and `--rate`, make some requests take much longer, and measure the extra work that
     /// duplicate requests cause
     #[arg(long, value_enum, value_name = "CAUSE", requires = "work", requires = "rate")]
@@ -58,6 +61,12 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
+    /// Returns how long a request occupies a worker of the node with this index.
+    pub(crate) fn work_at(&self, index: usize) -> Option<Duration> {
+        let steps = u32::try_from(index).unwrap_or(u32::MAX);
+        self.work.map(|work| work.saturating_add(self.work_step.unwrap_or_default().saturating_mul(steps)))
+    }
+
     /// Describes the conditions that differ from the defaults.
     pub(crate) fn describe(&self) -> String {
         let flags = [
@@ -77,6 +86,7 @@ impl Conditions {
             CallStyle::Middleware => parts.push("middleware".into()),
         }
         parts.extend(self.work.map(|work| format!("{work:?} of work")));
+        parts.extend(self.work_step.map(|step| format!("{step:?} more at each further node")));
         parts.extend(self.spike.map(|rate| format!("a spike of {rate}/s")));
         if !self.round_trips.is_empty() {
             parts.push(format!("round trips {:?}", self.round_trips));

@@ -27,6 +27,8 @@ pub(crate) struct HostOptions {
     pub(crate) no_lean_frames: bool,
     pub(crate) work: Option<Duration>,
     #[serde(default)]
+    pub(crate) latency_target: Option<Duration>,
+    #[serde(default)]
     pub(crate) tail: Option<Tail>,
     #[serde(default)]
     pub(crate) handler: Handler,

@@ -47,6 +47,7 @@ impl Servers {
             sample_histograms: conditions.sample_histograms,
             no_lean_frames: conditions.no_lean_frames,
             work: conditions.work,
+            latency_target: conditions.work.and_then(|work| setup.contender.latency_target(work)),
             tail: conditions.tail,
             handler: conditions.handler,
             parallel: conditions.parallel,
@@ -78,7 +79,9 @@ impl Servers {
 
         for index in 0..others {
             let hangs = setup.scenario == Scenario::BlackHole && index + 1 == others;
-            let mut address = servers.start_node::<C>(setup, listeners.pop(), hangs).await?;
+            let work = conditions.work_at(index + usize::from(setup.local_node));
+            let options = HostOptions { work, ..servers.options.clone() };
+            let mut address = servers.start_node::<C>(setup, options, listeners.pop(), hangs).await?;
             if let Some(round_trip) = conditions.round_trips.get(index) {
                 let link = Link::start(listen().await?, address, *round_trip)?;
                 address = link.address;
@@ -92,11 +95,12 @@ impl Servers {
     async fn start_node<C: Contender>(
         &mut self,
         setup: &Setup,
+        options: HostOptions,
         listener: Option<TcpListener>,
         hangs: bool,
     ) -> Result<SocketAddr> {
         if setup.conditions.processes && !hangs {
-            let (process, address) = NodeProcess::start(setup, &self.options).await?;
+            let (process, address) = NodeProcess::start(setup, &options).await?;
             self.processes.push(process);
             return Ok(address);
         }
@@ -109,7 +113,7 @@ impl Servers {
         if hangs {
             tokio::spawn(accept_only(listener));
         } else {
-            let host = Host::new(self.options.clone());
+            let host = Host::new(options);
             self.hosts.push(host.clone());
             tokio::spawn(C::serve(listener, host));
         }

@@ -134,6 +134,8 @@ pub(crate) enum Kind {
     TonicHedge,
     /// Like tonic, with `load_shed` and a concurrency limit that suits --work
     TonicShed,
+    /// gorums with a `latency_target` that follows from --work
+    GorumsTarget,
 }
 
 impl Kind {
@@ -154,11 +156,19 @@ impl Kind {
             Self::GorumsBalancedAfter => "gorums-balanced-after",
             Self::TonicHedge => "tonic-hedge",
             Self::TonicShed => "tonic-shed",
+            Self::GorumsTarget => "gorums-target",
         }
     }
 
     pub(crate) fn is_gorums(self) -> bool {
-        matches!(self, Self::Gorums | Self::GorumsBalanced | Self::GorumsBalancedAfter | Self::GorumsAdaptive)
+        matches!(
+            self,
+            Self::Gorums
+                | Self::GorumsTarget
+                | Self::GorumsBalanced
+                | Self::GorumsBalancedAfter
+                | Self::GorumsAdaptive
+        )
     }
 
     /// Returns the contender's stage, if it makes staged gorums calls. `work` is how long the request takes on
@@ -172,6 +182,12 @@ impl Kind {
         }
     }
 
+    /// Returns the latency target that the contender's nodes state, if any. Three times the duration of a
+    /// request is the lowest target that the guide recommends.
+    pub(crate) fn latency_target(self, work: Duration) -> Option<Duration> {
+        (self == Self::GorumsTarget).then(|| work.saturating_mul(3))
+    }
+
     /// Returns whether the contender supports the call type and conditions of `setup`.
     pub(crate) fn can_do(self, setup: &Setup) -> bool {
         let has_deadlines = self.is_gorums()
@@ -180,7 +196,7 @@ impl Kind {
                 Self::Tonic | Self::TonicEight | Self::TonicShed | Self::TonicP2c | Self::TonicHedge
             );
         let has_tls = has_deadlines || self == Self::TonicStream;
-        let needs_work = matches!(self, Self::GorumsBalancedAfter | Self::TonicShed);
+        let needs_work = matches!(self, Self::GorumsBalancedAfter | Self::TonicShed | Self::GorumsTarget);
         let suits_work = if setup.conditions.work.is_some() { has_deadlines } else { !needs_work };
         let meets_conditions = suits_work && (has_tls || !setup.conditions.tls);
 
@@ -202,7 +218,12 @@ impl Kind {
         );
         match self {
             Self::Gorums => true,
-            Self::Tonic | Self::TonicEight | Self::TonicShed | Self::TonicStream | Self::Tarpc => quorum,
+            Self::GorumsTarget
+            | Self::Tonic
+            | Self::TonicEight
+            | Self::TonicShed
+            | Self::TonicStream
+            | Self::Tarpc => quorum,
             Self::RawTcp => quorum || matches!(call, CallType::UnicastQueued | CallType::MulticastQueued),
             Self::GorumsBalanced
             | Self::GorumsBalancedAfter

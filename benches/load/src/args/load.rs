@@ -132,8 +132,8 @@ impl LoadArgs {
              asynchronous calls and one-way messages that wait for the transport; raw-tcp supports queued \
              one-way messages (see `gorums-bench list`). --tls and --work require gorums or tonic; --style \
              and --handler forward require gorums; gorums-balanced, gorums-balanced-after, gorums-adaptive, \
-             tonic-p2c and tonic-hedge require --calls quorum-first; gorums-balanced-after and tonic-shed \
-             require --work"
+             tonic-p2c and tonic-hedge require --calls quorum-first; gorums-balanced-after, gorums-target and \
+             tonic-shed require --work"
         );
 
         if !self.remotes.is_empty() {
@@ -171,7 +171,7 @@ impl LoadArgs {
                 Err(_) if name == "all" => Kind::ALL.to_vec(),
                 Err(_) => bail!(
                     "unknown contender `{name}`: expected one of {} (or `all` for these four), {} or {}. \
-                     quorum-first also supports {}, {}, {}, {} and {}, and --work also supports {}",
+                     quorum-first also supports {}, {}, {}, {} and {}, and --work also supports {} and {}",
                     Kind::ALL.map(Kind::name).join(", "),
                     Kind::TonicEight,
                     Kind::TonicStream,
@@ -180,6 +180,7 @@ impl LoadArgs {
                     Kind::GorumsAdaptive,
                     Kind::TonicP2c,
                     Kind::TonicHedge,
+                    Kind::GorumsTarget,
                     Kind::TonicShed
                 ),
             };

@@ -156,6 +156,11 @@ impl Contender for Gorums {
         if host.options.style == CallStyle::Middleware {
             server = server.interceptor(require_trace);
         }
+        if let Some(target) = host.options.latency_target {
+            for method in ["Echo", "Ask", "Store", "Verify"] {
+                server = server.latency_target(format!("bench.Load.{method}"), target);
+            }
+        }
         let server = server.add_service(StatisticsServer::new(Resources(host.counts.clone())));
 
         // A node that is not listed as a member runs as a plain server. Members form a `System`, so that

@@ -238,6 +238,21 @@ async fn errors_in_burst<C: Contender>() -> Vec<String> {
     results.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect()
 }
 
+#[tokio::test]
+async fn gorums_target_states_a_target_on_nodes_of_different_speeds() {
+    let mut measurement = measurement(None);
+    measurement.setup.contender = Kind::GorumsTarget;
+    measurement.setup.conditions.work = Some(Duration::from_millis(10));
+    measurement.setup.conditions.work_step = Some(Duration::from_millis(1));
+
+    let servers = Servers::start::<Gorums>(&measurement.setup, &measurement.environment).await.unwrap();
+    let client = measurement.client::<Gorums>(&servers).await.unwrap();
+    client.call(&measurement.job()).await.unwrap();
+
+    assert_eq!(servers.options.latency_target, Some(Duration::from_millis(30)));
+    assert_eq!(measurement.setup.conditions.work_at(2), Some(Duration::from_millis(12)));
+}
+
 #[test]
 fn hedge_delay_grows_with_the_cost_of_the_request() {
     let mut measurement = measurement(None);

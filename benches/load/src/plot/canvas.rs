@@ -28,6 +28,7 @@ const WINE: RGBColor = RGBColor(0x88, 0x22, 0x55);
 const INDIGO: RGBColor = RGBColor(0x33, 0x22, 0x88);
 const OLIVE: RGBColor = RGBColor(0x99, 0x99, 0x33);
 const TEAL: RGBColor = RGBColor(0x44, 0xaa, 0x99);
+const PURPLE: RGBColor = RGBColor(0xaa, 0x44, 0x99);
 
 /// Returns the colour of the row's contender. If all rows have the same contender, picks a colour by `index`
 /// instead.
@@ -52,6 +53,7 @@ pub(super) fn colour_of_kind(kind: Kind) -> RGBColor {
         Kind::GorumsBalancedAfter => INDIGO,
         Kind::TonicHedge => OLIVE,
         Kind::TonicShed => TEAL,
+        Kind::GorumsTarget => PURPLE,
     }
 }
 

@@ -172,7 +172,7 @@ pub(super) const PAGE: &[Section] = &[
     Section {
         name: "overload",
         commands: &[
-            "sweep --axis rate --values 100,180,300,600,2000 --work 20ms --in-flight 16000 --contenders gorums,tonic,tonic-shed",
+            "sweep --axis rate --values 100,180,300,600,2000 --work 19ms --work-step 1ms --in-flight 16000 --contenders gorums,gorums-target,tonic,tonic-shed",
         ],
         table: Table::Summary(&[RATE, SUCCESS_MS]),
         drawings: &[Drawing::Sweep(Figure::Rate, Axis::Rate)],
@@ -180,7 +180,7 @@ pub(super) const PAGE: &[Section] = &[
     Section {
         name: "spike",
         commands: &[
-            "run --rate 150 --spike 600 --work 20ms --in-flight 4000 --contenders gorums,tonic,tonic-shed",
+            "run --rate 150 --spike 600 --work 19ms --work-step 1ms --in-flight 4000 --contenders gorums,gorums-target,tonic,tonic-shed",
         ],
         table: Table::Summary(&[RECOVERY, RATE]),
         drawings: &[],
