@@ -63,11 +63,9 @@ impl Measurement {
     /// Runs the measurement in this process.
     pub(crate) fn run_in_this_process(&self) -> Result<Sample> {
         match self.setup.contender {
-            Kind::Gorums
-            | Kind::GorumsTarget
-            | Kind::GorumsBalanced
-            | Kind::GorumsBalancedAfter
-            | Kind::GorumsAdaptive => self.run_as::<Gorums>(),
+            Kind::Gorums | Kind::GorumsTarget | Kind::GorumsBalanced | Kind::GorumsBalancedAfter => {
+                self.run_as::<Gorums>()
+            }
             Kind::Tonic => self.run_as::<Tonic<1>>(),
             Kind::TonicEight => self.run_as::<Tonic<8>>(),
             Kind::TonicStream => self.run_as::<TonicStream>(),

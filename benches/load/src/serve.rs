@@ -29,11 +29,9 @@ pub(crate) fn runtime(workers: Option<usize>) -> Result<Runtime> {
 /// Serves one node.
 pub(crate) async fn node(contender: Kind, listener: TcpListener, host: Arc<Host>) -> Result<()> {
     match contender {
-        Kind::Gorums
-        | Kind::GorumsTarget
-        | Kind::GorumsBalanced
-        | Kind::GorumsBalancedAfter
-        | Kind::GorumsAdaptive => Gorums::serve(listener, host).await,
+        Kind::Gorums | Kind::GorumsTarget | Kind::GorumsBalanced | Kind::GorumsBalancedAfter => {
+            Gorums::serve(listener, host).await
+        }
         Kind::Tonic | Kind::TonicEight | Kind::TonicP2c | Kind::TonicHedge => {
             Tonic::<1>::serve(listener, host).await
         }

@@ -124,8 +124,6 @@ pub(crate) enum Kind {
     TonicStream,
     /// gorums with `Stage::balanced()`; for quorum-first
     GorumsBalanced,
-    /// gorums with `Stage::adaptive()`; for quorum-first
-    GorumsAdaptive,
     /// A tonic client behind tower's P2C balancer, which sends each call to one node; for quorum-first
     TonicP2c,
     /// gorums with `Stage::balanced_after()`, and a delay that follows from --work; for quorum-first
@@ -151,7 +149,6 @@ impl Kind {
             Self::TonicEight => "tonic-eight",
             Self::TonicStream => "tonic-stream",
             Self::GorumsBalanced => "gorums-balanced",
-            Self::GorumsAdaptive => "gorums-adaptive",
             Self::TonicP2c => "tonic-p2c",
             Self::GorumsBalancedAfter => "gorums-balanced-after",
             Self::TonicHedge => "tonic-hedge",
@@ -161,14 +158,7 @@ impl Kind {
     }
 
     pub(crate) fn is_gorums(self) -> bool {
-        matches!(
-            self,
-            Self::Gorums
-                | Self::GorumsTarget
-                | Self::GorumsBalanced
-                | Self::GorumsBalancedAfter
-                | Self::GorumsAdaptive
-        )
+        matches!(self, Self::Gorums | Self::GorumsTarget | Self::GorumsBalanced | Self::GorumsBalancedAfter)
     }
 
     /// Returns the contender's stage, if it makes staged gorums calls. `work` is how long the request takes on
@@ -177,7 +167,6 @@ impl Kind {
         match self {
             Self::GorumsBalanced => Some(Stage::balanced()),
             Self::GorumsBalancedAfter => Some(Stage::balanced_after(hedge_delay(work))),
-            Self::GorumsAdaptive => Some(Stage::adaptive()),
             _ => None,
         }
     }
@@ -225,11 +214,9 @@ impl Kind {
             | Self::TonicStream
             | Self::Tarpc => quorum,
             Self::RawTcp => quorum || matches!(call, CallType::UnicastQueued | CallType::MulticastQueued),
-            Self::GorumsBalanced
-            | Self::GorumsBalancedAfter
-            | Self::GorumsAdaptive
-            | Self::TonicP2c
-            | Self::TonicHedge => call == CallType::QuorumFirst,
+            Self::GorumsBalanced | Self::GorumsBalancedAfter | Self::TonicP2c | Self::TonicHedge => {
+                call == CallType::QuorumFirst
+            }
         }
     }
 }

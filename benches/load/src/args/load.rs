@@ -131,7 +131,7 @@ impl LoadArgs {
             "no selected contender supports these options. Only gorums supports streams, local nodes, \
              asynchronous calls and one-way messages that wait for the transport; raw-tcp supports queued \
              one-way messages (see `gorums-bench list`). --tls and --work require gorums or tonic; --style \
-             and --handler forward require gorums; gorums-balanced, gorums-balanced-after, gorums-adaptive, \
+             and --handler forward require gorums; gorums-balanced, gorums-balanced-after, \
              tonic-p2c and tonic-hedge require --calls quorum-first; gorums-balanced-after, gorums-target and \
              tonic-shed require --work"
         );
@@ -171,13 +171,12 @@ impl LoadArgs {
                 Err(_) if name == "all" => Kind::ALL.to_vec(),
                 Err(_) => bail!(
                     "unknown contender `{name}`: expected one of {} (or `all` for these four), {} or {}. \
-                     quorum-first also supports {}, {}, {}, {} and {}, and --work also supports {} and {}",
+                     quorum-first also supports {}, {}, {} and {}, and --work also supports {} and {}",
                     Kind::ALL.map(Kind::name).join(", "),
                     Kind::TonicEight,
                     Kind::TonicStream,
                     Kind::GorumsBalanced,
                     Kind::GorumsBalancedAfter,
-                    Kind::GorumsAdaptive,
                     Kind::TonicP2c,
                     Kind::TonicHedge,
                     Kind::GorumsTarget,

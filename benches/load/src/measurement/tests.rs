@@ -192,14 +192,13 @@ async fn requests_per_node<C: Contender>(contender: Kind, batches: &[usize]) -> 
 }
 
 #[tokio::test]
-async fn staged_contenders_do_not_call_every_node() {
-    for contender in [Kind::GorumsBalanced, Kind::GorumsAdaptive] {
-        let requests = requests_per_node::<Gorums>(contender, &[1; 10]).await;
+async fn staged_contender_does_not_call_every_node() {
+    let contender = Kind::GorumsBalanced;
+    let requests = requests_per_node::<Gorums>(contender, &[1; 10]).await;
 
-        // The 10 calls would send 30 requests without staging. Allow up to 20, because some calls may be
-        // hedged.
-        assert!(requests.iter().sum::<u64>() <= 20, "{contender}: {requests:?}");
-    }
+    // The 10 calls would send 30 requests without staging. Allow up to 20, because some calls may be
+    // hedged.
+    assert!(requests.iter().sum::<u64>() <= 20, "{contender}: {requests:?}");
 }
 
 #[tokio::test]

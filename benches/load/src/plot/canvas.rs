@@ -24,7 +24,6 @@ const COLOURS: [RGBColor; 7] = [
     RGBColor(0x56, 0xb4, 0xe9),
 ];
 // Extra colours, because there are more contenders than `COLOURS`.
-const WINE: RGBColor = RGBColor(0x88, 0x22, 0x55);
 const INDIGO: RGBColor = RGBColor(0x33, 0x22, 0x88);
 const OLIVE: RGBColor = RGBColor(0x99, 0x99, 0x33);
 const TEAL: RGBColor = RGBColor(0x44, 0xaa, 0x99);
@@ -48,7 +47,6 @@ pub(super) fn colour_of_kind(kind: Kind) -> RGBColor {
         Kind::TonicEight => COLOURS[4],
         Kind::TonicStream => COLOURS[5],
         Kind::GorumsBalanced => COLOURS[6],
-        Kind::GorumsAdaptive => WINE,
         Kind::TonicP2c => BLACK,
         Kind::GorumsBalancedAfter => INDIGO,
         Kind::TonicHedge => OLIVE,

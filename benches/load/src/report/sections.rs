@@ -191,11 +191,11 @@ pub(super) const PAGE: &[Section] = &[
         // two cores. With 2,500 callers, there is always one available to start the next call, even if every
         // call times out.
         commands: &[
-            "run --nodes 1 --rate 50 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,gorums-adaptive,tonic-p2c",
-            "run --nodes 3 --rate 150 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,gorums-adaptive,tonic-p2c",
-            "run --nodes 5 --rate 250 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,gorums-adaptive,tonic-p2c",
-            "run --nodes 7 --rate 350 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,gorums-adaptive,tonic-p2c",
-            "run --nodes 9 --rate 450 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,gorums-adaptive,tonic-p2c",
+            "run --nodes 1 --rate 50 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,tonic-p2c",
+            "run --nodes 3 --rate 150 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,tonic-p2c",
+            "run --nodes 5 --rate 250 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,tonic-p2c",
+            "run --nodes 7 --rate 350 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,tonic-p2c",
+            "run --nodes 9 --rate 450 --work 80ms --in-flight 2500 --calls quorum-first --contenders gorums-balanced,tonic-p2c",
         ],
         table: Table::Summary(&[RATE]),
         drawings: &[Drawing::Sweep(Figure::Rate, Axis::Nodes)],

@@ -72,14 +72,14 @@ fn read_scaling_has_a_row_per_cluster_size_and_a_line_per_contender() {
     assert!(report.status.success(), "{report:?}");
 
     let table = fs::read_to_string(directory.path().join("read-scaling.md")).unwrap();
-    assert!(table.starts_with("| calls/s | gorums-balanced | gorums-adaptive | tonic-p2c |\n"), "{table}");
+    assert!(table.starts_with("| calls/s | gorums-balanced | tonic-p2c |\n"), "{table}");
     for row in ["| 1 node, 50/s |", "| 3 nodes, 150/s |", "| 5 nodes, 250/s |", "| 9 nodes, 450/s |"] {
         assert!(table.contains(row), "{table}");
     }
 
     let texts = assert_svg(&directory.path().join("read-scaling-rate.svg"));
     let occurrences = |label| texts.lines().filter(|text| text.trim() == label).count();
-    assert_eq!(["gorums-balanced", "gorums-adaptive", "tonic-p2c"].map(occurrences), [1, 1, 1], "{texts}");
+    assert_eq!(["gorums-balanced", "tonic-p2c"].map(occurrences), [1, 1], "{texts}");
     assert_eq!(occurrences("0"), 1, "the scale must start at zero: {texts}");
 }
 

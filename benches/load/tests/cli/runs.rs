@@ -207,7 +207,7 @@ fn measures_tuned_tonic_contenders() {
 #[test]
 #[ignore = "slow: runs benchmarks"]
 fn load_balancing_contenders_support_only_quorum_first() {
-    let names = "gorums-balanced,gorums-adaptive,tonic-p2c";
+    let names = "gorums-balanced,tonic-p2c";
     for conditions in [&[][..], &["--tls", "--processes"]] {
         let rows = rows(&[&["run", "--contenders", names, "--calls", "quorum"], conditions].concat());
 
