@@ -10,7 +10,10 @@ use common::Directory;
 use common::diagnosis::Checks;
 use common::options::{node, node_list};
 use gorums::membership::{File, Storage, View};
-use gorums::{Backoff, BoundSystem, Configuration, ConfigurationBuilder, NodeId, Server, System};
+use gorums::{
+    Backoff, BoundSystem, Configuration, ConfigurationBuilder, DrainError, NodeId, Server, System,
+    SystemError,
+};
 use storage::{Disk, Node, Options};
 use tokio::net::TcpListener;
 
@@ -206,7 +209,7 @@ impl LocalCluster {
     pub(crate) async fn stop(&mut self, id: u32) {
         let Some(Running { member, disk: _disk, mut host }) = self.running.remove(&id) else { return };
         host.resume();
-        if let Err(error) = member.stop().await {
+        if let Err(error) = member.stop_without_warning().await {
             tracing::error!("node {id} did not shut down cleanly: {error:#}");
         }
         host.shutdown().await;
@@ -284,6 +287,17 @@ impl Member {
     /// Shuts the node down gracefully, and closes its database file.
     pub(crate) async fn stop(self) -> Result<(), Failure> {
         self.system.stop().await?;
+        self.node.stop().await;
+        Ok(())
+    }
+
+    /// Like [`stop`](Self::stop), for a demo node. It does not wait for its peers, so unfinished background calls
+    /// are to be expected.
+    async fn stop_without_warning(self) -> Result<(), Failure> {
+        match self.system.try_stop().await {
+            Err(SystemError::Stop(cause)) if cause.is::<DrainError>() => {}
+            stopped => stopped?,
+        }
         self.node.stop().await;
         Ok(())
     }
