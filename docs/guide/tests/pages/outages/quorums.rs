@@ -1,7 +1,7 @@
 // Tests for the recipes in `quorums.md`.
 
 use gorums::Status;
-use guide::{RegisterClient, RegisterNodeClient, Value, value};
+use guide::{RegisterClient, Value, value};
 
 use crate::harness::{self, Cluster, History};
 
