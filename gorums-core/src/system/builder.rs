@@ -124,7 +124,7 @@ impl SystemBuilder {
     /// not add nodes or callback services: the system adds both.
     ///
     /// With TLS, the certificate of every node that this configuration dials must name that node, unless the
-    /// server sets `trust_claimed_ids`.
+    /// server sets `trust_claimed_ids` or accepts plaintext.
     pub fn configuration(mut self, configuration: ConfigurationBuilder) -> Self {
         self.configuration = configuration;
         self
@@ -192,7 +192,8 @@ impl SystemBuilder {
         S: Stream<Item = io::Result<I>> + Send + 'static,
         I: Into<Incoming>,
     {
-        self.assemble(incoming.map(|io| io.map(Into::into)).boxed())
+        let is_mounted = false;
+        self.assemble(incoming.map(|io| io.map(Into::into)).boxed(), is_mounted)
     }
 
     /// Mounts this member in a host HTTP server, like [`ServerBuilder::mount`]. Add the returned
@@ -205,7 +206,8 @@ impl SystemBuilder {
     #[cfg(feature = "_mount")]
     pub fn mount(self) -> Result<(BoundSystem, crate::MountedServer), SystemError> {
         self.server.check_mount()?;
-        let mut bound = self.with_incoming(futures_util::stream::pending::<io::Result<Incoming>>())?;
+        let is_mounted = true;
+        let mut bound = self.assemble(futures_util::stream::pending().boxed(), is_mounted)?;
         let mounted = crate::MountedServer::new(bound.bound.get_mut(), None);
         Ok((bound, mounted))
     }
@@ -275,6 +277,7 @@ impl SystemBuilder {
     fn assemble(
         self,
         incoming: BoxStream<'static, io::Result<Incoming>>,
+        #[cfg_attr(not(feature = "_tls"), expect(unused_variables))] is_mounted: bool,
     ) -> Result<BoundSystem, SystemError> {
         let (own, address) = self.own_member().map(|own| (own.id, own.address.clone()))?;
         let builder = self;
@@ -285,8 +288,10 @@ impl SystemBuilder {
             return Err(SystemError::NodesTwice);
         }
 
+        // A member demands proof from the servers that it dials if it demands proof from its own clients.
         #[cfg(feature = "_tls")]
         if let ClientSecurity::Tls(tls) = &mut configuration.options.security
+            && (is_mounted || !server.security.is_plain())
             && !server.options.trusts_claimed_ids
         {
             tls.dial_as_member();
