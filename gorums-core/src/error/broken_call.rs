@@ -44,17 +44,25 @@ pub(super) fn is_from_a_call(status: &Status) -> bool {
         cause.downcast_ref().map_or_else(|| verdict(cause).is_some(), ambiguity::may_have_run)
     };
 
-    status.metadata().contains_key(CONTENT_TYPE)
+    has_response_headers(status)
         || status.message().starts_with(NOT_GRPC)
         || may_have_run(status)
         || successors(status.source(), |&cause| cause.source()).any(is_call_error)
 }
 
+fn has_response_headers(status: &Status) -> bool {
+    status
+        .metadata()
+        .get(CONTENT_TYPE)
+        .is_some_and(|value| value.as_encoded_bytes().starts_with(b"application/grpc"))
+}
+
 /// Makes a status without a source look like a handler's own, so that only a marker can make it ambiguous.
 pub(super) fn without_signs_of_a_call(mut status: Status) -> Status {
-    let metadata = status.metadata_mut();
-    metadata.remove(CONTENT_TYPE);
-    metadata.remove(ACCEPTED_ENCODINGS);
+    if has_response_headers(&status) {
+        status.metadata_mut().remove(CONTENT_TYPE);
+        status.metadata_mut().remove(ACCEPTED_ENCODINGS);
+    }
     if !status.message().starts_with(NOT_GRPC) {
         return status;
     }
