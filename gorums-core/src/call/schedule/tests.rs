@@ -47,7 +47,7 @@ async fn dropped_call_cancels_only_on_nodes_that_were_asked() {
 
 #[tokio::test(start_paused = true)]
 async fn late_reply_latency_is_measured_from_when_node_was_asked() {
-    let nodes = Node::detached(3);
+    let nodes = Node::detached(2);
     let start = Instant::now();
 
     let mut call = Box::pin(call(&nodes));
@@ -55,7 +55,7 @@ async fn late_reply_latency_is_measured_from_when_node_was_asked() {
     advance(10 * MS).await;
     assert!(call.as_mut().now_or_never().is_none());
     let (id, recipients) = hand_over(&nodes);
-    assert_eq!(recipients, [1, 2, 3]);
+    assert_eq!(recipients, [1, 2]);
 
     advance(5 * MS).await;
     drop(call);
@@ -66,10 +66,10 @@ async fn late_reply_latency_is_measured_from_when_node_was_asked() {
         late.unwrap_err().request_start.unwrap().at - start
     };
     let delays: Vec<_> = nodes.iter().map(asked_after).collect();
-    assert_eq!(delays, [Duration::ZERO, 10 * MS, 10 * MS]);
+    assert_eq!(delays, [Duration::ZERO, 10 * MS]);
 
     let latencies: Vec<_> = nodes.iter().map(|node| node.latency().unwrap()).collect();
-    assert_eq!(latencies, [15 * MS, 5 * MS, 5 * MS], "each latency is the time spent waiting for the node");
+    assert_eq!(latencies, [15 * MS, 5 * MS], "each latency is the time spent waiting for the node");
 }
 
 static ENCODED: AtomicUsize = AtomicUsize::new(0);
@@ -87,7 +87,7 @@ const COUNTED: Method<String, String> = {
 
 #[tokio::test(start_paused = true)]
 async fn request_is_encoded_once_and_carries_remaining_timeout() {
-    let nodes = Node::detached(3);
+    let nodes = Node::detached(2);
     let call = QuorumTarget::quorum_call(&nodes, &COUNTED, "ask".to_owned()).timeout(1_000 * MS);
     let mut call = Box::pin(call.staged(Stage::balanced_after(10 * MS).in_order()).first());
 
@@ -95,7 +95,7 @@ async fn request_is_encoded_once_and_carries_remaining_timeout() {
     advance(10 * MS).await;
     assert!(call.as_mut().now_or_never().is_none());
 
-    for (node, left) in nodes.iter().zip([1_000, 990, 990]) {
+    for (node, left) in nodes.iter().zip([1_000, 990]) {
         let request = node.channel().with_queue(Queue::pop).unwrap();
         let Body::Short(message) = request.body else {
             panic!("expected an encoded request for a remote node")

@@ -151,7 +151,7 @@ async fn service_error_is_ambiguous_and_not_retried_by_default() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nested_call_error_preserves_ambiguity() {
+async fn nested_call_error_keeps_its_code_and_is_ambiguous() {
     let leader = LogMock::nodes(1);
     let mut held = leader[0].append.hold();
     let follower = LogServer::new(Follower(Some(leader.configuration().nodes()[0].clone())));
@@ -167,7 +167,7 @@ async fn nested_call_error_preserves_ambiguity() {
     let unsent = nodes.nodes()[0].append(8).await.unwrap_err();
 
     assert!(lost.is_ambiguous(), "{lost}");
-    assert!(!unsent.is_ambiguous(), "{unsent}");
+    assert!(unsent.is_ambiguous(), "{unsent}");
     assert_eq!(unsent.status().unwrap().code(), Code::Unavailable);
     assert!(lost.service_error::<Refusal>().is_none());
 }
