@@ -183,7 +183,7 @@ impl Configuration {
     /// background. The connector, the local node's services and any callback services are dropped when the
     /// last task exits, even if you keep the configuration.
     ///
-    /// Work that did not finish is logged as a warning; [`try_close`](ConfigurationExt::try_close) returns it
+    /// Work that did not finish is logged; [`try_close`](ConfigurationExt::try_close) returns it
     /// instead.
     ///
     /// This does not close a server's peers and clients; they close with the server.

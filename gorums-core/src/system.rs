@@ -193,7 +193,7 @@ impl System {
     /// handler: it would wait for itself until the drain timeout, and then be dropped.
     ///
     /// When this returns, the listener is released, and all of the system's tasks have ended. Work that did
-    /// not finish is logged as a warning; [`try_stop`](Self::try_stop) returns it instead.
+    /// not finish is logged; [`try_stop`](Self::try_stop) returns it instead.
     ///
     /// # Drop guards
     ///

@@ -149,7 +149,7 @@ impl Handling for ChannelHandling {
     }
 
     fn detach(&self, dispatcher: Box<dyn Dispatch>) {
-        self.tasks.spawn(Counted::Detached, dispatcher.finish());
+        self.tasks.spawn(Counted::Stream, dispatcher.finish());
     }
 
     fn end(&self) -> BoxFuture<'_, ()> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use gorums_core::testing::{Cluster, Traffic};
 use gorums_core::{CallType, Configuration, DrainError, Method, NodeErrorKind, Server, System, SystemError};
+use test_support::Log;
 use tokio::time::{Instant, sleep};
 
 use crate::common::{
@@ -160,4 +161,31 @@ async fn open_ended_streams_do_not_delay_a_stop() {
     assert_eq!(stopped, Ok(()));
     assert!(took < GRACE, "{took:?}");
     replies.next().await.unwrap().result.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_stream_does_not_count_as_a_dropped_handler() {
+    let (log, _guard) = Log::capture(tracing::Level::WARN);
+    let mut cluster = Cluster::of_systems(2, |member| member.add_service(Test::new(1))).await;
+    let nodes = cluster.system(1).configuration().clone();
+    nodes.quorum_call(&ECHO, text("x")).all().await.unwrap();
+
+    cluster.between(1, 2).set_both(Traffic::Hold);
+    nodes.multicast(&NOTE, text("x")).send().unwrap();
+    cluster.stop(1).await;
+
+    assert_eq!(log.take_lines("interrupted streams: 1, dropped handlers: 0").len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_does_not_warn_after_a_majority_read_with_a_node_down() {
+    let (log, _guard) = Log::capture(tracing::Level::WARN);
+    let (mut cluster, _) = faulty(Transport::Memory, 3).await;
+    cluster.kill(3).await;
+    let nodes = cluster.configuration();
+    nodes.quorum_call(&ECHO, text("x")).majority().await.unwrap();
+
+    nodes.close().await;
+
+    assert_eq!(log.take_lines("unfinished work"), [""; 0]);
 }

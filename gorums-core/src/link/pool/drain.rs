@@ -72,9 +72,14 @@ impl DrainError {
         }
     }
 
-    /// Logs the loss, for a stop that cannot return it.
+    /// Logs the loss, for a stop that cannot return it. A node that is down misses requests whether or not the
+    /// caller is stopping, so that alone is not worth a warning.
     pub(crate) fn log(self) {
-        tracing::warn!("{self}");
+        if self.interrupted_streams + self.dropped_handlers > 0 {
+            tracing::warn!("{self}");
+        } else {
+            tracing::info!("{self}");
+        }
     }
 }
 
