@@ -1,6 +1,6 @@
 //! Plans, which list the measurements to make, run them in rounds, and collect the results.
 
-use std::thread;
+use std::{mem, thread};
 
 use anyhow::{Result, anyhow, bail};
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,10 @@ use crate::measurement::Measurement;
 use crate::progress::Progress;
 use crate::sample::{Sample, median};
 use crate::setup::{Environment, Kind, Setup, Timing};
+
+/// The most calls per second that concurrent measurements may start together. Rejected calls need CPU time too,
+/// and far above this rate, two cores are so busy that the contenders starve one another.
+const MAX_RATE_SIDE_BY_SIDE: u64 = 5_000;
 
 /// A set of cells to measure. Each round measures every cell once with every contender.
 #[derive(Clone, Debug)]
@@ -70,19 +74,34 @@ impl Plan {
         Ok(series.into_iter().flatten().filter_map(row).collect())
     }
 
-    /// Like [`run_together`](Self::run_together), but runs all cells and contenders concurrently. This is
-    /// suitable only for loads that mostly wait for timers and leave the cores idle.
+    /// Like [`run_together`](Self::run_together), but runs cells and contenders concurrently, up to a total of
+    /// [`MAX_RATE_SIDE_BY_SIDE`]. This is suitable only for loads that mostly wait for timers.
     pub(crate) fn run_side_by_side(plans: &[&Self], progress: &Progress) -> Result<Vec<Row>> {
-        let singles = plans.iter().flat_map(|&plan| {
-            plan.setups().map(|setup| Self {
-                contenders: vec![setup.contender],
-                cells: vec![setup],
-                ..plan.clone()
-            })
-        });
+        let mut rows = Vec::new();
+        let mut batch = Vec::new();
+        let mut total_rate = 0;
 
+        for plan in plans {
+            for setup in plan.setups() {
+                let rate = setup.rate.unwrap_or(0);
+                if total_rate + rate > MAX_RATE_SIDE_BY_SIDE {
+                    rows.extend(Self::run_concurrently(mem::take(&mut batch), progress)?);
+                    total_rate = 0;
+                }
+
+                total_rate += rate;
+                batch.push(Self { contenders: vec![setup.contender], cells: vec![setup], ..(*plan).clone() });
+            }
+        }
+
+        rows.extend(Self::run_concurrently(batch, progress)?);
+        Ok(rows)
+    }
+
+    fn run_concurrently(plans: Vec<Self>, progress: &Progress) -> Result<Vec<Row>> {
         thread::scope(|scope| {
-            let threads: Vec<_> = singles.map(|plan| scope.spawn(move || plan.run(progress))).collect();
+            let threads: Vec<_> =
+                plans.into_iter().map(|plan| scope.spawn(move || plan.run(progress))).collect();
             let mut rows = Vec::new();
             for thread in threads {
                 rows.extend(thread.join().map_err(|_| anyhow!("a measurement panicked"))??);
