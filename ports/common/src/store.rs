@@ -109,8 +109,10 @@ impl Client {
     /// Executes an operation at the leader. After a failure, the next operation starts at a random node.
     pub async fn execute(&mut self, op: Op) -> Result<Option<u64>, NodeError> {
         let known = self.leader.take().and_then(|id| self.nodes.node(id));
-        let any = || &self.nodes.nodes()[sim::random(..self.nodes.len() as u64) as usize];
-        let first = known.unwrap_or_else(any);
+        let first = known.unwrap_or_else(|| {
+            let index = usize::try_from(sim::random(..self.nodes.len() as u64));
+            &self.nodes.nodes()[index.expect("the index is less than a `usize`")]
+        });
         let hint = |error: &NodeError| match error.service_error()? {
             Refusal::NotLeader(leader) => leader,
             Refusal::Abandoned => None,
