@@ -115,7 +115,7 @@ async fn target_applies_to_every_kind_of_call() {
         let (goodput, latency) = offer(1_000, || style.succeeds(nodes.clone())).await;
         eprintln!("{style:?}: {goodput}/s, {latency:?}");
         assert!(goodput >= 180, "{style:?}: {goodput}");
-        assert!(latency - other_work <= TARGET, "{style:?}: {latency:?}");
+        assert!(latency <= TARGET + other_work, "{style:?}: {latency:?}");
 
         let (goodput, _) = offer(100, || style.succeeds(nodes.clone())).await;
         assert_eq!(goodput, 100, "{style:?}");
@@ -222,7 +222,8 @@ fn service() -> ServiceFn {
 
 #[tokio::test]
 async fn setting_for_a_wrong_method_is_an_error_at_startup() {
-    let settings: [(fn(ServerBuilder) -> ServerBuilder, _); 3] = [
+    type Setter = fn(ServerBuilder) -> ServerBuilder;
+    let settings: [(Setter, _); 3] = [
         (|server| server.latency_target("load.Node.shared", TARGET), "`latency_target`"),
         (|server| server.latency_target(NOTE.name(), TARGET), "`latency_target`"),
         (|server| server.max_concurrent_handlers("Shared", 1), "`max_concurrent_handlers`"),
