@@ -93,7 +93,9 @@ mod tests {
 
         // Handlers that return after all do not affect the count of the others.
         running.insert(Instant::now());
-        hung.into_iter().for_each(|generation| running.remove(generation));
+        for generation in hung {
+            running.remove(generation);
+        }
         assert_eq!(running.count(), 1);
     }
 
