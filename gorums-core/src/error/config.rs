@@ -142,6 +142,13 @@ pub enum ServerError {
         /// The underlying I/O error.
         source: Arc<io::Error>,
     },
+    /// The server cannot be [mounted](crate::ServerBuilder::mount).
+    #[cfg(feature = "_mount")]
+    #[error("cannot mount this server: {reason}")]
+    Mount {
+        /// The cause, and how to fix it.
+        reason: &'static str,
+    },
     /// A per-method setting names a method that the server does not offer, or to which it cannot apply.
     #[error(fmt = unknown_method)]
     UnknownMethod {
@@ -151,13 +158,6 @@ pub enum ServerError {
         method: String,
         /// The methods to which the setting can apply.
         candidates: Vec<&'static str>,
-    },
-    /// The server cannot be [mounted](crate::ServerBuilder::mount).
-    #[cfg(feature = "_mount")]
-    #[error("cannot mount this server: {reason}")]
-    Mount {
-        /// The cause, and how to fix it.
-        reason: &'static str,
     },
 }
 

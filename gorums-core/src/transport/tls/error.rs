@@ -54,14 +54,6 @@ pub enum TlsError {
         /// Why the certificate cannot be used.
         reason: String,
     },
-    /// A revocation list in a CA file cannot be enforced.
-    #[error("a revocation list in {from} cannot be used: {reason}")]
-    BadRevocationList {
-        /// The source of the PEM.
-        from: String,
-        /// Why the list cannot be used.
-        reason: String,
-    },
     /// A key cannot be used.
     #[error("the private key in {from} cannot be used: {reason}")]
     BadKey {
@@ -115,6 +107,14 @@ pub enum TlsError {
          cannot be changed"
     )]
     NotFromCertificates,
+    /// A revocation list in a CA file cannot be enforced.
+    #[error("a revocation list in {from} cannot be used: {reason}")]
+    BadRevocationList {
+        /// The source of the PEM.
+        from: String,
+        /// Why the list cannot be used.
+        reason: String,
+    },
 }
 
 fn cannot_read(from: &str, source: &Arc<io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
