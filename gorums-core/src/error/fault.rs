@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::iter::successors;
 use std::sync::Arc;
 
 use tonic::Code;
@@ -54,6 +55,12 @@ impl Fault {
     /// Creates a fault for an attempt that reached its `attempt_timeout`.
     pub(crate) fn attempt_timed_out(sent: bool) -> Self {
         Self { sent, time_limit: TimeLimit::Attempt, ..Self::unsent(NodeErrorKind::DeadlineExceeded, None) }
+    }
+
+    /// Returns the fault's chain of sources, outermost first.
+    pub(crate) fn causes(&self) -> impl Iterator<Item = &(dyn Error + 'static)> {
+        let source = self.source.as_deref().map(|source| source as &(dyn Error + 'static));
+        successors(source, |&cause| cause.source())
     }
 
     /// Returns the limit that was exceeded, if the fault is a timeout.

@@ -1,7 +1,5 @@
 //! Reports the requests of a staged call or a failover to the method's [balancer](crate::balance).
 
-use std::error::Error;
-use std::iter::successors;
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -176,8 +174,7 @@ fn failure_of(fault: &Fault) -> Option<Failure> {
         NodeErrorKind::DeadlineExceeded => Some(Failure::Silence),
         NodeErrorKind::Status(status) => of_status(status),
         NodeErrorKind::Function(class) => {
-            let error = fault.source.as_deref().map(|error| error as &(dyn Error + 'static));
-            let of_call = successors(error, |&error| error.source()).find_map(|error| {
+            let of_call = fault.causes().find_map(|error| {
                 let of_rpc = error.downcast_ref().map(|error: &NodeError| failure_of(error.fault()));
                 of_rpc.or_else(|| error.downcast_ref().map(of_status))
             });
