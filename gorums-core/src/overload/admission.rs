@@ -117,7 +117,7 @@ pub(crate) struct Candidate {
     pub(crate) is_essential: bool,
 }
 
-/// What the nodes' load reports say about a call.
+/// The queue delay and latency target that a call's nodes have reported.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct QuorumLoad {
     /// How long the call would wait for its quorum.

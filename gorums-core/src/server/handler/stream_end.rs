@@ -58,7 +58,7 @@ struct OpenStream {
     wait: Wait,
 }
 
-/// What a stream waits for besides its handler. It is boxed, because most streams need nothing.
+/// A stream's wait for a shutdown, or for its sender task. The future is boxed, because it is rarely needed.
 enum Wait {
     NotStarted,
     Never,

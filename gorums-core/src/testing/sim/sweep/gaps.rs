@@ -9,7 +9,7 @@ use crate::testing::sim::report::Report;
 /// a warning.
 const SEEDS_PER_UNDECIDED: u64 = 5;
 
-/// What a test has said that it does not expect to check.
+/// The coverage requirements that a test has opted out of.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Exemptions {
     /// The kinds of operation that need not succeed.
