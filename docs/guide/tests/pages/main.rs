@@ -4,10 +4,13 @@
 
 pub mod failures;
 pub mod first_day;
+#[allow(dead_code, unused_imports, reason = "the example protocols use the rest")]
+#[path = "../../../../examples/protocols/tests/outages/harness/mod.rs"]
 mod harness;
 mod lints;
 mod mutants;
 mod nested_calls;
 mod outages;
+mod registers;
 mod scatter;
 pub mod wal;

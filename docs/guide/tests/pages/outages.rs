@@ -15,7 +15,7 @@ macro_rules! recipe_test_modules {
 }
 
 recipe_test_modules!(batches calls event_loop leader log protocols quorums recipes replication symmetric);
-recipe_test_modules!(lasting_examples lasting_leader lasting_log lasting_retries);
+recipe_test_modules!(lasting_leader lasting_log lasting_retries);
 
 /// Pages and blocks that contain async code, but no protocol that users would copy.
 const NOT_RECIPES: &[&str] = &[

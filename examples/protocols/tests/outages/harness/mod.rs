@@ -3,6 +3,8 @@
 //! A test starts a [`Cluster`] and defines a caller's operation. The harness runs that operation repeatedly
 //! during each [`Outage`], and [reports](Report) how many runs failed and how long they took. Operations
 //! check their own results.
+//!
+//! The guide's tests include this module too, so it must not depend on the `protocols` crate.
 #![allow(clippy::print_stdout, reason = "names the outage of a test that fails")]
 
 mod cluster;

@@ -1,4 +1,4 @@
-// Tests the protocols in `examples/protocols` under lasting faults and overload.
+//! Tests the classic protocols under lasting faults and overload.
 
 use crate::harness::{
     self, Cluster, History, LASTING_FAULTS, LONG, ONE_TIMEOUT, Place, REQUESTS_PER_SECOND, SHORT,

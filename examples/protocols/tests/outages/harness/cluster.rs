@@ -3,13 +3,11 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use gorums::testing::{Direction, Faults, Network, Traffic};
 use gorums::{BoundSystem, Configuration, Health, Server, ServerHandle, System};
-use guide::{Memory, RegisterServer};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -64,15 +62,6 @@ struct Process {
 }
 
 impl Cluster {
-    /// Starts nodes that serve the guide's register. Their values survive restarts.
-    pub(crate) async fn of_registers(size: u32, place: Place) -> Self {
-        let registers: Vec<Arc<Memory>> = (0..size).map(|_| Arc::default()).collect();
-        Self::serving(size, place, move |node, index| {
-            node.add_service(RegisterServer::from_arc(registers[index].clone()))
-        })
-        .await
-    }
-
     /// Starts nodes that only serve requests. Each time a node starts, `add_services` is called with the node
     /// and its index.
     pub(crate) async fn serving(
