@@ -1,10 +1,12 @@
-//! Command-line options and startup steps shared by the Raft-based programs, `raft` and `tso`.
+//! Command-line options and startup steps shared by the programs.
 
 mod connection;
 mod error;
+mod exposure;
 mod recover;
 pub mod serve;
 
 pub use self::connection::Connection;
 pub use self::error::SetupError;
+pub use self::exposure::{Exposure, ListenAddress};
 pub use self::recover::RecoverOptions;

@@ -70,10 +70,27 @@ impl Checks {
         }
     }
 
+    /// Checks that peers with the same CA file would accept the certificate in use. A node that fails this
+    /// check must not be ready, or a rolling restart would carry the mistake to the next node.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the node is not ready.
+    pub fn check_tls(&self) -> Result<(), String> {
+        let Condition { validity, flaw, needs_check, .. } = self.tls_condition();
+        if let Some(flaw) = flaw {
+            return Err(flaw);
+        }
+        if needs_check {
+            return Err("the node is still checking its TLS files".to_owned());
+        }
+        validity.map_or(Ok(()), |validity| validity.check_expiry(now()))
+    }
+
     /// Returns the TLS metrics in the `OpenMetrics` text format, without the `# EOF` marker. The result is
     /// empty without TLS.
     pub fn metrics(&self, prefix: &str) -> String {
-        let Condition { validity, flaw, rejection } = self.tls_condition();
+        let Condition { validity, flaw, rejection, .. } = self.tls_condition();
         let Some(validity) = validity else { return String::new() };
         let seconds = |time: DateTime| time.unix_duration().as_secs();
 

@@ -23,16 +23,25 @@ const BACKLOG: u32 = i32::MAX.unsigned_abs();
 ///
 /// This function is cancel safe.
 pub async fn bind(address: &str) -> io::Result<TcpListener> {
+    bind_any(&resolve(address).await?)
+}
+
+/// Returns the addresses that [`bind`] tries for `host:port`, in order.
+pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(parsed) = address.parse::<SocketAddr>()
         && parsed.ip() == Ipv6Addr::UNSPECIFIED
         && TcpSocket::new_v6().is_err()
     {
-        return listen((Ipv4Addr::UNSPECIFIED, parsed.port()).into());
+        return Ok(vec![(Ipv4Addr::UNSPECIFIED, parsed.port()).into()]);
     }
+    TcpConnector::resolve(address).await
+}
 
+/// Listens on the first of `addresses` that can be bound.
+pub(crate) fn bind_any(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "could not resolve to any address");
-    for resolved in TcpConnector::resolve(address).await? {
-        match listen(resolved) {
+    for &address in addresses {
+        match listen(address) {
             Ok(listener) => return Ok(listener),
             Err(error) => last_error = error,
         }

@@ -5,6 +5,7 @@
 pub mod diagnostics;
 pub mod disaster;
 mod disk;
+pub mod exposure;
 mod faults;
 pub mod fixtures;
 pub mod late_member;

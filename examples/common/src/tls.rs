@@ -5,10 +5,13 @@ mod handshake;
 mod renewal;
 mod validity;
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 
+use futures_util::{Stream, StreamExt};
 use gorums::{ClientTls, ConfigurationBuilder, NodeId, ServerBuilder, ServerTls, TlsError};
 use tokio::sync::watch;
 
@@ -91,7 +94,8 @@ impl Tls {
     /// without a certificate.
     ///
     /// New files are adopted only if peers with the old files and peers with the new ones would both accept
-    /// them as those of node `id` at `address`, and if they still trust the old certificate.
+    /// them as those of node `id` at its listed `address` and at its [saved one](Self::follow_saved_address),
+    /// and if they still trust the old certificate.
     ///
     /// # Errors
     ///
@@ -118,11 +122,20 @@ impl Tls {
         self.start_watcher(None, None)
     }
 
-    /// Sets the address at which peers reach a [watched](Self::watch_as) node. A wildcard address is ignored.
-    pub fn set_address(&self, address: &str) {
-        if let Some(in_use) = self.in_use.as_ref().filter(|_| !is_wildcard(address)) {
-            in_use.address.send_replace(Some(address.to_owned()));
-        }
+    /// Also checks the files of a [watched](Self::watch_as) node against the address that its cluster has saved
+    /// for it, which is the latest item of `addresses`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called outside a Tokio runtime.
+    pub fn follow_saved_address(&self, addresses: impl Stream<Item = Option<String>> + Send + 'static) {
+        let Some(in_use) = self.in_use.clone() else { return };
+        tokio::spawn(crate::boxed(async move {
+            let mut addresses = pin!(addresses);
+            while let Some(address) = addresses.next().await {
+                in_use.update_addresses(|addresses| addresses.saved = address);
+            }
+        }));
     }
 
     /// Returns the condition of this process's files, which follows reloads if they are watched.
@@ -138,10 +151,8 @@ impl Tls {
     fn start_watcher(mut self, id: Option<NodeId>, address: Option<&str>) -> Result<Self, TlsError> {
         let Some(files) = self.files() else { return Ok(self) };
         let watcher = Watcher::new(files, id)?;
+        watcher.in_use.update_addresses(|addresses| addresses.listed = address.map(str::to_owned));
         self.in_use = Some(watcher.in_use.clone());
-        if let Some(address) = address {
-            self.set_address(address);
-        }
 
         watcher.spawn();
         Ok(self)
@@ -224,16 +235,32 @@ impl Tls {
 struct InUse {
     server: ServerTls,
     client: ClientTls,
-    /// The address at which peers reach the node, if it is known.
-    address: watch::Sender<Option<String>>,
+    addresses: watch::Sender<Addresses>,
     condition: watch::Sender<Condition>,
 }
 
 impl InUse {
     fn new(contents: &Contents) -> Result<Self, TlsError> {
         let (server, client) = contents.settings()?;
-        let condition = watch::Sender::new(Condition::of(contents));
-        Ok(Self { server, client, address: watch::Sender::new(None), condition })
+        let condition = watch::Sender::new(Condition { needs_check: true, ..Condition::of(contents) });
+        Ok(Self { server, client, addresses: watch::Sender::default(), condition })
+    }
+
+    /// Changes the addresses. If the certificate has to cover different ones as a result, the files in use
+    /// need another check.
+    fn update_addresses(&self, change: impl FnOnce(&mut Addresses)) {
+        let before = self.dialled_addresses();
+        self.addresses.send_modify(change);
+
+        if self.dialled_addresses() != before {
+            self.condition.send_modify(|condition| condition.needs_check = true);
+        }
+    }
+
+    /// Returns the addresses that the certificate must cover. Wildcards do not count, because nobody dials them.
+    fn dialled_addresses(&self) -> BTreeSet<String> {
+        let Addresses { listed, saved } = self.addresses.borrow().clone();
+        [listed, saved].into_iter().flatten().filter(|address| !is_wildcard(address)).collect()
     }
 
     /// Uses `contents` for new connections.
@@ -244,9 +271,20 @@ impl InUse {
         self.client.replace_ca_pem(ca)?;
         self.client.replace_identity_pem(certificate, key)?;
 
-        self.condition.send_replace(Condition::of(contents));
+        self.condition.send_modify(|condition| {
+            *condition = Condition { needs_check: condition.needs_check, ..Condition::of(contents) };
+        });
         Ok(())
     }
+}
+
+/// The addresses at which others reach a node, as far as it knows them.
+#[derive(Clone, Debug, Default)]
+struct Addresses {
+    /// The address in the node's options. Clients with the same list dial it.
+    listed: Option<String>,
+    /// The address in the cluster's membership. Peers dial it.
+    saved: Option<String>,
 }
 
 /// What a node reports about its TLS files.
@@ -255,12 +293,14 @@ pub(crate) struct Condition {
     pub(crate) validity: Option<Validity>,
     /// Why peers would reject the files in use.
     pub(crate) flaw: Option<String>,
+    /// Whether `flaw` is out of date, because the node has just started or its addresses have changed.
+    pub(crate) needs_check: bool,
     /// Why the files on disk have not replaced those in use.
     pub(crate) rejection: Option<String>,
 }
 
 impl Condition {
     fn of(contents: &Contents) -> Self {
-        Self { validity: Validity::of(contents), flaw: None, rejection: None }
+        Self { validity: Validity::of(contents), ..Self::default() }
     }
 }

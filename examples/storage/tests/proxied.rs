@@ -43,6 +43,7 @@ async fn run_behind_proxies(kind: Kind) {
             &id.to_string(),
             "--nodes",
             &addresses.join(","),
+            "--in-memory",
             "--listen",
             &proxy.back.address(),
         ])

@@ -1,6 +1,7 @@
 //! Errors from the shared startup steps.
 
 use std::io;
+use std::net::SocketAddr;
 
 use gorums::{ConfigError, ServerError, TlsError};
 
@@ -19,6 +20,18 @@ pub enum SetupError {
     /// The gorums server cannot start.
     #[error(transparent)]
     Server(#[from] ServerError),
+    /// A node without TLS would serve other machines.
+    #[error(
+        "without TLS, anyone who can reach {address} could read and change the data. Pass --tls-ca, \
+         --tls-cert and --tls-key. If you trust the whole network, or the cluster already runs without TLS, \
+         pass --insecure or set {prefix}_INSECURE=true"
+    )]
+    Exposed {
+        /// The address that the node would bind.
+        address: SocketAddr,
+        /// The prefix of the program's environment variables.
+        prefix: &'static str,
+    },
     /// An address cannot be bound.
     #[error("cannot listen on {address}: {error}")]
     Listen {
@@ -32,6 +45,6 @@ pub enum SetupError {
 impl SetupError {
     /// Returns whether the error was caused by an invalid command line.
     pub fn is_invalid_command_line(&self) -> bool {
-        matches!(self, Self::Usage(_) | Self::Address(_))
+        matches!(self, Self::Usage(_) | Self::Address(_) | Self::Exposed { .. })
     }
 }

@@ -7,9 +7,10 @@ use tokio::task::JoinHandle;
 
 use crate::addresses::warn_of_hidden_loopback;
 use crate::cli::error::SetupError;
+use crate::cli::exposure::{Exposure, ListenAddress};
 use crate::diagnosis::Checks;
 use crate::http::{self, Pages};
-use crate::{Tls, descriptors, listener, output, terminate};
+use crate::{Tls, descriptors, output, terminate};
 
 /// Returns a server builder with the diagnosis service and a connection limit that fits the open file limit.
 pub fn server_builder(checks: &Checks) -> ServerBuilder {
@@ -27,6 +28,22 @@ pub struct Addresses<'a> {
     pub http: Option<&'a str>,
 }
 
+impl Addresses<'_> {
+    /// Returns the address to bind, after [checking](Exposure::check) that the node may serve there.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address cannot be resolved, or would expose a node without TLS.
+    pub async fn check(
+        self,
+        exposure: Exposure,
+        tls: Option<&Tls>,
+        prefix: &'static str,
+    ) -> Result<ListenAddress, SetupError> {
+        exposure.check(self.listen.unwrap_or(self.advertised), tls.is_some(), prefix).await
+    }
+}
+
 /// A node's sockets, bound but not yet accepting connections.
 pub struct Listeners {
     server: BoundServer,
@@ -34,7 +51,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Binds the gorums server and, if it has an address, the HTTP server.
+    /// Binds the gorums server to `listen_on` and, if it has an address, the HTTP server.
     ///
     /// # Errors
     ///
@@ -42,37 +59,39 @@ impl Listeners {
     pub async fn bind(
         mut builder: ServerBuilder,
         tls: Option<&Tls>,
+        listen_on: ListenAddress,
         addresses: Addresses<'_>,
     ) -> Result<Self, SetupError> {
         if let Some(tls) = tls {
             builder = tls.accept(builder)?;
         }
 
-        let cannot_listen = |address: &str, error| SetupError::Listen { address: address.to_owned(), error };
-        let address = addresses.listen.unwrap_or(addresses.advertised);
-        let listener = listener::bind(address).await.map_err(|error| cannot_listen(address, error))?;
-        let server = builder.with_listener(listener)?;
+        let server = builder.with_listener(listen_on.bind()?)?;
         if addresses.listen.is_none() {
             warn_of_hidden_loopback(addresses.advertised, server.local_addr());
         }
 
         let http = match addresses.http {
             Some(address) => {
-                Some(http::listen(address).await.map_err(|error| cannot_listen(address, error))?)
+                let cannot_listen = |error| SetupError::Listen { address: address.to_owned(), error };
+                Some(http::listen(address).await.map_err(cannot_listen)?)
             }
             None => None,
         };
         Ok(Self { server, http })
     }
 
-    /// Prints `listening on <address>`, and starts serving in background tasks.
-    pub fn serve(self, pages: Pages) -> RunningServer {
+    /// Prints `listening on <address>`, and starts serving in background tasks. The node is ready only if
+    /// both `pages` and [`Checks::check_tls`] say so.
+    pub fn serve(self, pages: Pages, checks: &Checks) -> RunningServer {
         output::result(&format!("listening on {}", self.server.local_addr()));
 
         let handle = self.server.handle();
         let task = tokio::spawn(self.server.serve());
         if let Some(listener) = self.http {
-            tokio::spawn(http::serve(listener, pages));
+            let checks = checks.clone();
+            let ready = Box::new(move || checks.check_tls().and_then(|()| (pages.ready)()));
+            tokio::spawn(http::serve(listener, Pages { ready, ..pages }));
         }
         RunningServer { handle, task }
     }

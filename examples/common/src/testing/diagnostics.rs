@@ -30,6 +30,12 @@ pub struct SingleNode {
 impl SingleNode {
     /// Starts the node with a umask of 0, and waits until it is ready.
     pub fn start(program: fn() -> Command, options: &[String]) -> Self {
+        let node = Self::spawn(program, options);
+        node.wait_for_page("/ready", 200);
+        node
+    }
+
+    fn spawn(program: fn() -> Command, options: &[String]) -> Self {
         let directory = TempDir::new().unwrap();
         let [address, http_address] = free_addresses(2).unwrap().try_into().unwrap();
         let nodes = format!("--nodes=1={address}");
@@ -42,9 +48,7 @@ impl SingleNode {
             .args(options);
         let process = Process::spawn(&mut limited(&serve, "umask 0"));
 
-        let node = Self { process, program, nodes, http_address, data, _directory: directory };
-        node.wait_for_page("/ready", 200);
-        node
+        Self { process, program, nodes, http_address, data, _directory: directory }
     }
 
     /// Runs a client command.
@@ -139,6 +143,10 @@ impl SingleNode {
         self.wait_for_page("/ready", 200);
     }
 
+    fn wait_until_unready(&self, reason: &str) {
+        POLLING.until_blocking(reason, || self.wait_for_page("/ready", 503).contains(reason));
+    }
+
     fn wait_for_metric(&self, sample: &str) {
         POLLING.until_blocking(sample, || {
             self.wait_for_page("/metrics", 200).lines().any(|line| line == sample)
@@ -177,12 +185,16 @@ pub fn check_certificates(program: fn() -> Command, prefix: &str) {
     let now = SystemTime::now();
     let start = |expiry: SystemTime| {
         let options = issuer.options_with("node", Some(1), |params| params.not_after = expiry.into());
-        SingleNode::start(program, &options)
+        SingleNode::spawn(program, &options)
     };
 
-    start(now - DAY).assert_status(&client, "certificate expired");
+    let expired = start(now - DAY);
+    expired.wait_until_unready("certificate expired");
+    expired.assert_status(&client, "certificate expired");
+    drop(expired);
 
     let node = start(now + DAY);
+    node.wait_for_page("/ready", 200);
     node.assert_status(&client, "the certificate expires at");
     node.assert_status(&[], "pass --tls-ca, --tls-cert and --tls-key");
 
@@ -198,7 +210,8 @@ pub fn check_certificates(program: fn() -> Command, prefix: &str) {
 }
 
 /// Checks that `status` and the metrics report TLS files that peers would reject, whether they are renewed or
-/// used at startup. `prefix` is the program's metric prefix.
+/// used at startup, and that the node is not ready while it uses such files. `prefix` is the program's
+/// metric prefix.
 pub fn check_rejected_files(program: fn() -> Command, prefix: &str) {
     let directory = TempDir::new().unwrap();
     let issuer = Certificates::new(directory.path());
@@ -206,17 +219,20 @@ pub fn check_rejected_files(program: fn() -> Command, prefix: &str) {
     let rejected = |value| format!("{prefix}_tls_files_rejected {value}");
 
     // Clients accept a certificate without an id, but peers do not.
-    let node = SingleNode::start(program, &issuer.options("node", None));
+    let node = SingleNode::spawn(program, &issuer.options("node", None));
+    node.wait_until_unready("does not name node 1");
     node.wait_for_metric(&rejected(1));
     node.assert_status(&client, "does not name node 1");
 
     let other_host = SanType::DnsName("other-host".try_into().unwrap());
     issuer.options_with("node", Some(1), |params| params.subject_alt_names.push(other_host.clone()));
     node.wait_for_metric(&rejected(0));
+    node.wait_for_page("/ready", 200);
 
     issuer.options_with("node", Some(1), |params| params.subject_alt_names[0] = other_host);
     node.wait_for_metric(&rejected(1));
     node.assert_status(&client, "cannot reload the TLS files");
+    node.wait_for_page("/ready", 200);
 
     issuer.options("node", Some(1));
     node.wait_for_metric(&rejected(0));

@@ -138,7 +138,7 @@ impl Hosts {
 
         let host = &mut self.all[id as usize - 1];
         let mut command = host.command(self.program);
-        command.args(["serve", "--until-stdin-closes", "--id", &id.to_string()]);
+        command.args(["serve", "--insecure", "--until-stdin-closes", "--id", &id.to_string()]);
         let nodes = node_list((1..=self.initial_members).map(|id| (id, address(id))));
         command.args(["--nodes", &nodes, "--data"]).arg(self.directory.join(id.to_string()));
         if id > self.initial_members {

@@ -107,6 +107,68 @@ pub fn renew_under_load(program: fn() -> Command, write: &[&str]) {
     assert_eq!(site.name_presented_by_client(2, &new_ca), latest);
 }
 
+/// Restarts one node with files that agree with each other, but not with its peers'. It must not be ready until
+/// its files are fixed, and the other nodes must be ready meanwhile, even after a restart.
+pub fn restart_with_rejected_files(program: fn() -> Command) {
+    let [ca, other_ca] = ["ca", "other"].map(Ca::new);
+    let site = Site::new(program);
+    site.install(0, &ca, &ca.pem);
+    let [mut first, mut second, _third] = site.start().try_into().unwrap();
+
+    for (version, issuer, trusted) in [
+        (1, &other_ca, other_ca.pem.clone()),
+        // The node trusts its peers, so it learns of the rejection only after the handshake.
+        (2, &other_ca, other_ca.pem.clone() + &ca.pem),
+        (3, &other_ca, ca.pem.clone()),
+    ] {
+        first.kill();
+        site.install_on(1, version, issuer, &trusted);
+        first = site.spawn(1);
+        let (code, reason) = POLLING.until_blocking("an answer", || site.readiness(1));
+        assert_eq!(code, 503, "{reason}");
+
+        second.kill();
+        second = site.spawn(2);
+        site.wait_until_ready(2);
+        site.wait_until_ready(3);
+        POLLING.until_blocking("an unready node", || site.readiness(1).is_some_and(|(code, _)| code == 503));
+    }
+
+    first.kill();
+    site.install_on(1, 4, &ca, &ca.pem);
+    let _first = site.spawn(1);
+    site.wait_until_ready(1);
+}
+
+/// Lists the nodes under a host name, while the cluster keeps their IP addresses. A renewal must cover both.
+pub fn renew_for_one_of_two_addresses(program: fn() -> Command) {
+    let ca = Ca::new("ca");
+    let mut site = Site::new(program);
+    site.install(0, &ca, &ca.pem);
+    let [mut first, _second, _third] = site.start().try_into().unwrap();
+
+    first.kill();
+    site.addresses[0] = site.addresses[0].replace("127.0.0.1", "localhost");
+    let files = site.path("tls", 1);
+    let issue = |hosts: &[&str]| {
+        let issued = ca.issue(&[hosts, &[&node_uri(1)]].concat());
+        fs::write(files.join("cert"), issued.certificate).unwrap();
+        fs::write(files.join("key"), issued.key).unwrap();
+    };
+    issue(&["127.0.0.1", "localhost"]);
+    let first = site.spawn(1);
+    site.wait_until_ready(1);
+
+    for (kept, dropped) in [("localhost", "127.0.0.1"), ("127.0.0.1", "localhost")] {
+        issue(&[kept]);
+        first.signal("HUP");
+
+        let reason = format!("not valid for name \"{dropped}\"");
+        POLLING.until_blocking(&reason, || site.log(1).contains(&reason));
+    }
+    assert!(!site.log(1).contains(RELOADED), "{}", site.log(1));
+}
+
 /// The addresses and files of a three-node cluster.
 struct Site {
     program: fn() -> Command,
@@ -129,16 +191,20 @@ impl Site {
     /// Gives each node new files by swapping a symbolic link, as Kubernetes updates a Secret. Each version
     /// expires later than the previous one.
     fn install(&self, version: usize, ca: &Ca, trusted: &str) {
-        let name = version_name(version);
         for id in NODES {
-            let issued = ca.issue_with(&["127.0.0.1", &name, &node_uri(id)], |params| {
-                params.not_after = date_time_ymd(2100 + i32::try_from(version).unwrap(), 1, 1);
-            });
-            write_files(&self.path(&name, id), &issued, trusted);
-
-            symlink(self.path(&name, id), self.path("next", id)).unwrap();
-            fs::rename(self.path("next", id), self.path("tls", id)).unwrap();
+            self.install_on(id, version, ca, trusted);
         }
+    }
+
+    fn install_on(&self, id: usize, version: usize, ca: &Ca, trusted: &str) {
+        let name = version_name(version);
+        let issued = ca.issue_with(&["127.0.0.1", &name, &node_uri(id)], |params| {
+            params.not_after = date_time_ymd(2100 + i32::try_from(version).unwrap(), 1, 1);
+        });
+        write_files(&self.path(&name, id), &issued, trusted);
+
+        symlink(self.path(&name, id), self.path("next", id)).unwrap();
+        fs::rename(self.path("next", id), self.path("tls", id)).unwrap();
     }
 
     /// Returns a new directory with a client's files.
@@ -158,26 +224,30 @@ impl Site {
         command
     }
 
-    fn serve(&self, id: usize) -> Command {
+    fn spawn(&self, id: usize) -> Process {
         let mut command = self.command(&self.path("tls", id));
         command.args(["serve", "--id", &id.to_string(), "--http", &self.http_addresses[id - 1]]);
         command.arg("--data").arg(self.path("data", id));
-        command
+        command.arg("--listen").arg(self.addresses[id - 1].replace("localhost", "127.0.0.1"));
+        command.arg("--until-stdin-closes").stdin(Stdio::piped()).stdout(Stdio::null());
+        Process::spawn(command.stderr(File::create(self.path("log", id)).unwrap()))
     }
 
     /// Starts the nodes, and waits until they are ready.
     fn start(&self) -> Vec<Process> {
-        let processes = NODES.map(|id| {
-            let mut command = self.serve(id);
-            command.arg("--until-stdin-closes").stdin(Stdio::piped()).stdout(Stdio::null());
-            Process::spawn(command.stderr(File::create(self.path("log", id)).unwrap()))
-        });
-
-        for address in &self.http_addresses {
-            POLLING
-                .until_blocking("a ready node", || http(address, "/ready").filter(|(code, _)| *code == 200));
+        let processes = NODES.map(|id| self.spawn(id));
+        for id in NODES {
+            self.wait_until_ready(id);
         }
         processes.into()
+    }
+
+    fn readiness(&self, id: usize) -> Option<(u16, String)> {
+        http(&self.http_addresses[id - 1], "/ready")
+    }
+
+    fn wait_until_ready(&self, id: usize) {
+        POLLING.until_blocking("a ready node", || self.readiness(id).filter(|(code, _)| *code == 200));
     }
 
     fn run(&self, directory: &Path, timeout: &str, arguments: &[&str]) -> Output {

@@ -10,10 +10,10 @@ use gorums::{NodeId, ServerTls, TlsError};
 
 use crate::errors::describe;
 use crate::terminate::Hangups;
-use crate::tls::InUse;
 use crate::tls::files::{Contents, Files};
 use crate::tls::handshake::{handshake, silently};
 use crate::tls::validity::keeps_trust_anchor;
+use crate::tls::{Condition, InUse};
 
 /// How often the files are read. A change is loaded once two consecutive reads agree, which gives a renewal
 /// tool this long to write all the files.
@@ -55,16 +55,15 @@ impl Watcher {
 
         // Use a dedicated thread, because a hung file system would keep the runtime from shutting down.
         if let Err(error) = thread::Builder::new().name("tls".to_owned()).spawn(move || self.run(&requests)) {
-            tracing::warn!("cannot watch the TLS files, so renewing them will need a restart: {error}");
+            tracing::warn!("cannot watch the TLS files, so this node will not become ready: {error}");
         }
     }
 
     fn run(mut self, requests: &Receiver<()>) {
-        let mut address = self.in_use.address.subscribe();
-        address.mark_changed();
         loop {
             // A flaw can disappear by itself, for example when the certificate becomes valid.
-            if address.borrow_and_update().has_changed() || self.in_use.condition.borrow().flaw.is_some() {
+            let Condition { needs_check, flaw, .. } = self.in_use.condition.borrow().clone();
+            if needs_check || flaw.is_some() {
                 self.check_loaded();
             }
 
@@ -78,12 +77,17 @@ impl Watcher {
 
     /// Records whether peers would reject the files in use, and warns if that is new.
     fn check_loaded(&self) {
+        let addresses = self.in_use.dialled_addresses();
         let flaw = self.check_alone(&self.loaded).err();
         let had_flaw = self.in_use.condition.borrow().flaw.is_some();
         if !had_flaw && let Some(flaw) = &flaw {
             tracing::warn!("{flaw}");
         }
-        self.in_use.condition.send_modify(|condition| condition.flaw = flaw);
+
+        self.in_use.condition.send_modify(|condition| {
+            condition.flaw = flaw;
+            condition.needs_check = self.in_use.dialled_addresses() != addresses;
+        });
     }
 
     fn reload_now(&mut self) {
@@ -153,19 +157,24 @@ impl Watcher {
         }
 
         // Without an address, let the library check that the certificate keeps one of its host names.
-        if self.in_use.address.borrow().is_none() && self.check_alone(old).is_ok() {
+        if self.in_use.dialled_addresses().is_empty() && self.check_alone(old).is_ok() {
             silently(|| self.baseline.reload()).map_err(|error| describe(&error))?;
         }
         Ok(())
     }
 
-    /// Checks that a peer with the same CA file would accept the node under its id and address.
+    /// Checks that a peer with the same CA file would accept the node under its id and each of its addresses.
     fn check_alone(&self, contents: &Contents) -> Result<(), String> {
-        let address = self.in_use.address.borrow().clone();
+        let addresses = self.in_use.dialled_addresses();
+        let result = if addresses.is_empty() {
+            handshake(contents, self.id, None)
+        } else {
+            addresses.iter().try_for_each(|address| handshake(contents, self.id, Some(address)))
+        };
+
         let ca = self.files.ca.display();
         let certificate = self.files.certificate.display();
-        handshake(contents, self.id, address.as_deref())
-            .map_err(|reason| format!("peers that trust {ca} would reject {certificate} ({reason})"))
+        result.map_err(|reason| format!("peers that trust {ca} would reject {certificate} ({reason})"))
     }
 
     fn report(&self, result: Result<(), Box<dyn Error>>) {

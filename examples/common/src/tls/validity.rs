@@ -54,14 +54,14 @@ impl Validity {
 
     /// Describes the chain's problem, if any, at `now`, which is measured from 1970.
     pub(crate) fn problem(self, now: Duration) -> Option<String> {
-        let Self { not_before, not_after, accepted_until, .. } = self;
+        let Self { not_before, not_after, .. } = self;
         if now < not_before.unix_duration() {
             return Some(format!("the certificate is not valid before {not_before}: check the clock"));
         }
 
         // This comes first, so that an expired CA, which is harmless to peers, does not hide it.
-        if now > accepted_until.unix_duration() {
-            return Some(format!("the certificate expired at {accepted_until}: renew --tls-cert"));
+        if let Err(expired) = self.check_expiry(now) {
+            return Some(expired);
         }
 
         let end = not_after.unix_duration();
@@ -72,6 +72,14 @@ impl Validity {
             ("the certificate", "--tls-cert")
         };
         (now + self.notice > end).then(|| format!("{subject} {verb} at {not_after}: renew {file}"))
+    }
+
+    /// Fails if peers reject the chain at `now` because it has expired.
+    pub(crate) fn check_expiry(self, now: Duration) -> Result<(), String> {
+        if now > self.accepted_until.unix_duration() {
+            return Err(format!("the certificate expired at {}: renew --tls-cert", self.accepted_until));
+        }
+        Ok(())
     }
 
     fn of_path(path: &[CertificateDer<'static>], trusted: &Chain) -> Option<Self> {
@@ -136,11 +144,20 @@ fn dates(certificate: &[u8]) -> Option<(DateTime, DateTime)> {
     let period = fields.into_iter().filter(|field| field.tag() == Tag::Sequence).nth(2)?;
     let [start, end] = period.decode_as::<Vec<AnyRef<'_>>>().ok()?[..] else { return None };
 
-    let time = |value: AnyRef<'_>| match value.decode_as::<UtcTime>() {
-        Ok(time) => Some(time.to_date_time()),
-        Err(_) => Some(value.decode_as::<GeneralizedTime>().ok()?.to_date_time()),
-    };
     time(start).zip(time(end))
+}
+
+/// Decodes a time. One before 1970, which [`DateTime`] cannot represent, becomes the start of 1970. Go writes
+/// an unset date as the year 1.
+fn time(value: AnyRef<'_>) -> Option<DateTime> {
+    let epoch = DateTime::from_unix_duration(Duration::ZERO).ok();
+    match (value.tag(), value.value()) {
+        // The two-digit years 50 to 99 mean 1950 to 1999.
+        (Tag::UtcTime, [b'5' | b'6', ..]) => epoch,
+        (Tag::UtcTime, _) => Some(value.decode_as::<UtcTime>().ok()?.to_date_time()),
+        (Tag::GeneralizedTime, digits) if digits < b"1970".as_slice() => epoch,
+        _ => Some(value.decode_as::<GeneralizedTime>().ok()?.to_date_time()),
+    }
 }
 
 #[cfg(test)]

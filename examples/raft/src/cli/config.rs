@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use common::cli::Connection;
+use common::cli::{Connection, Exposure};
 use common::options::duration;
 use raft::Client;
 
@@ -19,6 +19,9 @@ pub(crate) struct Serve {
     /// The address to listen on. Defaults to this node's address in the member list.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) exposure: Exposure,
 
     /// Where to keep the log and the state.
     #[arg(long, value_name = "DIRECTORY")]

@@ -19,24 +19,29 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let tls = tls.map(|tls| tls.watch_as(options.id, Some(address))).transpose().map_err(SetupError::Tls)?;
     let connect = Tls::connector(tls.as_ref()).map_err(SetupError::Tls)?;
 
+    let addresses =
+        Addresses { advertised: address, listen: options.listen.as_deref(), http: options.http.as_deref() };
+    let listen_on = addresses.check(options.exposure, tls.as_ref(), "RAFT").await?;
+
     let cannot_start = |reason: String| Failure::Start { data: options.data.clone(), reason };
     let storage = Storage::in_directory(&options.data).map_err(|error| cannot_start(error.to_string()))?;
     let node = Node::start(node_options(address, &options, &connection), storage, connect, NoApplication)
         .await
         .map_err(|error| cannot_start(error.to_string()))?;
 
+    if let Some(tls) = &tls {
+        tls.follow_saved_address(node.saved_addresses());
+    }
     let checks = Checks::new(node.disk(), tls.as_ref());
     let builder = node.add_services(server_builder(&checks), tls.is_some());
-    let addresses =
-        Addresses { advertised: address, listen: options.listen.as_deref(), http: options.http.as_deref() };
-    let listeners = Listeners::bind(builder, tls.as_ref(), addresses).await?;
+    let listeners = Listeners::bind(builder, tls.as_ref(), listen_on, addresses).await?;
 
     // Initialize before serving, because a node with no members follows any leader that calls it.
     if options.join.is_none() {
         let members = connection.nodes.into_iter().collect();
         node.initialize(members).await.map_err(|error| cannot_start(error.to_string()))?;
     }
-    let server = listeners.serve(raft::pages(&node, extras(checks.clone())));
+    let server = listeners.serve(raft::pages(&node, extras(checks.clone())), &checks);
 
     let failure = wait_for_stop(stop_requested, node.failed(), &checks, options.until_stdin_closes).await;
     if failure.is_none() {

@@ -60,3 +60,18 @@ fn clients_need_trusted_certificate_and_peers_need_node_certificate() {
 fn certificates_are_renewed_and_ca_is_rotated_under_load() {
     renewal::renew_under_load(program, &["put", "k", "v"]);
 }
+
+#[test]
+fn wildcard_address_needs_tls_or_insecure() {
+    ::common::testing::exposure::check_wildcard_needs_tls_or_insecure(program, "RAFT");
+}
+
+#[test]
+fn node_with_rejected_files_is_not_ready_but_its_peers_are() {
+    renewal::restart_with_rejected_files(program);
+}
+
+#[test]
+fn renewal_must_cover_the_listed_and_the_saved_address() {
+    renewal::renew_for_one_of_two_addresses(program);
+}

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use common::cli::SetupError;
 use gorums::{ConfigError, ServerError, SystemError, TlsError};
 use storage::DiskError;
 
@@ -16,6 +17,8 @@ pub(crate) enum Failure {
     /// The node ids or addresses are invalid.
     #[error(transparent)]
     Nodes(#[from] ConfigError),
+    #[error(transparent)]
+    Setup(#[from] SetupError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -53,6 +56,7 @@ impl Failure {
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),
+            Self::Setup(error) if error.is_invalid_command_line() => ExitCode::from(2),
             Self::Backup { has_written: true, .. } => ExitCode::from(3),
             _ => ExitCode::FAILURE,
         }

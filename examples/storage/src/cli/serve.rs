@@ -15,11 +15,12 @@ use storage::proto::key_value_server::KeyValueServer;
 use storage::{Disk, Options, Store};
 use tokio::net::TcpListener;
 
+use crate::cli::acceptance::Acceptance;
 use crate::cli::args::{Connection, Serve};
 use crate::cli::exporter::{Exporter, PUBLISH_INTERVAL};
 use crate::cli::failure::Failure;
 use crate::cli::interceptors::{self, Interceptor};
-use crate::cli::local::{Member, listen};
+use crate::cli::local::Member;
 use crate::cli::operations::{MeasuredStore, Operations};
 use crate::cli::{metrics, output};
 
@@ -42,12 +43,15 @@ pub(crate) async fn run(
         return Err(Failure::Usage(format!("node {id} is not in --nodes, so it needs --listen")));
     };
 
+    let directory = options.directory()?;
+    let permitted = options.exposure.check(listen_on, tls.is_some(), "STORAGE").await?;
+
     let tls = tls.map(|tls| tls.watch_as(options.id, own.as_deref())).transpose()?;
-    let disk = match &options.data {
+    let disk = match directory {
         Some(directory) => Disk::open(directory, id)?,
         None => Disk::in_memory(id)?,
     };
-    let listener = listen(listen_on).await?;
+    let listener = permitted.bind()?;
     let address = listener.local_addr()?;
     if options.listen.is_none() {
         warn_of_hidden_loopback(listen_on, address);
@@ -107,18 +111,18 @@ pub(crate) async fn run(
     let node_options = Options { repair_rate: options.repair_rate << 20, ..Options::default() };
     let bound = system.with_listener(listener)?.add_service(checks.service());
     let member = Member::serve(bound, disk, &initial_members, node_options)?;
-    if options.data.is_none() {
-        tracing::warn!("node {id}: the data is only in memory; set --data to store it on disk");
+    if let Some(tls) = &tls {
+        tls.follow_saved_address(saved_addresses(&member));
     }
 
-    let http = http(http_endpoint, &member, operations, checks.clone());
+    let http = http(http_endpoint, &member, operations, checks.clone(), tls);
     // Other programs wait for this line, and read the address from it.
     output::result(&format!("listening on {address}"));
     let failure = tokio::select! {
         () = requested => None,
         () = terminate::stdin_closed(), if options.until_stdin_closes => None,
         () = report_peers(&member.system, sizes(&member)) => None,
-        () = follow(&store, tls.as_ref(), &member) => None,
+        () = follow(&store, &member) => None,
         () = http => None,
         never = checks.log() => match never {},
         reason = member.node.failed() => Some(Failure::Stopped(reason)),
@@ -135,20 +139,21 @@ pub(crate) async fn run(
 
 /// Keeps the gateway's membership view in sync with this node's. The gateway then always uses the store that
 /// this node belongs to, even if other nodes answer at the addresses in `--nodes`.
-///
-/// Also passes the node's address in the view to `tls`, because a node that joins has no other way to learn it.
-async fn follow(store: &Store, tls: Option<&Tls>, member: &Member) {
+async fn follow(store: &Store, member: &Member) {
     let mut views = member.node.members().changes();
     while let Some(view) = views.next().await {
         // The node has already validated the addresses, so this cannot fail.
         let _ = store.members().adopt(&view);
-
-        let own =
-            view.members().chain(view.next_members()).filter(|(id, _)| *id == member.system.id()).last();
-        if let (Some(tls), Some((_, address))) = (tls, own) {
-            tls.set_address(address);
-        }
     }
+}
+
+/// Yields the node's address in each view, or `None` if the view does not list the node.
+fn saved_addresses(member: &Member) -> impl Stream<Item = Option<String>> + use<> {
+    let own = member.system.id();
+    member.node.members().changes().map(move |view| {
+        let latest = view.members().chain(view.next_members()).filter(|(id, _)| *id == own).last();
+        latest.map(|(_, address)| address.to_owned())
+    })
 }
 
 /// Serves health and metrics, if there is a listener for them.
@@ -157,12 +162,17 @@ fn http(
     member: &Member,
     operations: Operations,
     checks: Checks,
+    tls: Option<Tls>,
 ) -> impl Future<Output = ()> + use<> {
     let [health, ready, metrics] = [(); 3].map(|()| member.node.reporter());
     let [health_monitor, ready_monitor, metrics_monitor] = [(); 3].map(|()| member.node.monitor().clone());
     let members = member.node.members().clone();
     let id = member.system.id();
     let failed = |status: Status| status.message().to_owned();
+
+    let ready_checks = checks.clone();
+    let acceptance =
+        tls.filter(|_| endpoint.is_some()).map(|tls| Acceptance::watch(tls, members.clone(), id));
 
     let pages = move |exporter: Arc<Exporter>| Pages {
         health: Box::new(move || {
@@ -171,6 +181,9 @@ fn http(
         }),
         ready: Box::new(move || {
             ready_monitor.check()?;
+            ready_checks.check_tls()?;
+            acceptance.as_ref().map_or(Ok(()), Acceptance::check)?;
+
             let is_ready = ready().map_err(failed)?.ready;
             let not_a_member = || "the node is not a member".to_owned();
             is_ready.then(|| "ready\n".to_owned()).ok_or_else(not_a_member)

@@ -99,13 +99,15 @@ impl Server {
 
     /// Starts a single server.
     pub fn alone() -> Self {
-        Self::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--quiet"])
+        Self::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--in-memory", "--quiet"])
     }
 
     /// Starts `size` servers and waits until they are connected to each other.
     pub fn cluster(size: usize) -> Vec<Self> {
         let addresses = free_addresses(size);
-        let start = |id: usize| Self::start(&["--id", &id.to_string(), "--nodes", &addresses.join(",")]);
+        let start = |id: usize| {
+            Self::start(&["--id", &id.to_string(), "--nodes", &addresses.join(","), "--in-memory"])
+        };
         let mut servers: Vec<_> = (1..=size).map(start).collect();
 
         for server in &mut servers {

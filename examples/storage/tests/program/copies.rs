@@ -120,7 +120,7 @@ fn copied_directory_needs_relocate_flag_to_start_at_new_address() {
 
     // A node that has joined can restart at its own address without `--nodes`.
     drop(serve(&original, 4, &["--listen", &address]).unwrap());
-    drop(serve(&original, 4, &["--listen", &address.replace("127.0.0.1", "0.0.0.0")]).unwrap());
+    drop(serve(&original, 4, &["--insecure", "--listen", &address.replace("127.0.0.1", "0.0.0.0")]).unwrap());
     let _fourth = serve(&original, 4, &["--listen", &address, "--nodes", &initial_members]).unwrap();
 
     let others = copy.addresses[..3].join(",");

@@ -147,7 +147,8 @@ mod sustained {
         assert_eq!(code, 503, "{page}");
         assert!(page.contains("the disk hangs"), "{page}");
 
-        let new = Server::start(&["-q", "--id", "4", "--nodes", &nodes, "--listen", "127.0.0.1:0"]);
+        let new =
+            Server::start(&["-q", "--id", "4", "--nodes", &nodes, "--listen", "127.0.0.1:0", "--in-memory"]);
         cluster.ok(&["replace", "1", &format!("4={}", new.address)]);
         assert_eq!(cluster.ok(&["--read-quorum", "all", "get", "k"]), "w\n");
     }

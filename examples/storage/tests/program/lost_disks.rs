@@ -13,7 +13,8 @@ fn replacement_node_detects_its_lost_disk() {
 
     let [one, address, three] = &cluster.addresses[..] else { panic!("expected three addresses") };
     let survivors = format!("1={one},3={three}");
-    let fourth = Server::start(&["--id", "4", "--listen", address, "--nodes", &survivors, "--quiet"]);
+    let fourth =
+        Server::start(&["--id", "4", "--listen", address, "--nodes", &survivors, "--in-memory", "--quiet"]);
     cluster.ok(&["replace", "2", &format!("4={address}")]);
     drop(fourth);
 
@@ -53,7 +54,7 @@ fn start(cluster: &Cluster) -> [Server; 3] {
 
 /// Starts a node without data, and checks that it exits with this message.
 fn assert_start_fails(id: &str, nodes: &str, message: &str) {
-    let mut node = spawn_program(&["serve", "--id", id, "--nodes", nodes, "--quiet"]);
+    let mut node = spawn_program(&["serve", "--id", id, "--nodes", nodes, "--in-memory", "--quiet"]);
     eventually("the node exits", || node.child.try_wait().unwrap().is_some());
 
     let log = std::io::read_to_string(node.child.stderr.take().unwrap()).unwrap();

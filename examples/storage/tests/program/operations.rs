@@ -259,7 +259,8 @@ fn node_with_damaged_file_is_replaced_while_others_keep_serving() {
     assert_failed(&damaged, "the file is damaged");
     assert_eq!(client(&["put", "b", "meanwhile"]).code, Some(0));
 
-    let new = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &nodes, "--quiet"]);
+    let new =
+        Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &nodes, "--in-memory", "--quiet"]);
     let new_node = format!("4={}", new.address);
     assert_eq!(client(&["replace", "3", &new_node]).code, Some(0));
     assert_eq!(

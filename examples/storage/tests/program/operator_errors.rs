@@ -142,6 +142,7 @@ fn member_cannot_leave_until_dead_member_is_replaced() {
         &cluster.addresses[2],
         "--nodes",
         &cluster.addresses.join(","),
+        "--in-memory",
         "-q",
     ]);
     cluster.ok(&["replace", "3", &format!("4={}", new.address)]);
@@ -150,13 +151,29 @@ fn member_cannot_leave_until_dead_member_is_replaced() {
 }
 
 #[test]
+fn node_needs_either_a_directory_or_in_memory() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    let serve = ["serve", "--id=1", "--nodes=127.0.0.1:0", "--until-stdin-closes"];
+
+    for options in [&[][..], &["--in-memory", "--data", data.to_str().unwrap()]] {
+        let run = run(&[&serve, options].concat());
+
+        assert_eq!(run.code, Some(2), "{run:?}");
+        assert!(run.err.contains("--data"), "{run:?}");
+        assert!(run.err.contains("--in-memory"), "{run:?}");
+    }
+    assert!(!data.exists());
+}
+
+#[test]
 fn member_cannot_move_to_address_where_it_does_not_answer() {
     let cluster = Cluster::new("misplaced");
     let [_first, second, _third] = start(&cluster);
     drop(second);
 
-    let stranger = Server::start(&["--id", "3", "--nodes", "3=127.0.0.1:0", "-q"]);
-    let newcomer = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "-q"]);
+    let stranger = Server::start(&["--id", "3", "--nodes", "3=127.0.0.1:0", "--in-memory", "-q"]);
+    let newcomer = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--in-memory", "-q"]);
     for wrong in [&free_addresses(1)[0], &stranger.address, &newcomer.address] {
         assert_failed(
             &cluster.run(&["join", &format!("3={wrong}")]),
@@ -237,7 +254,7 @@ fn accepts_loosely_formatted_node_lists_and_tilde_paths() {
     );
     assert!(home.path().join("data/storage.redb").exists());
 
-    let _second = Server::start(&["--id", "2", "--nodes", &list]);
+    let _second = Server::start(&["--id", "2", "--nodes", &list, "--in-memory"]);
     assert_eq!(run(&[&format!("--nodes={list}"), "-t", "20s", "put", "--", "--nodes", "a b"]).out, "OK\n");
 
     let scan = program().env("STORAGE_NODES", addresses.join(" ")).args(["scan", "-t", "20s"]).output();
@@ -275,7 +292,7 @@ fn premature_join_succeeds_once_node_is_listening() {
         assert_failed(&join(), "Connection refused");
     }
 
-    let _third = Server::start(&["--id", "3", "--listen", address, "--nodes", &members, "-q"]);
+    let _third = Server::start(&["--id", "3", "--listen", address, "--nodes", &members, "--in-memory", "-q"]);
     let joined = join();
     assert_eq!(joined.code, Some(0), "{joined:?}");
     assert!(joined.out.contains(address), "{joined:?}");

@@ -86,7 +86,16 @@ fn client_keeps_working_when_servers_die() {
     // A new server counts towards the majority even though it has no data. It needs a new id, because a
     // server with id 3 would detect its lost data and refuse to start.
     let others = addresses[..2].join(",");
-    let new = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &others, "--quiet"]);
+    let new = Server::start(&[
+        "--id",
+        "4",
+        "--listen",
+        "127.0.0.1:0",
+        "--nodes",
+        &others,
+        "--in-memory",
+        "--quiet",
+    ]);
     let fresh = run_on(&[&addresses[1], &new.address], "qc read k");
     assert_eq!(fresh.out, "k = w\n", "{fresh:?}");
     assert_eq!(fresh.code, Some(0), "{fresh:?}");
@@ -136,7 +145,7 @@ fn port_in_use_is_reported() {
     let address = taken.local_addr().unwrap().to_string();
     let other = free_addresses(1).remove(0);
 
-    let alone = run(&["serve", "--id", "1", "--nodes", &address]);
+    let alone = run(&["serve", "--id", "1", "--nodes", &address, "--in-memory"]);
     assert_eq!(alone.code, Some(1));
     assert_eq!(alone.out, "");
     assert!(alone.err.contains(&format!("error: cannot listen on {address}")), "{alone:?}");

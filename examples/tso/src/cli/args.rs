@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
-use common::cli::{Connection, RecoverOptions};
+use common::cli::{Connection, Exposure, RecoverOptions};
 use common::options::duration;
 use tso::{Client, Floor};
 
@@ -90,6 +90,8 @@ pub(crate) struct Serve {
     /// The address to listen on. Defaults to this node's address in the member list.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
+    #[command(flatten)]
+    pub(crate) exposure: Exposure,
     /// Serve `/health`, `/ready`, `/live` and `/metrics` over HTTP on this address.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,

@@ -172,6 +172,21 @@ fn certificates_are_renewed_and_ca_is_rotated_under_load() {
 }
 
 #[test]
+fn wildcard_address_needs_tls_or_insecure() {
+    ::common::testing::exposure::check_wildcard_needs_tls_or_insecure(program, "TSO");
+}
+
+#[test]
+fn node_with_rejected_files_is_not_ready_but_its_peers_are() {
+    renewal::restart_with_rejected_files(program);
+}
+
+#[test]
+fn renewal_must_cover_the_listed_and_the_saved_address() {
+    renewal::renew_for_one_of_two_addresses(program);
+}
+
+#[test]
 fn node_detects_deleted_directory() {
     let node = diagnostics::SingleNode::start(program, &[]);
     assert!(node.run(&["get"]).status.success());

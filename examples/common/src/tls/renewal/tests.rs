@@ -11,7 +11,6 @@ use test_support::{Ca, Issued, Log, MS, Polling, SECOND, node_uri};
 use tracing::Level;
 
 use super::*;
-use crate::tls::Condition;
 
 const FIRST_YEAR: u16 = 2090;
 const SECOND_YEAR: u16 = 2091;
@@ -46,7 +45,7 @@ impl Fixture {
         install(&files, &first(&ca));
 
         let watcher = Watcher::new(files, NodeId::new(1)).unwrap();
-        watcher.in_use.address.send_replace(address.map(str::to_owned));
+        watcher.in_use.update_addresses(|addresses| addresses.listed = address.map(str::to_owned));
         watcher.check_loaded();
         Self { watcher, ca, _directory: directory }
     }
@@ -72,6 +71,10 @@ impl Fixture {
     /// Like [`offer`](Self::offer), with a certificate that is derived from the fixture's CA.
     fn renew(&mut self, renewed: impl FnOnce(&Ca) -> Issued) -> Result<(), String> {
         self.offer(&renewed(&self.ca), &self.ca.pem.clone())
+    }
+
+    fn save_address(&self, address: &str) {
+        self.watcher.in_use.update_addresses(|addresses| addresses.saved = Some(address.to_owned()));
     }
 
     fn condition(&self) -> Condition {
@@ -235,6 +238,20 @@ fn certificate_must_keep_the_nodes_address_and_id() {
 }
 
 #[test]
+fn certificate_must_cover_the_listed_and_the_saved_address() {
+    let id = node_uri(1);
+    let mut fixture = Fixture::start(Some("listed:1"), |ca| ca.issue(&["listed", "saved", &id]));
+    fixture.save_address("saved:1");
+
+    assert_rejected(fixture.renew(|ca| ca.issue(&["listed", &id])), "saved");
+    assert_rejected(fixture.renew(|ca| ca.issue(&["saved", &id])), "listed");
+    assert_eq!(fixture.renew(|ca| ca.issue(&["saved", "listed", &id])), Ok(()));
+
+    fixture.save_address("0.0.0.0:1");
+    assert_eq!(fixture.renew(|ca| ca.issue(&["listed", &id])), Ok(()));
+}
+
+#[test]
 fn without_an_address_certificate_must_keep_one_of_its_hosts() {
     let id = node_uri(1);
     let mut fixture = Fixture::start(None, |ca| ca.issue(&["first", &id]));
@@ -342,9 +359,11 @@ fn files_in_use_are_checked_against_the_latest_address() {
     let fixture = Fixture::new();
     assert_eq!(fixture.condition().flaw, None);
 
-    fixture.watcher.in_use.address.send_replace(Some("db1:8080".to_owned()));
+    fixture.save_address("db1:8080");
+    assert!(fixture.condition().needs_check);
     fixture.watcher.check_loaded();
 
+    assert!(!fixture.condition().needs_check);
     assert!(fixture.condition().flaw.unwrap().contains("db1"));
 }
 

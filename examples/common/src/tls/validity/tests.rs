@@ -71,6 +71,23 @@ fn peers_accept_chain_whatever_the_dates_in_the_ca_file() {
 }
 
 #[test]
+fn ca_dated_before_1970_has_an_expiry() {
+    let [ca, node] = ["ca", "node"].map(Subject::new);
+    let leaf = ca.issue(&node, 2060);
+
+    // Years before 1950 use a different encoding.
+    for (start, end, expected) in [(1, 2040, 2040), (1950, 2040, 2040), (1969, 2040, 2040), (1, 1, 1970)] {
+        let mut params = ca.params();
+        params.not_before = date_time_ymd(start, 1, 1);
+        params.not_after = date_time_ymd(end, 1, 1);
+        let validity = validity(&[&leaf], &[&params.self_signed(&ca.key).unwrap().pem()]);
+
+        assert_eq!(validity.not_after.year(), expected, "{start} to {end}");
+        assert_eq!(validity.accepted_until.year(), 2060, "{start} to {end}");
+    }
+}
+
+#[test]
 fn unused_ca_with_same_name_is_ignored() {
     let [old, new, node] = ["ca", "ca", "node"].map(Subject::new);
     let old_ca = old.issue(&old, 2040);
