@@ -1,4 +1,4 @@
-//! Checks the rule in `call-options.md`: every kind of call takes the options that it can use, wherever they are
+//! Checks the rule in `options.md`: every kind of call takes the options that it can use, wherever they are
 //! set.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 

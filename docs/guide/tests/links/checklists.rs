@@ -25,11 +25,10 @@ fn every_call_option_has_both_setters() {
 
 #[test]
 fn every_call_option_is_in_the_table() {
-    let listed: Vec<_> =
-        rows("call-options.md", "option").iter().flat_map(|row| code_spans(&row[0])).collect();
+    let listed: Vec<_> = rows("options.md", "option").iter().flat_map(|row| code_spans(&row[0])).collect();
 
     for name in CallOption::ALL.iter().map(|option| option.name().to_owned()) {
-        assert!(listed.contains(&name), "add a row for `{name}` to docs/guide/src/call-options.md");
+        assert!(listed.contains(&name), "add a row for `{name}` to docs/guide/src/options.md");
     }
 }
 

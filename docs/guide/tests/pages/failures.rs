@@ -1,4 +1,5 @@
-//! Tests each row of the table on the "Failures" page, using an in-memory network and a simulated clock.
+//! Tests the failure scenarios on the "Failures" page and in the docs of `gorums::error`, using an in-memory
+//! network and a simulated clock.
 
 use std::future::pending;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Tests the guide's warnings about calls made from handlers: drop guards in "Cancellation", and timeouts in
-//! "Failures".
+//! Tests the guide's warnings about calls made from handlers: drop guards in "Ordering and cancellation", and
+//! timeouts in "Failures".
 
 use std::time::Duration;
 

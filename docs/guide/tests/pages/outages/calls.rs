@@ -1,4 +1,4 @@
-// Tests for the recipes in `calls.md` and `each.md`.
+// Tests for the recipes in `calls.md` and `options.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,11 +13,11 @@ fn pipelined_writes_succeed() {
     harness::run(async |place| {
         let mut cluster = Cluster::of_registers(3, place).await;
         cluster.crowd_size = 10;
-        let configuration = &cluster.nodes;
+        let nodes = &cluster.nodes;
 
         let write_and_read = async |_| {
             recipe!("calls.md#pipelining-with-send");
-            assert_eq!(configuration.read(()).newest().await?.version, 10);
+            assert_eq!(nodes.read(()).newest().await?.version, 10);
             Ok(())
         };
         cluster.check_all_outages(|| &write_and_read).await;
@@ -32,11 +32,11 @@ fn balanced_reads_succeed() {
 
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
-        let configuration = &cluster.nodes;
-        configuration.write(Value { version: 7, ..Value::default() }).all().await.unwrap();
+        let nodes = &cluster.nodes;
+        nodes.write(Value { version: 7, ..Value::default() }).all().await.unwrap();
 
         let read = async |_| {
-            recipe!("calls.md#staged-calls");
+            recipe!("options.md#staged-calls");
             assert_eq!(value.version, 7);
             Ok(())
         };
@@ -60,7 +60,7 @@ fn each_call_updates_a_majority() {
 
         let catch_up = async |number| {
             let value = |text, _| value(text, number);
-            recipe!("each.md#quorums-over-async-functions");
+            recipe!("calls.md#several-steps-per-node");
             assert!(nodes.read(()).newest().await?.version >= number);
             Ok(())
         };
@@ -75,12 +75,12 @@ fn lost_message_is_resent_to_restarted_node() {
         let cluster =
             Cluster::serving(3, place, |node, _| node.add_service(RegisterServer::new(Memory::default())))
                 .await;
-        let configuration = cluster.nodes.clone();
+        let nodes = cluster.nodes.clone();
         let latest = value("latest", 7);
-        configuration.spread(latest.clone()).await.unwrap();
+        nodes.spread(latest.clone()).await.unwrap();
 
         tokio::spawn(async move {
-            recipe!("calls.md#resending-after-a-reconnect");
+            recipe!("options.md#resending-after-a-reconnect");
         });
 
         let read = async |_| Ok(cluster.nodes.read(()).newest().await.map(drop)?);
@@ -97,8 +97,8 @@ fn lost_message_is_resent_to_restarted_node() {
 fn stream_resumes_on_every_node_after_outage() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
-        let configuration = &cluster.nodes;
-        recipe!("calls.md#resuming-a-stream-after-a-restart");
+        let nodes = &cluster.nodes;
+        recipe!("options.md#resuming-a-stream");
 
         let (publish, versions) = watch::channel(BTreeMap::new());
         tokio::spawn(async move {
@@ -114,15 +114,15 @@ fn stream_resumes_on_every_node_after_outage() {
             tokio::time::timeout(Duration::from_secs(1), versions.wait_for(is_seen)).await.map(drop)
         };
         let write_and_see = async |number| {
-            configuration.write(value("x", number)).majority().await?;
+            nodes.write(value("x", number)).majority().await?;
             Ok(wait_for_version(2, number).await?)
         };
 
         for outage in cluster.outages() {
             cluster.run_during(outage, || &write_and_see).await.assert_unaffected();
 
-            let newest = configuration.read(()).newest().await.unwrap();
-            configuration.write(newest.clone()).all().await.unwrap();
+            let newest = nodes.read(()).newest().await.unwrap();
+            nodes.write(newest.clone()).all().await.unwrap();
             wait_for_version(3, newest.version).await.expect("a node's stream did not resume");
         }
     });
@@ -164,12 +164,12 @@ fn reads_with_a_stated_delay_succeed() {
 
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
-        let configuration = &cluster.nodes;
-        configuration.write(Value { version: 7, ..Value::default() }).all().await.unwrap();
+        let nodes = &cluster.nodes;
+        nodes.write(Value { version: 7, ..Value::default() }).all().await.unwrap();
 
         let read = async |_| {
             let is_scan = false;
-            recipe!("calls.md#choosing-when-to-hedge");
+            recipe!("options.md#choosing-when-to-hedge");
             assert_eq!(value.version, 7);
             Ok(())
         };

@@ -85,8 +85,8 @@ fn reliable_broadcast_delivers_messages_and_keeps_its_goodput() {
 fn resumed_streams_deliver_the_latest_value_despite_lasting_faults() {
     harness::run_as_client(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
-        let configuration = &cluster.nodes;
-        recipe!("calls.md#resuming-a-stream-after-a-restart");
+        let nodes = &cluster.nodes;
+        recipe!("options.md#resuming-a-stream");
 
         let seen = Arc::new(Mutex::new([0; 3]));
         let recorded = seen.clone();
@@ -96,8 +96,8 @@ fn resumed_streams_deliver_the_latest_value_despite_lasting_faults() {
             }
         });
 
-        let write = async |number| Ok(configuration.write(value("x", number)).majority().await?);
-        let newest = async || configuration.read(()).newest().await.unwrap().version;
+        let write = async |number| Ok(nodes.write(value("x", number)).majority().await?);
+        let newest = async || nodes.read(()).newest().await.unwrap().version;
         for fault in LASTING_FAULTS {
             cluster.run_then_idle(fault, 1, &write).await.assert_unaffected();
 
@@ -120,10 +120,10 @@ fn message_is_resent_despite_a_faulty_node_or_an_overload() {
         let volatile =
             |node: gorums::BoundSystem, _| node.add_service(RegisterServer::new(Memory::default()));
         let cluster = Cluster::serving(3, place, volatile).await;
-        let configuration = cluster.nodes.clone();
+        let nodes = cluster.nodes.clone();
         let latest = value("latest", 7);
         tokio::spawn(async move {
-            recipe!("calls.md#resending-after-a-reconnect");
+            recipe!("options.md#resending-after-a-reconnect");
         });
 
         let read = async |_| Ok(cluster.nodes.read(()).newest().await.map(drop)?);

@@ -1,6 +1,8 @@
 // Tests for the recipes in `quorums.md`.
 
-use gorums::Status;
+use std::time::Duration;
+
+use gorums::{NodeId, ReplySet, Status};
 use guide::{RegisterClient, Value, value};
 
 use crate::harness::{self, Cluster, History};
@@ -9,23 +11,33 @@ use crate::harness::{self, Cluster, History};
 fn quorum_function_and_rules_survive_outages() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(4, place).await;
-        let configuration = &cluster.nodes;
-        configuration.write(value("x", 1)).all().await.unwrap();
+        let nodes = &cluster.nodes;
+        nodes.write(value("x", 1)).all().await.unwrap();
 
         let read = async |_| {
-            recipe!("quorums.md#quorum-functions");
-            assert_eq!(version, 1);
+            use gorums::quorum::QuorumRule;
 
             recipe!("quorums.md#rules");
             assert_eq!(replies.len(), 3);
             assert_eq!(agreed.len(), 2);
-            assert_eq!(version, Some(1));
+            assert_eq!(lowest, Some(1));
 
-            {
-                recipe!("quorums.md#combined-rules-and-grace-periods");
-                assert!(replies.len() >= 3);
-                assert!(same.len() >= 3);
-            }
+            let lowest = |replies: &mut ReplySet<Value>| {
+                let has_majority = replies.success_count() > replies.size() / 2;
+                replies.successes().map(|(_, value)| value.version).min().filter(|_| has_majority)
+            };
+            assert_eq!(nodes.read(()).quorum(lowest).await?, 1);
+
+            let count = quorum::majority().map(|replies: quorum::Successes<Value>| replies.len());
+            assert_eq!(nodes.read(()).decide(count).await?, 3);
+
+            let both = quorum::majority().and(quorum::matching::<Value>(3));
+            let (replies, same) = nodes.read(()).decide(both).await?;
+            assert!(replies.len() >= 3);
+            assert!(same.len() >= 3);
+
+            let grace = Duration::from_millis(20);
+            assert!(nodes.read(()).decide(quorum::majority()).grace(grace).await?.len() >= 3);
             Ok(())
         };
 
@@ -114,7 +126,7 @@ fn election_succeeds_despite_one_no_vote() {
 fn read_with_write_back_is_never_stale() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(3, place).await;
-        let configuration = &cluster.nodes;
+        let nodes = &cluster.nodes;
         let history = History::default();
 
         let read = async || -> Result<u64, gorums::QuorumError> {
@@ -122,7 +134,7 @@ fn read_with_write_back_is_never_stale() {
             Ok(value.version)
         };
         let write_and_read = async |number| {
-            history.write(number, configuration.write(value("x", number)).majority()).await?;
+            history.write(number, nodes.write(value("x", number)).majority()).await?;
             Ok(history.read(read()).await?)
         };
 
@@ -134,17 +146,48 @@ fn read_with_write_back_is_never_stale() {
 fn zone_and_grid_quorums_survive_outages() {
     harness::run(async |place| {
         let cluster = Cluster::of_registers(6, place).await;
-        let configuration = &cluster.nodes;
+        let nodes = &cluster.nodes;
+
+        let zones = [(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "c"), (6, "c")];
+        let zones = gorums::quorum::Zones::new(zones.map(|(id, zone)| (NodeId::new(id).unwrap(), zone)));
+        let write = zones.spread(3, 2);
 
         let write_and_read = async |_| {
-            {
-                recipe!("quorums.md#zones-and-replica-sets");
-                assert_eq!(newest.value.version, 1);
-            }
+            nodes.write(value("x", 1)).decide(gather(&write)).await?;
+            let read = newest_of(write.read_quorums(), &write, |value: &Value| value.version);
+            assert_eq!(nodes.read(()).decide(read).await?.value.version, 1);
+
             recipe!("quorums.md#quorum-intersection");
             Ok(())
         };
 
         cluster.check_all_outages(|| &write_and_read).await;
+    });
+}
+
+#[test]
+fn every_quorum_system_decides_calls() {
+    use gorums::Quorum;
+    use gorums::quorum::{
+        Byzantine, Grid, QuorumSystem, Quorums, Weighted, agreement, disjoint_quorums, gather,
+    };
+
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(6, place).await;
+        let nodes = &cluster.nodes;
+        let ids: Vec<_> = nodes.node_ids().collect();
+        let weighted = Weighted::new(ids.iter().map(|id| (*id, if *id == 1 { 3 } else { 1 })));
+        let grid = Grid::new([&ids[..3], &ids[3..]].map(|row| row.iter().copied())).unwrap();
+        let listed = Quorums::new([ids[..2].to_vec(), ids[2..5].to_vec()]);
+
+        nodes.write(value("x", 1)).decide(gather(&weighted)).await.unwrap();
+        let agreed = nodes.read(()).decide(agreement(&weighted)).await.unwrap();
+        assert_eq!(agreed.value.version, 1);
+
+        nodes.write(value("x", 2)).decide(gather(Byzantine { faults: 1 })).await.unwrap();
+        nodes.read(()).decide(gather(listed.or(grid.columns()))).await.unwrap();
+
+        let disjoint = disjoint_quorums((&Quorum::Majority, &ids[..4]), (&Quorum::Majority, &ids));
+        assert_eq!(disjoint.unwrap(), None);
     });
 }
