@@ -83,8 +83,8 @@ pub(crate) enum Command {
         #[arg(long)]
         workers: Option<usize>,
     },
-    /// Run the `raft bench` and `storage bench` workload against an etcd member; this overwrites the
-    /// `bench/..` keys
+    /// Run the `raft bench` and `storage bench` workload against an etcd member; this leaves the
+    /// `bench.5d1f7c9e/..` keys behind
     Etcd {
         /// The member's client address, without TLS
         #[arg(value_name = "HOST:PORT")]

@@ -1,5 +1,7 @@
 //! Reads values from files and stdin, and splits prompt input into lines.
 
+pub mod script;
+
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;

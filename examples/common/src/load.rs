@@ -12,8 +12,13 @@ use clap::value_parser;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, interval_at, sleep_until};
 
-use crate::options::duration;
-use crate::output::{notice, result};
+use crate::options::run_length;
+use crate::output::{Exit, is_result_lost, notice, result};
+
+/// The prefix of every key that a benchmark writes. Its random digits keep it apart from the keys of any
+/// application. It is fixed, so that repeated runs do not fill the store, and can read what earlier runs
+/// wrote.
+pub const KEY_PREFIX: &str = "bench.5d1f7c9e/";
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Spreads consecutive counters evenly over all 64-bit numbers (Fibonacci hashing).
@@ -33,7 +38,7 @@ struct Stats {
 #[derive(Clone, Debug, clap::Args)]
 pub struct Load {
     /// The duration of the benchmark.
-    #[arg(long, value_parser = duration, default_value = "10s")]
+    #[arg(long, value_parser = run_length, default_value = "10s")]
     duration: Duration,
     /// The number of concurrent calls.
     #[arg(long, default_value_t = 64, value_parser = value_parser!(u16).range(1..))]
@@ -53,9 +58,9 @@ pub struct Load {
 }
 
 impl Load {
-    /// Reads and writes evenly distributed keys from concurrent tasks. Every run uses the same keys. Prints
-    /// the number of successful calls to stderr each second, and finally the rate and latency of reads and
-    /// writes to stdout.
+    /// Reads and writes evenly distributed keys from concurrent tasks. Every run uses the same keys, under
+    /// [`KEY_PREFIX`]. Prints the number of successful calls to stderr each second, and finally the rate and
+    /// latency of reads and writes to stdout.
     ///
     /// Returns the program's exit code, which indicates failure if any call failed or the results could not
     /// be written.
@@ -86,7 +91,7 @@ impl Load {
                 loop {
                     count += 1;
                     let hash = count.wrapping_mul(HASH_MULTIPLIER);
-                    let key = format!("bench/{}", (hash >> 32) % u64::from(keys));
+                    let key = format!("{KEY_PREFIX}{}", (hash >> 32) % u64::from(keys));
                     let (kind, outcome) = if hash % 100 < u64::from(reads) {
                         ("reads", get(key).await)
                     } else {
@@ -187,15 +192,13 @@ impl Stats {
         });
         let lines: Vec<_> = lines.chain([format!("failed  {}", self.failed)]).collect();
 
-        let is_written = result(&lines.join("\n"));
-        if !is_written {
-            notice("error: cannot write the results to stdout");
-        }
+        result(&lines.join("\n"));
         if let Some(error) = self.last_error {
             notice(&format!("last error: {error}"));
         }
 
-        if self.failed == 0 && is_written { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        let exit = if self.failed == 0 && !is_result_lost() { Exit::Success } else { Exit::Failure };
+        exit.into()
     }
 }
 

@@ -248,27 +248,40 @@ pub fn node_list(nodes: impl IntoIterator<Item = (impl Display, impl Display)>) 
     nodes.collect::<Vec<_>>().join(",")
 }
 
-/// Parses a duration such as `2s`, `500ms`, `1m`, or a plain number of seconds. The minimum is 1 ms.
+/// Parses a duration such as `2s`, `500ms` or `1m`. The minimum is 1 ms.
+///
+/// The unit is required, because other programs read `1000` as milliseconds. The exception is a number below
+/// 1, such as `0.5`, which can only mean seconds.
 ///
 /// # Errors
 ///
 /// The text is invalid. The error says why.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    match Duration::try_from_secs_f64(seconds(text)?) {
+    let duration = run_length(text)?;
+
+    let text = text.trim();
+    if unit_of(text).is_empty() && duration >= Duration::from_secs(1) {
+        return Err(format!("missing unit: write `{text}ms` for milliseconds, or `{text}s` for seconds"));
+    }
+    Ok(duration)
+}
+
+/// Like [`duration`], but any number without a unit means seconds. Use this for the length of a benchmark or
+/// a test, which nobody gives in milliseconds.
+///
+/// # Errors
+///
+/// The text is invalid. The error says why.
+pub fn run_length(text: &str) -> Result<Duration, String> {
+    match Duration::try_from_secs_f64(seconds(text.trim())?) {
         Ok(duration) if duration >= Duration::from_millis(1) => Ok(duration),
         _ => Err("must be at least 1 ms".to_owned()),
     }
 }
 
-/// Like [`duration`], but without a minimum.
-pub fn duration_or_zero(text: &str) -> Result<Duration, String> {
-    Duration::try_from_secs_f64(seconds(text)?).map_err(|error| error.to_string())
-}
-
 fn seconds(text: &str) -> Result<f64, String> {
-    let text = text.trim();
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[number.len()..] {
+    let unit = unit_of(text);
+    let seconds_per_unit = match unit {
         "ms" => 0.001,
         "" | "s" => 1.0,
         "m" | "min" => 60.0,
@@ -277,9 +290,14 @@ fn seconds(text: &str) -> Result<f64, String> {
         other => return Err(format!("`{other}` is not a unit of time: use `s`, `ms`, `m`, `h` or `d`")),
     };
 
-    let seconds: f64 =
-        number.trim().parse().map_err(|_| "expected a duration such as `2s`, `500ms` or `0.5`".to_owned())?;
-    Ok(seconds * unit)
+    let number = text[..text.len() - unit.len()].trim();
+    let number: f64 = number.parse().map_err(|_| "expected a duration such as `2s` or `500ms`".to_owned())?;
+    Ok(number * seconds_per_unit)
+}
+
+/// Returns the letters at the end of `text`.
+fn unit_of(text: &str) -> &str {
+    &text[text.trim_end_matches(|c: char| c.is_ascii_alphabetic()).len()..]
 }
 
 #[cfg(test)]
@@ -347,6 +365,7 @@ mod tests {
             ("[server]\nid = 1", "unknown command `server`"),
             ("timeout = 'soon'\n[serve]\nid = 1", "`soon` is not"),
             ("nodes = ['a:1']\n[serve]\nid = 1", "id=host:port"),
+            ("timeout = 1000\n[serve]\nid = 1", "write `1000ms`"),
             ("timeout", "TOML"),
             ("[serve]\ntimeout = '1s'", "move it from `[serve]` to the top"),
             ("id = 1", "move it under `[serve]`"),
@@ -358,13 +377,23 @@ mod tests {
 
     #[test]
     fn parses_durations() {
-        for (text, millis) in [("2s", 2_000), ("500ms", 500), ("0.5", 500), ("1", 1_000), (" 1 m ", 60_000)] {
+        for (text, millis) in [("2s", 2_000), ("500ms", 500), ("0.5", 500), (" 1 m ", 60_000)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
 
         for text in ["", "s", "1y", "-1s", "0", "nan", "inf", "1e400", "1s1"] {
             assert!(duration(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn number_that_could_mean_milliseconds_needs_a_unit() {
+        for text in ["1", "1000", " 1000 ", "1000.0", "1e3", "2.5"] {
+            let error = duration(text).unwrap_err();
+            assert!(error.contains("missing unit"), "{text}: {error}");
+        }
+
+        assert_eq!(run_length("30"), Ok(Duration::from_secs(30)));
     }
 
     #[test]

@@ -1,18 +1,61 @@
-//! Program output. Results go to stdout, and everything else goes to stderr.
+//! Program output. Results go to stdout, and everything else goes to stderr. The exit code says how
+//! the command ended.
 //!
 //! Unlike `println!`, these functions do not panic when stdout is closed, as in `storage status | head -0`.
 
-use std::io::{self, IsTerminal, Write};
+mod exit;
+
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::path::Path;
+use std::sync::OnceLock;
 
 use comfy_table::{ContentArrangement, Table, presets};
 
+pub use self::exit::{Exit, finish};
 use crate::input::is_standard_stream;
 
-/// Writes a line to stdout. Returns false if stdout is closed.
-pub fn result(line: &str) -> bool {
-    let mut out = io::stdout().lock();
-    writeln!(out, "{line}").and_then(|()| out.flush()).is_ok()
+/// The first error that occurred while writing a result.
+static FAILURE: OnceLock<ErrorKind> = OnceLock::new();
+
+/// Writes a line of a command's result to stdout. Does nothing once a result [has failed](has_failed).
+pub fn result(line: &str) {
+    result_to(io::stdout(), line.as_bytes());
+}
+
+/// Like [`result`], but writes through `stdout`, which may be a wrapper that strips colours.
+pub fn result_to(stdout: impl Write, line: &[u8]) {
+    if !has_failed()
+        && let Err(error) = write_line(stdout, line)
+    {
+        FAILURE.get_or_init(|| error.kind());
+    }
+}
+
+/// Writes the confirmation of a change to stdout. A write error is reported, but does not fail the command,
+/// because the change has already been made.
+pub fn done(line: &str) {
+    let _ = write_line(io::stdout(), line.as_bytes());
+}
+
+fn write_line(mut stdout: impl Write, line: &[u8]) -> io::Result<()> {
+    let written = stdout.write_all(&[line, b"\n"].concat()).and_then(|()| stdout.flush());
+    if let Err(error) = &written
+        && error.kind() != ErrorKind::BrokenPipe
+    {
+        notice(&format!("error: cannot write to stdout: {error}"));
+    }
+    written
+}
+
+/// Returns whether writing a result has failed, in which case there is no point in continuing.
+pub fn has_failed() -> bool {
+    FAILURE.get().is_some()
+}
+
+/// Like [`has_failed`], but returns false if the reader closed the pipe, as `head` does when it has read
+/// enough.
+pub fn is_result_lost() -> bool {
+    FAILURE.get().is_some_and(|kind| *kind != ErrorKind::BrokenPipe)
 }
 
 /// Writes a line to stderr.
@@ -29,7 +72,7 @@ pub fn write_value(file: &Path, value: &[u8]) -> io::Result<()> {
 
     let mut out = io::stdout().lock();
     match out.write_all(value).and_then(|()| out.flush()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => written,
     }
 }

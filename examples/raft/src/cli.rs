@@ -5,9 +5,11 @@ mod bench;
 mod commands;
 mod config;
 mod failure;
+mod line;
 mod local;
 mod prompt;
 mod recover;
+mod script;
 mod serve;
 mod status;
 mod words;
@@ -15,7 +17,6 @@ mod words;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-use common::output;
 use tokio::runtime::Runtime;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
@@ -27,13 +28,7 @@ use self::failure::Failure;
 pub(crate) fn main() -> ExitCode {
     common::errors::advise_flags();
 
-    match run(common::options::parse("RAFT")) {
-        Ok(code) => code,
-        Err(failure) => {
-            output::notice(&format!("error: {failure:#}"));
-            failure.exit_code()
-        }
-    }
+    common::output::finish(run(common::options::parse("RAFT")), Failure::exit)
 }
 
 fn run(args: Args) -> Result<ExitCode, Failure> {
@@ -48,7 +43,7 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
         Command::Bench(options) => runtime.block_on(bench::run(&options, &connection)),
         Command::Client(command) => runtime.block_on(async {
             let client = config::new_client(&connection)?;
-            commands::run(&client, &connection, command).await.map(|()| ExitCode::SUCCESS)
+            commands::run(&client, &connection, command).await.map(ExitCode::from)
         }),
     }
 }

@@ -13,7 +13,6 @@ mod stress;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-use common::output;
 use tokio::runtime::Runtime;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
@@ -25,13 +24,7 @@ use self::failure::Failure;
 pub(crate) fn main() -> ExitCode {
     common::errors::advise_flags();
 
-    match run(common::options::parse("TSO")) {
-        Ok(code) => code,
-        Err(failure) => {
-            output::notice(&format!("error: {failure:#}"));
-            failure.exit_code()
-        }
-    }
+    common::output::finish(run(common::options::parse("TSO")), Failure::exit)
 }
 
 fn run(args: Args) -> Result<ExitCode, Failure> {

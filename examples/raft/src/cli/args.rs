@@ -6,6 +6,7 @@ use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use common::cli::{Connection, RecoverOptions};
 use common::load::Load;
 use common::options::node;
+use common::output::Exit;
 
 use crate::cli::config::Serve;
 
@@ -19,7 +20,7 @@ const NODES_HELP: &str = "The nodes, as `1=host:port,2=host:port`. For `serve`, 
 /// environment, such as `RAFT_NODES` for --nodes, and in the --config file. The command line overrides the
 /// environment, which overrides the file.
 #[derive(Debug, Parser)]
-#[command(version, mut_arg("nodes", |arg| arg.help(NODES_HELP)))]
+#[command(version, after_long_help = Exit::help(), mut_arg("nodes", |arg| arg.help(NODES_HELP)))]
 pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) connection: Connection,
@@ -63,18 +64,19 @@ pub(crate) enum ClientCommand {
     Put { key: String, value: String },
     /// Set the value of a key to the contents of a file, or of stdin for `-`.
     PutFile { key: String, file: PathBuf },
-    /// Read a key.
+    /// Read a key. Exits with 4 if it has no value.
     Get {
         key: String,
         /// The consistency level of the read.
         #[arg(long, value_enum, default_value = "linearizable")]
         consistency: Freshness,
     },
-    /// Write the value of a key to a file, or to stdout for `-`, byte for byte.
+    /// Write the value of a key to a file, or to stdout for `-`, byte for byte. Exits with 4 if it has no
+    /// value.
     GetFile { key: String, file: PathBuf },
     /// Delete a key.
     Delete { key: String },
-    /// Compare and set: set the value of a key if it has the expected value.
+    /// Compare and set: set the value of a key if it has the expected value. Exits with 4 if it does not.
     Cas {
         key: String,
         /// The expected value. Without it, the key must not exist.
@@ -91,7 +93,7 @@ pub(crate) enum ClientCommand {
         #[arg(long)]
         count: Option<u64>,
     },
-    /// Print the state of each node.
+    /// Print the state of each node. Exits with 1 if no leader is confirmed by a quorum.
     Status,
     /// Check that the cluster has a leader confirmed by a quorum. Exits with 1 if it does not.
     Health,
@@ -102,6 +104,20 @@ pub(crate) enum ClientCommand {
     Transfer { node: u32 },
     /// Compact the leader's log, keeping up to 2,000 recent entries.
     Compact,
+}
+
+impl ClientCommand {
+    /// Returns whether the command can change the keys or the members.
+    pub(crate) fn changes_store(&self) -> bool {
+        matches!(
+            self,
+            Self::Put { .. }
+                | Self::PutFile { .. }
+                | Self::Delete { .. }
+                | Self::Cas { .. }
+                | Self::Member(_)
+        )
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -166,7 +182,8 @@ pub(crate) struct LocalOptions {
     /// Keep the data in this directory. By default, the data is deleted on exit.
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) data: Option<PathBuf>,
-    /// Run this command and exit, instead of showing a prompt. Can be repeated.
+    /// Run this command and exit, instead of showing a prompt. Can be repeated; the first failure skips the
+    /// remaining commands.
     #[arg(long, short, value_name = "COMMAND")]
     pub(crate) execute: Vec<String>,
 }

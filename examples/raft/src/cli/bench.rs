@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use bytes::Bytes;
 use common::cli::Connection;
+use common::load::KEY_PREFIX;
 use raft::Consistency;
 
 use crate::cli::args::BenchOptions;
@@ -14,7 +15,7 @@ use crate::cli::failure::Failure;
 pub(crate) async fn run(options: &BenchOptions, connection: &Connection) -> Result<ExitCode, Failure> {
     let client = new_client(connection)?;
     // Fail early if the cluster is unreachable.
-    client.put("bench/0", Bytes::new()).await?;
+    client.get(KEY_PREFIX, Consistency::Linearizable).await.map_err(Failure::Read)?;
 
     let consistency = Consistency::from(options.consistency);
     let reader = client.clone();

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use common::addresses::warn_of_undialable;
 use common::cli::Connection;
 use common::input::read_value;
-use common::output::{notice, result, write_value};
+use common::output::{self, Exit, done, notice, result, write_value};
 use raft::proto::Written;
 use raft::{Client, Consistency};
 
@@ -25,28 +25,29 @@ impl From<Freshness> for Consistency {
     }
 }
 
-/// Runs a command and prints its result.
+/// Runs a command and prints its result, which may be that the key does not have the expected value.
 pub(crate) async fn run(
     client: &Client,
     connection: &Connection,
     command: ClientCommand,
-) -> Result<(), Failure> {
+) -> Result<Exit, Failure> {
     match command {
         ClientCommand::Put { key, value } => {
             let Written { revision, .. } = client.put(key, value).await?;
-            result(&format!("ok, revision {revision}"));
+            done(&format!("ok, revision {revision}"));
         }
         ClientCommand::PutFile { key, file } => {
             let value = read_value(&file, MAX_VALUE_MIB).map_err(|error| Failure::File { file, error })?;
             let Written { revision, .. } = client.put(key, value).await?;
-            result(&format!("ok, revision {revision}"));
+            done(&format!("ok, revision {revision}"));
         }
         ClientCommand::Get { key, consistency } => {
             let found = client.get(key, consistency.into()).await.map_err(Failure::Read)?;
-            match found.value {
-                Some(value) => result(&format!("{} (revision {})", escape(&value), found.revision)),
-                None => result("no value"),
+            let Some(value) = found.value else {
+                result("no value");
+                return Ok(Exit::NoMatch);
             };
+            result(&format!("{} (revision {})", escape(&value), found.revision));
         }
         ClientCommand::GetFile { key, file } => {
             let found = client.get(key.clone(), Consistency::Linearizable).await.map_err(Failure::Read)?;
@@ -55,16 +56,19 @@ pub(crate) async fn run(
         }
         ClientCommand::Delete { key } => {
             let written = client.delete(key).await?;
-            result(if written.done { "deleted" } else { "no value" });
+            done(if written.done { "deleted" } else { "no value" });
         }
         ClientCommand::Cas { key, expect, value } => {
             let swapped =
                 client.compare_and_swap(key, expect.map(Bytes::from), value.map(Bytes::from)).await?;
-            match (swapped.done, swapped.found) {
-                (true, _) => result(&format!("ok, revision {}", swapped.revision)),
-                (false, Some(found)) => result(&format!("not swapped: the value is {}", escape(&found))),
-                (false, None) => result("not swapped: no value"),
-            };
+            if !swapped.done {
+                result(&match swapped.found {
+                    Some(found) => format!("not swapped: the value is {}", escape(&found)),
+                    None => "not swapped: no value".to_owned(),
+                });
+                return Ok(Exit::NoMatch);
+            }
+            done(&format!("ok, revision {}", swapped.revision));
         }
         ClientCommand::Watch { prefix, count } => watch(client, prefix, count).await?,
         ClientCommand::Status => status::print(client, connection).await?,
@@ -72,17 +76,17 @@ pub(crate) async fn run(
         ClientCommand::Member(command) => member(client, command).await?,
         ClientCommand::Transfer { node } => {
             client.transfer(node).await?;
-            result("asked");
+            done("asked");
         }
         ClientCommand::Compact => {
             client.compact().await?;
-            result("asked");
+            done("asked");
             notice(
                 "the log keeps up to 2,000 entries for followers that fall behind, so this may free no space",
             );
         }
     }
-    Ok(())
+    Ok(Exit::Success)
 }
 
 /// Prints changes under `prefix` until `count` changes have been printed or stdout is closed.
@@ -91,7 +95,7 @@ async fn watch(client: &Client, prefix: String, count: Option<u64>) -> Result<()
     result(&format!("watching after revision {}", watch.revision()));
 
     let mut seen = 0;
-    while count.is_none_or(|count| seen < count) {
+    while count.is_none_or(|count| seen < count) && !output::has_failed() {
         let change = watch.next().await.map_err(|error| match error {
             raft::Error::NotLeader { .. } => Failure::CutOff,
             error => Failure::Read(error),
@@ -102,9 +106,7 @@ async fn watch(client: &Client, prefix: String, count: Option<u64>) -> Result<()
             Some(value) => format!("{} = {}", escape(&change.key), escape(&value)),
             None => format!("{} deleted", escape(&change.key)),
         };
-        if !result(&format!("{} {description}", change.revision)) {
-            break;
-        }
+        result(&format!("{} {description}", change.revision));
     }
     Ok(())
 }
@@ -121,25 +123,25 @@ async fn member(client: &Client, command: MemberCommand) -> Result<(), Failure> 
     match command {
         MemberCommand::Add { node: (id, address) } => {
             client.add_learner(id, address).await?;
-            result(&format!("node {id} has caught up"));
+            done(&format!("node {id} has caught up"));
         }
         MemberCommand::Promote { node, force } => {
             client_with(force).promote(node).await?;
-            result(&format!("node {node} votes"));
+            done(&format!("node {node} votes"));
         }
         MemberCommand::Voters { voters, force } => {
             client_with(force).set_voters(voters).await?;
-            result("changed");
+            done("changed");
         }
         MemberCommand::Replace { old, new: (id, address), force } => {
             match client_with(force).replace_and_report(old, id, address).await {
                 Err(error) if old == id => return Err(Failure::Usage(error.to_string())),
-                replaced => result(&replaced?.to_string()),
-            };
+                replaced => done(&replaced?.to_string()),
+            }
         }
         MemberCommand::Remove { node, force } => {
             client_with(force).remove(node).await?;
-            result(&format!("node {node} is out"));
+            done(&format!("node {node} is out"));
         }
     }
     Ok(())

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use common::cli::SetupError;
+use common::output::Exit;
 use gorums::ConfigError;
 
 /// An error that ends a command.
@@ -47,19 +47,18 @@ pub(crate) enum Failure {
     #[error("node {id} did not start: {reason}")]
     Spawn { id: u32, reason: String },
     /// No node is a confirmed leader.
-    #[error("not healthy")]
+    #[error("not healthy: no leader is confirmed by a majority")]
     Unhealthy,
 }
 
 impl Failure {
-    /// Returns 2 for an invalid command line, 3 for a write whose outcome is unknown, and 1 for any other
-    /// failure.
-    pub(crate) fn exit_code(&self) -> ExitCode {
+    pub(crate) fn exit(&self) -> Exit {
         match self {
-            Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),
-            Self::Setup(error) if error.is_invalid_command_line() => ExitCode::from(2),
-            Self::Call(error) if error.is_ambiguous() => ExitCode::from(3),
-            _ => ExitCode::FAILURE,
+            Self::Usage(_) | Self::Nodes(_) => Exit::Usage,
+            Self::Setup(error) if error.is_invalid_command_line() => Exit::Usage,
+            Self::Call(error) if error.is_ambiguous() => Exit::Unknown,
+            Self::NoValue(_) => Exit::NoMatch,
+            _ => Exit::Failure,
         }
     }
 }

@@ -1,21 +1,21 @@
 //! The `local` command, which runs a cluster of child processes on this machine and shows a prompt.
 
-use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use common::Directory;
 use common::cli::Connection;
+use common::input::script::is_script;
 use common::options::node_list;
-use common::output::result;
+use common::output::{Exit, result};
 use common::processes::{self, Process, free_addresses};
-use common::{Directory, terminate};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::args::LocalOptions;
 use crate::cli::config::new_client;
 use crate::cli::failure::Failure;
-use crate::cli::prompt;
+use crate::cli::{prompt, script};
 
 /// How long to wait for the nodes to find each other. This allows for several connection attempts.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ pub(crate) struct Local {
     verbose: u8,
 }
 
-/// Starts the nodes, and then runs either the `--execute` commands or the prompt.
+/// Starts the nodes, and then runs either a script or the prompt.
 pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Result<ExitCode, Failure> {
     let mut local = Local::new(options, verbose)?;
     runtime.block_on(async {
@@ -46,36 +46,38 @@ pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Res
     let client = runtime.block_on(async { new_client(&local.connection()) })?;
     runtime.block_on(wait_until_founded(&client, options.size));
 
-    let code = if options.execute.is_empty() {
+    if options.execute.is_empty() {
         local.announce();
-        prompt::run(runtime, &client, &mut local)?;
-        ExitCode::SUCCESS
+    }
+    let exit = if is_script(&options.execute) {
+        script::run(runtime, &client, &mut local, &options.execute)
     } else {
-        let mut code = ExitCode::SUCCESS;
-        for line in &options.execute {
-            let interrupted = pin!(terminate::interrupted());
-            if prompt::line(runtime, &client, &mut local, line, interrupted) == prompt::Next::Failed {
-                code = ExitCode::FAILURE;
-            }
-        }
-        code
+        prompt::run(runtime, &client, &mut local)?;
+        Exit::Success
     };
 
     runtime.block_on(async {
         client.close().await;
         local.finish().await;
     });
-    Ok(code)
+    Ok(exit.into())
 }
 
-/// Waits until every node takes part in elections. If a node were killed any earlier, another node might
-/// never be able to join.
+/// Waits until every node takes part in elections, and a leader is confirmed. If a node were killed any
+/// earlier, another node might never be able to join, and `status` would fail.
 async fn wait_until_founded(client: &raft::Client, size: u32) {
     let founded = async {
         for id in 1..=size {
             while !client.status(id).await.is_ok_and(|status| status.term > 0) {
                 sleep(FOUNDING_POLL_INTERVAL).await;
             }
+        }
+
+        for id in (1..=size).cycle() {
+            if client.status(id).await.is_ok_and(|status| status.confirmed) {
+                break;
+            }
+            sleep(FOUNDING_POLL_INTERVAL).await;
         }
     };
 

@@ -11,14 +11,15 @@ use crate::cli::failure::Failure;
 /// Runs the `recover` command. This needs a Tokio runtime, although it does not connect to any node.
 pub(crate) fn run(options: &RecoverOptions) -> Result<ExitCode, Failure> {
     let data = &options.data;
-    let report = match options.new_address()? {
-        None => Storage::inspect(data, &NoApplication).map(|inspection| inspection.to_string()),
-        Some(address) => Storage::in_existing_directory(data)
-            .and_then(|storage| storage.recover(address, NoApplication))
-            .map(|recovered| recovered.next_steps(data)),
-    };
-    let report = report.map_err(|error| Failure::Recover { data: data.clone(), error })?;
+    let failed = |error| Failure::Recover { data: data.clone(), error };
 
-    output::result(&report);
+    match options.new_address()? {
+        None => output::result(&Storage::inspect(data, &NoApplication).map_err(failed)?.to_string()),
+        Some(address) => {
+            let storage = Storage::in_existing_directory(data).map_err(failed)?;
+            let recovered = storage.recover(address, NoApplication).map_err(failed)?;
+            output::done(&recovered.next_steps(data));
+        }
+    }
     Ok(ExitCode::SUCCESS)
 }

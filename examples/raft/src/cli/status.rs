@@ -22,7 +22,8 @@ struct Answer {
     status: Result<NodeStatus, Error>,
 }
 
-/// Prints a table of the nodes, any problems, and a table of the leader's peers.
+/// Prints a table of the nodes, any problems, and a table of the leader's peers. Fails if no node is a
+/// confirmed leader.
 pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<(), Failure> {
     let answers = query_cluster(client, connection).await?;
 
@@ -37,7 +38,7 @@ pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<()
     let leaders = statuses(&answers).filter(|status| status.role == "leader");
     let Some(leader) = leaders.max_by_key(|status| status.term) else {
         result("no node that has answered leads");
-        return Ok(());
+        return Err(Failure::Unhealthy);
     };
 
     result("");
@@ -47,7 +48,7 @@ pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<()
     result(&table(&rows));
 
     print_moved_peers(leader, &answers);
-    Ok(())
+    confirmed_leader(&answers).map(drop)
 }
 
 /// Prints advice for each peer that the leader cannot reach, but that responded at a different address.
@@ -68,9 +69,13 @@ fn print_moved_peers(leader: &NodeStatus, answers: &[Answer]) {
 /// Prints the leader and its term. Fails if no node is a confirmed leader.
 pub(crate) async fn health(client: &Client, connection: &Connection) -> Result<(), Failure> {
     let answers = query_cluster(client, connection).await?;
-    let leader = statuses(&answers).find(|status| status.confirmed).ok_or(Failure::Unhealthy)?;
+    let leader = confirmed_leader(&answers)?;
     result(&format!("node {} leads in term {}", leader.node, leader.term));
     Ok(())
+}
+
+fn confirmed_leader(answers: &[Answer]) -> Result<&NodeStatus, Failure> {
+    statuses(answers).find(|status| status.confirmed).ok_or(Failure::Unhealthy)
 }
 
 /// Returns a line for each node that did not respond, each problem that a node reports, and any unfinished

@@ -1,7 +1,7 @@
 //! Runs every command with valid and invalid arguments. None may panic, and the exit codes must match the
 //! README.
 
-use crate::cluster::{Processes, run};
+use crate::cluster::{Processes, program, run, run_command};
 
 /// Returns the subcommands listed in a command's help.
 fn subcommands(command: &[&str]) -> Vec<String> {
@@ -11,6 +11,33 @@ fn subcommands(command: &[&str]) -> Vec<String> {
     let commands = help.out.lines().skip_while(|line| *line != "Commands:").skip(1);
     let names = commands.take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
     names.filter_map(|line| line.split_whitespace().next().map(str::to_owned)).collect()
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn unwritable_stdout_fails_reads_but_not_writes() {
+    let cluster = Processes::start("full-stdout", 1, 0, |_| Vec::new());
+
+    for (line, code) in [("put k v", 0), ("get k", 1), ("get-file k -", 1), ("status", 1), ("watch", 1)] {
+        let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+        let mut command = program();
+        command.args(["--nodes", &cluster.nodes(), "--timeout=30s"]).args(line.split(' ')).stdout(full);
+
+        let run = run_command(&mut command);
+
+        assert_eq!(run.code, Some(code), "{line}: {run:?}");
+        assert_eq!(run.err.matches("No space left on device").count(), 1, "{line}: {run:?}");
+    }
+}
+
+#[test]
+fn bench_leaves_other_keys_alone() {
+    let cluster = Processes::start("bench-keys", 1, 0, |_| Vec::new());
+    cluster.ok(&["put", "bench/0", "mine", "--timeout=30s"]);
+
+    cluster.ok(&["bench", "--duration=50ms", "--keys=1", "--reads=0", "--timeout=30s"]);
+
+    assert_eq!(cluster.ok(&["get", "bench/0"]), "mine (revision 1)\n");
 }
 
 #[test]
@@ -34,6 +61,11 @@ fn every_command_handles_valid_and_invalid_arguments() {
         ("get k --consistency stale", 0, ""),
         ("get k --consistency fast", 2, "linearizable"),
         ("cas k --expect v w", 0, "ok, revision 2"),
+        ("cas k --expect v x", 4, "not swapped: the value is w"),
+        ("cas k x", 4, "not swapped: the value is w"),
+        ("cas missing --expect v x", 4, "not swapped: no value"),
+        ("get missing", 4, "no value"),
+        ("get k --timeout 1000", 2, "write `1000ms`"),
         ("cas", 2, "<KEY>"),
         ("delete k", 0, "deleted"),
         ("delete", 2, "<KEY>"),
@@ -44,7 +76,7 @@ fn every_command_handles_valid_and_invalid_arguments() {
         ("put-file k /dev/zero", 1, "exceeds the limit of 1 MiB"),
         ("get-file k -", 0, ""),
         ("get-file k missing/file", 1, "cannot write missing/file"),
-        ("get-file missing -", 1, "has no value"),
+        ("get-file missing -", 4, "has no value"),
         ("status", 0, "leader"),
         ("status now", 2, "now"),
         ("health", 0, "leads in term"),
@@ -54,6 +86,7 @@ fn every_command_handles_valid_and_invalid_arguments() {
         ("bench --duration 200ms --clients 2 --keys 10", 0, "failed  0"),
         ("bench --clients 0", 2, "0"),
         ("serve --id one", 2, "one"),
+        ("serve --id 1 --data unused --election-timeout 1000", 2, "missing unit"),
         ("serve", 2, "--id"),
         ("recover", 2, "--address"),
         ("recover --data missing --address a:1", 1, "log.redb not found"),

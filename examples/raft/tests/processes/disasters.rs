@@ -109,7 +109,8 @@ fn status_shows_unfinished_voter_change_until_leader_completes_it() {
     let dead = leader % 3 + 1;
     cluster.kill(dead);
     let is_unfinished = |cluster: &Processes| {
-        cluster.ok(&["status", "--timeout=30s"]).contains("unfinished change of the voters from {1, 2, 3} to")
+        let status = cluster.run(&["status", "--timeout=30s"]);
+        status.out.contains("unfinished change of the voters from {1, 2, 3} to")
     };
     assert!(!is_unfinished(&cluster));
 
@@ -121,7 +122,7 @@ fn status_shows_unfinished_voter_change_until_leader_completes_it() {
 
     cluster.spawn(dead);
     eventually("the second step", || {
-        let status = cluster.ok(&["status", "--timeout=30s"]);
+        let status = cluster.run(&["status", "--timeout=30s"]).out;
         (status.contains("learner") && !status.contains("unfinished")).then_some(())
     });
 }

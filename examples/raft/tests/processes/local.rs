@@ -1,8 +1,10 @@
 //! Tests for `raft local`.
 
 use std::fs;
+use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
+use std::process::Stdio;
 
 use ::common::testing::Terminal;
 
@@ -32,38 +34,57 @@ fn runs_commands_against_three_node_cluster() {
         "status",
         "kill 1",
         "get greeting",
-        "cas greeting --expect other",
         "start 1",
         "delete greeting",
         "get greeting",
     ];
     let run = run(["local"].into_iter().chain(commands.iter().flat_map(|command| ["-e", command])));
 
-    assert_eq!(run.code, Some(0), "{run:?}");
-    assert_eq!(run.err, "", "{run:?}");
+    assert_eq!(run.code, Some(4), "{run:?}");
+    assert_eq!(run.err, "the script stopped at line 9\n", "{run:?}");
     let lines: Vec<_> = run.out.lines().collect();
     assert_eq!(lines[..3], ["ok, revision 1", "ok, revision 2", "hi (revision 2)"]);
     for heading in ["node  address", "leader", "follower", "node  votes  reachable  last seen"] {
         assert!(run.out.contains(heading), "{run:?}");
     }
-    let last = &lines[lines.len() - 4..];
-    assert_eq!(last, ["hi (revision 2)", "not swapped: the value is hi", "deleted", "no value"]);
+    let last = &lines[lines.len() - 3..];
+    assert_eq!(last, ["hi (revision 2)", "deleted", "no value"]);
 }
 
 #[test]
-fn reports_invalid_commands_and_continues() {
-    let run = run(["local", "--size", "1", "-e", "get", "-e", "kill 7", "-e", "put 'a", "-e", "put a b"]);
+fn script_stops_at_first_failure() {
+    for (lines, code, expected) in [
+        (&["get"][..], 1, "<KEY>"),
+        (&["kill 7"], 1, "there is no node 7"),
+        (&["put 'a"], 1, "missing closing quote"),
+        (&["# no\rput b x"], 1, "CR line endings"),
+        (&["put a b", "put a two words"], 5, "words"),
+        (&["put a b", "cas a c"], 4, "stopped at line 2"),
+        (&["exit"], 0, ""),
+    ] {
+        let lines = [lines, &["delete old"]].concat();
 
-    assert_eq!(run.code, Some(1), "{run:?}");
-    assert_eq!(run.out, "ok, revision 1\n", "{run:?}");
-    for expected in ["<KEY>", "there is no node 7", "missing closing quote"] {
-        assert!(run.err.contains(expected), "{run:?}");
+        let mut from_options = program();
+        from_options.args(["local", "--size=1"]).args(lines.iter().flat_map(|line| ["-e", line]));
+
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(lines.join("\n").as_bytes()).unwrap();
+        drop(writer);
+        let mut from_pipe = program();
+        from_pipe.args(["local", "--size=1"]).stdin(reader);
+
+        for mut command in [from_options, from_pipe] {
+            let output = command.output().unwrap();
+            assert_eq!(output.status.code(), Some(code), "{lines:?}: {output:?}");
+            assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{lines:?}: {output:?}");
+            assert!(!output.stdout.ends_with(b"no value\n"), "`delete` ran after {lines:?}: {output:?}");
+        }
     }
 }
 
 #[test]
 fn prompt_exits_at_end_of_input() {
-    let child = program().arg("local").stdin(std::process::Stdio::null()).output().unwrap();
+    let child = program().arg("local").stdin(Stdio::null()).output().unwrap();
     assert!(child.status.success(), "{child:?}");
 
     let out = String::from_utf8(child.stdout).unwrap();
@@ -77,8 +98,7 @@ fn values_are_stored_verbatim_unless_a_warning_is_printed() {
     std::fs::write(&file, b"a\xff\n").unwrap();
     let from_file = format!("put-file c '{}'", file.display());
 
-    let commands =
-        [r"put a C:\new", r"put b 'C:\old'", &from_file, "# no\rput b x", "get a", "get b", "get c"];
+    let commands = [r"put a C:\new", r"put b 'C:\old'", &from_file, "get a", "get b", "get c"];
     let run =
         run(["local", "--size=1"].into_iter().chain(commands.iter().flat_map(|command| ["-e", command])));
 
@@ -86,7 +106,6 @@ fn values_are_stored_verbatim_unless_a_warning_is_printed() {
     assert_eq!(values, ["C:new (revision 1)", r"C:\old (revision 2)", r"a\xff\n (revision 3)"], "{run:?}");
     assert_eq!(run.err.matches("the backslash before").count(), 1, "{run:?}");
     assert!(run.err.contains("before `n`"), "{run:?}");
-    assert!(run.err.contains("CR line endings"), "{run:?}");
 }
 
 #[test]

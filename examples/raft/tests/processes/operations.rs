@@ -61,14 +61,15 @@ fn health_checks_fail_without_quorum() {
 
     let health = cluster.run(&["health", "--timeout", "1s"]);
     assert_eq!(health.code, Some(1));
-    assert_eq!(health.err, "error: not healthy\n");
+    assert_eq!(health.err, "error: not healthy: no leader is confirmed by a majority\n");
     let put = cluster.run(&["put", "k", "v", "--timeout", "1s"]);
     assert_eq!(put.code, Some(3), "the outcome should be ambiguous: {put:?}");
     let get = cluster.run(&["get", "k", "--timeout", "1s"]);
     assert_eq!(get.code, Some(1), "{get:?}");
 
-    let status = cluster.ok(&["status", "--timeout", "1s"]);
-    assert!(status.contains("leader (unconfirmed)"), "{status}");
+    let status = cluster.run(&["status", "--timeout", "1s"]);
+    assert_eq!(status.code, Some(1), "{status:?}");
+    assert!(status.out.contains("leader (unconfirmed)"), "{status:?}");
 }
 
 #[test]

@@ -17,9 +17,7 @@ pub(crate) async fn get(connection: &Connection, count: u32) -> Result<ExitCode,
     let stamps = client.get_batch(count).await?;
 
     for stamp in stamps.iter() {
-        if !result(&format_timestamp(stamp)) {
-            break;
-        }
+        result(&format_timestamp(stamp));
     }
 
     client.close().await;
@@ -53,7 +51,7 @@ pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure>
     }
 
     client.close().await;
-    Ok(if serving { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    if serving { Ok(ExitCode::SUCCESS) } else { Err(Failure::Unhealthy) }
 }
 
 /// Prints the status and problems of each of the client's nodes, and returns the statuses. The nodes that

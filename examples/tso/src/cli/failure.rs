@@ -2,9 +2,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use common::cli::SetupError;
+use common::output::Exit;
 use gorums::ConfigError;
 
 /// An error that ends a command.
@@ -27,6 +27,11 @@ pub(crate) enum Failure {
     Start { data: PathBuf, reason: String },
     #[error("cannot recover {}: {error}", .data.display())]
     Recover { data: PathBuf, error: io::Error },
+    /// `recover` cannot tell where the new cluster has to start.
+    #[error("refusing to recover {} without --floor: {reason}", .data.display())]
+    NoFloor { data: PathBuf, reason: String },
+    #[error("not healthy: no node is granting timestamps")]
+    Unhealthy,
     #[error("node {id} did not start: {reason}")]
     Spawn { id: u32, reason: String },
     /// The stress test found a wrong timestamp, or a gap longer than `--max-gap`.
@@ -38,14 +43,12 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// Returns 2 for an invalid command line, 3 if a test or its processes could not run, and 1 for any other
-    /// failure, including a wrong timestamp.
-    pub(crate) fn exit_code(&self) -> ExitCode {
+    pub(crate) fn exit(&self) -> Exit {
         match self {
-            Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),
-            Self::Setup(error) if error.is_invalid_command_line() => ExitCode::from(2),
-            Self::Stress(_) | Self::Spawn { .. } | Self::Runtime(_) => ExitCode::from(3),
-            _ => ExitCode::FAILURE,
+            Self::Usage(_) | Self::Nodes(_) => Exit::Usage,
+            Self::Setup(error) if error.is_invalid_command_line() => Exit::Usage,
+            Self::Stress(_) => Exit::Unknown,
+            _ => Exit::Failure,
         }
     }
 }

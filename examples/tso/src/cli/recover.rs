@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use common::output;
 use raft::Storage;
-use tso::{Clock, Floor, Mark, MarkMachine, SystemClock, Timestamp};
+use tso::{Clock, Floor, Mark, MarkMachine, Options, SystemClock, Timestamp};
 
 use crate::cli::args::Recover;
 use crate::cli::failure::Failure;
@@ -19,18 +19,30 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
     let failed = |error| Failure::Recover { data: data.clone(), error };
     let inspection = Storage::inspect(data, &MarkMachine).map_err(failed)?;
     let saved = Mark::saved_in(&inspection).map_err(failed)?.map_or(0, |mark| mark.physical);
-    let mut report = inspection.to_string();
+    let report = inspection.to_string();
     // Release the inspection's file locks before opening the storage.
     drop(inspection);
 
-    if let Some(address) = new_address {
-        let storage = Storage::in_existing_directory(data).map_err(failed)?;
-        report = storage.recover(address, floor.unwrap_or_default()).map_err(failed)?.next_steps(data);
+    let now_ms = SystemClock::default().now_ms();
+    let floor_needed = if floor.is_none() { why_floor_is_needed(saved, now_ms) } else { None };
+    let mark = describe_mark(saved, floor);
+
+    match (new_address, floor_needed) {
+        (Some(_), Some(reason)) => return Err(Failure::NoFloor { data: data.clone(), reason }),
+        (Some(address), None) => {
+            let storage = Storage::in_existing_directory(data).map_err(failed)?;
+            let recovered = storage.recover(address, floor.unwrap_or_default()).map_err(failed)?;
+            output::done(&format!("{}\n{mark}", recovered.next_steps(data)));
+        }
+        (None, floor_needed) => {
+            output::result(&format!("{report}\n{mark}"));
+            if let Some(reason) = floor_needed {
+                output::notice(&format!("note: recovering this directory requires --floor: {reason}"));
+            }
+        }
     }
 
-    output::result(&report);
-    output::result(&describe_mark(saved, floor));
-    if let Some(warning) = warning(saved, floor, SystemClock::default().now_ms()) {
+    if let Some(warning) = floor.and_then(|floor| floor_warning(saved, floor, now_ms)) {
         output::notice(&warning);
     }
     Ok(ExitCode::SUCCESS)
@@ -58,21 +70,29 @@ fn describe_mark(saved: u64, floor: Option<Floor>) -> String {
     format!("the saved mark is {saved} ms{effect}")
 }
 
-/// Returns a warning if the mark is ahead of the clock. In that case, the current time is not an upper bound
-/// for any later marks that this directory may have missed.
-fn warning(saved: u64, floor: Option<Floor>, now_ms: u64) -> Option<String> {
-    let mark = saved.max(floor.unwrap_or_default().physical());
+/// Returns the reason and the fix if the mark is further ahead of the clock than a leader normally reserves.
+/// In that case, the clock gives no upper bound for any later marks that this directory may have missed.
+fn why_floor_is_needed(saved: u64, now_ms: u64) -> Option<String> {
+    let reserve = Options::default().window_ahead;
+    let ahead = Duration::from_millis(saved.saturating_sub(now_ms));
+
+    (ahead > reserve).then(|| {
+        format!(
+            "its mark, {saved} ms, is {ahead:?} ahead of the clock, which exceeds the normal reserve of \
+             {reserve:?}, so timestamps could go backwards if it has missed later marks. Pass --floor with \
+             the highest timestamp that any client has received, or a later one"
+        )
+    })
+}
+
+/// Returns a warning if the recovered mark is ahead of the clock.
+fn floor_warning(saved: u64, floor: Floor, now_ms: u64) -> Option<String> {
+    let mark = saved.max(floor.physical());
     let ahead = Duration::from_millis(mark.checked_sub(now_ms).filter(|ahead| *ahead > 0)?);
-    let advice = if mark > saved {
-        "Check --floor, because the mark can never be lowered"
-    } else {
-        "Just after a shutdown, a difference of up to --window-ahead is normal. Otherwise, timestamps can go \
-         backwards if this directory has missed later marks: before you start the node, run `tso recover` \
-         with --floor set to the highest timestamp that any client has received"
-    };
     Some(format!(
-        "warning: the mark is {ahead:?} ahead of the clock. {advice}. As long as the difference exceeds \
-         --max-ahead, the node grants no timestamps until a second node becomes a voter"
+        "warning: the mark is {ahead:?} ahead of the clock. Check --floor, because the mark can never be \
+         lowered. As long as the difference exceeds --max-ahead, the node grants no timestamps until a \
+         second node becomes a voter"
     ))
 }
 
@@ -93,11 +113,19 @@ mod tests {
     }
 
     #[test]
-    fn warns_only_if_mark_is_ahead_of_clock() {
-        assert_eq!(warning(5_000, Floor::new(4_000), 5_000), None);
-        assert!(warning(5_001, None, 5_000).unwrap().contains("1ms ahead of the clock. Just after"));
-        assert!(
-            warning(0, Floor::new(7_000), 5_000).unwrap().contains("2s ahead of the clock. Check --floor")
-        );
+    fn floor_is_needed_only_beyond_the_normal_reserve() {
+        for saved in [0, 5_000, 8_000] {
+            assert_eq!(why_floor_is_needed(saved, 5_000), None, "{saved}");
+        }
+
+        assert!(why_floor_is_needed(8_001, 5_000).unwrap().contains("3.001s ahead of the clock"));
+    }
+
+    #[test]
+    fn warns_only_if_recovered_mark_is_ahead_of_clock() {
+        let warning = |saved, floor| floor_warning(saved, Floor::new(floor).unwrap(), 5_000);
+
+        assert_eq!(warning(5_000, 4_000), None);
+        assert!(warning(0, 7_000).unwrap().contains("2s ahead of the clock. Check --floor"));
     }
 }

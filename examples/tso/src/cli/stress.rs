@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use common::cli::{Connection, SetupError};
-use common::output::result;
+use common::cli::Connection;
+use common::output::{Exit, result};
 use common::terminate;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -31,7 +31,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Runs a scenario and prints the results.
 pub(crate) async fn run(options: StressOptions, connection: Connection) -> Result<ExitCode, Failure> {
     stress(&options, connection).await.map_err(|failure| match failure {
-        Failure::Violation(_) | Failure::Usage(_) | Failure::Setup(SetupError::Usage(_)) => failure,
+        Failure::Violation(_) | Failure::Stress(_) => failure,
+        _ if failure.exit() == Exit::Usage => failure,
         other => Failure::Stress(other.to_string()),
     })
 }

@@ -83,7 +83,7 @@ fn serve(id: u32, nodes: &str, data: &str, options: &[&str]) -> Process {
 /// The old cluster granted timestamps two days ahead of the clock, but the directory's mark is only one day
 /// ahead.
 #[test]
-fn recover_warns_if_mark_is_ahead_of_clock_and_floor_flag_raises_mark() {
+fn recover_requires_floor_if_mark_is_far_ahead_of_clock() {
     let directory = Directory::new(None, "tso-floor");
     let data = directory.path().to_str().unwrap();
     let address = free_addresses(1).unwrap().remove(0);
@@ -107,7 +107,7 @@ fn recover_warns_if_mark_is_ahead_of_clock_and_floor_flag_raises_mark() {
     let before = fixtures::contents(data);
     let [report, warning] = recover(&["--dry-run"]);
     assert!(warning.contains("ahead of the clock"), "{warning}");
-    assert!(warning.contains("with --floor"), "{warning}");
+    assert!(warning.contains("requires --floor"), "{warning}");
     let (_, after_mark) = report.split_once("mark is ").unwrap();
     let saved: u64 = after_mark.split(' ').next().unwrap().parse().unwrap();
     assert!((now + DAY_MS..floor.physical()).contains(&saved), "{report}");
@@ -115,7 +115,11 @@ fn recover_warns_if_mark_is_ahead_of_clock_and_floor_flag_raises_mark() {
     recover(&["--dry-run", "--floor", &floor.to_string()]);
     assert!(fixtures::contents(data) == before, "a dry run changed the directory");
 
-    assert!(recover(&[])[1].contains("with --floor"));
+    let refused = run(&["recover", "--data", data, "--address", &address]);
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert!(text(&refused.stderr).contains("Pass --floor"), "{refused:?}");
+    assert!(fixtures::contents(data) == before, "a refused recovery changed the directory");
+
     assert!(recover(&["--floor", &floor.to_string()])[0].contains("--floor raises it"));
     assert!(recover(&["--floor", &now.to_string()])[0].contains("does not raise it"));
 
