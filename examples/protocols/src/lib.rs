@@ -7,6 +7,8 @@ pub mod commit;
 pub mod erasure;
 pub mod lock;
 pub mod paxos;
+pub mod repair;
+pub mod wal;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
