@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::sleep;
 
-const GUIDE: &str = include_str!("../../../docs/guide/src/proxies.md");
+const GUIDE: &str = include_str!("../../../docs/guide/src/operations.md");
 /// The addresses that the guide's configurations use.
 const FRONT: &str = "10.0.0.1:9000";
 const BACK: &str = "127.0.0.1:8080";

@@ -1,5 +1,5 @@
-// Tests for "Making calls from a handler" in "Symmetric systems". The doctest includes this expression after
-// its own code.
+// Tests for "Making calls from a handler" in "Systems and membership". The doctest includes this expression
+// after its own code.
 || {
     use std::time::Duration;
 

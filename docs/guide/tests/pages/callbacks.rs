@@ -1,4 +1,4 @@
-// Tests for "Callbacks" in "Symmetric systems". The doctest includes this expression after its own code.
+// Tests for "Callbacks" in "Systems and membership". The doctest includes this expression after its own code.
 || {
     use std::time::Duration;
 

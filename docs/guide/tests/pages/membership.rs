@@ -1,4 +1,5 @@
-// Tests for the "Membership changes" page. Its doctests include this file, and pass in their own code.
+// Tests for "Membership changes" in "Systems and membership". Its doctest includes this file, and passes in
+// its own code.
 
 use std::time::Duration;
 

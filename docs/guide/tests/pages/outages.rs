@@ -20,11 +20,9 @@ recipe_test_modules!(lasting_leader lasting_log lasting_retries);
 /// Pages and blocks that contain async code, but no protocol that users would copy.
 const NOT_RECIPES: &[&str] = &[
     // Code that only sets up servers, clients or tests.
-    "committees.md#pinned-keys-in-a-tonic-server",
     "first-cluster.md",
     "first-simulation.md",
     "from-tonic.md",
-    "identity.md",
     "leader.md#the-simulation",
     "load.md#simulating-latency-and-overload",
     "mocks.md",
@@ -33,7 +31,9 @@ const NOT_RECIPES: &[&str] = &[
     "quick-start.md",
     "recipes.md#mounting-in-axum",
     "simulated-faults.md",
-    "symmetric.md#creating-a-system",
+    "systems.md#committees",
+    "systems.md#creating-a-system",
+    "systems.md#server-identity",
     "testing-upgrades.md",
     "testing.md",
     // Code that only demonstrates individual calls.
@@ -44,15 +44,14 @@ const NOT_RECIPES: &[&str] = &[
     "calls.md#server-side-interceptors",
     "calls.md#streaming-calls",
     "calls.md#streaming-calls/2",
-    "committees.md#example-a-validator-committee",
     "failures.md",
     "introduction.md",
-    "limits.md#concurrent-calls",
+    "operations.md#concurrent-calls",
     "options.md#call-options",
     "options.md#failover",
     "options.md#rounds",
     "ordering.md",
-    "symmetric.md#callbacks",
+    "systems.md#callbacks",
     "traits.md",
 ];
 
@@ -61,9 +60,8 @@ const TESTED_OTHERWISE: &[&str] = &[
     // This block has a deliberate bug. `outages/protocols.rs` runs it with the fix from the next page.
     "first-protocol.md#writing-the-protocol",
     // These recipes need certificates, tokens or membership changes, so they have their own tests.
-    "membership.md#setting-up-nodes",
-    "membership.md#authorizing-changes",
     "security.md",
+    "systems.md#setting-up-nodes",
 ];
 
 #[test]

@@ -1,4 +1,4 @@
-// Tests the event loop in `symmetric.md`, and the one-way deadlock in `ordering.md`.
+// Tests the event loop in `systems.md`, and the one-way deadlock in `ordering.md`.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::harness::{self, LASTING_FAULTS};
 
-recipe!("symmetric.md#event-loops");
+recipe!("systems.md#event-loops");
 
 #[test]
 fn event_loop_relays_views_during_each_fault() {

@@ -1,4 +1,4 @@
-// Tests for the recipe in `symmetric.md`.
+// Tests for the recipe in `systems.md`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use crate::harness::{self, Cluster, ONE_TIMEOUT};
 #[test]
 #[allow(unused_imports, reason = "the page's own cluster is left out")]
 fn handler_stores_note_on_a_majority() {
-    recipe!("symmetric.md#making-calls-from-a-handler", until = "let mut systems");
+    recipe!("systems.md#making-calls-from-a-handler", until = "let mut systems");
 
     harness::run(async |place| {
         let members = Rc::new(RefCell::new(BTreeMap::new()));
@@ -39,7 +39,7 @@ fn handler_stores_note_on_a_majority() {
 
 #[tokio::test]
 async fn no_member_stores_a_note_twice() -> harness::Outcome {
-    recipe!("symmetric.md#making-calls-from-a-handler", until = "let mut systems");
+    recipe!("systems.md#making-calls-from-a-handler", until = "let mut systems");
 
     let mut members = Vec::new();
     let mut systems = Vec::new();
@@ -49,7 +49,7 @@ async fn no_member_stores_a_note_twice() -> harness::Outcome {
         systems.push(bound.add_service(BoardServer::from_arc(member)).serve());
     }
 
-    recipe!("symmetric.md#making-calls-from-a-handler", from = "systems[0]");
+    recipe!("systems.md#making-calls-from-a-handler", from = "systems[0]");
 
     let mut copies: Vec<_> = members.iter().map(|member| member.notes.lock().unwrap().len()).collect();
     copies.sort_unstable();
