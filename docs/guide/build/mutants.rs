@@ -1,15 +1,19 @@
 //! Injects bugs into the guide's testing recipes, for use in `tests/pages/mutants.rs`. The unmodified recipes
-//! run as doctests.
+//! are in `tests/pages/testing`.
 
 use std::error::Error;
 use std::fs;
 use std::path::Path;
 
-use crate::first_day::blocks;
+const RECIPES: &str = "tests/pages/testing";
 
 pub(crate) fn write(file: &Path) -> Result<(), Box<dyn Error>> {
-    let [tiers, invariant, _cluster] = blocks("testing.md", "rust")?;
-    let [golden, upgrade] = blocks("testing-upgrades.md", "rust")?;
+    println!("cargo::rerun-if-changed={RECIPES}");
+    let read = |name| fs::read_to_string(Path::new(RECIPES).join(name));
+    let tiers = read("tiers.rs")?;
+    let invariant = read("invariant.rs")?;
+    let golden = read("wire_format.rs")?;
+    let upgrade = read("rolling_upgrade.rs")?;
 
     let swap = ("term: u64, index: u64", "index: u64, term: u64");
     let changed = "the wire format has changed";
@@ -44,12 +48,14 @@ pub(crate) fn write(file: &Path) -> Result<(), Box<dyn Error>> {
     Ok(fs::write(file, tests.concat())?)
 }
 
-/// Generates a module that contains the edited recipe, and a test that expects its `main` to panic with
-/// `symptom`.
+/// Generates a module that contains the edited recipe, whose test is expected to panic with `symptom`.
 fn mutant(name: &str, recipe: &str, edits: &[(&str, &str)], symptom: &str) -> String {
     let recipe = recipe.replace("Simulation::new()", "Simulation::new().shrink(false)");
     let code = edits.iter().fold(recipe, |code, (old, new)| code.replace(old, new));
-    format!(
-        "mod {name} {{\n{code}\n#[test]\n#[should_panic(expected = {symptom:?})]\nfn is_caught() {{ main() }}\n}}\n"
-    )
+
+    let should_panic = format!("#[should_panic(expected = {symptom:?})]");
+    let code = ["#[test]", "#[tokio::test"]
+        .iter()
+        .fold(code, |code, attribute| code.replace(attribute, &format!("{should_panic}\n{attribute}")));
+    format!("mod {name} {{\n{code}}}\n")
 }

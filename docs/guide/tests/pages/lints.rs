@@ -1,4 +1,4 @@
-//! Checks that the `clippy.toml` in "Testing your protocol" rejects every item that it lists, and allows the
+//! Checks that the `clippy.toml` on the "Testing" page rejects every item that it lists, and allows the
 //! recommended alternatives.
 
 use std::fs;

@@ -13,4 +13,5 @@ mod nested_calls;
 mod outages;
 mod registers;
 mod scatter;
-pub mod wal;
+#[allow(clippy::pedantic, unreachable_pub, reason = "examples for readers, kept short")]
+mod testing;

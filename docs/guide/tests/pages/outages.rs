@@ -14,7 +14,7 @@ macro_rules! recipe_test_modules {
     )*};
 }
 
-recipe_test_modules!(batches calls event_loop leader log protocols quorums recipes replication symmetric);
+recipe_test_modules!(batches calls event_loop leader log protocols quorums recipes symmetric);
 recipe_test_modules!(lasting_leader lasting_log lasting_retries);
 
 /// Pages and blocks that contain async code, but no protocol that users would copy.
@@ -25,16 +25,13 @@ const NOT_RECIPES: &[&str] = &[
     "from-tonic.md",
     "leader.md#the-simulation",
     "load.md#simulating-latency-and-overload",
-    "mocks.md",
     "plain-grpc.md",
     "proto.md",
     "quick-start.md",
     "recipes.md#mounting-in-axum",
-    "simulated-faults.md",
     "systems.md#committees",
     "systems.md#creating-a-system",
     "systems.md#server-identity",
-    "testing-upgrades.md",
     "testing.md",
     // Code that only demonstrates individual calls.
     "calls.md#calling-one-node",

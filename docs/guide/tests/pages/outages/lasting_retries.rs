@@ -1,13 +1,11 @@
 // Tests the recipes that resend requests in a loop, under lasting faults and overload.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gorums::Configuration;
 use guide::{Memory, RegisterClient, RegisterNodeClient, RegisterServer, Value, eprintln, value};
-use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::harness::{self, Cluster, Fault, LASTING_FAULTS, Outcome, REQUESTS_PER_SECOND, SHORT};
@@ -36,21 +34,6 @@ async fn check_delivery(cluster: &Cluster, write: impl AsyncFn(u64) -> Outcome) 
             assert_all_have(&cluster.nodes, latest.get()).await;
         }
     }
-}
-
-#[test]
-fn hinted_handoff_delivers_writes_and_keeps_its_goodput() {
-    harness::run_as_client(async |place| {
-        let cluster = Cluster::of_registers(3, place).await;
-        let configuration = &cluster.nodes;
-        recipe!("replication.md#hinted-handoff", until = "write(value(");
-        let write = async |number| Ok(write(value("x", number)).await?);
-
-        check_delivery(&cluster, &write).await;
-
-        let goodput = cluster.overload(REQUESTS_PER_SECOND, SHORT, &write).await;
-        assert!(goodput >= 70, "{goodput}%");
-    });
 }
 
 #[test]
