@@ -57,7 +57,7 @@ jobs:
           persist-credentials: false
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: cargo run -p storage -- -e 'put color blue; get color'
+      - run: cargo run -p storage -- --temporary -e 'put color blue; get color'
       # A terminal on macOS allows 256 open files.
       - run: |
           [ "$RUNNER_OS" != macOS ] || ulimit -S -n 256

@@ -27,11 +27,6 @@ impl Directory {
         Self { path: resolve(&kept.unwrap_or_else(temporary)), is_temporary }
     }
 
-    /// Returns whether the directory is deleted on drop.
-    pub fn is_temporary(&self) -> bool {
-        self.is_temporary
-    }
-
     /// Returns the directory's absolute path.
     pub fn path(&self) -> &Path {
         &self.path

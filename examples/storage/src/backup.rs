@@ -45,8 +45,8 @@ impl Size {
 /// Where a backup is written.
 #[non_exhaustive]
 pub enum Destination<'a> {
-    /// A file. An existing backup is replaced only once the new one is complete, and is kept if the new one
-    /// would have no keys.
+    /// A file. An existing backup is replaced only once the new one is complete. If it has keys, only the
+    /// backup of a running store that has keys can replace it.
     File(&'a Path),
     /// A file that replaces any existing backup.
     ForcedFile(&'a Path),
@@ -85,11 +85,10 @@ pub enum BackupError {
     /// The destination already exists and is not a backup.
     #[error("the file already exists and is not a backup: choose another name")]
     WouldOverwrite,
-    /// The directory has no keys or does not belong to a member, and its backup would replace an existing
-    /// one.
+    /// The backup of one node's directory would replace an existing one, which may be newer.
     #[error(
-        "refusing to overwrite this backup, because the source node has no keys or was not a member: use \
-         another node's directory, or choose another name"
+        "refusing to overwrite this backup, because it may have writes that the node missed: choose another \
+         name, or replace it with --force"
     )]
     WouldLose,
     /// The store is empty, and its backup would replace an existing one that has keys.
@@ -158,8 +157,8 @@ pub async fn save_to(
 }
 
 /// Writes the keys in a stopped node's directory to a file, without modifying the directory. The backup lacks
-/// any writes and deletions that this node missed, and may include writes that failed. An existing backup is
-/// replaced only if the node was a member and has keys.
+/// any writes and deletions that this node missed, and may include writes that failed. It therefore never
+/// replaces an existing backup that has keys.
 pub fn save_directory(
     directory: &Path,
     path: &Path,
@@ -175,15 +174,13 @@ pub fn save_directory_to(
     report: impl Fn(Progress<'_>),
 ) -> Result<Size, BackupError> {
     let mut file = Writer::create(to)?;
+    if file.endangers_earlier {
+        return Err(BackupError::WouldLose);
+    }
 
     let mut written = Ok(());
-    read_stopped(directory, |disk, is_member| {
+    read_stopped(directory, |disk, _| {
         let (keys, deleted) = tables::count(disk, tables::DELETED)?;
-        if file.endangers_earlier && (!is_member || keys == deleted) {
-            written = Err(BackupError::WouldLose);
-            return Ok(false);
-        }
-
         tables::visit(disk, &Range::default(), |key, _, value| {
             if let Some(value) = value {
                 written = file.add(key, &value.read()?).map_err(BackupError::File);

@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use common::Tls;
+use common::output::{Exit, finish};
 use gorums::Configuration;
 use tokio::runtime::{Builder, Runtime};
 
@@ -21,13 +22,8 @@ fn main() -> ExitCode {
     common::errors::advise_flags();
 
     let Command::Top(top) = Args::parse().command;
-    match run(&top) {
-        Ok(code) => code,
-        Err(error) => {
-            common::output::notice(&format!("error: {error:#}"));
-            ExitCode::from(2)
-        }
-    }
+    // An I/O error comes from the runtime or the output. All other errors come from the options.
+    finish(run(&top), |error| if error.is::<std::io::Error>() { Exit::Failure } else { Exit::Usage })
 }
 
 fn run(top: &Top) -> Result<ExitCode, Box<dyn std::error::Error>> {

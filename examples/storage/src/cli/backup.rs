@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use common::input::is_standard_stream;
+use common::output::Exit;
 use common::terminate;
 use gorums::membership::View;
 use storage::backup::{self, BackupError, Destination, Progress, Size};
@@ -16,9 +17,6 @@ use crate::cli::args::Connection;
 use crate::cli::client::render;
 use crate::cli::failure::Failure;
 use crate::cli::output::{self, ProgressBar};
-
-/// The exit code for an intact backup without keys. `get` uses the same code for a key without a value.
-const NO_KEYS: u8 = 4;
 
 fn destination<'a>(file: &'a Path, force: bool, stdout: &'a mut Stdout) -> Result<Destination<'a>, Failure> {
     if !is_standard_stream(file) {
@@ -72,9 +70,13 @@ pub(crate) fn verify(file: &Path) -> Result<ExitCode, Failure> {
 
     if verified.as_ref().is_ok_and(|size| size.keys == 0) {
         output::notice(&format!("error: {}: the backup is intact, but has no keys", file.display()));
-        return Ok(ExitCode::from(NO_KEYS));
+        return Ok(Exit::NoMatch.into());
     }
-    finish("verified", file, verified, &View::default())
+
+    let size = verified.map_err(|error| failure(file, error, &View::default()))?;
+    let print = if is_standard_stream(file) { output::notice } else { output::result };
+    print(&summary("verified", size));
+    Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) async fn restore(connection: &Connection, file: &Path) -> Result<ExitCode, Failure> {
@@ -95,18 +97,25 @@ fn finish(
     result: Result<Size, BackupError>,
     view: &View,
 ) -> Result<ExitCode, Failure> {
-    let size = result.map_err(|error| match error {
+    let size = result.map_err(|error| failure(file, error, view))?;
+    let print = if is_standard_stream(file) { output::notice } else { output::done };
+    print(&summary(verb, size));
+    Ok(ExitCode::SUCCESS)
+}
+
+fn summary(verb: &str, size: Size) -> String {
+    format!("{verb} {} keys, {} bytes", size.keys, size.bytes)
+}
+
+fn failure(file: &Path, error: BackupError, view: &View) -> Failure {
+    match error {
         BackupError::Disk(error) => Failure::Disk(error),
         error => Failure::Backup {
             path: file.to_owned(),
             reason: reason(&error, view),
             has_written: matches!(error, BackupError::Unfinished(_)),
         },
-    })?;
-
-    let print = if is_standard_stream(file) { output::notice } else { output::done };
-    print(&format!("{verb} {} keys, {} bytes", size.keys, size.bytes));
-    Ok(ExitCode::SUCCESS)
+    }
 }
 
 /// Formats `error`, describing quorum failures the same way as the other commands.

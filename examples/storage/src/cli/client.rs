@@ -14,6 +14,7 @@ mod run;
 mod script;
 mod session;
 mod status;
+pub(super) mod target;
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -23,8 +24,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::input::read_value;
+use common::input::script::is_script;
 use common::load::Load;
-use common::output::write_value;
+use common::output::{Exit, write_value};
 use gorums::Quorum;
 use gorums::quorum::gather;
 use storage::Store;
@@ -42,7 +44,7 @@ use crate::cli::output;
 /// The maximum value length that nodes accept.
 const MAX_VALUE: u64 = 2 << 20;
 
-/// Runs commands from `-e`, the prompt or stdin until the input ends.
+/// Runs commands from `-e`, the prompt or stdin until the input ends, or a script fails.
 pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode, Failure> {
     let Args { connection, prompt, interceptors, json, .. } = args;
     let is_local = connection.nodes.is_empty();
@@ -50,17 +52,14 @@ pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode
     if is_local && connection.tls.tls().map_err(Failure::usage)?.is_some() {
         return Err(Failure::usage("--tls-ca requires --nodes: in-process nodes do not use TLS"));
     }
-    // If `--interceptors` or `--data` comes from the environment, it may be meant for `serve`, so do not
-    // reject it.
+    // If `--interceptors` comes from the environment, it may be meant for `serve`, so do not reject it.
     if !is_local && !interceptors.is_empty() && env::var_os("STORAGE_INTERCEPTORS").is_none() {
         return Err(Failure::usage(
             "--interceptors applies only to in-process nodes, and cannot be used with --nodes",
         ));
     }
-    if !is_local && prompt.data.is_some() && env::var_os("STORAGE_DATA").is_none() {
-        return Err(Failure::usage(
-            "--data applies only to in-process nodes, and cannot be used with --nodes",
-        ));
+    if let Some(history) = prompt.history.as_ref().filter(|_| !is_script(&prompt.execute)) {
+        prompt::check_history(history)?;
     }
 
     let start = || runtime.block_on(LocalCluster::start(connection.clone(), interceptors, prompt.data));
@@ -74,20 +73,18 @@ pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode
     let runner = Runner::new(nodes, &connection, local, logs.clone(), json);
     let mut session = Session::new(runner);
 
-    let mut code = None;
     if !prompt.execute.is_empty() {
         script::run_options(runtime, &mut session, &prompt.execute);
     } else if io::stdin().is_terminal() {
         runtime.block_on(greet(&mut session.runner, is_local));
         prompt::run(runtime, &mut session, logs, prompt.history.as_deref())?;
-        code = Some(ExitCode::SUCCESS);
     } else {
         script::run_stdin(runtime, &mut session);
     }
 
-    let code = code.unwrap_or_else(|| session.exit_code());
+    let exit = session.exit();
     runtime.block_on(session.runner.close());
-    Ok(code)
+    Ok(exit.into())
 }
 
 async fn greet(runner: &mut Runner, is_local: bool) {
@@ -165,22 +162,22 @@ async fn with_store(
     operation: impl AsyncFnOnce(&Store) -> Result<(), CallFailure>,
 ) -> Result<ExitCode, Failure> {
     let store = connection.store()?;
-    let code = match operation(&store).await {
-        Ok(()) => output::exit_code(),
+    let exit = match operation(&store).await {
+        Ok(()) => Exit::Success,
         Err(failure) => {
             output::notice(&format!("error: {}", render::failure(&failure, &store.members().view())));
-            failure.exit_code()
+            failure.exit()
         }
     };
 
     store.close().await;
-    Ok(ExitCode::from(code))
+    Ok(exit.into())
 }
 
 /// Shows the status of the nodes until the program is interrupted.
 pub(crate) async fn top(connection: &Connection, every: Duration) -> Result<ExitCode, Failure> {
     status::top(&connection.store()?, every).await;
-    Ok(output::exit_code().into())
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Measures the throughput and latency of the store.

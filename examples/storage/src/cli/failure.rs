@@ -2,9 +2,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use common::cli::SetupError;
+use common::output::Exit;
 use gorums::{ConfigError, ServerError, SystemError, TlsError};
 use storage::DiskError;
 
@@ -52,13 +52,12 @@ impl Failure {
         Self::Usage(reason.to_owned())
     }
 
-    /// The exit codes are listed in `args.rs`.
-    pub(crate) fn exit_code(&self) -> ExitCode {
+    pub(crate) fn exit(&self) -> Exit {
         match self {
-            Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),
-            Self::Setup(error) if error.is_invalid_command_line() => ExitCode::from(2),
-            Self::Backup { has_written: true, .. } => ExitCode::from(3),
-            _ => ExitCode::FAILURE,
+            Self::Usage(_) | Self::Nodes(_) => Exit::Usage,
+            Self::Setup(error) if error.is_invalid_command_line() => Exit::Usage,
+            Self::Backup { has_written: true, .. } => Exit::Unknown,
+            _ => Exit::Failure,
         }
     }
 }

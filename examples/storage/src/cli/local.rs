@@ -243,11 +243,6 @@ impl LocalCluster {
         disk.keys_behind(members).map_err(|status| Failure::Stopped(status.message().to_owned()))
     }
 
-    /// Returns whether the data is deleted on exit.
-    pub(crate) fn is_temporary(&self) -> bool {
-        self.data.is_temporary()
-    }
-
     /// Stops all nodes.
     pub(crate) async fn shutdown(mut self) {
         for (id, _) in self.nodes.clone() {

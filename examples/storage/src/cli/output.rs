@@ -3,65 +3,27 @@
 //! Unlike `println!`, these functions do not panic when stdout is closed, as in `storage -e nodes | head -0`.
 
 use std::cell::Cell;
-use std::io::{self, ErrorKind, IsTerminal, Write};
-use std::sync::OnceLock;
+use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+pub(crate) use common::output::{done, has_failed};
 use gorums::NodeId;
-
-/// The first error that occurred while writing a result.
-static FAILURE: OnceLock<ErrorKind> = OnceLock::new();
 
 /// Writes a line to stdout, stripping colours if it is not a terminal or `NO_COLOR` is set. Does nothing once
 /// a write has failed.
 pub(crate) fn result(line: &str) {
-    write_result(anstream::stdout(), line.as_bytes());
+    common::output::result_to(anstream::stdout(), line.as_bytes());
 }
 
 /// Like [`result`], but writes the bytes unmodified. Use this for keys and values.
 pub(crate) fn data(line: &[u8]) {
-    write_result(io::stdout(), line);
-}
-
-fn write_result(out: impl Write, line: &[u8]) {
-    if !has_failed()
-        && let Err(error) = write(out, line)
-    {
-        let _ = FAILURE.set(error.kind());
-    }
-}
-
-/// Prints a confirmation of a change. A write error does not count as a failure, because the change has
-/// already been made.
-pub(crate) fn done(line: &str) {
-    let _ = write(anstream::stdout(), line.as_bytes());
-}
-
-fn write(mut out: impl Write, line: &[u8]) -> io::Result<()> {
-    let written = out.write_all(&[line, b"\n"].concat()).and_then(|()| out.flush());
-    if let Err(error) = &written
-        && error.kind() != ErrorKind::BrokenPipe
-    {
-        notice(&format!("error: cannot write to stdout: {error}"));
-    }
-    written
+    common::output::result_to(io::stdout(), line);
 }
 
 /// Writes a line to stderr, stripping colours if it is not a terminal or `NO_COLOR` is set.
 pub(crate) fn notice(line: &str) {
     // There is nowhere else to report that this failed.
     let _ = writeln!(anstream::stderr(), "{line}");
-}
-
-/// Returns whether writing a result has failed, in which case there is no point in continuing.
-pub(crate) fn has_failed() -> bool {
-    FAILURE.get().is_some()
-}
-
-/// Returns the exit code for a successful command. It is 1 if the result could not be written, unless the
-/// reader closed the pipe.
-pub(crate) fn exit_code() -> u8 {
-    FAILURE.get().is_some_and(|kind| *kind != ErrorKind::BrokenPipe).into()
 }
 
 /// Returns whether stdout is a terminal.

@@ -51,9 +51,14 @@ pub fn run_on(servers: &[&str], commands: &str) -> Run {
     run(&["--nodes", &servers.join(","), "-e", commands])
 }
 
+/// Runs the program against four in-process servers.
+pub fn run_temporary(arguments: &[&str]) -> Run {
+    run(&[&["--temporary"], arguments].concat())
+}
+
 /// Runs a script from stdin against four in-process servers.
 pub fn script(script: &[u8]) -> Run {
-    piped(&[], script).into()
+    piped(&["--temporary"], script).into()
 }
 
 /// Runs the program with `input` on its stdin.

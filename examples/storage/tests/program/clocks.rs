@@ -22,15 +22,14 @@ async fn write_with_older_timestamp_is_rejected_and_error_names_the_nodes() {
         assert!(node.write_rpc(request).await.unwrap().new);
     }
 
-    let run = run_on(
-        &addresses,
-        "rpc 1 write k now; rpc 2 write k now; qc write k now; qc read k; cfg 1,2 write other v",
-    );
+    let scripts =
+        ["rpc 1 write k now; rpc 2 write k now", "qc write k now", "qc read k; cfg 1,2 write other v"];
+    let runs = scripts.map(|script| run_on(&addresses, script));
 
-    assert_eq!(run.out, "Write OK\nk = later\nWrite OK\n");
-    assert_eq!(run.code, Some(1));
+    assert_eq!(runs.each_ref().map(|run| &*run.out), ["Write OK\n", "", "k = later\nWrite OK\n"]);
+    assert_eq!(runs.each_ref().map(|run| run.code), [Some(1), Some(1), Some(0)]);
     assert_eq!(
-        run.err,
+        runs.map(|run| run.err).concat(),
         "error: `rpc 2 write k now`: k was not updated: the node has a value with a newer timestamp\n\
          error: `qc write k now`: k was not updated on a majority: newer timestamps on node 2, node 3\n"
     );

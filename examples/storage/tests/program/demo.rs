@@ -2,7 +2,7 @@
 
 use std::io::{pipe, read_to_string};
 
-use crate::common::{assert_failed, program, run};
+use crate::common::{assert_failed, program, run, run_temporary};
 
 /// Removes the parts of a line that vary between runs: times, ports and OS error messages.
 fn normalize(line: &str) -> String {
@@ -16,17 +16,21 @@ fn normalize(line: &str) -> String {
 #[test]
 fn readme_session_matches_actual_output() {
     let readme = include_str!("../../../../README.md");
-    let session =
-        readme.lines().skip_while(|line| !line.starts_with("> stop")).take_while(|line| *line != "```");
-    let (commands, expected): (Vec<_>, Vec<_>) = session.partition(|line| line.starts_with("> "));
-    let commands: Vec<_> = commands.iter().map(|command| &command[2..]).collect();
-    assert!(!commands.is_empty());
+    let session = readme[readme.find("\n> stop").unwrap()..].split("\n```").next().unwrap();
+    // Each step is a command, and the output that follows it.
+    let steps: Vec<_> = session.split("\n> ").skip(1).map(|step| step.split_once('\n').unwrap()).collect();
+    let failed = steps.iter().position(|(_, output)| output.starts_with("error")).unwrap();
 
-    let data = tempfile::tempdir().unwrap();
+    // A script stops at the failed command, so check the later ones in a second script without it.
+    check_session(&steps[..=failed]);
+    check_session(&[&steps[..failed], &steps[failed + 1..]].concat());
+}
+
+fn check_session(steps: &[(&str, &str)]) {
     let (output, input) = pipe().unwrap();
     let mut child = program()
-        .args(["--timeout=4s", "-e", "replies on", "-e", &commands.join(";"), "--data"])
-        .arg(data.path())
+        .args(["--temporary", "--timeout=4s", "-e", "replies on"])
+        .args(steps.iter().flat_map(|(command, _)| ["-e", command]))
         .stdout(input.try_clone().unwrap())
         .stderr(input)
         .spawn()
@@ -36,16 +40,17 @@ fn readme_session_matches_actual_output() {
 
     // Unlike the prompt, a script prefixes each error with the command that failed.
     let output =
-        commands.iter().fold(output, |output, command| output.replace(&format!("`{command}`: "), ""));
+        steps.iter().fold(output, |output, (command, _)| output.replace(&format!("`{command}`: "), ""));
+    let expected = steps.iter().flat_map(|(_, output)| output.lines());
     assert_eq!(
         output.lines().map(normalize).collect::<Vec<_>>(),
-        expected.into_iter().map(normalize).collect::<Vec<_>>()
+        expected.map(normalize).collect::<Vec<_>>()
     );
 }
 
 #[test]
 fn healthy_nodes_show_no_error() {
-    let run = run(&["--timeout=20s", "-e", "put k v; nodes; join 5; nodes"]);
+    let run = run_temporary(&["--timeout=20s", "-e", "put k v; nodes; join 5; nodes"]);
 
     // The first table has four nodes, and the second has five.
     let healthy_rows = run.out.lines().filter(|row| row.contains("\tconnected\t") && row.ends_with("\t-"));
@@ -56,7 +61,7 @@ fn healthy_nodes_show_no_error() {
 fn nodes_keep_their_data_across_all_state_transitions() {
     let faults =
         "pause 1; pause 1; start 1; start 1; pause 2; stop 2; stop 2; pause 2; stop 3; pause 4; nodes";
-    let run = run(&[
+    let run = run_temporary(&[
         "--timeout=20s",
         "--write-quorum=all",
         "-e",

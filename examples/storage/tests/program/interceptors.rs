@@ -2,20 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::run;
+use crate::common::{assert_failed, run, run_temporary};
 
 #[test]
 fn nofoo_interceptor_rejects_requests_for_foo() {
-    let run = run(&[
-        "--interceptors",
-        "nofoo",
-        "-e",
-        "qc write bar x; qc read bar; qc write foo x; rpc 2 read foo",
-    ]);
+    for command in ["qc write foo x", "rpc 2 read foo"] {
+        let run =
+            run_temporary(&["--interceptors", "nofoo", "-e", "qc write bar x; qc read bar", "-e", command]);
 
-    assert_eq!(run.out, "Write OK\nbar = x\n");
-    assert_eq!(run.code, Some(1));
-    assert!(run.err.contains("the `nofoo` interceptor rejects requests for the key `foo`"), "{run:?}");
+        assert_eq!(run.out, "Write OK\nbar = x\n");
+        assert_failed(&run, "the `nofoo` interceptor rejects requests for the key `foo`");
+    }
 }
 
 /// The first interceptor is the outermost, so it does not see the metadata that inner interceptors add to a
@@ -27,7 +24,7 @@ fn logging_interceptor_sees_metadata_added_by_outer_interceptor() {
         ("metadata,logging,nofoo", " [metadata]: PermissionDenied: the `nofoo` interceptor"),
         ("logging,metadata,nofoo", ": PermissionDenied: the `nofoo` interceptor"),
     ] {
-        let run = run(&["--interceptors", interceptors, "-v", "-e", "rpc 1 write foo x"]);
+        let run = run_temporary(&["--interceptors", interceptors, "-v", "-e", "rpc 1 write foo x"]);
         assert!(run.err.contains(logged), "{run:?}");
         assert_eq!(run.err.contains("[metadata]"), interceptors.starts_with("metadata"), "{run:?}");
     }
@@ -36,7 +33,7 @@ fn logging_interceptor_sees_metadata_added_by_outer_interceptor() {
 #[test]
 fn delayed_interceptor_delays_requests() {
     let started = Instant::now();
-    let run = run(&["--interceptors", "delayed", "-e", "qc write k v; qc read k"]);
+    let run = run_temporary(&["--interceptors", "delayed", "-e", "qc write k v; qc read k"]);
 
     assert_eq!(run.out, "Write OK\nk = v\n");
     assert_eq!(run.code, Some(0));
@@ -45,7 +42,7 @@ fn delayed_interceptor_delays_requests() {
 
 #[test]
 fn invalid_interceptor_and_tls_options_are_reported() {
-    let unknown = run(&["--interceptors", "nobar", "-e", "nodes"]);
+    let unknown = run_temporary(&["--interceptors", "nobar", "-e", "nodes"]);
     assert_eq!(unknown.code, Some(2));
     assert!(unknown.err.contains("[possible values: logging, nofoo, metadata, delayed]"), "{unknown:?}");
 
@@ -56,6 +53,6 @@ fn invalid_interceptor_and_tls_options_are_reported() {
     assert!(incomplete.err.contains("also requires --tls-cert and --tls-key"), "{incomplete:?}");
     assert_eq!(incomplete.code, Some(2));
 
-    let local = run(&["--tls-ca", "ca.pem", "-e", "nodes"]);
+    let local = run_temporary(&["--tls-ca", "ca.pem", "-e", "nodes"]);
     assert!(local.err.contains("in-process nodes do not use TLS"), "{local:?}");
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
+use ::common::load::KEY_PREFIX;
 use futures_util::future::try_join_all;
 use gorums::membership::View;
 use gorums::{Next, ServerCall, Status, System};
@@ -77,7 +78,7 @@ async fn stalled_restore_reports_cause_and_can_be_rerun() {
         "--duration",
         "600s",
     ]);
-    while client.scan("bench/", "").await.unwrap().entries.is_empty() {}
+    while client.scan(KEY_PREFIX, "").await.unwrap().entries.is_empty() {}
     old.ok(&["backup", &file]);
 
     let mut new = Cluster::new("restored");

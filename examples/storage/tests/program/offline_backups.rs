@@ -52,14 +52,33 @@ fn empty_or_non_member_directory_cannot_overwrite_existing_backup() {
     drop(Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--data", &path("waiting")]));
     drop(Server::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--data", &path("empty")]));
 
-    for file in ["backup", "other"] {
-        assert_failed(&save(&cluster, file, "waiting"), "use a member's directory");
+    assert_failed(&save(&cluster, "other", "waiting"), "use a member's directory");
+    for node in ["waiting", "empty"] {
+        assert_failed(&save(&cluster, "backup", node), "choose another name");
     }
-    assert_failed(&save(&cluster, "backup", "empty"), "choose another name");
     assert_eq!(fs::read(path("backup")).unwrap(), good);
 
     assert_eq!(save(&cluster, "other", "empty").out, "saved 0 keys, 0 bytes\n");
     assert_eq!(save(&cluster, "other", "1").out, "saved 2 keys, 4 bytes\n");
+}
+
+#[test]
+fn stale_member_overwrites_backup_only_with_force() {
+    let cluster = Cluster::new("stale-member");
+    let [_first, _second, third] = [1, 2, 3].map(|id| cluster.start(id));
+    let [file, stale] = ["backup", "3"].map(|name| cluster.data.join(name).display().to_string());
+    cluster.ok(&["--write-quorum", "all", "put", "a", "1"]);
+    cluster.ok(&["backup", &file]);
+
+    drop(third);
+    cluster.ok(&["put", "b", "2"]);
+    assert_eq!(cluster.ok(&["backup", &file]), "saved 2 keys, 4 bytes\n");
+    let good = fs::read(&file).unwrap();
+
+    assert_failed(&save(&cluster, "backup", "3"), "--force");
+    assert_eq!(fs::read(&file).unwrap(), good);
+
+    assert_eq!(run(&["backup", &file, "--from", &stale, "--force"]).out, "saved 1 keys, 2 bytes\n");
 }
 
 #[test]

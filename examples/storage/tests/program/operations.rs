@@ -69,6 +69,7 @@ fn commands_have_expected_output_and_exit_codes() {
 
     servers[0].process.kill();
     assert_eq!(outcome(&["get", "k"]), ok("v\n"));
+    assert_eq!(client(&["status"]).code, Some(0));
 
     servers[1].process.kill();
     for operation in [&["get", "k"][..], &["put", "k", "w"], &["scan"]] {
@@ -77,6 +78,8 @@ fn commands_have_expected_output_and_exit_codes() {
         assert!(output.contains("no quorum: 1 of 3 nodes answered, 2 are needed\n  node 1 ("), "{output}");
     }
     assert!(client(&["status"]).out.contains("no connection"));
+    assert_failed(&client(&["status", "--json"]), "no majority");
+    assert_failed(&run(&["--nodes", &format!("3={}", addresses[2]), "status"]), "no majority");
 
     servers[0] = start(1);
     assert_eq!(outcome(&["get", "k"]), ok("v\n"));
@@ -100,10 +103,8 @@ async fn piped_output_preserves_raw_bytes() {
     }
 }
 
-/// The exit code for an ambiguous write takes precedence. The codes for the later failures would wrongly
-/// imply that no data has changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exit_code_reports_ambiguous_write_despite_later_failures() {
+async fn exit_code_reports_ambiguous_write() {
     let lose_writes = async |call: ServerCall, next: Next| match call.method() {
         "storage.Registers.Write" => Err(Status::unknown("it may be stored")),
         _ => next.run(call).await,
@@ -276,12 +277,14 @@ fn node_with_damaged_file_is_replaced_while_others_keep_serving() {
 #[test]
 fn bench_and_top_commands_print_results() {
     let node = Server::alone();
+    assert_eq!(run(&["--nodes", &node.address, "-t", "20s", "put", "bench/0", "mine"]).code, Some(0));
 
     let bench =
         run(&["--nodes", &node.address, "bench", "--duration", "300ms", "--clients", "4", "--keys", "10"]);
     assert_eq!(bench.code, Some(0), "{bench:?}");
     assert!(bench.out.contains("writes"), "{bench:?}");
     assert!(bench.out.contains("failed  0"), "{bench:?}");
+    assert_eq!(run_on(&[&node.address], "scan bench/").out, "bench/0 = mine\n");
 
     let mut top = spawn_program(&["--nodes", &node.address, "top", "--every", "50ms"]);
     assert!(top.line().contains("/s\t"), "expected the first table");

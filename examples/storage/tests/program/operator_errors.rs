@@ -228,15 +228,15 @@ fn wrong_initial_node_list_can_be_corrected() {
 
 #[test]
 fn script_exit_code_reflects_failures_and_writes() {
-    for (lines, code, has_written) in [
-        ("\u{feff}put a 1\n", 0, true),
-        ("put a 1\nbogus\n", 5, true),
-        ("bogus\nput a 1\nget b\n", 5, true),
-        ("put a two words\nget a\n", 1, false),
+    for (lines, code) in [
+        ("\u{feff}put a 1\n", 0),
+        ("put a 1\nbogus\n", 5),
+        ("put a 1\nget b\n", 4),
+        ("bogus\nput a 1\nget b\n", 1),
+        ("put a two words\nget a\n", 1),
     ] {
         let run = script(lines.as_bytes());
         assert_eq!(run.code, Some(code), "{lines}: {run:?}");
-        assert_eq!(run.err.contains("is temporary"), has_written, "{lines}: {run:?}");
     }
 }
 

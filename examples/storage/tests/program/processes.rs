@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use test_support::Process;
 
-use crate::common::{Server, free_addresses, run, run_on, spawn_program};
+use crate::common::{Server, assert_failed, free_addresses, run, run_on, spawn_program};
 
 #[test]
 fn quorum_calls_succeed_only_while_a_majority_is_up() {
@@ -51,13 +51,15 @@ fn quorum_calls_succeed_only_while_a_majority_is_up() {
     assert!(run.err.contains(&node), "{run:?}");
     assert!(run.err.contains(" of 4 nodes\n    127.0.0.1:"), "{run:?}");
 
-    let run = run_on(&addresses, "rpc 3 read foo; rpc 4 read foo; mcast foo z");
+    let run = run_on(&addresses, "rpc 3 read foo; rpc 4 read foo");
     // A write that failed for lack of a majority may still be stored on the live servers.
     assert_eq!(run.out, "foo = x\n");
     assert!(
         run.err.contains(&format!("`rpc 4 read foo`: node 4 ({}): no connection", addresses[3])),
         "{run:?}"
     );
+
+    let run = run_on(&addresses, "mcast foo z");
     assert!(run.err.contains("sent to only "), "{run:?}");
     assert!(run.err.contains(" of 4 nodes\n  node 1 ("), "{run:?}");
 }
@@ -104,12 +106,14 @@ fn client_keeps_working_when_servers_die() {
 #[test]
 fn nested_calls_fail_on_server_without_peers() {
     let server = Server::alone();
-    let run = run_on(&[&server.address], "qc write k v; qc nread k; qc nwrite k w; qc read k");
+    assert_eq!(run_on(&[&server.address], "qc write k v").out, "Write OK\n");
 
-    assert_eq!(run.out, "Write OK\nk = v\n");
-    assert_eq!(run.code, Some(1));
-    let reason = "the node answered FailedPrecondition: this server has no peers";
-    assert_eq!(run.err.matches(reason).count(), 2, "{run:?}");
+    for command in ["qc nread k", "qc nwrite k w"] {
+        let run = run_on(&[&server.address], command);
+        assert_failed(&run, "the node answered FailedPrecondition: this server has no peers");
+    }
+
+    assert_eq!(run_on(&[&server.address], "qc read k").out, "k = v\n");
 }
 
 #[test]
@@ -117,14 +121,10 @@ fn calls_to_unresponsive_server_time_out() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
 
-    let run = run(&["--nodes", &address, "--timeout", "200ms", "-e", "qc read k; rpc 1 read k"]);
+    let call = |command| run(&["--nodes", &address, "--timeout", "200ms", "-e", command]);
 
-    assert_eq!(run.code, Some(1));
-    assert!(
-        run.err.contains("no quorum in time: 0 of 1 nodes answered, 1 are needed\n  node 1 ("),
-        "{run:?}"
-    );
-    assert!(run.err.contains("no reply before the deadline"), "{run:?}");
+    assert_failed(&call("qc read k"), "no quorum in time: 0 of 1 nodes answered, 1 are needed\n  node 1 (");
+    assert_failed(&call("rpc 1 read k"), "no reply before the deadline");
 }
 
 #[test]

@@ -20,6 +20,30 @@ fn all_pasted_lines_run() {
 }
 
 #[test]
+fn history_is_reused_but_never_replaces_another_file() {
+    let directory = tempdir().unwrap();
+    let file = directory.path().join("history");
+    let start = || {
+        let mut program = program();
+        program.arg("--history").arg(&file);
+        Terminal::start(program)
+    };
+
+    for _ in 0..2 {
+        let mut terminal = start();
+        terminal.wait_for_prompt();
+        terminal.press("no-such-command\nexit\n");
+        assert!(terminal.process.wait().success());
+    }
+
+    std::fs::write(&file, "a thesis").unwrap();
+    let mut terminal = start();
+    terminal.wait_for("is not a history file");
+    assert_eq!(terminal.process.wait().code(), Some(2));
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "a thesis");
+}
+
+#[test]
 fn ctrl_c_cancels_command_and_rest_of_paste_but_keeps_nodes_running() {
     let (mut terminal, _data) = prompt();
 

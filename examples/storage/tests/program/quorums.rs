@@ -36,10 +36,14 @@ async fn puts_and_deletes_wait_for_write_quorum() {
 
 #[test]
 fn quorums_can_be_set_on_command_line() {
-    let chosen = run(&["--read-quorum", "1", "--write-quorum", "all", "-e", "put k v; get k"]);
+    let chosen = run(&["--temporary", "--read-quorum", "1", "--write-quorum", "all", "-e", "put k v; get k"]);
     assert_eq!(chosen.out, "OK\nv\n");
     assert_eq!(chosen.code, Some(0));
 
-    assert_eq!(run(&["--read-quorum", "5", "-e", "get k"]).code, Some(1), "there are only four nodes");
-    assert_eq!(run(&["--write-quorum", "0", "-e", "put k v"]).code, Some(2));
+    assert_eq!(
+        run(&["--temporary", "--read-quorum", "5", "-e", "get k"]).code,
+        Some(1),
+        "there are only four nodes"
+    );
+    assert_eq!(run(&["--temporary", "--write-quorum", "0", "-e", "put k v"]).code, Some(2));
 }

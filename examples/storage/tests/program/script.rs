@@ -6,11 +6,13 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::common::{Run, program, run, script, spawn_program};
+use ::common::testing::Terminal;
+
+use crate::common::{Run, piped, program, run, run_temporary, script, spawn_program};
 
 #[test]
 fn script_runs_every_call_type() {
-    let run = run(&[
+    let run = run_temporary(&[
         "-e",
         "qc write foo 'bar baz'; qc read foo; qc cread foo; qc nread foo; qc read nothing",
         "-e",
@@ -30,14 +32,14 @@ fn script_runs_every_call_type() {
 
 #[test]
 fn write_to_one_node_is_not_visible_on_the_others() {
-    let run = run(&["-e", "rpc 1 write k v; cfg 2: read k; cfg 1 read k; cfg :1 cread k"]);
+    let run = run_temporary(&["-e", "rpc 1 write k v; cfg 2: read k; cfg 1 read k; cfg :1 cread k"]);
     assert_eq!(run.out, "Write OK\nk was not found\nk = v\nk = v (level 1 of 1)\n");
     assert_eq!(run.code, Some(0));
 }
 
 #[test]
 fn nodes_command_prints_tab_separated_columns() {
-    let run = run(&["-e", "nodes"]);
+    let run = run_temporary(&["-e", "nodes"]);
     let rows: Vec<Vec<_>> = run.out.lines().map(|line| line.split('\t').collect()).collect();
 
     assert_eq!(rows.len(), 4, "{run:?}");
@@ -48,33 +50,80 @@ fn nodes_command_prints_tab_separated_columns() {
 }
 
 #[test]
-fn invalid_command_is_reported_and_script_continues() {
-    let run = run(&["-e", "qc raed k; frobnicate; rpc 7 read k; qc write k; qc write k v"]);
+fn script_must_name_exactly_one_store() {
+    let node = tempfile::tempdir().unwrap();
+    fs::write(node.path().join("storage.redb"), "").unwrap();
+    let node = node.path().to_str().unwrap();
 
-    assert_eq!(run.out, "Write OK\n");
-    assert_eq!(run.code, Some(1));
-    for expected in [
-        "error: `qc raed k`: unknown operation `raed`; did you mean `read`?\nusage: qc <operation>\n",
-        "error: `frobnicate`: unknown command `frobnicate`; `help` lists all commands\n",
-        "error: `rpc 7 read k`: there is no node 7; the nodes are 1, 2, 3, 4\n",
-        "error: `qc write k`: `write` needs a value\nusage: qc write <key> <value>\n",
+    for (arguments, expected) in [
+        (&[][..], "pass --temporary"),
+        (&["-e", "put k v"], "pass --temporary"),
+        (&["--data", node, "-e", "put k v"], "is the directory of a node"),
+        (&["--temporary", "--data", "unused"], "--temporary cannot be used with"),
+        (&["--temporary", "--nodes", "127.0.0.1:1"], "--temporary cannot be used with"),
+        (&["--temporary", "--nodes", "127.0.0.1:1", "delete", "k"], "cannot be used with a command"),
+        (&["--data", "unused", "--nodes", "127.0.0.1:1", "delete", "k"], "only to in-process nodes"),
+        (&["-e", "put k v", "--nodes", "127.0.0.1:1", "delete", "k"], "cannot be used with a command"),
     ] {
-        assert!(run.err.contains(expected), "{}", run.err);
+        let run = run(arguments);
+        assert_eq!(run.code, Some(2), "{arguments:?}: {run:?}");
+        assert!(run.err.contains(expected), "{arguments:?}: {run:?}");
+    }
+}
+
+#[test]
+fn first_command_in_readme_works_from_a_pipe() {
+    let readme = include_str!("../../../../README.md");
+    let command = readme.lines().find_map(|line| line.strip_prefix("cargo run -p storage -- ")).unwrap();
+    let arguments: Vec<_> = command.split_whitespace().take_while(|word| *word != "#").collect();
+
+    let run = Run::from(piped(&arguments, b"put k v\nget k\n"));
+
+    assert_eq!(run.out, "OK\nv\n", "{run:?}");
+    assert_eq!(run.code, Some(0), "{run:?}");
+}
+
+#[test]
+fn script_stops_at_first_failure() {
+    let too_long = format!("put {} v", "k".repeat(1025));
+
+    for (command, code, expected) in [
+        (
+            "qc raed k",
+            1,
+            "`qc raed k`: unknown operation `raed`; did you mean `read`?\nusage: qc <operation>\n",
+        ),
+        ("frobnicate", 1, "`frobnicate`: unknown command `frobnicate`; `help` lists all commands\n"),
+        ("rpc 7 read k", 1, "`rpc 7 read k`: there is no node 7; the nodes are 1, 2, 3, 4\n"),
+        ("qc write k", 1, "`qc write k`: `write` needs a value\nusage: qc write <key> <value>\n"),
+        ("put k 'open", 1, "missing closing '"),
+        (too_long.as_str(), 1, "no quorum"),
+        ("get k", 4, "k was not found"),
+    ] {
+        let line = format!("{command}; delete old");
+        let from_options = run_temporary(&["-e", &line, "-e", "delete old"]);
+        let from_stdin = script(format!("{line}\ndelete old\n").as_bytes());
+
+        for run in [from_options, from_stdin] {
+            assert_eq!(run.out, "", "{run:?}");
+            assert_eq!(run.code, Some(code), "{run:?}");
+            assert!(run.err.contains(expected), "{run:?}");
+        }
     }
 }
 
 #[test]
 fn stdin_script_reports_errors_by_line_and_stops_at_exit() {
-    let run = script(
-        b"# a comment; qc bad\n\nqc write k 'a;b'; qc read k\nqc bad\n\"open\nqc read \xff\nexit\nqc read k\n",
-    );
-    assert_eq!(run.out, "Write OK\nk = a;b\n");
-    assert_eq!(run.code, Some(1));
-    for expected in [
-        "error: line 4: `qc bad`: unknown operation `bad`",
-        "error: line 5: `\\\"open`: missing closing \"\n",
-        "error: line 6: `qc read \u{fffd}`: invalid UTF-8\n",
+    for (line, expected) in [
+        (&b"qc bad"[..], "error: line 4: `qc bad`: unknown operation `bad`"),
+        (b"\"open", "error: line 4: `\\\"open`: missing closing \"\n"),
+        (b"qc read \xff", "error: line 4: `qc read \u{fffd}`: invalid UTF-8\n"),
     ] {
+        let start = b"# a comment; qc bad\n\nqc write k 'a;b'; qc read k\n";
+        let run = script(&[&start[..], line, b"\nqc read k\n"].concat());
+
+        assert_eq!(run.out, "Write OK\nk = a;b\n");
+        assert_eq!(run.code, Some(1));
         assert!(run.err.contains(expected), "{}", run.err);
     }
 
@@ -89,7 +138,7 @@ fn stdin_script_reports_errors_by_line_and_stops_at_exit() {
 #[test]
 fn scripts_may_include_prompt_prefix() {
     let lines = "> put a '> b'\n>\n> # it's a comment\n    > put > c\n> get a; get >\n";
-    for run in [script(lines.as_bytes()), run(&["-e", lines])] {
+    for run in [script(lines.as_bytes()), run_temporary(&["-e", lines])] {
         assert_eq!(run.out, "OK\nOK\n> b\nc\n", "{run:?}");
         assert_eq!(run.code, Some(0), "{run:?}");
     }
@@ -97,7 +146,7 @@ fn scripts_may_include_prompt_prefix() {
 
 #[test]
 fn result_is_printed_without_waiting_for_next_line() {
-    let mut process = spawn_program(&[]);
+    let mut process = spawn_program(&["--temporary"]);
     let mut stdin = process.child.stdin.take().unwrap();
 
     for (command, output) in [("qc write k v\n", "Write OK"), ("qc read k\n", "k = v")] {
@@ -111,16 +160,22 @@ fn result_is_printed_without_waiting_for_next_line() {
 
 #[test]
 fn log_command_toggles_request_logging() {
-    let run =
-        run(&["-e", "rpc 1 read a; log on; rpc 1 write k 'v\u{1b}'; rpc 1 read k; log off; rpc 2 read k"]);
+    let run = run_temporary(&[
+        "-e",
+        "rpc 1 read a; log on; rpc 1 write k 'v\u{1b}'; rpc 1 read k; log off; rpc 2 read k",
+    ]);
     assert_eq!(run.err, " INFO node 1: Write 'k' = 'v\\u{1b}'\n INFO node 1: Read 'k'\n");
     assert_eq!(run.code, Some(0));
 }
 
 #[test]
 fn exits_quietly_when_stdout_is_closed() {
-    let mut child =
-        program().args(["-e", "nodes; nodes"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = program()
+        .args(["--temporary", "-e", "nodes; nodes"])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     drop(child.stdout.take());
 
     let mut errors = String::new();
@@ -158,31 +213,31 @@ fn unwritable_stdout_fails_read_commands_but_not_write_commands() {
     let full = fs::File::options().write(true).open("/dev/full").unwrap();
     let bench = Run::from(client(&["bench", "--duration", "10ms"]).stdout(full).output().unwrap());
     assert_eq!(bench.code, Some(1), "{bench:?}");
-    assert!(bench.err.contains("cannot write the results"), "{bench:?}");
+    assert!(bench.err.contains("cannot write to stdout"), "{bench:?}");
 }
 
 #[test]
 fn no_command_panics_on_bad_arguments() {
-    let help = run(&["-e", "help"]).out;
+    let help = run_temporary(&["-e", "help"]).out;
     let commands = help.lines().take_while(|line| !line.starts_with("Operations"));
     let mut names: Vec<_> = commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
     assert!(names.contains(&"rpc"), "{help}");
     assert!(names.contains(&"exit"), "{help}");
 
-    // Run `put`, `join` and `exit` last, so that the other commands run against an empty store that has no
-    // node 9.
-    names.sort_by_key(|name| ["put", "join", "exit"].iter().position(|last| last == name));
+    // Run `put` and `join` last, so that the other commands run against an empty store that has no node 9.
+    names.sort_by_key(|name| ["put", "join"].iter().position(|last| last == name));
 
     let arguments = ["", "9", "1 read", "1:9 write k", "x y z w v", "'' '' ''"];
-    let lines: Vec<_> =
-        names.iter().flat_map(|name| arguments.map(|arguments| format!("{name} {arguments}"))).collect();
-    let options: Vec<&str> = lines.iter().flat_map(|line| ["-e", line.as_str()]).collect();
-    let run = run(&options);
 
-    // The exit code reflects the most severe failure.
-    assert!(matches!(run.code, Some(0 | 1 | 4 | 5)), "{run:?}");
-    assert!(!run.err.contains("panicked"), "{run:?}");
-    assert!(run.err.contains("`join x y z w v`"), "the script ended early: {run:?}");
+    // Use the prompt, because a script would stop at the first failure.
+    let mut terminal = Terminal::start(program());
+    for name in names.iter().filter(|name| **name != "exit") {
+        let lines = arguments.map(|arguments| format!("{name} {arguments}\n")).concat();
+        terminal.paste(&format!("{lines}end-of-{name}"));
+
+        let output = terminal.wait_for(&format!("unknown command `end-of-{name}`"));
+        assert!(!output.contains("panicked"), "{output}");
+    }
 }
 
 #[test]
@@ -192,6 +247,7 @@ fn invalid_command_line_is_a_usage_error() {
         &["cluster", "--data", "a"],
         &["--frobnicate"],
         &["--timeout", "soon"],
+        &["--temporary", "--timeout", "1000"],
         &["--nodes", "nowhere", "-e", "nodes"],
         &["--nodes", "a:1,a:1", "-e", "nodes"],
         &["--nodes", "a:0", "-e", "nodes"],
@@ -216,7 +272,10 @@ fn invalid_command_line_is_a_usage_error() {
 
 #[test]
 fn script_can_change_membership() {
-    let run = run(&["-e", "put k v; replace 1 5; get k; join 6; leave 2; get k; rpc 6 read k; replace 1 7"]);
+    let run = run_temporary(&[
+        "-e",
+        "put k v; replace 1 5; get k; join 6; leave 2; get k; rpc 6 read k; replace 1 7",
+    ]);
 
     let lines: Vec<_> = run.out.lines().map(|line| line.split("=127").next().unwrap()).collect();
     assert_eq!(lines[..3], ["OK", "the members are 2", "v"], "{run:?}");
@@ -276,8 +335,11 @@ fn backslash_before_ordinary_character_is_dropped_with_warning() {
 
 #[test]
 fn rejects_lines_ending_in_bare_carriage_return() {
-    let run = script(b"# a comment\rput a 1\r\nput\rb 2\r\nput c '\r'\r\nscan\r\n");
-    assert_eq!(run.out, "OK\nc = \r\n");
-    assert_eq!(run.code, Some(5));
-    assert_eq!(run.err.matches("CR line endings").count(), 2, "{run:?}");
+    for line in ["# a comment\rput a 1", "put\rb 2"] {
+        let run = script(format!("put c '\r'\r\nscan\r\n{line}\r\nscan\r\n").as_bytes());
+
+        assert_eq!(run.out, "OK\nc = \r\n");
+        assert_eq!(run.code, Some(5));
+        assert!(run.err.contains("CR line endings"), "{run:?}");
+    }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use common::cli::{Connection, Exposure, RecoverOptions};
-use common::options::duration;
+use common::options::{duration, run_length};
+use common::output::Exit;
 use tso::{Client, Floor};
 
 use crate::cli::failure::Failure;
@@ -16,7 +17,7 @@ use crate::cli::recover::floor;
 /// To try it, run `tso local`. It starts three nodes, periodically kills the leader, and shows that a client
 /// soon gets timestamps again.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version, after_long_help = Exit::help())]
 pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) connection: Connection,
@@ -66,7 +67,7 @@ pub(crate) enum Command {
         #[arg(default_value_t = 1)]
         count: u32,
     },
-    /// Print the state of each node.
+    /// Print the state of each node. Exits with 1 if no node is granting timestamps.
     Status,
     /// Measure throughput with many callers, and compare the latency of a single call with a no-op call.
     Bench(BenchOptions),
@@ -134,7 +135,8 @@ pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) node: RecoverOptions,
     /// Start above this timestamp, which should be the highest that any client of the old cluster received.
-    /// You can also pass just the timestamp's millisecond part.
+    /// You can also pass just the timestamp's millisecond part. Required if the saved mark is more than 3 s
+    /// ahead of the clock.
     #[arg(long, value_parser = floor, value_name = "TIMESTAMP")]
     pub(crate) floor: Option<Floor>,
 }
@@ -142,7 +144,7 @@ pub(crate) struct Recover {
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchOptions {
     /// The duration of each phase of the benchmark.
-    #[arg(long, value_parser = duration, default_value = "3s")]
+    #[arg(long, value_parser = run_length, default_value = "3s")]
     pub(crate) duration: Duration,
     /// The number of concurrent callers in the throughput phase.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..))]
@@ -158,7 +160,7 @@ pub(crate) struct BenchOptions {
 #[derive(Debug, clap::Args)]
 pub(crate) struct LocalOptions {
     /// Exit after this long. By default, the command runs until Ctrl-C.
-    #[arg(long, value_parser = duration, value_name = "TIME")]
+    #[arg(long, value_parser = run_length, value_name = "TIME")]
     pub(crate) duration: Option<Duration>,
     /// How often to kill the leader.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "8s")]
@@ -190,7 +192,7 @@ pub(crate) struct StressOptions {
     /// Which faults to inject.
     #[arg(value_enum)]
     pub(crate) scenario: Scenario,
-    #[arg(long, value_parser = duration, default_value = "20s")]
+    #[arg(long, value_parser = run_length, default_value = "20s")]
     pub(crate) duration: Duration,
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) clients: u32,

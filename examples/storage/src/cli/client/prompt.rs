@@ -1,6 +1,7 @@
 //! The interactive prompt.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 use std::pin::pin;
 
@@ -26,6 +27,8 @@ use crate::cli::logging::Logs;
 use crate::cli::output;
 
 const PROMPT: &str = "> ";
+/// The bytes with which rustyline begins a history file.
+const HISTORY_HEADER: &[u8] = b"#V2";
 
 /// Reads and runs commands until the user exits.
 pub(crate) fn run(
@@ -102,6 +105,26 @@ fn config() -> rustyline::Result<Config> {
         .history_ignore_dups(true)?
         .build();
     Ok(config)
+}
+
+/// Rejects an existing file that is not a history, because saving the history would replace its contents.
+pub(crate) fn check_history(path: &Path) -> Result<(), Failure> {
+    if !path.is_file() {
+        return Ok(());
+    }
+
+    let mut start = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(HISTORY_HEADER.len() as u64).read_to_end(&mut start))
+        .map_err(|error| Failure::Read { path: path.to_owned(), error })?;
+
+    if start.is_empty() || start == HISTORY_HEADER {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!(
+        "{} is not a history file: choose another name for --history",
+        path.display()
+    )))
 }
 
 fn load(editor: &mut PromptEditor, path: &Path) {

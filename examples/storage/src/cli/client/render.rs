@@ -149,7 +149,8 @@ pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
             "the nodes are not running in this process: see their own logs".to_owned()
         }
         CallFailure::FaultElsewhere => {
-            "this command works only for nodes in this process: run `storage` without --nodes".to_owned()
+            "this command works only for nodes in this process: run `storage --temporary` without --nodes"
+                .to_owned()
         }
         CallFailure::Output { file, error } => format!("cannot write {}: {error}", file.display()),
         CallFailure::Store(error) => {
@@ -157,7 +158,7 @@ pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
             quorum_error(error.cause(), view) + note
         }
         CallFailure::NoValue(key) => format!("{} was not found", printable(key)),
-        CallFailure::NoStatus => "no node responded".to_owned(),
+        CallFailure::NoMajority => "not healthy: no majority of the members is ready".to_owned(),
         CallFailure::Change(error) if is_mixed(error) => quorum_error(error, view),
         CallFailure::Change(error) => {
             let lines = error.nodes().iter().map(node_error);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use common::addresses::warn_of_undialable;
 use common::boxed;
 use common::options::node_list;
+use common::output::Exit;
 use gorums::membership::{Change, View};
 use gorums::{Configuration, Node, NodeError, NodeId, QuorumError};
 use storage::{ReplyTimes, Store};
@@ -49,8 +50,8 @@ pub(crate) enum CallFailure {
     Store(storage::Error),
     /// The key has no value.
     NoValue(String),
-    /// No node reported its status.
-    NoStatus,
+    /// `status` found too few members that are ready.
+    NoMajority,
     /// A membership change failed, or did not finish.
     Change(QuorumError),
     /// A member that is being moved does not answer at its new address.
@@ -64,13 +65,13 @@ pub(crate) enum CallFailure {
 }
 
 impl CallFailure {
-    /// The exit codes are listed in `args.rs`.
-    pub(crate) fn exit_code(&self) -> u8 {
+    pub(crate) fn exit(&self) -> Exit {
         match self {
-            Self::Store(error) if error.is_ambiguous() => 3,
-            Self::Change(error) if error.is_ambiguous() => 3,
-            Self::NoValue(_) => 4,
-            _ => 1,
+            Self::NoAddress(_) => Exit::Usage,
+            Self::Store(error) if error.is_ambiguous() => Exit::Unknown,
+            Self::Change(error) if error.is_ambiguous() => Exit::Unknown,
+            Self::NoValue(_) => Exit::NoMatch,
+            _ => Exit::Failure,
         }
     }
 }
@@ -155,11 +156,6 @@ impl Runner {
     /// Formats a table of the nodes and their connection states.
     pub(crate) fn node_table(&self) -> String {
         render::nodes(&self.nodes, self.local.as_ref())
-    }
-
-    /// Returns whether the data is deleted on exit.
-    pub(crate) fn is_temporary(&self) -> bool {
-        self.local.as_ref().is_some_and(LocalCluster::is_temporary)
     }
 
     /// Closes the connections, and stops the nodes in this process.
@@ -294,8 +290,8 @@ pub(crate) async fn store(
                 status::print_problems(&problems);
             }
 
-            if status.reports().next().is_none() {
-                return Err(CallFailure::NoStatus);
+            if !status.has_ready_majority() {
+                return Err(CallFailure::NoMajority);
             }
         }
         StoreCommand::Join { node } => {

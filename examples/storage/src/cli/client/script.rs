@@ -1,9 +1,9 @@
 //! Runs commands from `-e` and stdin.
 
 use std::future::pending;
-use std::io::{self, BufRead};
 use std::pin::pin;
 
+use common::input::script::{LineError, stdin_lines};
 use common::input::without_prompt;
 use tokio::runtime::Runtime;
 
@@ -11,7 +11,7 @@ use crate::cli::client::parser::Line;
 use crate::cli::client::run::Next;
 use crate::cli::client::session::{Session, Source};
 
-/// Runs the commands passed with `-e`.
+/// Runs the commands passed with `-e`, until one fails.
 pub(crate) fn run_options(runtime: &Runtime, session: &mut Session, commands: &[String]) {
     for line in commands.iter().flat_map(|commands| commands.lines()) {
         if run_line(runtime, session, line, Source::Option) == Next::Exit {
@@ -20,31 +20,16 @@ pub(crate) fn run_options(runtime: &Runtime, session: &mut Session, commands: &[
     }
 }
 
-/// Runs each line of stdin as it arrives.
+/// Runs each line of stdin as it arrives, until a command fails.
 pub(crate) fn run_stdin(runtime: &Runtime, session: &mut Session) {
-    let mut stdin = io::stdin().lock();
-    let mut bytes = Vec::new();
-
-    for number in 1.. {
-        bytes.clear();
-        match stdin.read_until(b'\n', &mut bytes) {
-            Ok(0) => return,
-            Ok(_) => {}
-            Err(error) => {
-                return session.fail(Source::Script(number), "", &format!("cannot read the input: {error}"));
-            }
-        }
-
+    for (number, line) in stdin_lines() {
         let source = Source::Script(number);
-        let Ok(line) = std::str::from_utf8(&bytes) else {
-            session.fail(source, &String::from_utf8_lossy(bytes.trim_ascii()), "invalid UTF-8");
-            continue;
+        let next = match line {
+            Ok(line) => run_line(runtime, session, &line, source),
+            Err(LineError::NotText(line)) => session.reject(source, &line, "invalid UTF-8"),
+            Err(error) => session.reject(source, "", &error.to_string()),
         };
-
-        // Some editors start a file with a byte order mark. Check every line, because files may have been
-        // concatenated.
-        let line = line.trim_start_matches('\u{feff}');
-        if run_line(runtime, session, line, source) == Next::Exit {
+        if next == Next::Exit {
             return;
         }
     }
@@ -58,12 +43,11 @@ fn run_line(runtime: &Runtime, session: &mut Session, line: &str, source: Source
     // A file with CR line endings would be read as one long line, or one long comment.
     if text.contains('\r') && (is_comment || Line::split(text).has_bare_return) {
         let first = text.split('\r').next().unwrap_or_default();
-        session.fail(
+        return session.reject(
             source,
             first,
             "CR line endings are not supported: convert them to LF or CRLF, for example with tr '\\r' '\\n'",
         );
-        return Next::Continue;
     }
     if is_comment {
         return Next::Continue;

@@ -2,8 +2,9 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::process::ExitCode;
 
+use common::input::script::Script;
+use common::output::Exit;
 use gorums::NodeId;
 
 use crate::cli::client::commands::Command;
@@ -12,7 +13,7 @@ use crate::cli::client::render::{self, ERROR};
 use crate::cli::client::run::{CallFailure, Next, Runner};
 use crate::cli::output;
 
-/// Where a command came from, for use in error messages.
+/// Where a command came from, which decides how an error is reported, and whether it ends the session.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Source {
     /// The prompt, where the user can already see the command.
@@ -27,23 +28,21 @@ pub(crate) enum Source {
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) runner: Runner,
-    code: u8,
-    has_changed_store: bool,
+    script: Script,
 }
 
 impl Session {
     pub(crate) fn new(runner: Runner) -> Self {
-        Self { runner, code: 0, has_changed_store: false }
+        Self { runner, script: Script::default() }
     }
 
-    /// Returns the exit code for the most severe failure, or 0 if there was none. The codes are listed in
-    /// `args.rs`.
-    pub(crate) fn exit_code(&self) -> ExitCode {
-        ExitCode::from(if self.code == 1 && self.has_changed_store { 5 } else { self.code })
+    /// Returns the exit code. Failures at the prompt do not count.
+    pub(crate) fn exit(&self) -> Exit {
+        self.script.exit()
     }
 
-    /// Runs the commands on a line. A failed command does not stop the next one. When `interrupted` resolves,
-    /// the rest of the line is skipped.
+    /// Runs the commands on a line. A failed command ends a script, but at the prompt, the next one still
+    /// runs. When `interrupted` resolves, the rest of the line is skipped.
     pub(crate) async fn line(
         &mut self,
         line: &str,
@@ -52,8 +51,7 @@ impl Session {
     ) -> Next {
         let parsed = Line::split(line);
         if let Some(open) = parsed.open {
-            self.fail(source, line.trim(), &open.to_string());
-            return Next::Continue;
+            return self.reject(source, line.trim(), &open.to_string());
         }
         if let Some(next) = parsed.needlessly_escaped.map(char::escape_debug) {
             let location =
@@ -66,66 +64,64 @@ impl Session {
 
         for words in parsed.commands {
             let words: Vec<_> = words.into_iter().map(|word| word.text).collect();
-            // The previous command may have started another node.
-            let ids: Vec<_> = self.runner.configuration().node_ids().map(NodeId::get).collect();
-            let command = match Command::parse(&words, &ids) {
-                Ok(Some(command)) => command,
-                Ok(None) => continue,
-                Err(error) => {
-                    self.fail(source, &words.join(" "), &error);
-                    continue;
-                }
-            };
-
-            let changes_store = matches!(&command, Command::Store(command) if command.changes_store());
-            let result = tokio::select! {
-                // Start listening for Ctrl-C before the command runs, or an early signal would be lost.
-                biased;
-                () = &mut interrupted => Err(CallFailure::Interrupted),
-                result = self.runner.run(command) => result,
-            };
-
-            match result {
-                Ok(Next::Continue) if changes_store => self.note_change(source),
-                Ok(Next::Continue) => {}
-                Ok(next) => return next,
-                Err(failure) => {
-                    report(source, &words.join(" "), &render::failure(&failure, &self.runner.view()));
-                    self.set_code(failure.exit_code());
-                    if matches!(failure, CallFailure::Interrupted) {
-                        return Next::Interrupted;
-                    }
-                }
-            }
-
-            if output::has_failed() {
-                self.set_code(1);
-                return Next::Exit;
+            match self.command(&words, source, interrupted.as_mut()).await {
+                Next::Continue => {}
+                next => return next,
             }
         }
         Next::Continue
     }
 
-    /// Reports an error in a command.
-    pub(crate) fn fail(&mut self, source: Source, command: &str, reason: &str) {
-        self.set_code(1);
-        report(source, command, reason);
-    }
+    async fn command(
+        &mut self,
+        words: &[String],
+        source: Source,
+        interrupted: Pin<&mut impl Future<Output = ()>>,
+    ) -> Next {
+        // The previous command may have started another node.
+        let ids: Vec<_> = self.runner.configuration().node_ids().map(NodeId::get).collect();
+        let command = match Command::parse(words, &ids) {
+            Ok(Some(command)) => command,
+            Ok(None) => return Next::Continue,
+            Err(error) => return self.reject(source, &words.join(" "), &error),
+        };
 
-    fn note_change(&mut self, source: Source) {
-        let is_first = !std::mem::replace(&mut self.has_changed_store, true);
-        if is_first && self.runner.is_temporary() && !matches!(source, Source::Prompt) {
-            output::notice(
-                "note: this store is temporary, and is deleted on exit: to keep the data, set --nodes, \
-                 STORAGE_NODES or --data",
-            );
+        let changes_store = matches!(&command, Command::Store(command) if command.changes_store());
+        let result = tokio::select! {
+            // Start listening for Ctrl-C before the command runs, or an early signal would be lost.
+            biased;
+            () = interrupted => Err(CallFailure::Interrupted),
+            result = self.runner.run(command) => result,
+        };
+
+        match result {
+            Ok(next) => {
+                self.script.succeed(changes_store);
+                if self.script.has_stopped() { Next::Exit } else { next }
+            }
+            Err(failure) => {
+                report(source, &words.join(" "), &render::failure(&failure, &self.runner.view()));
+                match failure {
+                    CallFailure::Interrupted => Next::Interrupted,
+                    failure => self.fail(source, failure.exit()),
+                }
+            }
         }
     }
 
-    fn set_code(&mut self, code: u8) {
-        // In increasing severity: success, missing value, failure, and a change that may still take effect.
-        let severity = |code: &u8| [0, 4, 1, 3].iter().position(|known| known == code);
-        self.code = std::cmp::max_by_key(self.code, code, severity);
+    /// Reports a command that cannot be parsed, and returns what to do next.
+    pub(crate) fn reject(&mut self, source: Source, command: &str, reason: &str) -> Next {
+        report(source, command, reason);
+        self.fail(source, Exit::Usage)
+    }
+
+    fn fail(&mut self, source: Source, exit: Exit) -> Next {
+        if matches!(source, Source::Prompt) {
+            return Next::Continue;
+        }
+
+        self.script.fail(exit);
+        Next::Exit
     }
 }
 

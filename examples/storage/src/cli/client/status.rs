@@ -72,8 +72,19 @@ impl Status {
         }
     }
 
+    /// Returns whether a majority of the members is ready. During a membership change, this must hold for both
+    /// the old and the new members.
+    pub(crate) fn has_ready_majority(&self) -> bool {
+        let is_ready = |id: &NodeId| matches!(self.replies.get(id), Some(Ok(status)) if status.ready);
+        let has_majority = |ids: Vec<NodeId>| ids.iter().filter(|id| is_ready(id)).count() > ids.len() / 2;
+
+        has_majority(self.view.members().map(|(id, _)| id).collect())
+            && (!self.view.is_changing()
+                || has_majority(self.view.next_members().map(|(id, _)| id).collect()))
+    }
+
     /// Returns the reports from the nodes that answered.
-    pub(crate) fn reports(&self) -> impl Iterator<Item = &NodeStatus> {
+    fn reports(&self) -> impl Iterator<Item = &NodeStatus> {
         self.replies.values().filter_map(|reply| reply.as_ref().ok())
     }
 
