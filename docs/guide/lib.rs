@@ -25,9 +25,7 @@ mod pages {
 
     pages! {
         introduction: "introduction.md"
-        traits: "traits.md"
-        proto: "proto.md"
-        serde: "serde.md"
+        services: "services.md"
         calls: "calls.md"
         quorums: "quorums.md"
         recipes: "recipes.md"
@@ -42,13 +40,10 @@ mod pages {
         operations: "operations.md"
         deployment: "deployment.md"
         upgrading: "upgrading.md"
-        plain_grpc: "plain-grpc.md"
+        grpc: "grpc.md"
         testing: "testing.md"
         load: "load.md"
         limits: "limits.md"
-        python: "python.md"
-        from_go: "from-go.md"
-        from_tonic: "from-tonic.md"
         glossary: "glossary.md"
     }
 }

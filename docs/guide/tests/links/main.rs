@@ -221,7 +221,7 @@ fn every_picture_is_valid_svg_with_alt_text_and_title() {
 #[test]
 fn proto_page_matches_compiled_proto_file() {
     let file = fs::read_to_string(guide().join("proto/storage.proto")).unwrap();
-    let page = Page::read(&source().join("proto.md"));
+    let page = Page::read(&source().join("services.md"));
     assert!(page.code.iter().any(|(language, text)| language == "proto" && *text == file));
 }
 

@@ -22,11 +22,9 @@ const NOT_RECIPES: &[&str] = &[
     // Code that only sets up servers, clients or tests.
     "first-cluster.md",
     "first-simulation.md",
-    "from-tonic.md",
+    "grpc.md",
     "leader.md#the-simulation",
     "load.md#simulating-latency-and-overload",
-    "plain-grpc.md",
-    "proto.md",
     "quick-start.md",
     "recipes.md#mounting-in-axum",
     "systems.md#committees",
@@ -49,7 +47,7 @@ const NOT_RECIPES: &[&str] = &[
     "options.md#rounds",
     "ordering.md",
     "systems.md#callbacks",
-    "traits.md",
+    "services.md",
 ];
 
 /// Recipes that are tested without `recipe!`.

@@ -31,9 +31,8 @@ fn tutorial_register_never_returns_stale_values() {
         .await;
 
         let history = &History::default();
-        let next_id = ids();
         let new_client = || {
-            let mut client = register::Client::new(cluster.nodes.clone(), next_id().into());
+            let mut client = register::Client::new(cluster.nodes.clone());
             async move |number: u64| {
                 history.write(number, client.write(number.to_string())).await?;
                 Ok(history.read(client.read().map_ok(|text| text.parse().unwrap())).await?)
