@@ -2,11 +2,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use gorums::Configuration;
 use guide::{Memory, RegisterClient, RegisterNodeClient, RegisterServer, Value, eprintln, value};
-use tokio::time::sleep;
 
 use crate::harness::{self, Cluster, Fault, LASTING_FAULTS, Outcome, REQUESTS_PER_SECOND, SHORT};
 
