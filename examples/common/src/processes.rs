@@ -2,6 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -123,6 +124,13 @@ pub fn arguments(id: u32, nodes: &[(u32, String)], data: &Directory) -> Vec<OsSt
     let nodes = node_list(nodes.iter().cloned());
     ["--id".into(), id.to_string().into(), "--nodes".into(), nodes.into(), "--data".into(), data.into()]
         .into()
+}
+
+/// Returns the directory that needs [`init`](crate::init) before `nodes` can start. That is the case only for
+/// a single node whose directory does not exist yet.
+pub fn directory_to_init(nodes: &[(u32, String)], data: &Directory) -> Option<PathBuf> {
+    let [(id, _)] = nodes else { return None };
+    Some(data.path().join(id.to_string())).filter(|directory| !directory.exists())
 }
 
 /// Returns free addresses on the loopback interface. On Linux, they stay reserved until this process exits,

@@ -8,7 +8,7 @@ mod disk;
 pub mod exposure;
 mod faults;
 pub mod fixtures;
-pub mod late_member;
+pub mod founding;
 #[cfg(target_os = "linux")]
 pub mod loopback;
 pub mod model;

@@ -38,6 +38,7 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
     let connection = args.connection;
     match args.command {
         Command::Serve(options) => runtime.block_on(serve::run(options, connection)),
+        Command::Init(options) => serve::init(&options),
         Command::Recover(options) => runtime.block_on(async { recover::run(&options) }),
         Command::Local(options) => local::run(&runtime, &options, args.verbose),
         Command::Bench(options) => runtime.block_on(bench::run(&options, &connection)),

@@ -4,7 +4,7 @@ mod binding;
 mod members;
 mod retry;
 mod routing;
-mod survey;
+pub(crate) mod survey;
 mod watch;
 
 use std::fmt;

@@ -36,10 +36,6 @@ pub struct Options {
     pub snapshot_timeout: Duration,
     /// The seed for randomized election timeouts. Defaults to a random value.
     pub seed: u64,
-    /// Asserts that this initial member has never run with other storage, so that it can start late even if
-    /// too few of its peers can confirm this. If the assertion is wrong, acknowledged writes can be lost.
-    /// Defaults to false.
-    pub is_first_start: bool,
     pub(crate) defect: Option<Defect>,
 }
 
@@ -58,7 +54,6 @@ impl Options {
             snapshot_chunk: 256 << 10,
             snapshot_timeout: Duration::from_secs(10),
             seed: rand::random(),
-            is_first_start: false,
             defect: None,
         }
     }

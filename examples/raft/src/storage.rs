@@ -14,6 +14,7 @@ mod apply;
 mod flaw;
 mod format;
 mod identity;
+mod init;
 mod inspection;
 mod log_store;
 mod log_tables;
@@ -33,6 +34,7 @@ use common::database;
 use common::format::{Unchecked, prepare_directory};
 use common::monitor::Monitor;
 use openraft::type_config::alias::SnapshotOf;
+use redb::backends::InMemoryBackend;
 use redb::{DatabaseError, StorageBackend, StorageError};
 
 pub use self::application::{Application, ApplicationState, NoApplication};
@@ -64,6 +66,8 @@ pub struct Storage {
     /// Whether I/O runs in Tokio tasks, as simulations require, instead of on dedicated threads.
     inline: bool,
     synced: bool,
+    /// Whether the data is lost when the node stops.
+    pub(crate) is_in_memory: bool,
 }
 
 impl Storage {
@@ -84,13 +88,15 @@ impl Storage {
         Ok(storage)
     }
 
-    /// Creates in-memory storage, which is lost when the node stops.
+    /// Creates in-memory storage, which is lost when the node stops. A node that uses it can start a cluster
+    /// alone without [`init`](Self::init).
     ///
     /// # Errors
     ///
     /// Fails in the same cases as [`on`](Self::on).
     pub fn in_memory() -> io::Result<Self> {
-        Self::on(redb::backends::InMemoryBackend::new(), redb::backends::InMemoryBackend::new())
+        let storage = Self::on(InMemoryBackend::new(), InMemoryBackend::new())?;
+        Ok(Self { is_in_memory: true, ..storage })
     }
 
     /// Opens storage on custom backends, such as simulated disks. I/O runs in Tokio tasks instead of on
@@ -106,7 +112,9 @@ impl Storage {
     }
 
     fn new(log: Unchecked, state: Unchecked, monitor: Monitor, inline: bool) -> Self {
-        Self { log: log.monitored(&monitor), state: state.monitored(&monitor), monitor, inline, synced: true }
+        let log = log.monitored(&monitor);
+        let state = state.monitored(&monitor);
+        Self { log, state, monitor, inline, synced: true, is_in_memory: false }
     }
 
     /// Moves I/O to dedicated threads, for backends that block like real disks.

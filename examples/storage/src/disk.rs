@@ -14,6 +14,7 @@ use std::thread::{self, JoinHandle};
 
 use common::database;
 use common::format::{self, Found, Unchecked};
+use common::init::ALREADY_USED;
 use common::monitor::Monitor;
 use gorums::membership::View;
 use gorums::{NodeId, Status};
@@ -75,10 +76,24 @@ impl Disk {
     /// Fails if the directory cannot be used, belongs to another node or program, or is in use by another
     /// process. Also fails if the data is corrupted or in a newer format.
     pub fn open(directory: impl AsRef<Path>, node: NodeId) -> Result<Self, DiskError> {
-        Self::open_directory(directory.as_ref(), node)
+        Self::open_directory(directory.as_ref(), Some(node))
     }
 
-    fn open_directory(directory: &Path, node: NodeId) -> Result<Self, DiskError> {
+    /// Like [`init`](Self::init), for a directory that is not open. Creates the directory if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails without changing anything if the directory has been part of a store, or if
+    /// [`open`](Self::open) would reject it.
+    pub fn init_directory(directory: impl AsRef<Path>) -> Result<(), DiskError> {
+        let directory = directory.as_ref();
+        let disk = Self::open_directory(directory, None)?;
+        disk.init()
+            .map_err(|status| DiskError { path: directory.join(FILE), reason: status.message().to_owned() })
+    }
+
+    /// Opens the data of `node`. If that is `None`, the data must not belong to any node yet.
+    fn open_directory(directory: &Path, node: Option<NodeId>) -> Result<Self, DiskError> {
         let path = directory.join(FILE);
         let failed = |reason: String| DiskError { path: path.clone(), reason };
 
@@ -93,10 +108,12 @@ impl Disk {
             Found::Unmarked => tables::number(disk, tables::NODE).map(Some),
             Found::Version(_) => tables::owner(disk),
         });
-        if let Some(owner) = owner.map_err(|error| failed(error.to_string()))?
-            && owner != u64::from(node.get())
-        {
-            return Err(failed(format!("this data belongs to node {owner}, not node {node}")));
+        match (owner.map_err(|error| failed(error.to_string()))?, node) {
+            (Some(_), None) => return Err(failed(ALREADY_USED.to_owned())),
+            (Some(owner), Some(node)) if owner != u64::from(node.get()) => {
+                return Err(failed(format!("this data belongs to node {owner}, not node {node}")));
+            }
+            _ => {}
         }
 
         let monitor = Monitor::of(directory);
@@ -118,13 +135,16 @@ impl Disk {
         Ok(Self { inner: Arc::new(Inner { shared, monitor, thread: Some((jobs, thread)) }) })
     }
 
-    /// Creates an in-memory disk.
+    /// Creates an in-memory disk. A node that uses it can start a store alone without [`init`](Self::init).
     ///
     /// # Errors
     ///
     /// Fails if there is not enough memory.
     pub fn in_memory(node: NodeId) -> Result<Self, DiskError> {
-        Self::on(InMemoryBackend::new(), node)
+        let disk = Self::on(InMemoryBackend::new(), node)?;
+        disk.init()
+            .map_err(|status| DiskError { path: "disk".into(), reason: status.message().to_owned() })?;
+        Ok(disk)
     }
 
     /// Creates a disk on a custom storage backend. Writes do not use a separate thread, so tests can pause
@@ -137,8 +157,25 @@ impl Disk {
         let failed = |reason| DiskError { path: "disk".into(), reason };
         let file = Unchecked::on(disk).map_err(|error| failed(reason(error)))?;
         let monitor = Monitor::default();
-        let database = accept(file.monitored(&monitor), node).map_err(|error| failed(error.to_string()))?;
+        let database =
+            accept(file.monitored(&monitor), Some(node)).map_err(|error| failed(error.to_string()))?;
         Ok(Self { inner: Arc::new(Inner { shared: Shared::new(database), monitor, thread: None }) })
+    }
+
+    /// Declares that the node that will use this disk has never run with another one, so that it may
+    /// [start a store](crate::Node::start) alone. This method blocks until the declaration is on disk.
+    ///
+    /// Call this only on an operator's explicit request, and never as part of starting a node. If the node
+    /// has in fact lost its data, it starts a second store, and acknowledged writes can be lost.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk has been part of a store, or has failed.
+    pub fn init(&self) -> Result<(), Status> {
+        if self.read(tables::owner)?.is_some() {
+            return Err(Status::failed_precondition(ALREADY_USED));
+        }
+        self.write_now(|disk| tables::set(disk, tables::VOUCHED, 1))
     }
 
     /// Waits until the disk fails, and returns the reason. After that, all writes fail.
@@ -249,9 +286,9 @@ impl Disk {
     }
 }
 
-fn accept(file: Unchecked, node: NodeId) -> Result<Database, format::Error> {
+fn accept(file: Unchecked, node: Option<NodeId>) -> Result<Database, format::Error> {
     let database = file.accept(&tables::FORMAT, |disk, found| match found {
-        Found::Empty => tables::create(disk, node.get()),
+        Found::Empty => tables::create(disk, node.map_or(0, NodeId::get)),
         Found::Unmarked | Found::Version(_) => migration::begin(disk),
     })?;
     migration::finish(&database)?;
@@ -441,10 +478,11 @@ mod tests {
     async fn failed_disk_rejects_writes() {
         let disk = Disk::in_memory(NodeId::new(1).unwrap()).unwrap();
         disk.write(|_| Ok(())).await.unwrap();
+        let syncs = disk.syncs();
 
         disk.fail("it is broken".to_owned());
 
         assert!(disk.write(|_| Ok(())).await.unwrap_err().message().contains("it is broken"));
-        assert_eq!(disk.syncs(), 1);
+        assert_eq!(disk.syncs(), syncs);
     }
 }

@@ -11,15 +11,19 @@
 //! and then learns from its peers that it is already a member. The same applies to a founder whose addresses
 //! have changed since the store started.
 //!
-//! A node that starts a store alone has no peers to ask. However, other nodes can join only with its vote,
+//! A node that starts a store alone has no peers to ask, so the operator must [declare](Disk::init) that it
+//! is new. A wrong declaration can still be detected later. Other nodes can join only with this node's vote,
 //! which it saves. If it has no saved vote and learns that the store has other members, it has lost its disk.
 //! If it is restarted with all members in `--nodes`, it assumes that they are founders too, but they all
 //! reply with an empty list of founders, because they joined later.
 
+use std::pin::pin;
 use std::time::Duration;
 
+use common::init::lone_founder;
 use common::options::node_list;
-use futures_util::future::join_all;
+use futures_util::StreamExt;
+use futures_util::future::{join_all, ready, select};
 use gorums::membership::{Storage, View};
 use gorums::{Configuration, Node, Status};
 use tokio::time::sleep;
@@ -27,7 +31,7 @@ use tokio::time::sleep;
 use crate::disk::{Disk, lost_disk};
 use crate::proto::{Founder, Founders, RegistersNodeClient};
 use crate::replica::Replica;
-use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, NODE, READY};
+use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, NODE, READY, VOUCHED};
 
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -138,6 +142,10 @@ pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Fou
 
     // A store with a single initial member is ready immediately.
     let is_alone = !founders.nodes.is_empty() && founders.missing().is_empty();
+    if is_alone && disk.read(|disk| tables::number(disk, VOUCHED))? == 0 {
+        return Err(Status::failed_precondition(lone_founder("storage")));
+    }
+
     disk.write_now(move |disk| {
         tables::set(disk, NODE, own.into())?;
         tables::set_message(disk, FOUNDERS, &founders)?;
@@ -146,6 +154,38 @@ pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Fou
         tables::set(disk, READY, is_alone.into())?;
         Ok(founders)
     })
+}
+
+/// Fails if a node is neither an initial member nor part of a store, and has no `peers` that name a store to join.
+pub(crate) fn check_store_is_named(
+    disk: &Disk,
+    founders: &Founders,
+    peers: &Configuration,
+) -> Result<(), Status> {
+    if founders.nodes.is_empty() && peers.is_empty() && !disk.read(tables::has_begun)? {
+        return Err(Status::failed_precondition(
+            "a new node must know which store to join: list its members in --nodes",
+        ));
+    }
+    Ok(())
+}
+
+/// Makes sure that a joining node has learned a view from the nodes in its list. From then on, it rejects the
+/// views of other stores. Until then, it would accept any of them.
+pub(crate) async fn identify_store(replica: &Replica) -> Result<(), Status> {
+    let members = replica.members();
+
+    // One member's view is enough, so do not wait for the rest of the call.
+    let mut views = members.changes().filter(|view| ready(view.epoch() > 0));
+    select(views.next(), pin!(members.refresh())).await;
+
+    if members.view().epoch() == 0 {
+        return Err(Status::unavailable(format!(
+            "node {} joins only the store of the nodes in its --nodes, and has not reached any of its members",
+            replica.id()
+        )));
+    }
+    Ok(())
 }
 
 /// Stops the node if it joined an existing store and has since lost its disk.

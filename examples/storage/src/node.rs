@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::cluster_id_upgrade::{NAMING, is_anonymous, join_founders};
 use crate::collect::collect;
 use crate::disk::{Disk, lost_disk};
-use crate::founding::{check_disk, choose_founders, found};
+use crate::founding::{check_disk, check_store_is_named, choose_founders, found, identify_store};
 use crate::proto::{NodeStatus, RegistersServer};
 use crate::replica::Replica;
 use crate::replica::checkpoints::{make_checkpoints, share_checkpoints};
@@ -35,6 +35,8 @@ const DISK_LIMIT: Duration = Duration::from_secs(10);
 const CHANGE: &str = "gorums.Membership.Change";
 /// The method that asks a member to vote on a membership change.
 const VOTE: &str = "gorums.Membership.Vote";
+/// The method that makes a node save a view.
+const LEARN: &str = "gorums.Membership.Learn";
 
 /// Options for a node's repair tasks.
 #[derive(Clone, Copy, Debug)]
@@ -88,14 +90,16 @@ pub struct Node {
 impl Node {
     /// Starts a node on its disk, and returns the services for its server.
     ///
-    /// The members of `founders` start a new store together, once all of them are up at the same time. With
-    /// `View::default()`, the node waits until a membership change adds it. Once the store has started, the
-    /// node ignores `founders` and uses the list saved on disk. It learns the current members from `nodes`.
+    /// The members of `founders` start a new store together, once all of them are up at the same time. A node
+    /// starts a store alone only after [`Disk::init`]. With `View::default()`, the node waits until the store
+    /// that `nodes` belong to adds it. Once the store has started, the node ignores `founders` and uses the
+    /// list saved on disk. It learns the current members from `nodes`.
     ///
     /// # Errors
     ///
     /// Fails if the disk has failed, has lost the node's data, is known to be an old copy, or contains
-    /// invalid addresses.
+    /// invalid addresses. Also fails if the disk is empty, and the node can neither start a store nor tell
+    /// which one to join.
     ///
     /// # Panics
     ///
@@ -108,6 +112,8 @@ impl Node {
         options: Options,
     ) -> Result<(Self, impl Service + use<>), Status> {
         let founders = choose_founders(&disk, id.get(), founders)?;
+        check_store_is_named(&disk, &founders, &nodes.without([id]))?;
+
         let members = Members::new(nodes.clone());
         let replica = Replica::new(id, disk, members.clone(), options.repair_rate)?;
 
@@ -227,8 +233,13 @@ impl Service for Services {
             let is_naming_blocked = call.method() == NAMING && !*may_name.borrow();
             let monitor = (call.method() == CHANGE).then(|| monitor.clone());
             let voter = (call.method() == VOTE).then(|| replica.clone());
+            let carries_view = [LEARN, VOTE, NAMING].contains(&call.method());
+            let newcomer = (carries_view && replica.members().view().epoch() == 0).then(|| replica.clone());
 
             async move {
+                if let Some(newcomer) = newcomer {
+                    identify_store(&newcomer).await?;
+                }
                 if let Some(voter) = voter {
                     // A node that runs on an old copy of its directory may have forgotten its earlier votes,
                     // so wait for the rollback check before voting. Later requests may overtake this one,

@@ -38,6 +38,8 @@ pub(crate) const NODE: &str = "node";
 pub(crate) const READY: &str = "ready";
 /// Set to 1 on a node that started a store alone, until the first membership change.
 pub(crate) const ALONE: &str = "alone";
+/// Set to 1 if the node may start a store alone. See [`Disk::init`](crate::Disk::init).
+pub(crate) const VOUCHED: &str = "vouched";
 /// The name of the record that lists the store's initial members.
 pub(crate) const FOUNDERS: &str = "founders";
 /// The name of the record that holds the membership state.

@@ -35,6 +35,7 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
     runtime.block_on(async {
         match args.command {
             Command::Serve(options) => serve::run(options, connection).await,
+            Command::Init(options) => serve::init(&options),
             Command::Recover(options) => recover::run(&options),
             Command::Local(options) => local::run(options).await,
             Command::Stress(options) => stress::run(options, connection).await,

@@ -19,8 +19,8 @@ pub struct Connection {
     #[arg(long, global = true, value_parser = duration, value_name = "TIME", default_value = "5s")]
     pub timeout: Duration,
 
-    /// For clients: use only nodes of the cluster with this id. By default, all nodes must report the same
-    /// id.
+    /// For clients and `serve --join`: accept only the cluster with this id. By default, all nodes in --nodes
+    /// must report the same id.
     #[arg(long, global = true, value_name = "ID")]
     pub cluster_id: Option<ClusterId>,
 
@@ -56,13 +56,31 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// Fails if `join` is `None` and the node is not in `--nodes`.
+    /// Fails if `join` is `None` and the node is not in `--nodes`, or if `--nodes` repeats an id or an address.
     pub fn node_address<'a>(&'a self, id: u32, join: Option<&'a str>) -> Result<&'a str, SetupError> {
+        self.check_distinct()?;
+
         let member = self.nodes.iter().find(|(member_id, _)| *member_id == id);
         let listed_address = member.map(|(_, address)| address.as_str());
 
         join.or(listed_address).ok_or(SetupError::Usage(
             "this node is not listed in --nodes; to join an existing cluster, pass --join",
         ))
+    }
+
+    fn check_distinct(&self) -> Result<(), SetupError> {
+        for (index, (id, address)) in self.nodes.iter().enumerate() {
+            for (earlier_id, earlier_address) in &self.nodes[..index] {
+                if earlier_id == id {
+                    return Err(SetupError::Repeated(format!("node {id} twice")));
+                }
+                if earlier_address.eq_ignore_ascii_case(address) {
+                    return Err(SetupError::Repeated(format!(
+                        "{address} for both node {earlier_id} and node {id}"
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 }

@@ -11,6 +11,9 @@ pub enum SetupError {
     /// An option is missing, or conflicts with another one.
     #[error("{0}")]
     Usage(&'static str),
+    /// `--nodes` repeats an id or an address.
+    #[error("--nodes lists {0}: give each node its own id and address")]
+    Repeated(String),
     /// A node's address is invalid.
     #[error(transparent)]
     Address(#[from] ConfigError),
@@ -45,6 +48,6 @@ pub enum SetupError {
 impl SetupError {
     /// Returns whether the error was caused by an invalid command line.
     pub fn is_invalid_command_line(&self) -> bool {
-        matches!(self, Self::Usage(_) | Self::Address(_) | Self::Exposed { .. })
+        matches!(self, Self::Usage(_) | Self::Repeated(_) | Self::Address(_) | Self::Exposed { .. })
     }
 }

@@ -41,6 +41,10 @@ impl SingleNode {
         let nodes = format!("--nodes=1={address}");
         let data = directory.path().join("new/data");
 
+        let mut init = program();
+        init.args(["init", "--data"]).arg(&data);
+        assert!(limited(&init, "umask 0").output().unwrap().status.success());
+
         let mut serve = program();
         serve
             .args([&nodes, "serve", "--id=1", "--until-stdin-closes", "--http", &http_address, "--data"])

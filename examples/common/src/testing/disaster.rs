@@ -15,7 +15,6 @@ use crate::options::node_list;
 use crate::processes::free_addresses;
 
 const POLLING: Polling = Polling { interval: Duration::from_millis(20), limit: Duration::from_secs(60) };
-const SECOND_CLUSTER: &str = "could start a second cluster";
 
 /// The program under test, with its README and a client. The client methods take the value for `--nodes`.
 pub trait Subject {
@@ -63,7 +62,6 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
         site.run::<S>(1, line);
     }
     subject.verify(&site.nodes);
-    assert!(!site.log(1).contains(SECOND_CLUSTER));
 
     for id in [2, 3] {
         for line in &add {
@@ -73,7 +71,6 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     }
 
     subject.write(&site.nodes);
-    assert_eq!(site.log(1).matches(SECOND_CLUSTER).count(), 1);
 
     let restart = |site: &mut Site, id: usize| {
         for line in &list {
@@ -83,7 +80,6 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     for id in 1..=3 {
         restart(&mut site, id);
         site.wait_until_ready(id);
-        assert!(!site.log(id).contains(SECOND_CLUSTER));
     }
     subject.write(&site.nodes);
 

@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 use tempfile::TempDir;
 
 use super::Certificates;
+use crate::processes::free_addresses;
 
 /// Checks each way to permit a wildcard address, and that a node without one exits before it creates its
 /// directory. `prefix` is that of the program's environment variables.
@@ -16,18 +17,14 @@ pub fn check_wildcard_needs_tls_or_insecure(program: fn() -> Command, prefix: &s
     let config = directory.path().join("config");
     fs::write(&config, "serve.insecure = true").unwrap();
 
+    let peer = free_addresses(1).unwrap().remove(0);
+    let nodes = format!("--nodes=1=127.0.0.1:1,2={peer}");
+
     // A node that starts stops again immediately, because its stdin is closed.
     let serve = |listen: &str| {
         let _ = fs::remove_dir_all(&data);
         let mut command = program();
-        command.args([
-            "--nodes=1=127.0.0.1:1",
-            "serve",
-            "--id=1",
-            "--until-stdin-closes",
-            "--listen",
-            listen,
-        ]);
+        command.args([&nodes, "serve", "--id=1", "--until-stdin-closes", "--listen", listen]);
         command.arg("--data").arg(&data).stdin(Stdio::null());
         command
     };

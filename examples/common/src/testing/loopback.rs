@@ -19,6 +19,7 @@ pub fn check_warning(program: impl Fn() -> Command) {
         let name = address.replace("127.0.0.1", HOST_NAME);
         let directory = Directory::new(None, "loopback");
         let log = directory.path().join("log");
+        super::founding::init(program(), directory.path().join("data"));
 
         let mut serve = program();
         serve.args([&format!("--nodes=1={name}"), "serve", "--until-stdin-closes", "--id=1"]);

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use common::cli::{Connection, RecoverOptions};
+use common::init::Init;
 use common::load::Load;
 use common::options::node;
 use common::output::Exit;
@@ -39,6 +40,7 @@ pub(crate) enum Command {
     ///
     /// The node prints `listening on <address>` when it starts serving.
     Serve(Serve),
+    Init(Init),
     /// Recover from a disaster by creating a new cluster from one stopped node's directory.
     ///
     /// Use this if a majority of the nodes has changed address or is permanently lost, or to restore a

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use common::cli::{Connection, Exposure};
+use common::init::reject_first_start;
 use common::options::duration;
 use raft::Client;
 
@@ -32,15 +33,12 @@ pub(crate) struct Serve {
     pub(crate) http: Option<String>,
 
     /// Wait to be added to an existing cluster instead of starting a new one. The value is this node's
-    /// address.
+    /// address. The node accepts only the cluster that --nodes or --cluster-id names.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
 
-    /// Declare that this initial member is starting for the first time. Use this flag only once, and only if
-    /// the other nodes cannot confirm that the node is new. Using it on a node that has lost its data can
-    /// lose acknowledged writes.
-    #[arg(long)]
-    pub(crate) first_start: bool,
+    #[arg(long = "first-start", hide = true, value_parser = reject_first_start)]
+    _first_start: bool,
 
     /// How often the leader sends heartbeats.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "100ms")]

@@ -29,6 +29,8 @@ pub(crate) enum Failure {
     Runtime(io::Error),
     #[error("cannot start on {}: {reason}", .data.display())]
     Start { data: PathBuf, reason: String },
+    #[error("{0}")]
+    Init(String),
     #[error("cannot recover {}: {error}", .data.display())]
     Recover { data: PathBuf, error: io::Error },
     #[error("cannot read {}: {error}", .file.display())]

@@ -1,15 +1,22 @@
-//! The `serve` command, which runs a node in this process.
+//! The `serve` command, which runs a node in this process, and the `init` command, which may precede it.
 
 use std::process::ExitCode;
 
 use common::cli::serve::{Addresses, Listeners, server_builder, wait_for_stop};
 use common::cli::{Connection, SetupError};
 use common::diagnosis::Checks;
+use common::init::Init;
 use common::{Tls, terminate};
 use raft::{Extras, NoApplication, Node, Options, Storage};
 
 use crate::cli::config::Serve;
 use crate::cli::failure::Failure;
+
+/// Declares that the node that will use a directory has never run before.
+pub(crate) fn init(options: &Init) -> Result<ExitCode, Failure> {
+    options.run(|| Storage::in_directory(&options.data)?.init(&NoApplication)).map_err(Failure::Init)?;
+    Ok(ExitCode::SUCCESS)
+}
 
 /// Runs a node until the process is asked to stop or the node fails, for example because of a disk error.
 pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCode, Failure> {
@@ -36,11 +43,12 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let builder = node.add_services(server_builder(&checks), tls.is_some());
     let listeners = Listeners::bind(builder, tls.as_ref(), listen_on, addresses).await?;
 
-    // Initialize before serving, because a node with no members follows any leader that calls it.
-    if options.join.is_none() {
-        let members = connection.nodes.into_iter().collect();
-        node.initialize(members).await.map_err(|error| cannot_start(error.to_string()))?;
-    }
+    let nodes = connection.nodes.iter().cloned().collect();
+    let entered = match options.join {
+        Some(_) => node.join(nodes, connection.cluster_id),
+        None => node.initialize(nodes).await,
+    };
+    entered.map_err(|error| cannot_start(error.to_string()))?;
     let server = listeners.serve(raft::pages(&node, extras(checks.clone())), &checks);
 
     let failure = wait_for_stop(stop_requested, node.failed(), &checks, options.until_stdin_closes).await;
@@ -67,7 +75,6 @@ fn node_options(address: &str, serve: &Serve, connection: &Connection) -> Option
     options.election_timeout = serve.election_timeout;
     options.call_timeout = connection.timeout;
     options.max_calls = serve.max_calls;
-    options.is_first_start = serve.first_start;
     options.compact_every = serve.compact_every;
     options.keep_entries = options.keep_entries.min(options.compact_every);
     options

@@ -58,8 +58,14 @@ impl PeerService {
     fn check(&self, ctx: &ServerContext, sender: Option<Ballot>, needs_log: bool) -> Result<(), Status> {
         let sender = sender.unwrap_or_default();
         check_certificate(ctx, self.certified)?;
-        self.standing.check(ctx, needs_log)?;
-        self.admission.check(ctx, sender.node)?;
+
+        // Another cluster may have had a voter at this address, which says nothing about this node.
+        let admitted = self.admission.check(ctx, sender.node);
+        if admitted.is_ok() {
+            self.standing.note_caller(ctx);
+        }
+        self.standing.check(needs_log)?;
+        admitted?;
         self.standing.join();
 
         self.peers.acknowledgements.merge_attached(ctx.metadata());

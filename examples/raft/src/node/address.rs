@@ -72,31 +72,6 @@ impl Node {
         }
     }
 
-    /// Warns once if the cluster has other members but `listed` includes none of them. If this node lost its
-    /// directory, it would then contact no node that remembers it, and could start a second cluster.
-    pub(super) async fn warn_about_second_cluster(self, listed: BTreeMap<Id, Member>) {
-        let mut changes = self.inner.server_state.clone();
-        loop {
-            let members = changes.borrow_and_update().membership_config.clone();
-            let others: Vec<_> = members.nodes().map(|(id, _)| *id).filter(|id| *id != self.id()).collect();
-            let is_member = members.get_node(&self.id()).is_some();
-            if is_member && !others.is_empty() && !others.iter().any(|id| listed.contains_key(id)) {
-                tracing::warn!(
-                    "--nodes {} lists no other member, so this node could start a second cluster if it \
-                     loses its directory. Restart it with the full list of members, and use that list on \
-                     all nodes and clients. The current members are {}",
-                    text_of(&listed),
-                    node_list(members.nodes().map(|(id, member)| (id, &member.address)))
-                );
-                return;
-            }
-
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
     async fn correct_address(&self, saved: &str, listed: String) {
         let id = self.id();
         let raft = &self.inner.raft;

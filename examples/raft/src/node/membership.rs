@@ -1,14 +1,13 @@
-//! Bootstraps the cluster and changes its membership.
+//! Changes the cluster's membership.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use common::addresses::warn_of_undialable;
 use common::options::node_list;
-use futures_util::future::BoxFuture;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{InitializeError, RaftError};
+use openraft::errors::RaftError;
 use tokio::sync::watch;
 
 use crate::error::Error;
@@ -21,86 +20,6 @@ use crate::proto::{LogId, Member};
 use crate::types::{Id, Types};
 
 impl Node {
-    /// Bootstraps a cluster with these initial members, given by id and address, unless the node already
-    /// belongs to one.
-    ///
-    /// You can call this on every initial member, with the same list. Call it before the node starts serving,
-    /// because an uninitialized node follows any leader.
-    ///
-    /// A node with empty storage may have lost its data, so it participates only once enough peers have
-    /// confirmed that it is new. This check runs in the background, and the node [fails](Self::failed) if it
-    /// is not new. A node that lists only itself has no peers to ask, so list all members once the cluster
-    /// has grown.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this node is not in `members`, or has stopped.
-    pub async fn initialize(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
-        self.initialize_boxed(members).await
-    }
-
-    /// Boxes the future so that it is compiled in this crate, like [`start_boxed`](Self::start_boxed).
-    fn initialize_boxed(&self, members: BTreeMap<Id, String>) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(self.begin_founding(members))
-    }
-
-    async fn begin_founding(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
-        warn_of_undialable(members.iter().map(|(id, address)| (*id, address.as_str())));
-        let members: BTreeMap<_, _> =
-            members.into_iter().map(|(id, address)| (id, Member { address })).collect();
-        let standing = &self.inner.standing;
-
-        if self.inner.listed.set(members.clone()).is_ok() {
-            self.spawn(self.clone().warn_about_second_cluster(members.clone()));
-        }
-        if standing.takes_part() {
-            self.spawn(self.clone().check_addresses(members.clone()));
-        }
-        if self.inner.options.is_first_start && standing.takes_part() {
-            tracing::warn!(
-                "this node already has data: remove `--first-start`, because that flag could prevent a lost \
-                 data directory from being detected"
-            );
-        }
-
-        // If this node is not in the list, let the engine report the error.
-        let has_peers = members.len() > 1 && members.contains_key(&self.id());
-        if has_peers && standing.begin_enrolling() {
-            self.spawn(self.clone().found_once_enrolled(members));
-        } else if !has_peers || standing.takes_part() {
-            self.found(members).await?;
-            standing.join();
-        }
-        Ok(())
-    }
-
-    async fn found_once_enrolled(self, members: BTreeMap<Id, Member>) {
-        if !self.enrol(&members).await {
-            return self.inner.standing.fail_enrolling();
-        }
-
-        // If this fails, the engine has stopped, and `failed` reports the reason.
-        if self.found(members).await.is_ok() {
-            self.inner.standing.finish_enrolling();
-        }
-    }
-
-    async fn found(&self, members: BTreeMap<Id, Member>) -> Result<(), Error> {
-        match self.inner.raft.initialize(members).await {
-            Ok(()) => {
-                // Calls from peers are checked against the membership in the metrics, so wait for the metrics
-                // to catch up.
-                let wait = self.inner.raft.wait(None);
-                let published =
-                    wait.metrics(|now| now.membership_config.nodes().next().is_some(), "members").await;
-                published.map(drop).map_err(|error| Error::Stopped(error.to_string()))
-            }
-            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(RaftError::APIError(error)) => Err(Error::Invalid(error.to_string())),
-            Err(RaftError::Fatal(fatal)) => Err(Error::Stopped(fatal.to_string())),
-        }
-    }
-
     /// Adds a learner, which receives the log but does not vote, and waits until it has caught up. This node
     /// must be the leader.
     ///

@@ -56,6 +56,23 @@ pub(crate) fn open(
     Ok((node, log, state.map_err(refused(STATE_FILE))?))
 }
 
+/// Like [`open`], but fails if a node has voted or stored an entry. Returns the log.
+pub(crate) fn open_unused(
+    log: Unchecked,
+    state: Unchecked,
+    application: Option<&str>,
+) -> io::Result<Database> {
+    let (tables, _) = table_names();
+    let format = Format { name: application.unwrap_or(RAFT), version: VERSION, tables: &tables };
+    let found = log.check(&format).map_err(refused(LOG_FILE))?;
+    if found != Found::Empty && log_tables::summary(log.database())?.is_used {
+        return Err(io::Error::other(common::init::ALREADY_USED));
+    }
+
+    // No node has the id 0, and any node can claim an unused log.
+    open(log, state, Some(0), application).map(|(_, log, _)| log)
+}
+
 /// Runs the same checks as [`open`] without writing anything, and returns the node that owns the files. The
 /// files must contain data.
 pub(crate) fn owner(log: &Unchecked, state: &Unchecked, application: Option<&str>) -> io::Result<Id> {

@@ -16,7 +16,8 @@ use crate::types::Id;
 /// The advice for a node that has lost data.
 pub(crate) const REPLACE: &str = "Without the missing data, the cluster could lose writes that this node \
     has acknowledged. Replace this node with one that has a new id and a new directory: start it with \
-    `--join <host:port>`, and run `raft member replace <old id> <new id>=<host:port>`";
+    `--join <host:port>` and the members in `--nodes`, and run \
+    `raft member replace <old id> <new id>=<host:port>`";
 
 /// Checks that the log and the state belong together and to this node, and that neither is missing. An empty
 /// database is passed as `None`. Returns the identity that both files should store.

@@ -51,10 +51,10 @@ impl Recovered {
              that one of those is newer, recover the newest instead\n\
              keep the other directories until you have checked the data of the new cluster\n\
              start this node with `{program} serve --id {node} --data {} --nodes {node}={address}`\n\
-             start each other node with a new, empty directory and `--join <host:port>`, and run \
-             `raft member add <id>=<host:port>` and `raft member promote <id>`\n\
-             last, restart all nodes and clients with the full list of members in --nodes; otherwise, \
-             this node founds a second cluster if it loses its directory",
+             start each other node with a new, empty directory and \
+             `--join <host:port> --nodes {node}={address}`, and run `raft member add <id>=<host:port>` and \
+             `raft member promote <id>`\n\
+             last, restart all nodes and clients with the full list of members in --nodes",
             directory.display()
         )
     }

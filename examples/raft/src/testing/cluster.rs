@@ -97,6 +97,9 @@ impl ClusterBuilder {
         let running = BTreeMap::new();
         let mut cluster = Cluster { links, disks, running, first, adjust, server, seed, threads };
 
+        if size == 1 {
+            cluster.init(1);
+        }
         for id in 1..=size {
             cluster.start(id).await;
         }
@@ -124,35 +127,51 @@ impl Cluster {
         }
     }
 
-    /// Starts a node from the data on its disks.
+    /// Declares that a stopped node has never run before. See [`Storage::init`].
+    pub fn init(&self, id: Id) {
+        self.storage(id).init(&NoApplication).expect("the disks should be unused");
+    }
+
+    /// Starts a node from the data on its disks. If they are empty, any cluster can add the node.
     pub async fn start(&mut self, id: Id) -> Node {
-        self.start_as(id, &[]).await
+        let node = self.open(id).await;
+        node.join_any();
+        self.serve(node)
     }
 
     /// Starts a node and initializes it with these initial members, as the `raft` program does.
     pub async fn found(&mut self, id: Id, initial_members: &[Id]) -> Node {
-        self.start_as(id, initial_members).await
+        let node = self.open(id).await;
+        node.initialize(addresses(initial_members)).await.expect("the member list should be valid");
+        self.serve(node)
     }
 
-    async fn start_as(&mut self, id: Id, initial_members: &[Id]) -> Node {
+    /// Starts a node that only the cluster of `members` can add, as the `raft` program does with `--join`.
+    pub async fn join(&mut self, id: Id, members: &[Id]) -> Node {
+        let node = self.open(id).await;
+        node.join(addresses(members), None).expect("the member list should be valid");
+        self.serve(node)
+    }
+
+    fn storage(&self, id: Id) -> Storage {
         let (log, state) = &self.disks[&id];
         let storage = Storage::on(log.backend(), state.backend()).expect("the disks should open");
-        let storage = if self.threads { storage.with_threads() } else { storage };
+        if self.threads { storage.with_threads() } else { storage }
+    }
 
+    async fn open(&self, id: Id) -> Node {
         let mut options = Options::new(id, Links::address(id));
         options.seed = self.seed.wrapping_mul(1_000).wrapping_add(id.into());
         let links = self.links.clone();
         let seed = options.seed;
         let connect =
             move |builder: gorums::ConfigurationBuilder| builder.connector(links.from(id)).jitter_seed(seed);
-        let node = Node::start((self.adjust)(options), storage, connect, NoApplication).await;
+        let node = Node::start((self.adjust)(options), self.storage(id), connect, NoApplication).await;
+        node.expect("the node should start")
+    }
 
-        let node = node.expect("the node should start");
-        if !initial_members.is_empty() {
-            let members = initial_members.iter().map(|id| (*id, Links::address(*id))).collect();
-            node.initialize(members).await.expect("the member list should be valid");
-        }
-
+    fn serve(&mut self, node: Node) -> Node {
+        let id = node.id();
         let bound = node
             .add_services((self.server)(id, Server::builder()), false)
             .with_incoming(self.links.listen(id));
@@ -271,6 +290,10 @@ impl Cluster {
             self.stop(id).await;
         }
     }
+}
+
+fn addresses(nodes: &[Id]) -> BTreeMap<Id, String> {
+    nodes.iter().map(|id| (*id, Links::address(*id))).collect()
 }
 
 impl std::fmt::Debug for Cluster {

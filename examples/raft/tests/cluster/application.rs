@@ -55,6 +55,7 @@ async fn start(links: &Links, disks: &(Disk, Disk), id: u32) -> (Node, tokio::ta
 async fn application_state_is_replicated_and_survives_power_failure() {
     let links = Links::new(2);
     let disks = [<(Disk, Disk)>::default(), <(Disk, Disk)>::default()];
+    Storage::on(disks[0].0.backend(), disks[0].1.backend()).unwrap().init(&Mark).unwrap();
     let (first, serving) = start(&links, &disks[0], 1).await;
     first.initialize([(1, Links::address(1))].into()).await.unwrap();
     let leading = first.leadership().wait_for(raft::Leadership::is_leading).await.unwrap().clone();
@@ -74,6 +75,7 @@ async fn application_state_is_replicated_and_survives_power_failure() {
 
     // A node that joins from a snapshot receives the application's state too.
     let (second, _serving) = start(&links, &disks[1], 2).await;
+    second.join([(1, Links::address(1))].into(), None).unwrap();
     timeout(10 * SECOND, first.add_learner(2, Links::address(2))).await.unwrap().unwrap();
     assert!(second.wait_applied(first.status().committed).await);
     assert_eq!(number(second.application_value(b"mark").unwrap()), 50);

@@ -42,6 +42,13 @@ impl World {
         world
     }
 
+    /// Starts a node that needs only a majority of the initial members.
+    async fn init_and_start(&mut self, cluster: Hosts, id: u32, host: u32) {
+        let [log, state] = self.disks.entry((cluster, id)).or_default();
+        Storage::on(log.backend(), state.backend()).unwrap().init(&NoApplication).unwrap();
+        self.start(cluster, id, host).await;
+    }
+
     async fn start(&mut self, cluster: Hosts, id: u32, host: u32) {
         let [log, state] = self.disks.entry((cluster, id)).or_default();
         let storage = Storage::on(log.backend(), state.backend()).unwrap();
@@ -110,7 +117,7 @@ async fn majority_assigns_unique_cluster_id_that_survives_restarts() {
     }
 
     for id in A {
-        world.start(A, id, id).await;
+        world.init_and_start(A, id, id).await;
         sleep(10 * SECOND).await;
         assert_eq!(world.node(id).cluster_id().is_some(), id > 1);
     }
@@ -171,11 +178,11 @@ async fn new_cluster_does_not_disturb_node_of_another_cluster() {
     sleep(10 * SECOND).await;
     let before = world.node(3).status();
 
-    world.start(wrong, 1, 4).await;
+    world.init_and_start(wrong, 1, 4).await;
     sleep(10 * SECOND).await;
     assert!(!world.node(4).status().peers.iter().any(|peer| peer.reachable));
 
-    world.start(wrong, 2, 5).await;
+    world.init_and_start(wrong, 2, 5).await;
     world.client(&[4, 5]).put("foreign", "v").await.unwrap();
     sleep(10 * SECOND).await;
 
@@ -189,16 +196,16 @@ async fn new_cluster_does_not_disturb_node_of_another_cluster() {
 async fn cluster_does_not_take_over_new_node_of_another_cluster() {
     let mut world = World::with(&[]).await;
     let other = [4, 5, 3];
-    world.start(A, 1, 1).await;
-    world.start(A, 2, 2).await;
+    world.init_and_start(A, 1, 1).await;
+    world.init_and_start(A, 2, 2).await;
     world.client(&A).put("k", "1").await.unwrap();
 
-    world.start(other, 3, 3).await;
+    world.init_and_start(other, 3, 3).await;
     sleep(20 * SECOND).await;
     assert_eq!(world.node(3).cluster_id(), None);
     assert_eq!(world.node(3).status().last_index, 0);
 
-    world.start(other, 1, 4).await;
+    world.init_and_start(other, 1, 4).await;
     world.client(&other).put("own", "v").await.unwrap();
     sleep(5 * SECOND).await;
     assert!(world.has(3, "own").await);

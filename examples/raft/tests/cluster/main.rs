@@ -9,6 +9,7 @@ mod callers;
 mod catching_up;
 mod disks;
 mod diverged;
+mod founding;
 mod handover;
 mod identity;
 mod inspection;

@@ -265,6 +265,7 @@ async fn directory_accepts_another_node_id_only_while_unused() {
         Node::start(Options::new(id, Links::address(id)), storage, |builder| builder, NoApplication).await
     };
 
+    Storage::on(log.backend(), state.backend()).unwrap().init(&NoApplication).unwrap();
     start(1).await.unwrap().shutdown().await;
     [&log, &state].into_iter().for_each(Disk::lose_power);
 

@@ -2,6 +2,8 @@
 
 use std::process::Stdio;
 
+use ::common::testing::founding;
+
 use crate::cluster::{Processes, eventually, program, run};
 
 fn fast_elections(_: usize) -> Vec<String> {
@@ -104,6 +106,8 @@ fn typo_in_initial_node_list_is_reported_and_correctable() {
     };
 
     for (id, third) in [(1, &typo), (2, &three), (3, &three)] {
+        // Without `init`, node 1 would wait for node 3 at the wrong address, and never use its list.
+        founding::init(program(), cluster.directory(id));
         start(&mut cluster, id, third);
     }
     wait_for_log(&cluster, 2, &["WARN", "node 1 was started with", &typo]);
@@ -151,11 +155,15 @@ fn cluster_recovers_after_all_nodes_move() {
     assert!(recovered.out.contains("--join"), "{recovered:?}");
 
     // An old node that restarts is not part of the recovered cluster, but a new node can join it.
-    for id in [id, other, 4] {
+    for id in [id, other] {
         cluster.spawn(id);
     }
-
     let nodes = format!("--nodes={id}={address}");
+    let mut join = program();
+    join.args([&nodes, "serve", "--until-stdin-closes", "--id=4", "--join", &cluster.addresses[3]]);
+    join.arg("--data").arg(cluster.directory(4)).stdin(Stdio::piped()).stdout(Stdio::piped());
+    cluster.spawn_with(4, join);
+
     let added = format!("member add 4={}", cluster.addresses[3]);
     for (command, expected) in
         [("put l new", "ok"), (&added, "caught up"), ("member promote 4", "votes"), ("get k", "kept")]
@@ -171,6 +179,7 @@ fn node_listens_on_zone_that_is_an_interface_name() {
     // Without IPv6, the bind fails after the name has been resolved, so the test compares two spellings.
     let listens = |zone: &str| {
         let data = ::common::Directory::new(None, "raft-zone");
+        founding::init(program(), data.path());
         let mut command = program();
         command.args(["--nodes=1=127.0.0.1:1", "serve", "--id=1", "--until-stdin-closes"]);
         command.arg(format!("--listen=[::1%{zone}]:0")).arg("--data").arg(data.path());

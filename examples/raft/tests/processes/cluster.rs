@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ::common::testing::without_environment;
 pub use ::common::testing::{Process, http};
+use ::common::testing::{founding, without_environment};
 pub use test_support::blocking::eventually;
 
 /// How long an operation may take before a test fails.
@@ -80,6 +80,9 @@ impl Processes {
             options: Box::new(options),
             running,
         };
+        if size == 1 {
+            founding::init(program(), this.directory(1));
+        }
         for id in 1..=size {
             this.spawn(id);
         }
@@ -109,9 +112,8 @@ impl Processes {
         command.args(["serve", "--until-stdin-closes", "--id", &id.to_string()]);
         command.arg("--data").arg(self.directory(id)).args(["--http", &self.http_addresses[id - 1]]);
 
-        if id <= self.initial_size {
-            command.args(["--nodes", &self.nodes()]);
-        } else {
+        command.args(["--nodes", &self.nodes()]);
+        if id > self.initial_size {
             command.args(["--join", &self.addresses[id - 1]]);
         }
         command.args((self.options)(id)).stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -131,9 +131,9 @@ fn every_command_handles_valid_and_invalid_arguments() {
     assert!(compacted.err.contains("may free no space"), "{compacted:?}");
 
     // These commands are tested elsewhere, so count them as covered. Here, `serve` has already started the
-    // cluster, `recover` would disband it, and `member replace` would remove a node.
+    // cluster, `init` would fail on it, `recover` would disband it, and `member replace` would remove a node.
     called.extend(
-        ["serve", "recover", "member replace", "help", "member help"]
+        ["serve", "init", "recover", "member replace", "help", "member help"]
             .map(|command| (command.to_owned(), true)),
     );
 

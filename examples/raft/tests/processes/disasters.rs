@@ -84,22 +84,22 @@ fn recovery_advice_starts_with_dry_run() {
 }
 
 #[test]
-fn node_warns_once_per_start_if_members_are_missing_from_its_node_list() {
+fn wiped_first_node_of_grown_cluster_refuses_to_start() {
     let mut cluster = Processes::start("grown", 1, 2, |_| Vec::new());
-    let warnings = |cluster: &Processes, id| log(cluster, id).matches("could start a second cluster").count();
     cluster.ok(&["put", "k", "v", "--timeout=60s"]);
-    assert_eq!(warnings(&cluster, 1), 0);
-
     for id in [2, 3] {
         cluster.spawn(id);
         cluster.ok(&["member", "add", &format!("{id}={}", cluster.addresses[id - 1]), "--timeout=60s"]);
         cluster.ok(&["member", "promote", &id.to_string(), "--timeout=60s"]);
     }
-    assert_eq!([1, 2, 3].map(|id| warnings(&cluster, id)), [1, 0, 0]);
 
-    cluster.stop(1);
-    cluster.spawn(1);
-    eventually("a warning after the restart", || (warnings(&cluster, 1) == 2).then_some(()));
+    cluster.kill(1);
+    std::fs::remove_dir_all(cluster.directory(1)).unwrap();
+    let restart = crate::cluster::run_command(&mut cluster.serve(1));
+
+    assert_eq!(restart.code, Some(1), "{restart:?}");
+    assert!(restart.err.contains("replace it with a node that has a new id"), "{restart:?}");
+    assert_eq!(ok(&format!("2={}", cluster.addresses[1]), &["get", "k"]), "v (revision 1)\n");
 }
 
 #[test]

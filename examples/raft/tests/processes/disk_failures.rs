@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
-use ::common::testing::{MS, SECOND, late_member, length, limited, report};
+use ::common::testing::{MS, SECOND, length, limited, report};
 use futures_util::future::join_all;
 use gorums::Configuration;
 use raft::proto::{AdminNodeClient, StatusRequest};
@@ -55,12 +55,6 @@ fn node_refuses_to_start_without_log_or_state() {
     cluster.spawn(2);
     cluster.spawn(3);
     assert_eq!(cluster.ok(&["get", "x", "--timeout", "20s"]), "acknowledged (revision 1)\n");
-}
-
-#[test]
-fn following_logged_advice_lets_late_initial_member_restore_quorum() {
-    let [_, after] = late_member::follow_advice(crate::cluster::program, [&["put", "k", "v"], &["get", "k"]]);
-    assert!(after.starts_with("v (revision "), "{after}");
 }
 
 #[test]

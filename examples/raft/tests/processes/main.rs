@@ -8,6 +8,7 @@ mod commands;
 mod diagnostics;
 mod disasters;
 mod disk_failures;
+mod founding;
 mod local;
 mod operations;
 mod tls;

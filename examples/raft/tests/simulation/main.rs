@@ -6,6 +6,7 @@
 //! the members in a message in arbitrary order.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
+mod founding;
 mod late_replies;
 mod operation;
 

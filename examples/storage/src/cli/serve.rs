@@ -7,6 +7,7 @@ use std::sync::Arc;
 use common::addresses::{warn_of_hidden_loopback, warn_of_undialable};
 use common::diagnosis::Checks;
 use common::http::{self, Pages};
+use common::init::Init;
 use common::{Tls, descriptors, terminate};
 use futures_util::{Stream, StreamExt};
 use gorums::membership::View;
@@ -23,6 +24,12 @@ use crate::cli::interceptors::{self, Interceptor};
 use crate::cli::local::Member;
 use crate::cli::operations::{MeasuredStore, Operations};
 use crate::cli::{metrics, output};
+
+/// Declares that the node that will use a directory has never run before.
+pub(crate) fn init(options: &Init) -> Result<ExitCode, Failure> {
+    options.run(|| Disk::init_directory(&options.data)).map_err(Failure::Init)?;
+    Ok(ExitCode::SUCCESS)
+}
 
 /// Serves until the process is asked to stop, or the disk fails.
 pub(crate) async fn run(

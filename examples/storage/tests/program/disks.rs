@@ -64,7 +64,7 @@ fn deleting_keys_and_restarting_frees_space_on_a_real_disk() {
         exec 3<&0; serve() { "$0" serve -qq --until-stdin-closes --id 1 --data "$1" <&3 >/dev/null & }
         until_up() { until "$0" health 2>/dev/null; do kill -0 $! || exit 1; sleep 0.1; done; }
         put() { head -c 1000000 /dev/zero | "$0" put-file "$1" -; }
-        serve "$1"; until_up
+        "$0" init --data "$1" >/dev/null; serve "$1"; until_up
         n=0; while put $n; do n=$((n + 1)); done
         [ $n -gt 9 ] && kill -9 $! || exit 2
         wait; serve "$1"; until_up

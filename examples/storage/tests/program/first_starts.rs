@@ -3,10 +3,10 @@
 use std::fs;
 use std::net::TcpListener;
 
-use ::common::testing::http;
+use ::common::testing::{founding, http};
 use test_support::blocking::eventually;
 
-use crate::common::{Cluster, Server, assert_failed, free_addresses, run};
+use crate::common::{Cluster, Server, assert_failed, free_addresses, program, run};
 
 #[test]
 fn unused_directory_is_reusable_after_start_with_wrong_id() {
@@ -16,11 +16,13 @@ fn unused_directory_is_reusable_after_start_with_wrong_id() {
     let taken = listener.local_addr().unwrap().to_string();
     let nodes = cluster.addresses.join(",");
 
+    founding::init(program(), &data);
     let serve = ["serve", "--id", "1", "--data", data.to_str().unwrap()];
     for (mistake, reason) in [
         (&["--nodes", &nodes, "--listen", &taken][..], "cannot listen"),
         (&["--nodes", &nodes, "--relocate"], "check --data"),
         (&["--nodes", &nodes, "--tls-ca=missing", "--tls-cert=missing", "--tls-key=missing"], "missing"),
+        (&["--listen", "127.0.0.1:0"], "which store to join"),
         // A single-node store starts immediately, so the HTTP error must be detected before that happens.
         (&["--nodes", "127.0.0.1:0", "--http", &taken], "cannot listen"),
     ] {
@@ -48,6 +50,17 @@ fn unused_directory_is_reusable_after_start_with_wrong_id() {
         let wrong = cluster.run(&["serve", "--id", "1", "--data", cluster.data.join(id).to_str().unwrap()]);
         assert_failed(&wrong, &format!("belongs to node {id}, not node 1"));
     }
+}
+
+#[test]
+fn lone_node_starts_a_store_only_after_init() {
+    founding::check_lone_node_needs_init(program, &["put", "k", "v"]);
+}
+
+#[test]
+fn cluster_command_needs_no_init_for_one_node() {
+    let mut cluster = crate::common::spawn_program(&["cluster", "--size=1"]);
+    assert_eq!(cluster.line(), "1 nodes are up:");
 }
 
 /// Node 3 can reach the other nodes, but they cannot reach it. Only node 3 therefore starts the store, and it

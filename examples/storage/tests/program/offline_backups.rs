@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use ::common::testing::founding;
 use redb::TableDefinition;
 
-use crate::common::{Cluster, Run, Server, assert_failed, run, run_on};
+use crate::common::{Cluster, Run, Server, assert_failed, program, run, run_on};
 
 /// Backs up the directory `node` to `file`. Both paths are relative to the cluster's data directory.
 fn save(cluster: &Cluster, file: &str, node: &str) -> Run {
@@ -49,7 +50,18 @@ fn empty_or_non_member_directory_cannot_overwrite_existing_backup() {
     let good = fs::read(path("backup")).unwrap();
 
     drop(servers);
-    drop(Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--data", &path("waiting")]));
+    let nodes = cluster.addresses.join(",");
+    drop(Server::start(&[
+        "--id",
+        "4",
+        "--listen",
+        "127.0.0.1:0",
+        "--nodes",
+        &nodes,
+        "--data",
+        &path("waiting"),
+    ]));
+    founding::init(program(), path("empty"));
     drop(Server::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--data", &path("empty")]));
 
     assert_failed(&save(&cluster, "other", "waiting"), "use a member's directory");
@@ -113,6 +125,7 @@ fn backup_opens_directory_read_only() {
 
     let root = tempfile::tempdir().unwrap();
     let data = root.path().canonicalize().unwrap().join("data");
+    founding::init(program(), &data);
     let node = Server::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--data", data.to_str().unwrap()]);
     assert_eq!(run(&["--nodes", &node.address, "-t", "20s", "put", "k", "v"]).code, Some(0));
     drop(node);

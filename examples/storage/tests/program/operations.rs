@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::slice::from_ref;
 use std::thread;
 
-use ::common::testing::http;
+use ::common::testing::{founding, http};
 use gorums::membership::View;
 use gorums::{Next, ServerCall, Status, System};
 use storage::{Disk, Node, Options};
@@ -183,8 +183,9 @@ fn options_are_read_from_config_file_and_environment() {
     );
     fs::write(&file, text).unwrap();
 
+    // The node starts only if it finds this directory.
+    founding::init(program(), &data);
     let node = Server::start(&["--config", file.to_str().unwrap()]);
-    assert!(data.exists());
     assert_eq!(http(&http_address, "/health"), Some((200, "serving\n".to_owned())));
     assert_eq!(http(&http_address, "/ready"), Some((200, "ready\n".to_owned())));
 
@@ -218,6 +219,7 @@ fn unusable_data_directory_is_reported() {
     let data = directory("damaged");
     let path = data.to_str().unwrap();
     let serve = |id: &str, nodes: &str| run(&["serve", "--id", id, "--nodes", nodes, "--data", path]);
+    founding::init(program(), &data);
     let node = Server::start(&["--id", "1", "--nodes", "127.0.0.1:0", "--data", path]);
     assert_eq!(run(&["--nodes", &node.address, "put", "k", "v"]).code, Some(0));
 

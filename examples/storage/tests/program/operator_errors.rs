@@ -173,7 +173,9 @@ fn member_cannot_move_to_address_where_it_does_not_answer() {
     drop(second);
 
     let stranger = Server::start(&["--id", "3", "--nodes", "3=127.0.0.1:0", "--in-memory", "-q"]);
-    let newcomer = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--in-memory", "-q"]);
+    let nodes = cluster.addresses.join(",");
+    let newcomer =
+        Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &nodes, "--in-memory", "-q"]);
     for wrong in [&free_addresses(1)[0], &stranger.address, &newcomer.address] {
         assert_failed(
             &cluster.run(&["join", &format!("3={wrong}")]),

@@ -259,10 +259,11 @@ async fn sole_initial_member_detects_lost_disk() {
     world.restart(1).await;
     timeout(60 * SECOND, world.node(1).failed()).await.expect_err("the node still has its disk");
 
-    // With all members in `--nodes`, node 1 looks like an initial member of a new store.
+    // With all members in `--nodes`, node 1 looks like an initial member of a new store. If it lists only
+    // itself, it starts only because the operator wrongly declares it new.
     for initial_members in [3, 1] {
         world.kill(1).await;
-        world.lose_disk(1);
+        world.init(1);
         world.initial_members = initial_members;
         world.start_node(1);
 
@@ -277,6 +278,18 @@ async fn sole_initial_member_detects_lost_disk() {
     // before the other nodes contact it, and the lost disk would go undetected.
     let reason = world.start_error(1);
     assert!(reason.contains("node 1 has lost its disk"), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn joining_node_rejects_other_stores_before_it_has_reached_its_own() {
+    let mut world = World::start(3, Options::default()).await;
+    let store = world.client(1);
+
+    // Node 9 belongs to the store that node 4 is meant for, and is down.
+    world.start_joining(4, 9);
+    store.members().change(Change::join(4, address(4)), 20 * SECOND).await.unwrap_err();
+
+    assert_eq!(world.node(4).members().view().epoch(), 0);
 }
 
 /// Older versions do not know about the `alone` flag, so they leave it set when the members change.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ::common::database;
-use ::common::testing::Disk as TestDisk;
+use ::common::testing::{Disk as TestDisk, founding};
 use gorums::membership::{Members, View};
 use gorums::testing::Network;
 use gorums::{ClusterId, Configuration, Connector, NodeId, Quorum};
@@ -13,7 +13,7 @@ use storage::proto::{Founder, Founders, RegistersNodeClient};
 use storage::{Disk, Node, Options, Store};
 use tokio::time::sleep;
 
-use crate::common::{Cluster, Server, free_addresses, run};
+use crate::common::{Cluster, Server, free_addresses, program, run};
 use crate::world::SECOND;
 
 fn list(host: &str) -> [(u32, String); 3] {
@@ -119,6 +119,7 @@ fn wildcard_address_causes_warning_and_can_be_corrected() {
     let start =
         |nodes: &str| Server::start(&["--id", "1", "--data", &data, "--nodes", nodes, "--listen", &right]);
 
+    founding::init(program(), &data);
     start(&wildcard).process.wait_for_log("other machines cannot dial node 1");
 
     let _corrected = start(&right);

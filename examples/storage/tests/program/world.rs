@@ -52,11 +52,22 @@ impl World {
             options,
             delays: Arc::default(),
         };
+        if initial_members == 1 {
+            this.init(1);
+        }
         (1..=initial_members).for_each(|node| this.start_node(node));
         for node in 1..=initial_members {
             this.node(node).ready().await;
         }
         this
+    }
+
+    /// Gives a stopped node an empty disk, with which it may start a store alone.
+    pub fn init(&mut self, node: u32) {
+        let disk = TestDisk::new();
+        Disk::on(disk.backend(), NodeId::new(node).unwrap()).unwrap().init().unwrap();
+        disk.lose_power();
+        self.nodes.insert(node, Host { disk, faults: Faults::default(), running: None });
     }
 
     /// Returns a configuration of the initial members for the caller at `caller_address`.
@@ -137,9 +148,12 @@ impl World {
             return;
         }
 
+        self.start_with_nodes(node, self.configuration_for(&address(node), node));
+    }
+
+    fn start_with_nodes(&mut self, node: u32, nodes: Configuration) {
         let own_address = address(node);
         let id = NodeId::new(node).unwrap();
-        let nodes = self.configuration_for(&own_address, node);
         let listener = self.network.listen(&own_address);
         let faults = listener.faults();
         let disk = self.nodes.remove(&node).map(|host| host.disk).unwrap_or_default();
@@ -185,6 +199,13 @@ impl World {
         let numbers = TableDefinition::<&str, u64>::new("numbers");
         transaction.open_table(numbers).unwrap().insert(name, number).unwrap();
         transaction.commit().unwrap();
+    }
+
+    /// Starts a node that waits to join the store of the node at `seed`.
+    pub fn start_joining(&mut self, node: u32, seed: u32) {
+        let builder = Configuration::builder().connector(self.network.from(&address(node)));
+        let nodes = builder.timeout(300 * MS).node(seed, address(seed)).connect_lazy().unwrap();
+        self.start_with_nodes(node, nodes);
     }
 
     /// Tries to start a stopped node from the data on its disk, and returns the error message.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use common::cli::{Connection, Exposure, RecoverOptions};
+use common::init::{Init, reject_first_start};
 use common::options::{duration, run_length};
 use common::output::Exit;
 use tso::{Client, Floor};
@@ -50,6 +51,7 @@ pub(crate) enum Command {
     ///
     /// The node prints `listening on <address>` when it starts serving.
     Serve(Serve),
+    Init(Init),
     /// Recover from a disaster by creating a new cluster from one stopped node's directory.
     ///
     /// Use this if a majority of the nodes has changed address or is permanently lost, or to restore a
@@ -97,14 +99,11 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
     /// Wait for `raft member` to add this node to an existing cluster instead of starting a new one. The
-    /// value is this node's address.
+    /// value is this node's address. The node accepts only the cluster that --nodes or --cluster-id names.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
-    /// Declare that this initial member is starting for the first time. Use this flag only once, and only if
-    /// the other nodes cannot confirm that the node is new. Using it on a node that has lost its data can
-    /// lose acknowledged writes.
-    #[arg(long)]
-    pub(crate) first_start: bool,
+    #[arg(long = "first-start", hide = true, value_parser = reject_first_start)]
+    _first_start: bool,
     /// How often the leader sends heartbeats.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "100ms")]
     pub(crate) heartbeat: Duration,

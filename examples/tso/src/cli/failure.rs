@@ -25,6 +25,8 @@ pub(crate) enum Failure {
     Runtime(io::Error),
     #[error("cannot start on {}: {reason}", .data.display())]
     Start { data: PathBuf, reason: String },
+    #[error("{0}")]
+    Init(String),
     #[error("cannot recover {}: {error}", .data.display())]
     Recover { data: PathBuf, error: io::Error },
     /// `recover` cannot tell where the new cluster has to start.

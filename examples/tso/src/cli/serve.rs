@@ -1,16 +1,23 @@
-//! The `serve` command, which runs a node in this process.
+//! The `serve` command, which runs a node in this process, and the `init` command, which may precede it.
 
 use std::process::ExitCode;
 
 use common::cli::serve::{Addresses, Listeners, server_builder, wait_for_stop};
 use common::cli::{Connection, SetupError};
 use common::diagnosis::Checks;
+use common::init::Init;
 use common::{Tls, terminate};
 use raft::{Extras, Storage, pages};
-use tso::{Defect, Options, TsoNode};
+use tso::{Defect, MarkMachine, Options, TsoNode};
 
 use crate::cli::args::Serve;
 use crate::cli::failure::Failure;
+
+/// Declares that the node that will use a directory has never run before.
+pub(crate) fn init(options: &Init) -> Result<ExitCode, Failure> {
+    options.run(|| Storage::in_directory(&options.data)?.init(&MarkMachine)).map_err(Failure::Init)?;
+    Ok(ExitCode::SUCCESS)
+}
 
 /// Runs a node until the process is asked to stop or the node fails, for example because of a disk error.
 pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCode, Failure> {
@@ -39,10 +46,12 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let builder = node.add_services(server_builder(&checks), tls.is_some(), options.allow_faults);
     let listeners = Listeners::bind(builder, tls.as_ref(), listen_on, addresses).await?;
 
-    // Initialize before serving, because a node with no members follows any leader that calls it.
-    if options.join.is_none() {
-        node.raft().initialize(connection.nodes.into_iter().collect()).await?;
-    }
+    let nodes = connection.nodes.iter().cloned().collect();
+    let entered = match options.join {
+        Some(_) => node.raft().join(nodes, connection.cluster_id),
+        None => node.raft().initialize(nodes).await,
+    };
+    entered.map_err(|error| cannot_start(error.to_string()))?;
     let server = listeners.serve(pages(node.raft(), extras(&node, checks.clone())), &checks);
 
     let failure =
@@ -73,7 +82,6 @@ fn raft_options(address: &str, serve: &Serve) -> raft::Options {
     let mut options = raft::Options::new(serve.id, address);
     options.heartbeat_interval = serve.heartbeat;
     options.election_timeout = serve.election_timeout;
-    options.is_first_start = serve.first_start;
     options
 }
 

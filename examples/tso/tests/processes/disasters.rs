@@ -6,7 +6,7 @@ use common::Directory;
 use common::options::node;
 use common::processes::free_addresses;
 use common::testing::disaster::{self, Subject};
-use common::testing::{MS, Process, SECOND, fixtures};
+use common::testing::{MS, Process, SECOND, fixtures, founding};
 use tso::{Clock, SystemClock, Timestamp};
 
 use crate::{program, run, text};
@@ -95,6 +95,7 @@ fn recover_requires_floor_if_mark_is_far_ahead_of_clock() {
         [output.stdout, output.stderr].map(|bytes| text(&bytes).to_owned())
     };
 
+    founding::init(program(), data);
     let mut node = serve(1, &nodes, data, &["--window-ahead=1d"]);
     // The fence reserves only one second, so wait for the next mark, which reserves the whole window.
     let first = get(&nodes).physical();
@@ -134,6 +135,7 @@ fn status_shows_unfinished_voter_change() {
     let data = |id: u32| directory.path().join(id.to_string()).display().to_string();
     let nodes = format!("1={}", addresses[0]);
 
+    founding::init(program(), data(1));
     let _first = serve(1, &nodes, &data(1), &[]);
     let [_second, mut third] = [2, 3].map(|id| {
         let address = &addresses[id as usize - 1];

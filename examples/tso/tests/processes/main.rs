@@ -7,7 +7,7 @@ mod disasters;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use common::testing::{Process, diagnostics, http, late_member, length, renewal, without_environment};
+use common::testing::{Process, diagnostics, founding, http, length, renewal, without_environment};
 
 fn program() -> Command {
     without_environment(Command::new(env!("CARGO_BIN_EXE_tso")), "TSO_")
@@ -36,6 +36,7 @@ fn node_refuses_to_start_without_log() {
     let _ = std::fs::remove_dir_all(&data);
     let address = common::processes::free_addresses(1).unwrap().remove(0);
     let nodes = format!("1={address}");
+    founding::init(program(), &data);
 
     let serve = ["--nodes", &nodes, "serve", "--until-stdin-closes", "--id", "1", "--data"];
     let mut node =
@@ -64,8 +65,18 @@ fn node_refuses_to_start_without_log() {
 }
 
 #[test]
+fn lone_node_starts_a_cluster_only_after_init() {
+    founding::check_lone_node_needs_init(program, &["get"]);
+}
+
+#[test]
+fn serve_rejects_options_that_do_not_name_one_cluster() {
+    founding::check_rejected_options(program);
+}
+
+#[test]
 fn following_logged_advice_lets_late_initial_member_restore_quorum() {
-    let outputs = late_member::follow_advice(program, [&["get"]; 2]);
+    let outputs = founding::follow_advice_for_late_member(program, [&["get"]; 2]);
     let [before, after] = outputs.map(|output| output.split(' ').next().unwrap().parse::<u64>().unwrap());
     assert!(before < after, "{after} came after {before}");
 }

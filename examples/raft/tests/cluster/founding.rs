@@ -1,0 +1,215 @@
+//! Tests when nodes with empty storage start a cluster, and which cluster they join.
+
+use gorums::testing::Traffic;
+use gorums::{ConfigurationBuilder, Server};
+use raft::testing::{Cluster, Disk, Links};
+use raft::{Consistency, NoApplication, Node, Options, Storage};
+use tokio::time::{sleep, timeout};
+
+use crate::common::{SECOND, spawn};
+
+/// Returns a network with room for six nodes, none of which is running.
+async fn empty_network() -> Cluster {
+    Cluster::builder(0).spare(6).start().await
+}
+
+async fn assert_no_election(cluster: &Cluster, nodes: &[u32]) {
+    sleep(30 * SECOND).await;
+    for id in nodes {
+        assert_eq!(cluster.node(*id).status().term, 0, "node {id}");
+    }
+}
+
+fn storage((log, state): &(Disk, Disk)) -> Storage {
+    Storage::on(log.backend(), state.backend()).unwrap()
+}
+
+async fn start_alone(disks: &(Disk, Disk)) -> Node {
+    let options = Options::new(1, Links::address(1));
+    Node::start(options, storage(disks), |builder| builder, NoApplication).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn lone_initial_member_needs_init_which_works_only_until_it_has_run() {
+    let disks = <(Disk, Disk)>::default();
+    let members = || [(1, Links::address(1))].into();
+
+    let node = start_alone(&disks).await;
+    let error = node.initialize(members()).await.unwrap_err().to_string();
+    assert!(error.contains("`raft init --data"), "{error}");
+    node.shutdown().await;
+
+    // The declaration can be repeated, and survives a power failure.
+    for _ in 0..2 {
+        storage(&disks).init(&NoApplication).unwrap();
+        [&disks.0, &disks.1].into_iter().for_each(Disk::lose_power);
+    }
+    let node = start_alone(&disks).await;
+    node.initialize(members()).await.unwrap();
+    node.leadership().wait_for(raft::Leadership::is_leading).await.unwrap();
+    node.shutdown().await;
+
+    let copy = (Disk::with_bytes(disks.0.bytes()), Disk::with_bytes(disks.1.bytes()));
+    let before = (copy.0.bytes(), copy.1.bytes());
+    let error = storage(&copy).init(&NoApplication).unwrap_err().to_string();
+    assert!(error.contains("already used"), "{error}");
+    assert!((copy.0.bytes(), copy.1.bytes()) == before, "the data was modified");
+}
+
+#[tokio::test(start_paused = true)]
+async fn majority_of_initial_members_waits_for_the_rest() {
+    let mut cluster = empty_network().await;
+    for id in [1, 2] {
+        cluster.found(id, &[1, 2, 3]).await;
+    }
+    assert_no_election(&cluster, &[1, 2]).await;
+
+    // A crash while they wait does not keep them from finishing.
+    cluster.kill(2).await;
+    for id in [3, 2] {
+        cluster.found(id, &[1, 2, 3]).await;
+    }
+
+    cluster.client_of([1, 2, 3]).put("k", "v").await.unwrap();
+    for id in [1, 2, 3] {
+        cluster.caught_up(id).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wiped_and_late_initial_members_wait_for_the_node_with_the_data() {
+    let mut cluster = empty_network().await;
+    for id in [1, 2] {
+        cluster.init(id);
+        cluster.found(id, &[1, 2, 3]).await;
+    }
+    let client = cluster.client_of([1]);
+    client.put("k", "acknowledged").await.unwrap();
+
+    // Node 2 loses its declaration along with its data.
+    cluster.kill(1).await;
+    cluster.wipe(2).await;
+    for id in [2, 3] {
+        cluster.found(id, &[1, 2, 3]).await;
+    }
+    assert_no_election(&cluster, &[2, 3]).await;
+
+    cluster.found(1, &[1, 2, 3]).await;
+    timeout(20 * SECOND, cluster.node(2).failed()).await.expect("the loss was not detected");
+
+    // The advice for node 3 restores the quorum.
+    cluster.stop(2).await;
+    cluster.stop(3).await;
+    cluster.init(3);
+    cluster.found(3, &[1, 2, 3]).await;
+    cluster.leader().await;
+    assert_eq!(client.get("k", Consistency::Linearizable).await.unwrap().value.unwrap(), "acknowledged");
+}
+
+#[tokio::test(start_paused = true)]
+async fn wiped_majority_does_not_start_over_beside_a_member_that_has_no_record_of_it() {
+    let mut cluster = empty_network().await;
+    for id in [1, 2] {
+        cluster.init(id);
+        cluster.found(id, &[1, 2, 3]).await;
+    }
+    cluster.client_of([1]).put("k", "v").await.unwrap();
+    cluster.found(3, &[1, 2, 3]).await;
+    cluster.caught_up(3).await;
+
+    for id in [1, 2] {
+        cluster.wipe(id).await;
+    }
+    for id in [1, 2] {
+        cluster.found(id, &[1, 2, 3]).await;
+    }
+
+    assert_no_election(&cluster, &[1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn initial_members_with_different_lists_wait_until_the_lists_agree() {
+    let all = [1, 2, 3, 4, 5];
+    let mut cluster = empty_network().await;
+    for id in all {
+        cluster.found(id, if id <= 2 { &all[..3] } else { &all }).await;
+    }
+    assert_no_election(&cluster, &all).await;
+
+    for id in [1, 2] {
+        cluster.kill(id).await;
+        cluster.found(id, &all).await;
+    }
+
+    cluster.client_of(all).put("k", "v").await.unwrap();
+    for id in all {
+        cluster.caught_up(id).await;
+    }
+}
+
+/// Starts two single-node clusters on nodes 1 and 2. The first has a node 4, which has lost its disk.
+async fn two_clusters_and_a_dead_member(is_voter: bool) -> Cluster {
+    let mut cluster = empty_network().await;
+    for id in [1, 2] {
+        cluster.init(id);
+        cluster.found(id, &[id]).await;
+        cluster.client_of([id]).put("owner", id.to_string()).await.unwrap();
+    }
+
+    // Node 3 keeps the first cluster's quorum.
+    for id in [3, 4] {
+        cluster.join(id, &[1]).await;
+        cluster.node(1).add_learner(id, Links::address(id)).await.unwrap();
+        if is_voter {
+            cluster.node(1).promote(id, None).await.unwrap();
+        }
+    }
+    cluster.wipe(4).await;
+    cluster
+}
+
+async fn assert_joins_second_cluster(cluster: &Cluster, node: &Node) {
+    assert_eq!(timeout(20 * SECOND, node.failed()).await.ok(), None);
+    assert_eq!(node.status().last_index, 0);
+
+    timeout(20 * SECOND, cluster.node(2).add_learner(4, Links::address(4))).await.unwrap().unwrap();
+    assert!(node.wait_applied(cluster.node(2).status().committed).await);
+    let found = cluster.client_of([4]).get("owner", Consistency::Stale).await.unwrap();
+    assert_eq!(found.value.unwrap(), "2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn joining_node_accepts_only_the_cluster_of_its_node_list() {
+    for is_voter in [false, true] {
+        let mut cluster = two_clusters_and_a_dead_member(is_voter).await;
+
+        // At first, only the wrong cluster can reach the node.
+        cluster.links().set_around(2, Traffic::Hold);
+        cluster.join(4, &[2]).await;
+        sleep(20 * SECOND).await;
+        cluster.kill(4).await;
+        cluster.links().set_around(2, Traffic::Forward);
+        let node = cluster.join(4, &[2]).await;
+
+        assert_joins_second_cluster(&cluster, &node).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn joining_node_accepts_no_cluster_until_told_which_and_then_only_that_id() {
+    let cluster = two_clusters_and_a_dead_member(false).await;
+    let from = cluster.links().from(4);
+    let connect = move |builder: ConfigurationBuilder| builder.connector(from.clone());
+    let options = Options::new(4, Links::address(4));
+    let node = Node::start(options, Storage::in_memory().unwrap(), connect, NoApplication).await.unwrap();
+    let bound = node.add_services(Server::builder(), false).with_incoming(cluster.links().listen(4));
+    spawn(async { bound.serve().await.unwrap() });
+
+    // Neither the node's own entry nor that of its predecessor names a cluster.
+    let error = node.join([(4, "other:1".to_owned()), (5, Links::address(4))].into(), None).unwrap_err();
+    assert!(error.to_string().contains("--cluster-id"), "{error}");
+    sleep(20 * SECOND).await;
+
+    node.join([(1, Links::address(1))].into(), cluster.node(2).cluster_id()).unwrap();
+    assert_joins_second_cluster(&cluster, &node).await;
+}
