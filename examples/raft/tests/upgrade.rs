@@ -58,6 +58,12 @@ fn rolling_upgrade_loses_no_writes() {
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
+fn rolling_upgrade_with_tls_loses_no_writes() {
+    cluster().with_tls().upgrade_store();
+}
+
+#[test]
+#[ignore = "needs the last release: run .ci/upgrades"]
 fn cluster_id_is_stable_while_nodes_run_old_release_or_are_down() {
     let cluster = cluster();
     (1..=3).for_each(|id| cluster.start(id, Old));

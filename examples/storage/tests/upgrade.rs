@@ -7,3 +7,9 @@ use common::testing::upgrade::Cluster;
 fn rolling_upgrade_loses_no_writes() {
     Cluster::new(env!("CARGO_BIN_EXE_storage")).upgrade_store();
 }
+
+#[test]
+#[ignore = "needs the last release: run .ci/upgrades"]
+fn rolling_upgrade_with_tls_loses_no_writes() {
+    Cluster::new(env!("CARGO_BIN_EXE_storage")).with_tls().upgrade_store();
+}

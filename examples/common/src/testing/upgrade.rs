@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
-use super::{MS, Process, SECOND, report};
+use super::{Certificates, MS, Process, SECOND, report};
 use crate::Directory;
 use crate::options::node_list;
 use crate::processes::free_addresses;
@@ -32,11 +32,13 @@ pub struct Cluster {
     addresses: Vec<String>,
     running: Mutex<[Option<Process>; 3]>,
     data: Directory,
+    /// The TLS options of the clients, followed by those of each node. They are empty without TLS.
+    tls: [Vec<String>; 4],
 }
 
 impl Cluster {
     /// Creates a cluster that can run `program` from the working tree, or the released binary of the same
-    /// name. No nodes are started yet.
+    /// name. It does not use TLS, and no nodes are started yet.
     pub fn new(program: impl AsRef<Path>) -> Self {
         let release = std::env::var_os("GORUMS_RELEASE_BINARIES").expect("run this with .ci/upgrades");
         let new = program.as_ref().to_owned();
@@ -47,7 +49,19 @@ impl Cluster {
             data: Directory::new(None, &format!("upgrade-{}", addresses[0].replace(':', "-"))),
             addresses,
             running: Mutex::default(),
+            tls: Default::default(),
         }
+    }
+
+    /// Makes the nodes and the client commands use mutual TLS.
+    #[must_use]
+    pub fn with_tls(mut self) -> Self {
+        let certificates = Certificates::new(self.data.path().join("tls"));
+        self.tls[0] = certificates.options("client", None);
+        for id in 1..=3 {
+            self.tls[id] = certificates.options(&format!("node{id}"), Some(id));
+        }
+        self
     }
 
     /// Returns the ids and addresses of the nodes.
@@ -62,12 +76,22 @@ impl Cluster {
     }
 
     /// Starts a node with its existing data, and waits until it is listening.
+    ///
+    /// It listens on all interfaces, as a deployed node does. Without TLS, both versions get the variable
+    /// that allows this, because an operator sets it before the upgrade.
     pub fn start(&self, id: usize, version: Version) {
         let mut command = self.command(version);
         command.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--data"]);
         command.arg(self.data.path().join(id.to_string())).stdin(Stdio::piped()).stdout(Stdio::piped());
 
-        let listening = format!("listening on {}", self.addresses[id - 1]);
+        let wildcard = self.addresses[id - 1].replace("127.0.0.1", "0.0.0.0");
+        command.args(["--listen", &wildcard]).args(&self.tls[id]);
+        if self.tls[id].is_empty() {
+            let program = self.programs[0].file_stem().unwrap().to_string_lossy();
+            command.env(format!("{}_INSECURE", program.to_uppercase()), "true");
+        }
+
+        let listening = format!("listening on {wildcard}");
         self.running.lock().unwrap()[id - 1] = Some(Process::spawn(&mut command).expect_line(&listening));
     }
 
@@ -88,7 +112,7 @@ impl Cluster {
     /// Runs a client command that must succeed, and returns its output. `line` contains the arguments,
     /// separated by spaces.
     pub fn run(&self, version: Version, line: &str) -> String {
-        let output = self.command(version).args(line.split(' ')).output().unwrap();
+        let output = self.command(version).args(&self.tls[0]).args(line.split(' ')).output().unwrap();
         let [out, error] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
         assert!(output.status.success(), "{version:?} `{line}`: {out}{error}");
         out.into_owned()
