@@ -1,4 +1,4 @@
-# Prometheus alerts for any gorums application. See docs/guide/src/deployment.md.
+# Prometheus alerts for any gorums application. See deploy/README.md.
 # An alert is critical if users are affected, and a warning if only redundancy is lost.
 #
 # The one-minute windows need a scrape interval of 15 s or less. If a target has its own `node` label,
@@ -7,6 +7,7 @@
 # A flapping fault never lasts for a whole `for`. Alerts on `FAULT` therefore also match
 #   count_over_time(FAULT[10m:15s]) > 8 and last_over_time(FAULT[2m])
 # which means that it was present for more than two of the last ten minutes, and within the last two.
+# After that much downtime, such an alert resolves two minutes after the fault ends.
 groups:
   - name: gorums
     interval: 15s
@@ -189,7 +190,8 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
 
-      # Lower the threshold if your certificates are short-lived.
+      # Lower the threshold if your certificates are short-lived. An expired CA stays a warning,
+      # because gorums peers still accept it, although plain gRPC clients may not.
       - alert: GorumsCertificateExpiring
         expr: instance:gorums_certificate:remaining_seconds < 14 * 24 * 60 * 60
         labels: {severity: warning}

@@ -1,4 +1,5 @@
-# A three-node `storage` cluster. See docs/guide/src/deployment.md.
+# A three-node `storage` cluster with mutual TLS. deploy/README.md shows how to create the `storage-tls` Secret.
+# Do not apply this to a running cluster without TLS: the nodes cannot switch one at a time.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -75,7 +76,14 @@ spec:
             # Unlike arguments, these variables also apply to commands run with `kubectl exec`.
             - name: STORAGE_CONFIG
               value: /etc/storage/$(POD_NAME).toml
-            # Do not shorten the names: `.storage` is a public top-level domain.
+            - name: STORAGE_TLS_CA
+              value: /etc/storage-tls/ca.pem
+            - name: STORAGE_TLS_CERT
+              value: /etc/storage-tls/$(POD_NAME).pem
+            - name: STORAGE_TLS_KEY
+              value: /etc/storage-tls/$(POD_NAME).key
+            # Do not shorten the names to `storage-0.storage`: while a pod is absent, its name would be
+            # looked up under the public `.storage` domain.
             - name: STORAGE_NODES
               value: >-
                 1=storage-0.storage.$(NAMESPACE).svc:8080
@@ -95,6 +103,7 @@ spec:
             timeoutSeconds: 5
           # Readiness lets the next pod be stopped, so it waits until clients have reconnected:
           # 30 s for cached DNS records to expire, then one more period for their backoff.
+          # Unlike `minReadySeconds`, this delay also applies to evictions.
           readinessProbe:
             httpGet: {path: /ready, port: http}
             initialDelaySeconds: 30
@@ -109,12 +118,16 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: config, mountPath: /etc/storage, readOnly: true}
+            - {name: tls, mountPath: /etc/storage-tls, readOnly: true}
             - {name: data, mountPath: /var/lib/storage}
             # `storage restore -` copies its input to a temporary file.
             - {name: tmp, mountPath: /tmp}
       volumes:
         - name: config
           configMap: {name: storage-ids}
+        - name: tls
+          # The node reads the keys through `fsGroup`.
+          secret: {secretName: storage-tls, defaultMode: 0440}
         - name: tmp
           emptyDir: {}
   volumeClaimTemplates:

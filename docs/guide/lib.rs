@@ -38,7 +38,6 @@ mod pages {
         security: "security.md"
         troubleshooting: "troubleshooting.md"
         operations: "operations.md"
-        deployment: "deployment.md"
         upgrading: "upgrading.md"
         grpc: "grpc.md"
         testing: "testing.md"

@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from support import Spawn, loopback_ip, run, wait_for
+from support import DEPLOY, Spawn, loopback_ip, run, wait_for
 
 CONTROLLERS = [
     "statefulset-controller",
@@ -42,9 +42,12 @@ class ControlPlane:
         return run(*self._kubectl(), *arguments)
 
     def shell(self, script: str) -> None:
-        """Runs a script of `kubectl` commands in the test's directory."""
+        """Runs a script of `kubectl` commands in the test's directory, which is also its home."""
+        (self.directory / "deploy").mkdir(exist_ok=True)
+        shutil.copy(DEPLOY / "certificates", self.directory / "deploy")
+
         function = f'kubectl() {{ command {shlex.join(self._kubectl())} "$@"; }}'
-        run("sh", "-ec", f"cd {shlex.quote(str(self.directory))}\n{function}\n{script}")
+        run("env", f"--chdir={self.directory}", f"HOME={self.directory}", "sh", "-ec", f"{function}\n{script}")
 
     def create(self, resource: dict[str, Any]) -> None:
         path = self.directory / "resource.json"

@@ -2,15 +2,19 @@
 
 import re
 import shlex
+import shutil
 import subprocess
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
+import grpc
 from image import IMAGE, LIMITS
 from manifest import Manifest
 from network import DOMAIN, Network, resolv_conf
-from support import EXPORT_PATH, Spawn, guide_line, is_ok, run, wait_for
+from support import EXPORT_PATH, Spawn, is_ok, readme_line, run, wait_for
+from writer import Tls, Writer
 
 PROBES = ("startupProbe", "livenessProbe", "readinessProbe")
 
@@ -25,6 +29,8 @@ class Pods:
         self.directory = directory
         self.namespace = namespace
         self.manifest = Manifest()
+        # The README keeps the files of the restored cluster apart.
+        self.pki = directory / ("restored-pki" if namespace == "restored" else "storage-pki")
         self.ips: dict[str, str] = {}
         self.network_namespaces: dict[str, Path] = {}
 
@@ -87,15 +93,24 @@ class Pods:
     def execute(self, pod: str, *command: str) -> str:
         return run(*self._exec(pod), *command)
 
-    def execute_as_in_guide(self, text: str) -> None:
-        """Runs the guide's `kubectl exec` command that contains `text`, with its redirections and the commands after it."""
-        kubectl, _, command = guide_line(text).partition(" -- ")
+    def execute_as_in_readme(self, text: str) -> None:
+        """Runs the README's `kubectl exec` command that contains `text`, with its redirections and the commands after it."""
+        kubectl, _, command = readme_line(text).partition(" -- ")
         *words, pod = kubectl.split()
         assert words[:2] == ["kubectl", "exec"]
         assert self.namespace == (words[words.index("--namespace") + 1] if "--namespace" in words else "default")
 
         podman = self._exec(pod, ["--interactive"] if "--stdin" in words else [])
         run("sh", "-c", f"{EXPORT_PATH}; cd {shlex.quote(str(self.directory))} && {shlex.join(podman)} {command}")
+
+    def client_tls(self) -> Tls:
+        """Returns the settings with which the README's client connects to storage-0."""
+        files = [self.pki / name for name in ["tls/ca.pem", "clients/shop.key", "clients/shop.pem"]]
+        credentials = grpc.ssl_channel_credentials(*(file.read_bytes() for file in files))
+        return Tls(credentials, f"storage-0.storage.{self.namespace}.svc")
+
+    def writer(self, prefix: str = "key") -> Writer:
+        return Writer(self.ips["storage-0"], prefix, self.client_tls())
 
     def container(self, pod: str) -> str:
         return f"{pod}.{self.namespace}"
@@ -135,11 +150,16 @@ class Pods:
             mounts.append(f"{source}:{mount['mountPath']}:{'ro' if mount.get('readOnly') else 'rw'}")
         return mounts
 
-    def _create_volume(self, volume: dict[str, object], root: Path) -> Path:
+    def _create_volume(self, volume: dict[str, Any], root: Path) -> Path:
         directory = root / str(volume["name"])
         directory.mkdir()
         if "emptyDir" in volume:
             directory.chmod(0o777)
+        elif "secret" in volume:
+            for source in (self.pki / "tls").iterdir():
+                file = Path(shutil.copy(source, directory))
+                shutil.chown(file, group=self.manifest.pod["securityContext"]["fsGroup"])
+                file.chmod(volume["secret"]["defaultMode"])
         else:
             assert volume["configMap"] == {"name": self.manifest.resources["ConfigMap"]["metadata"]["name"]}
             for name, text in self.manifest.files.items():

@@ -1,4 +1,4 @@
-"""A Prometheus server with the guide's configuration and the unmodified alert rules."""
+"""A Prometheus server with the README's configuration and the unmodified alert rules."""
 
 import json
 import shutil
@@ -6,7 +6,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from cluster import Cluster
-from support import DEPLOY, get, guide_block, is_ok, loopback_ip, wait_for
+from support import DEPLOY, get, is_ok, loopback_ip, readme_block, wait_for
 
 
 class Prometheus:
@@ -16,7 +16,7 @@ class Prometheus:
         # Debian's Prometheus service may hold the default port on all addresses.
         self.address = f"{loopback_ip()}:19090"
         self.nodes = {f"{ip}:8000": node for node, ip in cluster.ips.items()}
-        config = guide_block("scrape_configs")
+        config = readme_block("scrape_configs")
         for target, node in self.nodes.items():
             config = config.replace(f"db{node}:8000", target)
         (cluster.directory / "prometheus.yaml").write_text(config)

@@ -7,7 +7,7 @@ import shlex
 import subprocess
 import time
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -57,14 +57,22 @@ def loopback_ip() -> str:
     return "127." + ".".join(str(random.randint(1, 254)) for _ in range(3))
 
 
-def guide_block(text: str) -> str:
-    """Returns the only code block on the deployment page that contains `text`."""
-    page = (REPOSITORY / "docs/guide/src/deployment.md").read_text()
+def readme_block(text: str) -> str:
+    """Returns the only code block in the README that contains `text`."""
+    page = (DEPLOY / "README.md").read_text()
     [block] = [block for block in re.findall(r"```\w+\n(.*?)```", page, re.DOTALL) if text in block]
     return block
 
 
-def guide_line(text: str) -> str:
-    """Returns the only line of code on the deployment page that contains `text`. A line continues after `&&`."""
-    [line] = [line for line in guide_block(text).replace("&&\n", "&&").splitlines() if text in line]
+def issue_as_in_readme(text: str, home: Path, edits: Mapping[str, str] | None = None) -> None:
+    """Runs the `deploy/certificates` commands of the README's block that contains `text`, with `home` as `~`."""
+    script = "\n".join(line for line in readme_block(text).splitlines() if "deploy/certificates" in line)
+    for old, new in (edits or {}).items():
+        script = script.replace(old, new)
+    run("env", f"--chdir={REPOSITORY}", f"HOME={home}", "sh", "-ec", script)
+
+
+def readme_line(text: str) -> str:
+    """Returns the only line of code in the README that contains `text`. A line continues after `&&`."""
+    [line] = [line for line in readme_block(text).replace("&&\n", "&&").splitlines() if text in line]
     return line

@@ -1,4 +1,4 @@
-"""The image, run as the manifest specifies, and the guide's procedures for it. These tests need root."""
+"""The image, run as the manifest specifies, and the README's procedures for it. These tests need root."""
 
 import errno
 import json
@@ -8,13 +8,14 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import grpc
 import image
 import pytest
 from manifest import Manifest
 from network import Network
 from pods import Pods
-from support import Spawn, guide_line, run, wait_for
-from writer import Writer
+from support import TIMEOUT, Spawn, issue_as_in_readme, readme_line, run, wait_for
+from writer import Tls, Writer, connect, messages, services
 
 Namespaces = Callable[[str], Pods]
 
@@ -45,7 +46,9 @@ def namespaces(podman_with_image: list[str], network: Network, spawn: Spawn, tmp
 
 
 @pytest.fixture
-def pods(namespaces: Namespaces) -> Pods:
+def pods(namespaces: Namespaces, tmp_path: Path) -> Pods:
+    issue_as_in_readme("storage-$pod.storage.default.svc", tmp_path)
+    issue_as_in_readme("client shop", tmp_path)
     return namespaces("default")
 
 
@@ -103,9 +106,46 @@ def test_absent_pods_are_not_looked_up_in_a_public_domain(pods: Pods) -> None:
     assert_no_public_lookup(pods, "storage-1")
 
 
-def test_a_killed_pod_keeps_its_writes(pods: Pods) -> None:
+def test_only_clients_with_a_certificate_are_served(pods: Pods) -> None:
+    pods.start_all()
+    pods.execute_as_in_readme("put color blue")
+
+    def read(tls: Tls | None) -> bytes:
+        with connect(pods.ips["storage-0"], tls) as channel:
+            return services.KeyValueStub(channel).Get(messages.GetRequest(key=b"color"), timeout=TIMEOUT).value
+
+    client = pods.client_tls()
+    assert read(client) == b"blue"
+
+    anonymous = Tls(grpc.ssl_channel_credentials((pods.pki / "tls/ca.pem").read_bytes()), client.server_name)
+    for stranger in [None, anonymous]:
+        with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+            read(stranger)
+
+
+def test_a_cluster_without_tls_switches_only_while_all_pods_are_stopped(pods: Pods) -> None:
+    pods.manifest.remove_tls_as_in_readme()
     pods.start_all()
     with Writer(pods.ips["storage-0"]) as writer:
+        writer.wait_for_writes()
+
+        # A rolling update stops at its first pod, and the other two keep serving.
+        pods.manifest = Manifest()
+        assert pods.kill("storage-2", "TERM") == 0
+        pods.start("storage-2")
+        wait_for(lambda: pods.passes("storage-2", "startupProbe"))
+        writer.wait_for_writes()
+        assert not pods.passes("storage-2", "readinessProbe")
+
+    for pod in pods.manifest.names():
+        assert pods.kill(pod, "TERM") == 0
+    pods.start_all()
+    assert_no_write_is_lost(pods, writer)
+
+
+def test_a_killed_pod_keeps_its_writes(pods: Pods) -> None:
+    pods.start_all()
+    with pods.writer() as writer:
         writer.wait_for_writes()
         pods.kill("storage-1", "KILL")
         writer.wait_for_writes()
@@ -125,17 +165,18 @@ def test_a_killed_pod_keeps_its_writes(pods: Pods) -> None:
     assert_no_write_is_lost(pods, writer)
 
 
-def test_the_guide_replaces_a_pod_whose_volume_is_lost(pods: Pods) -> None:
+def test_the_readme_replaces_a_pod_whose_volume_is_lost(pods: Pods) -> None:
     pods.start_all()
-    with Writer(pods.ips["storage-0"]) as writer:
+    with pods.writer() as writer:
         writer.wait_for_writes()
         assert_lost_volume_is_detected(pods, "storage-1", node=2)
 
-        pods.manifest.set_id_as_in_guide(4)
+        pods.manifest.set_id_as_in_readme(4)
+        issue_as_in_readme("node storage-1 4", pods.directory)
         pods.delete_volume("storage-1")
         pods.start("storage-1")
         wait_for(lambda: pods.passes("storage-1", "startupProbe"))
-        pods.execute_as_in_guide("storage replace")
+        pods.execute_as_in_readme("storage replace")
         pods.wait_until_ready()
         writer.wait_for_writes()
 
@@ -151,17 +192,18 @@ def test_the_guide_replaces_a_pod_whose_volume_is_lost(pods: Pods) -> None:
     assert_lost_volume_is_detected(pods, "storage-1", node=4)
 
 
-def test_the_guide_adds_and_removes_a_pod(pods: Pods) -> None:
+def test_the_readme_adds_and_removes_a_pod(pods: Pods) -> None:
     pods.start_all()
-    with Writer(pods.ips["storage-0"]) as writer:
+    with pods.writer() as writer:
         writer.wait_for_writes()
         pods.manifest.stateful_set["replicas"] = 4
-        pods.manifest.set_id_as_in_guide(5)
+        pods.manifest.set_id_as_in_readme(5)
+        issue_as_in_readme("node storage-3 5", pods.directory)
         pods.start("storage-3")
         wait_for(lambda: pods.passes("storage-3", "startupProbe"))
         assert not pods.passes("storage-3", "readinessProbe")
 
-        pods.execute_as_in_guide("storage join 5")
+        pods.execute_as_in_readme("storage join 5")
         pods.wait_until_ready()
         writer.wait_for_writes()
 
@@ -183,31 +225,35 @@ def test_the_guide_adds_and_removes_a_pod(pods: Pods) -> None:
     assert_no_write_is_lost(pods, writer)
 
 
-def test_the_guide_backs_up_the_last_survivor_and_restores_it(pods: Pods, namespaces: Namespaces) -> None:
+def test_the_readme_backs_up_the_last_survivor_and_restores_it(pods: Pods, namespaces: Namespaces) -> None:
     pods.start_all()
-    with Writer(pods.ips["storage-0"]) as writer:
+    with pods.writer() as writer:
         writer.wait_for_writes()
-    pods.execute_as_in_guide("> storage.backup")
+    pods.execute_as_in_readme("> storage.backup")
 
     for pod in ["storage-1", "storage-2"]:
         pods.kill(pod, "KILL")
         pods.delete_volume(pod)
-    pods.start_copy("storage-0", "storage-rescue", guide_line("kubectl debug").partition(" -- ")[2].split())
+    pods.start_copy("storage-0", "storage-rescue", readme_line("kubectl debug").partition(" -- ")[2].split())
     assert pods.kill("storage-0", "TERM") == 0
-    pods.execute_as_in_guide("> survivor.backup")
+    pods.execute_as_in_readme("> survivor.backup")
 
     restored = namespaces("restored")
+    issue_as_in_readme("restored-pki ca", pods.directory)
     restored.start_all()
-    restored.execute_as_in_guide("storage restore")
+    restored.execute_as_in_readme("storage restore")
     assert_no_write_is_lost(restored, writer)
     assert (pods.directory / "storage.backup").read_bytes() == (pods.directory / "survivor.backup").read_bytes()
 
 
-def test_the_guide_changes_the_names_of_the_nodes(namespaces: Namespaces) -> None:
+def test_the_readme_changes_the_names_of_the_nodes(namespaces: Namespaces) -> None:
     pods = namespaces("production")
+    both_names = {"default.svc": "production.svc storage-$pod.storage"}
+    issue_as_in_readme("storage-$pod.storage.default.svc", pods.directory, both_names)
+    issue_as_in_readme("client shop", pods.directory)
     pods.manifest.edit_nodes(".$(NAMESPACE).svc", "")
     pods.start_all()
-    with Writer(pods.ips["storage-0"]) as writer:
+    with pods.writer() as writer:
         writer.wait_for_writes()
 
     pods.manifest = Manifest()
@@ -215,8 +261,8 @@ def test_the_guide_changes_the_names_of_the_nodes(namespaces: Namespaces) -> Non
     assert members(pods)[1] == "storage-0.storage:8080"
     assert_no_write_is_lost(pods, writer)
 
-    with Writer(pods.ips["storage-0"], prefix="renaming") as later_writer:
-        command = guide_line("$STORAGE_NODES").split("'")[1]
+    with pods.writer(prefix="renaming") as later_writer:
+        command = readme_line("$STORAGE_NODES").split("'")[1]
         pods.execute("storage-0", "sh", "-ec", command)
         later_writer.wait_for_writes()
     assert members(pods) == {node: f"storage-{node - 1}.storage.production.svc:8080" for node in (1, 2, 3)}

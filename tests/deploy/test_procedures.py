@@ -17,9 +17,9 @@ from support import (
     TIMEOUT,
     Spawn,
     get,
-    guide_line,
     is_ok,
     loopback_ip,
+    readme_line,
     run,
     wait_for,
 )
@@ -38,7 +38,7 @@ class Node:
 
 
 @pytest.mark.parametrize("file", ["storage.backup", "survivor.backup"])
-def test_the_guide_replaces_a_backup_only_with_a_good_one(file: str, spawn: Spawn, tmp_path: Path) -> None:
+def test_the_readme_replaces_a_backup_only_with_a_good_one(file: str, spawn: Spawn, tmp_path: Path) -> None:
     node = Node(spawn, tmp_path, loopback_ip())
     run(*node.client, "backup", tmp_path / "empty")
     run(*node.client, "put", "color", "blue")
@@ -46,7 +46,7 @@ def test_the_guide_replaces_a_backup_only_with_a_good_one(file: str, spawn: Spaw
     (tmp_path / file).write_text("the last backup")
 
     def back_up(kubectl: str) -> int:
-        script = f"{EXPORT_PATH}; kubectl() {{ {kubectl}; }}; {guide_line(f'> {file}')}"
+        script = f"{EXPORT_PATH}; kubectl() {{ {kubectl}; }}; {readme_line(f'> {file}')}"
         return subprocess.run(["sh", "-c", script], cwd=tmp_path, check=False).returncode
 
     for kubectl in ["false", "true", "head -c 40 good", "cat empty"]:

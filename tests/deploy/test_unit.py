@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from certificates import NEW_CA, new_node_certificate
+from certificates import new_node_certificate
 from image import LIMITS
-from support import DEPLOY, STORAGE, guide_block, run, wait_for
+from support import DEPLOY, STORAGE, issue_as_in_readme, readme_block, run, wait_for
 
 CLIENT = "storage --config=/etc/storage.toml --timeout=60s"
 
@@ -38,6 +38,7 @@ class Machine:
 
         # Credentials need a shared mount, which systemd sets up itself only outside of containers.
         self.shell("mount --make-shared /run")
+        self.shell("cd /storage-pki/tls\n" + readme_block("-m 600 node1.key"))
 
     def shell(self, script: str) -> str:
         return run(*self.podman, "exec", "machine", "bash", "-ec", script.replace("sudo ", ""))
@@ -59,8 +60,9 @@ class Machine:
         shutil.copy(STORAGE, self.root / "programs/storage")
         (self.root / "generators/fstab").symlink_to("/lib/systemd/system-generators/systemd-fstab-generator")
 
-        config = re.sub(r"nodes = .*", 'nodes = ["1=127.0.0.1:8080"]', guide_block("[serve]"))
+        config = re.sub(r"nodes = .*", 'nodes = ["1=127.0.0.1:8080"]', readme_block("[serve]"))
         (self.root / "etc/storage.toml").write_text(config)
+        issue_as_in_readme("node node$id", self.root, {"db$id": "127.0.0.1"})
         (self.root / "etc/passwd").write_text("root:x:0:0::/:/bin/sh\n")
         (self.root / "etc/group").write_text("root:x:0:\n")
 
@@ -101,7 +103,8 @@ def test_the_node_does_not_start_without_its_disk(machine: Machine) -> None:
 
 
 def test_the_node_reads_a_key_that_only_root_can_read(machine: Machine) -> None:
-    enable_tls(machine)
+    machine.install_unit()
+    machine.restart()
 
     assert machine.shell("stat --format=%U:%a /etc/storage.key") == "root:600\n"
     machine.shell(f"{CLIENT} put color blue")
@@ -111,14 +114,15 @@ def test_the_node_reads_a_key_that_only_root_can_read(machine: Machine) -> None:
 
 
 def test_the_node_reloads_a_key_that_its_group_can_read(machine: Machine) -> None:
-    enable_tls(machine)
-    machine.shell(guide_block("groupadd"))
+    machine.install_unit()
+    machine.shell(readme_block("groupadd"))
     machine.restart()
     process = machine.shell("systemctl show --property=MainPID storage")
     expiry = certificate_expiry(machine)
 
-    machine.shell(new_node_certificate(days=60))
-    machine.shell(guide_block("systemctl reload"))
+    # The new certificate outlasts the script's.
+    machine.shell("cp /storage-pki/ca.key /storage-pki/tls/ca.pem .\n" + new_node_certificate(days=400))
+    machine.shell(readme_block("systemctl reload"))
 
     wait_for(lambda: certificate_expiry(machine) > expiry)
     assert machine.shell("systemctl show --property=MainPID storage") == process
@@ -139,15 +143,16 @@ def test_the_unit_restarts_a_node_that_dies_of_an_early_reload(machine: Machine)
     assert machine.shell("systemctl show --property=NRestarts storage") == "NRestarts=1\n"
 
 
-def enable_tls(machine: Machine) -> None:
-    machine.shell(NEW_CA)
-    machine.shell(new_node_certificate(days=30))
-
-    machine.shell(guide_block("-m 600 node1.key"))
-    config = machine.root / "etc/storage.toml"
-    config.write_text(guide_block("tls-ca =") + config.read_text())
+def test_a_node_without_tls_needs_the_variable(machine: Machine) -> None:
+    machine.shell("sed -i /^tls-/d /etc/storage.toml; rm /etc/storage.key")
     machine.install_unit()
+
+    machine.shell("systemctl start storage")
+    wait_for(lambda: machine.shell("systemctl show --property=ExecMainStatus storage"), "ExecMainStatus=2\n")
+
+    machine.shell(readme_block("insecure.conf"))
     machine.restart()
+    machine.shell(f"{CLIENT} put color blue")
 
 
 def certificate_expiry(machine: Machine) -> int:
@@ -158,6 +163,6 @@ def certificate_expiry(machine: Machine) -> int:
 
 
 def add_disk(machine: Machine, device: str, type_and_options: str) -> None:
-    """Follows the guide, with a stand-in for the block device that the container lacks."""
-    script = guide_block("/etc/fstab").replace("LABEL=storage", device).replace("ext4 ", type_and_options)
+    """Follows the README, with a stand-in for the block device that the container lacks."""
+    script = readme_block("/etc/fstab").replace("LABEL=storage", device).replace("ext4 ", type_and_options)
     machine.shell(script)

@@ -3,6 +3,7 @@
 import itertools
 import sys
 import threading
+from dataclasses import dataclass
 from typing import Self
 
 import grpc
@@ -15,10 +16,27 @@ messages, services = grpc.protos_and_services("kv.proto")
 PAUSE = 0.2
 
 
+@dataclass
+class Tls:
+    """What a client needs to connect with mutual TLS."""
+
+    credentials: grpc.ChannelCredentials
+    server_name: str
+
+
+def connect(ip: str, tls: Tls | None) -> grpc.Channel:
+    target = f"ipv4:{ip}:8080"
+    options = [("grpc.enable_http_proxy", 0)]
+    if tls is None:
+        return grpc.insecure_channel(target, options)
+    return grpc.secure_channel(target, tls.credentials, [*options, ("grpc.ssl_target_name_override", tls.server_name)])
+
+
 class Writer:
     """Writes new keys for the duration of a `with` block. Each value equals its key."""
 
-    def __init__(self, ip: str, prefix: str = "key") -> None:
+    def __init__(self, ip: str, prefix: str = "key", tls: Tls | None = None) -> None:
+        self.tls = tls
         self.prefix = prefix
         self.acknowledged: list[str] = []
         self._stop = threading.Event()
@@ -37,7 +55,7 @@ class Writer:
         wait_for(lambda: len(self.acknowledged) >= goal)
 
     def _write(self, ip: str) -> None:
-        with grpc.insecure_channel(f"ipv4:{ip}:8080", [("grpc.enable_http_proxy", 0)]) as channel:
+        with connect(ip, self.tls) as channel:
             store = services.KeyValueStub(channel)
             numbers = itertools.count()
             while not self._stop.wait(PAUSE):
