@@ -33,6 +33,7 @@ class Node:
         self.url = f"http://{ip}:8000"
         self.data = directory / "data"
         self.client = [STORAGE, f"--nodes=1={ip}:8080", "--timeout=60s", *options]
+        run(STORAGE, "init", f"--data={self.data}")
         self.process = spawn(*self.client, "serve", "--id=1", f"--data={self.data}", f"--http={ip}:8000")
         wait_for(lambda: is_ok(f"{self.url}/ready"))
 
@@ -110,6 +111,7 @@ def test_sighup_stops_a_node_only_if_its_terminal_closes_and_it_is_not_ignored(
 ) -> None:
     ip = loopback_ip()
     serve = [f"--nodes=1={ip}:8080", "serve", "--id=1", f"--data={tmp_path}/data", f"--http={ip}:8000"]
+    run(STORAGE.with_name(program), "init", f"--data={tmp_path}/data")
     emulator, terminal = os.openpty()
 
     # A session leader adopts the first terminal that it opens. The standard streams are not connected to it.

@@ -43,6 +43,10 @@ class Machine:
     def shell(self, script: str) -> str:
         return run(*self.podman, "exec", "machine", "bash", "-ec", script.replace("sudo ", ""))
 
+    def init(self, directory: str = "/var/lib/private/storage") -> None:
+        """Lets the node start a store alone. The README's three nodes do not need this."""
+        self.shell(f"storage init --data={directory}")
+
     def install_unit(self) -> None:
         shutil.copy(DEPLOY / "storage.service", self.root / "etc/systemd/system")
         self.shell("systemctl daemon-reload")
@@ -83,6 +87,7 @@ def machine(podman: list[str], tmp_path: Path) -> Iterator[Machine]:
 
 def test_the_data_goes_to_a_mounted_disk(machine: Machine) -> None:
     (machine.root / "disk/lost+found").mkdir(mode=0o700)
+    machine.init("/disk")
     machine.install_unit()
     add_disk(machine, "/disk", "none bind,")
 
@@ -103,6 +108,7 @@ def test_the_node_does_not_start_without_its_disk(machine: Machine) -> None:
 
 
 def test_the_node_reads_a_key_that_only_root_can_read(machine: Machine) -> None:
+    machine.init()
     machine.install_unit()
     machine.restart()
 
@@ -114,6 +120,7 @@ def test_the_node_reads_a_key_that_only_root_can_read(machine: Machine) -> None:
 
 
 def test_the_node_reloads_a_key_that_its_group_can_read(machine: Machine) -> None:
+    machine.init()
     machine.install_unit()
     machine.shell(readme_block("groupadd"))
     machine.restart()
@@ -136,6 +143,7 @@ def test_the_unit_restarts_a_node_that_dies_of_an_early_reload(machine: Machine)
     script = 'if mkdir /var/lib/storage/killed; then kill -HUP $$; fi; exec /usr/local/bin/node "$@"'
     (programs / "storage").write_text(f'#!/bin/sh\n[ "$1" = serve ] || exec /usr/local/bin/node "$@"\n{script}\n')
     (programs / "storage").chmod(0o755)
+    machine.init()
     machine.install_unit()
 
     machine.restart()
@@ -144,6 +152,7 @@ def test_the_unit_restarts_a_node_that_dies_of_an_early_reload(machine: Machine)
 
 
 def test_a_node_without_tls_needs_the_variable(machine: Machine) -> None:
+    machine.init()
     machine.shell("sed -i /^tls-/d /etc/storage.toml; rm /etc/storage.key")
     machine.install_unit()
 

@@ -229,7 +229,7 @@ fn deleting_and_restarting_frees_space_on_a_real_disk() {
     let script = r#"mount -t tmpfs -o size=64m none "$1" || exit 1
         exec 3<&0; serve() { "$0" serve --until-stdin-closes --id 1 --data "$1" <&3 & }
         put() { head -c 600000 /dev/zero | "$0" put-file "$1" -; }
-        serve "$1"
+        "$0" init --data "$1"; serve "$1"
         n=0; while put $n; do n=$((n + 1)); done
         [ $n -gt 9 ] && "$0" get 9 && kill -9 $! || exit 2
         wait; serve "$1"
