@@ -1,9 +1,10 @@
 //! The `init` command, by which an operator declares that a node has never run before.
 //!
 //! A node cannot tell an empty directory from a lost one, so it starts a cluster only if all other initial
-//! members confirm that it is new. `init` covers the cases in which they cannot. The declaration is stored with
-//! the node's data, so it is lost together with that data. It is a command rather than an option of `serve`,
-//! and fails on a directory that has been used, so that it cannot remain in a unit file or a manifest.
+//! members confirm that it is new. `init` covers the cases in which they cannot. The declaration is stored
+//! with the node's data, so it is lost together with that data. It is a command rather than an option of
+//! `serve`, and fails on a directory that has been used, so that it cannot remain in a unit file or a
+//! manifest.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -49,8 +50,8 @@ pub fn lone_founder(program: &str) -> String {
     format!(
         "this node has no data, and --nodes lists no other node that could confirm that it is new. If it has \
          been a member before, its data is gone: replace it with a node that has a new id. Otherwise, to \
-         start a cluster with only this node, run `{program} init --data <directory>` once, by hand, and start \
-         the node again"
+         start a cluster with only this node, run `{program} init --data <directory>` once, by hand, and \
+         start the node again"
     )
 }
 

@@ -156,7 +156,8 @@ pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Fou
     })
 }
 
-/// Fails if a node is neither an initial member nor part of a store, and has no `peers` that name a store to join.
+/// Fails if a node is neither an initial member nor part of a store, and has no `peers` that name a store to
+/// join.
 pub(crate) fn check_store_is_named(
     disk: &Disk,
     founders: &Founders,
@@ -181,7 +182,8 @@ pub(crate) async fn identify_store(replica: &Replica) -> Result<(), Status> {
 
     if members.view().epoch() == 0 {
         return Err(Status::unavailable(format!(
-            "node {} joins only the store of the nodes in its --nodes, and has not reached any of its members",
+            "node {} joins only the store of the nodes in its --nodes, and has not reached any of its \
+             members",
             replica.id()
         )));
     }

@@ -56,7 +56,8 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// Fails if `join` is `None` and the node is not in `--nodes`, or if `--nodes` repeats an id or an address.
+    /// Fails if `join` is `None` and the node is not in `--nodes`, or if `--nodes` repeats an id or an
+    /// address.
     pub fn node_address<'a>(&'a self, id: u32, join: Option<&'a str>) -> Result<&'a str, SetupError> {
         self.check_distinct()?;
 

@@ -16,8 +16,9 @@ pub fn init(mut program: Command, data: impl AsRef<Path>) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Checks that a node starts a cluster alone only after `init`, that `init` cannot be repeated once it has, and
-/// that losing the directory also loses the effect of `init`. `write` is a client command that must succeed.
+/// Checks that a node starts a cluster alone only after `init`, that `init` cannot be repeated once it has,
+/// and that losing the directory also loses the effect of `init`. `write` is a client command that must
+/// succeed.
 pub fn check_lone_node_needs_init(program: fn() -> Command, write: &[&str]) {
     let directory = Directory::new(None, "lone-node");
     let data = directory.path().join("data");
@@ -66,9 +67,9 @@ pub fn check_rejected_options(program: fn() -> Command) {
     }
 }
 
-/// Runs the first command against nodes 1 and 2 of a three-node `raft` or `tso` cluster, and kills node 2. Then
-/// starts node 3, follows the advice in its log, and runs the second command. Both commands must succeed.
-/// Returns their output.
+/// Runs the first command against nodes 1 and 2 of a three-node `raft` or `tso` cluster, and kills node 2.
+/// Then starts node 3, follows the advice in its log, and runs the second command. Both commands must
+/// succeed. Returns their output.
 pub fn follow_advice_for_late_member(program: impl Fn() -> Command, commands: [&[&str]; 2]) -> [String; 2] {
     let addresses = free_addresses(3).unwrap();
     let data = Directory::new(None, "late-member");

@@ -83,7 +83,8 @@ impl Admission {
         if expected == theirs {
             return Ok(());
         }
-        // A joining node receives entries only from leaders that have applied the id, so its logged id is final.
+        // A joining node receives entries only from leaders that have applied the id, so its logged id is
+        // final.
         if is_confirmed || (is_logged && !self.is_member()) {
             return Err(Status::failed_precondition(format!(
                 "this node belongs to cluster {expected}, not {theirs}"
@@ -106,8 +107,8 @@ impl Admission {
         }))
     }
 
-    /// Checks a call from a peer that has not applied a cluster id yet. Members accept such calls, because they
-    /// must elect a leader before there is an id. Any other node waits until the caller has one.
+    /// Checks a call from a peer that has not applied a cluster id yet. Members accept such calls, because
+    /// they must elect a leader before there is an id. Any other node waits until the caller has one.
     fn check_unidentified(&self) -> Result<(), Status> {
         let has_id = self.peers.knowledge.borrow().applied.is_some();
         if has_id || self.is_member() || self.joins_any() {

@@ -20,13 +20,13 @@ impl Node {
     ///
     /// A node with empty storage may have lost its data, so it participates only once all other initial
     /// members have confirmed that it is new. This check runs in the background, and the node
-    /// [fails](Self::failed) if it is not new. After [`Storage::init`](crate::Storage::init), a majority of the
-    /// initial members is enough.
+    /// [fails](Self::failed) if it is not new. After [`Storage::init`](crate::Storage::init), a majority of
+    /// the initial members is enough.
     ///
     /// # Errors
     ///
-    /// Fails if this node is not in `members`, or has stopped. Also fails if the storage is empty and this node
-    /// is the only initial member, unless the storage is in memory or was prepared with `Storage::init`.
+    /// Fails if this node is not in `members`, or has stopped. Also fails if the storage is empty and this
+    /// node is the only initial member, unless the storage is in memory or was prepared with `Storage::init`.
     pub async fn initialize(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
         self.initialize_boxed(members).await
     }
@@ -34,8 +34,8 @@ impl Node {
     /// Lets a cluster [add](Self::add_learner) this node. Call this instead of
     /// [`initialize`](Self::initialize), at every start.
     ///
-    /// The node accepts only the cluster with the id `cluster`. If that is `None`, it accepts only the cluster
-    /// that `nodes` belong to. Once the node has a cluster id, it ignores both.
+    /// The node accepts only the cluster with the id `cluster`. If that is `None`, it accepts only the
+    /// cluster that `nodes` belong to. Once the node has a cluster id, it ignores both.
     ///
     /// # Errors
     ///
@@ -60,7 +60,8 @@ impl Node {
             admission.intend(Intended::ClusterOf(others));
         } else if !self.inner.standing.takes_part() {
             return Err(Error::Invalid(
-                "a new node must know which cluster to join: list its members in --nodes, or pass --cluster-id"
+                "a new node must know which cluster to join: list its members in --nodes, or pass \
+                 --cluster-id"
                     .to_owned(),
             ));
         }
