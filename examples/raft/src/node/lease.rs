@@ -4,10 +4,15 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::node::Node;
-use crate::storage::LogStore;
+use crate::role::Leadership;
+use crate::storage::{LogStore, recovery_advice};
+
+/// How often a node without a leader logs that it is waiting out an old timeout. A shorter wait is not worth
+/// a recovery.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Returns the longest election timeout on which a leader may rely: the current one, or the one from before
 /// the restart. This function also saves that timeout to disk, so call it before the node answers any append.
@@ -30,12 +35,35 @@ impl Node {
              value, so this node will not take part in elections for {old:?}"
         );
 
-        sleep_until(self.inner.votes_from).await;
+        tokio::select! {
+            biased;
+            () = sleep_until(self.inner.votes_from) => {}
+            () = self.explain_missing_leader(old) => {}
+        }
+
         if let Err(error) = log.save_election_timeout(new).await {
             tracing::warn!(
                 "cannot save the election timeout, so this node will wait {old:?} again after its next \
                  restart: {error}"
             );
+        }
+    }
+
+    /// Periodically tells the operator how long the wait for the `old` timeout still prevents an election, and
+    /// how to end it. Never returns.
+    async fn explain_missing_leader(&self, old: Duration) {
+        loop {
+            sleep(REMINDER_INTERVAL).await;
+
+            if matches!(*self.inner.leadership.borrow(), Leadership::Following { leader: None, .. }) {
+                let left = self.inner.votes_from.saturating_duration_since(Instant::now());
+                tracing::warn!(
+                    "no leader is known, and this node stays out of elections for another {left:.0?}, because \
+                     its election timeout was {old:?}. A restart starts this wait over. If no leader can be \
+                     elected and you cannot wait, {}",
+                    recovery_advice(self.inner.program)
+                );
+            }
         }
     }
 

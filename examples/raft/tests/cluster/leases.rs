@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use gorums::testing::Traffic;
 use raft::proto::Put;
-use raft::testing::Cluster;
-use raft::{Consistency, Error, Node, Write};
+use raft::testing::{Cluster, Links};
+use raft::{Consistency, Error, NoApplication, Node, Storage, Write};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{MS, SECOND, spawn};
@@ -22,13 +22,14 @@ struct Mixed {
 }
 
 impl Mixed {
-    /// Starts one node per timeout, with node 1 as the leader.
+    /// Starts one node per timeout, with node 1 as the leader. One more node, with a short timeout, can join.
     async fn start(timeouts: &[Duration]) -> Self {
-        let builder = Cluster::builder(timeouts.len() as u32);
+        let builder = Cluster::builder(timeouts.len() as u32).spare(1);
         let timeouts = Arc::new(Mutex::new(timeouts.to_vec()));
         let current = timeouts.clone();
         let builder = builder.options(move |mut options| {
-            options.election_timeout = current.lock().unwrap()[options.id as usize - 1];
+            options.election_timeout =
+                current.lock().unwrap().get(options.id as usize - 1).copied().unwrap_or(SHORT);
             options
         });
 
@@ -142,6 +143,43 @@ async fn lowering_timeout_does_not_delay_transfer_or_election_of_sole_voter() {
     let started = Instant::now();
     alone.cluster.leader().await;
     assert!(started.elapsed() < SHORT, "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_ends_the_wait_for_a_mistaken_timeout() {
+    let mut mixed = Mixed::start(&[SHORT; 3]).await;
+    mixed.cluster.client().put("k", "v").await.unwrap();
+    sleep(SECOND).await;
+
+    for timeout in [1_000 * SECOND, SHORT] {
+        for id in 1..=3 {
+            mixed.restart(id, timeout).await;
+        }
+    }
+    sleep(40 * SECOND).await;
+    assert!(!mixed.cluster.nodes().any(Node::is_confirmed), "the nodes must keep their promises");
+
+    let mut cluster = mixed.cluster;
+    for id in 1..=3 {
+        cluster.kill(id).await;
+    }
+    let (log, state) = cluster.copy_disks(1);
+    Storage::on(log.backend(), state.backend()).unwrap().recover(Links::address(1), NoApplication).unwrap();
+    cluster.restore(1, (log, state)).await;
+    cluster.found(1, &[1]).await;
+    sleep(SECOND).await;
+
+    let client = cluster.client_of([1]);
+    cluster.start(4).await;
+    client.add_learner(4, Links::address(4)).await.unwrap();
+    client.promote(4).await.unwrap();
+
+    // With two voters, an election needs the recovered node.
+    cluster.kill(1).await;
+    cluster.start(1).await;
+    sleep(LONG).await;
+    assert!(cluster.nodes().any(Node::is_confirmed));
+    assert_eq!(client.get("k", Consistency::Linearizable).await.unwrap().value.unwrap(), "v");
 }
 
 /// A sole voter needs no other node's vote.
