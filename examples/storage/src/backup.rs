@@ -179,7 +179,7 @@ pub fn save_directory_to(
     }
 
     let mut written = Ok(());
-    read_stopped(directory, |disk, _| {
+    read_stopped(directory, |disk| {
         let (keys, deleted) = tables::count(disk, tables::DELETED)?;
         tables::visit(disk, &Range::default(), |key, _, value| {
             if let Some(value) = value {

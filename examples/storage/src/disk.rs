@@ -302,11 +302,10 @@ fn read<T>(
     work(&database.begin_read()?)
 }
 
-/// Reads a stopped node's data, without needing write access. The second argument to `work` is whether the
-/// node was a member.
+/// Reads a stopped node's data, without needing write access.
 pub(crate) fn read_stopped<T>(
     directory: &Path,
-    work: impl FnOnce(&ReadTransaction, bool) -> Result<T, redb::Error>,
+    work: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>,
 ) -> Result<T, DiskError> {
     let path = directory.join(FILE);
     let open = || -> Result<T, Box<dyn std::error::Error>> {
@@ -346,7 +345,7 @@ pub(crate) fn read_stopped<T>(
             );
         }
 
-        Ok(work(&disk, is_member)?)
+        Ok(work(&disk)?)
     };
 
     open().map_err(|error| DiskError { path: path.clone(), reason: error.to_string() })

@@ -84,7 +84,7 @@ impl Listeners {
     /// Prints `listening on <address>`, and starts serving in background tasks. The node is ready only if
     /// both `pages` and [`Checks::check_tls`] say so.
     pub fn serve(self, pages: Pages, checks: &Checks) -> RunningServer {
-        output::result(&format!("listening on {}", self.server.local_addr()));
+        output::done(&format!("listening on {}", self.server.local_addr()));
 
         let handle = self.server.handle();
         let task = tokio::spawn(self.server.serve());

@@ -7,10 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::node::Node;
-use crate::role::Leadership;
 use crate::storage::{LogStore, recovery_advice};
 
-/// How often a node without a leader logs that it is waiting out an old timeout. A shorter wait is not worth
+/// How often a node that is not ready logs that it is waiting out an old timeout. A shorter wait is not worth
 /// a recovery.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -55,12 +54,12 @@ impl Node {
         loop {
             sleep(REMINDER_INTERVAL).await;
 
-            if matches!(*self.inner.leadership.borrow(), Leadership::Following { leader: None, .. }) {
+            if !self.is_ready() {
                 let left = self.inner.votes_from.saturating_duration_since(Instant::now());
                 tracing::warn!(
-                    "no leader is known, and this node stays out of elections for another {left:.0?}, because \
-                     its election timeout was {old:?}. A restart starts this wait over. If no leader can be \
-                     elected and you cannot wait, {}",
+                    "this node stays out of elections for another {left:.0?}, because its election timeout was \
+                     {old:?}. A restart starts this wait over. If no leader can be elected and you cannot \
+                     wait, {}",
                     recovery_advice(self.inner.program)
                 );
             }

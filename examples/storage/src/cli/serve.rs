@@ -124,7 +124,7 @@ pub(crate) async fn run(
 
     let http = http(http_endpoint, &member, operations, checks.clone(), tls);
     // Other programs wait for this line, and read the address from it.
-    output::result(&format!("listening on {address}"));
+    output::done(&format!("listening on {address}"));
     let failure = tokio::select! {
         () = requested => None,
         () = terminate::stdin_closed(), if options.until_stdin_closes => None,

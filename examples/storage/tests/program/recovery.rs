@@ -103,7 +103,7 @@ fn lose_one_more_disk(cluster: &Cluster, [first, second, third]: [Server; 3]) {
 
     // A node that has never been ready cannot take the lost node's place in a quorum.
     eventually("all nodes are ready", || {
-        cluster.ok(&["--json", "status"]).matches(r#""state":"ready""#).count() == 3
+        cluster.run(&["--json", "status"]).out.matches(r#""state":"ready""#).count() == 3
     });
 
     drop(third);
