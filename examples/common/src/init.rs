@@ -40,7 +40,7 @@ impl Init {
         let data = self.data.display();
         declare().map_err(|error| format!("cannot initialize {data}: {error}"))?;
 
-        output::result(&format!("initialized {data}: start the node with `serve`"));
+        output::done(&format!("initialized {data}: start the node with `serve`"));
         Ok(())
     }
 }
