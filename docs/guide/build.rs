@@ -2,8 +2,7 @@
 //! guide's `.proto` files.
 //!
 //! A `<!-- test` comment before a block holds code that the test needs but readers do not. In that comment, a
-//! `..` line stands for the block itself. If the first line is `^^`, it expands to all earlier blocks on the
-//! page that have such a comment, and the block may then be a unit test.
+//! `..` line stands for the block itself.
 
 #[path = "build/first_day.rs"]
 mod first_day;
@@ -47,7 +46,6 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn complete(page: &str) -> Option<String> {
     let mut sections = page.split("<!-- test\n");
     let mut text = sections.next()?.to_owned();
-    let mut earlier_blocks = String::new();
 
     for section in sections {
         let (hidden, rest) = section.split_once("-->\n")?;
@@ -56,17 +54,7 @@ fn complete(page: &str) -> Option<String> {
         let (before, after) = hidden.split_once("..\n").unwrap_or((hidden, ""));
 
         let hide = |code: &str| code.lines().flat_map(|line| ["# ", line, "\n"]).collect::<String>();
-        let (before, code) = match before.strip_prefix("^^\n") {
-            // Doctests do not run unit tests, so turn them into functions that the doctest's `main` can call.
-            Some(before) => (
-                hide(&earlier_blocks) + &hide(before),
-                block.replace("#[cfg(test)]", "").replace("#[test]", "pub"),
-            ),
-            None => (hide(before), block.to_owned()),
-        };
-
-        text.extend([fence, "\n", &before, &code, &hide(after), "```\n", rest]);
-        earlier_blocks.push_str(block);
+        text.extend([fence, "\n", &hide(before), block, &hide(after), "```\n", rest]);
     }
 
     Some(text)

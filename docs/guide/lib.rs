@@ -28,9 +28,6 @@ mod pages {
         services: "services.md"
         calls: "calls.md"
         quorums: "quorums.md"
-        recipes: "recipes.md"
-        leader: "leader.md"
-        log: "log.md"
         options: "options.md"
         ordering: "ordering.md"
         failures: "failures.md"
@@ -51,11 +48,6 @@ mod pages {
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 mod readme {}
-
-/// The example in the README of `examples/protocols`.
-#[cfg(doctest)]
-#[doc = include_str!("../../examples/protocols/README.md")]
-mod protocols_readme {}
 
 /// The code generated from the guide's `storage.proto`.
 #[allow(missing_docs, reason = "of messages without comments")]

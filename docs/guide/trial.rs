@@ -1,16 +1,11 @@
-//! Runs the guide's recipes with large values and permanent errors.
+//! Runs the guide's recipes with a paused clock, and captures what they print.
 
 use std::cell::RefCell;
 use std::error::Error;
 use std::time::Duration;
 
-use gorums::testing::Cluster;
-use gorums::{Configuration, NodeId, Server};
+use crate::Code;
 
-use crate::{Code, Memory, RegisterClient, RegisterServer, Value};
-
-/// The bandwidth of each link. At this rate, a large value takes about 2 s to arrive.
-const BITS_PER_SECOND: u64 = 12_000_000;
 /// The virtual time after which a recipe counts as stuck.
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -28,69 +23,6 @@ macro_rules! eprintln {
 /// Returns the number of captured lines that contain `text`.
 pub fn printed(text: &str) -> usize {
     PRINTED.with_borrow(|lines| lines.iter().filter(|line| line.contains(text)).count())
-}
-
-/// The conditions under which a recipe runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trial {
-    /// Values are large, but fit into a message.
-    Large,
-    /// Values exceed `max_message_size`.
-    TooLarge,
-    /// Values are large, and node 3 answers with a permanent error.
-    OneRefuses,
-    /// All nodes answer with a permanent error.
-    AllRefuse,
-}
-
-impl Trial {
-    /// Returns a value whose text is padded with spaces to this trial's size.
-    pub fn value(self, text: &str, version: u64) -> Value {
-        let padding = if self == Self::TooLarge { 5 << 20 } else { 3 << 20 };
-        Value { text: text.to_owned() + &" ".repeat(padding), version }
-    }
-
-    /// Writes an initial value, for recipes that only read.
-    pub async fn fill(self, nodes: &Configuration) -> Result<(), gorums::QuorumError> {
-        if self != Self::AllRefuse {
-            nodes.without([3]).write(self.value("first", 1)).all().await?;
-        }
-        Ok(())
-    }
-
-    async fn cluster(self, size: u32) -> Cluster {
-        // A server without the service rejects every call with `Unimplemented`.
-        let server = move |id: NodeId| match (self, id.get()) {
-            (Self::AllRefuse, _) | (Self::OneRefuses, 3) => Server::builder(),
-            _ => Server::builder().add_service(RegisterServer::new(Memory::default())),
-        };
-        let cluster = Cluster::in_memory(size, server).await;
-
-        for id in 1..=size {
-            cluster.faults(id).set_link(Duration::from_millis(1), BITS_PER_SECOND);
-        }
-        cluster
-    }
-}
-
-/// Runs a recipe against `size` register nodes, once per trial. The recipe must succeed if it can, and
-/// otherwise return an error that names the cause.
-pub fn each(size: u32, recipe: impl AsyncFn(Configuration, Trial) -> Result<(), Box<dyn Error>>) {
-    for (trial, cause) in [
-        (Trial::Large, None),
-        (Trial::OneRefuses, None),
-        (Trial::TooLarge, Some("max_message_size")),
-        (Trial::AllRefuse, Some("Unimplemented")),
-    ] {
-        run(async {
-            let mut cluster = trial.cluster(size).await;
-            match (recipe(cluster.configuration(), trial).await, cause) {
-                (Ok(()), None) => Ok(()),
-                (Err(error), Some(cause)) if format!("{error:#}").contains(cause) => Ok(()),
-                (result, _) => Err(format!("{trial:?}: {result:?}").into()),
-            }
-        });
-    }
 }
 
 /// Runs `code` with a paused clock, and panics if it fails or gets stuck.

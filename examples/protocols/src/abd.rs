@@ -3,9 +3,19 @@
 //! Based on "Sharing Memory Robustly in Message-Passing Systems" (Attiya, Bar-Noy, Dolev, JACM 1995). The
 //! multi-writer extension is from "Robust Emulation of Shared Memory Using Dynamic Quorum-Acknowledged
 //! Broadcasts" (Lynch, Shvartsman, FTCS 1997).
+//!
+//! A write asks a majority for the newest timestamp, and then stores its value under a higher one. The second
+//! call is essential (never shed), so that a half-finished write is not rejected under overload. The guide's
+//! tutorial builds this register step by step.
+//!
+//! # Assumptions
+//!
+//! A [`Replica`] keeps its value in memory. In production, sync the value to disk before `store` replies. A
+//! node that has lost its disk must not rejoin under its old id.
 
 use std::sync::{Arc, Mutex};
 
+use gorums::testing::sim;
 use gorums::{Configuration, QuorumError, ServerContext, Status, Versioned};
 
 use crate::lock;
@@ -17,8 +27,8 @@ pub struct Timestamp {
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// The writer's id, which breaks ties.
-    #[prost(uint32, tag = "2")]
-    pub writer: u32,
+    #[prost(uint64, tag = "2")]
+    pub writer: u64,
 }
 
 /// A value with its timestamp.
@@ -75,8 +85,9 @@ impl Register for Replica {
 /// Reads and writes the register.
 #[derive(Debug)]
 pub struct Client {
-    /// The writer id, which is unique among all clients.
-    id: u32,
+    /// The writer id. It is random, because a client that restarts has forgotten which timestamps it has
+    /// used.
+    id: u64,
     nodes: Configuration,
     /// The highest timestamp number that this client has used. A failed write may still be read, so its
     /// timestamp must never be reused for another value.
@@ -84,9 +95,9 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client. The id must be unique, and a client that restarts needs a new one.
-    pub fn new(id: u32, nodes: Configuration) -> Self {
-        Self { id, nodes, highest: 0 }
+    /// Creates a client. All clients must use the same nodes.
+    pub fn new(nodes: Configuration) -> Self {
+        Self { id: sim::random(..), nodes, highest: 0 }
     }
 
     /// Writes a value, and returns its timestamp.

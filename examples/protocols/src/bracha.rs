@@ -4,11 +4,48 @@
 //! Based on figure 1 of "Asynchronous Byzantine Agreement Protocols" (Bracha, Information and Computation
 //! 1987).
 //!
-//! The paper assumes reliable links. Here, each message is an idempotent RPC that is retried until it
-//! succeeds, and a node that restarts resends all its earlier messages. The sender's id comes from the
-//! connection, never from the message, and can be trusted only with mutual TLS.
+//! One node, the *origin*, broadcasts a value. Each node counts the messages for each value, and takes each
+//! of these steps at most once:
+//!
+//! 1. After *initial* from the origin, more than (n + f) / 2 *echo* messages, or f + 1 *ready* messages, it
+//!    sends *echo* to all nodes.
+//! 2. After more than (n + f) / 2 *echo* messages, or f + 1 *ready* messages, it sends *ready* to all nodes.
+//! 3. After 2f + 1 *ready* messages, it delivers the value.
+//!
+//! The paper assumes reliable links, but a multicast can be lost silently. Each message is therefore an
+//! idempotent RPC that is retried until it succeeds, and a node that restarts resends all its earlier
+//! messages.
+//!
+//! # Counting messages
+//!
+//! A node counts incoming messages, not replies to its own calls, and feeds them directly to a quorum rule.
+//! Here, [`matching`] decides once enough nodes have sent the same value:
+//!
+//! ```
+//! use gorums::NodeId;
+//! use gorums::quorum::{QuorumRule, Verdict, matching};
+//!
+//! let nodes = [1, 2, 3, 4].map(|id| NodeId::new(id).unwrap());
+//! let f = (nodes.len() - 1) / 3;
+//! let mut echoes = matching::<u64>(usize::midpoint(nodes.len(), f) + 1); // more than (n + f) / 2
+//! echoes.begin(&nodes);
+//! assert_eq!(echoes.reply(nodes[0], Ok(7)), Verdict::Undecided);
+//! assert_eq!(echoes.reply(nodes[1], Ok(8)), Verdict::Undecided); // a liar
+//! assert_eq!(echoes.reply(nodes[1], Ok(7)), Verdict::Undecided); // who counts once
+//! assert_eq!(echoes.reply(nodes[2], Ok(7)), Verdict::Undecided);
+//! assert_eq!(echoes.reply(nodes[3], Ok(7)), Verdict::Decided);
+//! ```
+//!
+//! # Assumptions and limitations
+//!
+//! - Messages carry no sender field. A handler gets the sender's id from `ctx.peer_id()`, and rejects anyone
+//!   who is not one of the n nodes. Only mutual TLS keeps a node from impersonating another.
+//! - [`Memory`] stands for a disk. In production, sync it before a handler replies or a message is sent.
+//! - Values are delivered through a channel, so a value is lost if the process exits before the application
+//!   has read it. A real service has to persist the delivery and its effect atomically.
+//! - Nothing is ever deleted, so a lying node can exhaust the other nodes' memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,6 +60,9 @@ use crate::lock;
 const PAUSE: Duration = Duration::from_millis(50);
 /// The pause after a permanent error. The message is still resent, because an operator may fix the receiver.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
+/// The maximum number of a node's own broadcasts that it has not delivered yet. Without a limit, broadcasts
+/// would pile up under overload and delay one another.
+pub const MAX_UNDELIVERED: usize = 128;
 
 /// A value, and the broadcast that it belongs to.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -111,25 +151,35 @@ pub struct Memory {
 struct Inner {
     instances: BTreeMap<(u32, u64), Instance>,
     sent: Vec<Step>,
+    /// The number of this node's next broadcast.
+    next_number: u64,
+    /// The numbers of this node's broadcasts that it has not delivered yet.
+    undelivered: BTreeSet<u64>,
 }
 
 /// A participant in the broadcast protocol.
 #[derive(Clone, Debug)]
 pub struct Node {
+    id: NodeId,
     nodes: Configuration,
     memory: Memory,
     delivered: UnboundedSender<Message>,
 }
 
 impl Node {
-    /// Starts a node, and resends every message that it sent before a restart. `nodes` contains all members,
-    /// including this one. Delivered messages are sent to `delivered`.
+    /// Starts the node `id`, and resends every message that it sent before a restart. `nodes` contains all
+    /// members, including this one. Delivered messages are sent to `delivered`.
     ///
     /// # Panics
     ///
     /// Panics if called outside a Tokio runtime.
-    pub fn start(nodes: Configuration, memory: Memory, delivered: UnboundedSender<Message>) -> Self {
-        let node = Self { nodes, memory, delivered };
+    pub fn start(
+        id: NodeId,
+        nodes: Configuration,
+        memory: Memory,
+        delivered: UnboundedSender<Message>,
+    ) -> Self {
+        let node = Self { id, nodes, memory, delivered };
 
         let sent = lock(&node.memory.inner).sent.clone();
         for step in &sent {
@@ -138,11 +188,23 @@ impl Node {
         node
     }
 
-    /// Starts a broadcast. `message.origin` must be this node's id, and `message.number` must not have been
-    /// used before.
-    pub fn broadcast(&self, message: Message) {
+    /// Starts a broadcast, and returns its number without waiting for its delivery.
+    ///
+    /// # Errors
+    ///
+    /// Fails, and sends nothing, while [`MAX_UNDELIVERED`] of this node's broadcasts are undelivered.
+    pub fn broadcast(&self, value: u64) -> Result<u64, Status> {
         let mut inner = lock(&self.memory.inner);
-        self.send_and_record(&mut inner, Step::Initial(message));
+        if inner.undelivered.len() >= MAX_UNDELIVERED {
+            return Err(Status::resource_exhausted("too many broadcasts are undelivered; try again later"));
+        }
+
+        let number = inner.next_number;
+        inner.next_number += 1;
+        inner.undelivered.insert(number);
+
+        self.send_and_record(&mut inner, Step::Initial(Message { origin: self.id.get(), number, value }));
+        Ok(number)
     }
 
     /// Sends a step, and records it so that it is resent after a restart.
@@ -222,6 +284,10 @@ impl Node {
             instance.has_delivered = true;
             // The application may have dropped the receiver.
             let _ = self.delivered.send(with_value(value));
+
+            if message.origin == self.id.get() {
+                inner.undelivered.remove(&message.number);
+            }
         }
 
         for step in next {

@@ -3,6 +3,62 @@
 //! A transaction commits when its record reaches the coordinator's [`Log`]. Aborts are not logged, so a
 //! prepared transaction that is neither running nor in the log has aborted. Participants never decide on
 //! their own: one that has voted yes stays prepared until the coordinator reaches it.
+//!
+//! To use it, implement [`Log`] for the [`Coordinator`] and [`Participant`] for your database. [`Store`] is
+//! an in-memory participant. Several coordinators can share participants, if each has its own log.
+//!
+//! | [`transact`](Coordinator::transact) | the transaction |
+//! |---|---|
+//! | returns `Ok` | has committed. An unreachable participant applies it when it comes back |
+//! | returns [`Error::Aborted`] | has no effect, so you can run it again |
+//! | returns [`Error::Unknown`] | commits if the coordinator can repeat the log write, or finds the record after a restart. Otherwise, it aborts |
+//! | is dropped | continues in its own task, and may commit |
+//!
+//! # Outcomes and recovery
+//!
+//! Each outcome is an uncancellable call, so it reaches the other participants even if one is down. The abort
+//! is not sent from a drop guard: if the caller gave up during the log write, the guard would abort a
+//! transaction that the log has committed. Instead, the whole transaction runs in its own task. Its record is
+//! deleted once every participant has acknowledged the commit.
+//!
+//! A participant can still miss the outcome, for example because the coordinator crashes. Recovery therefore
+//! runs at startup and then every second. It asks the participants for their prepared transactions, aborts
+//! those that are neither running nor committing, and repeats the unfinished commits.
+//!
+//! # A log in a SQL database
+//!
+//! A statement that times out may still complete later. If it inserts a commit record after a new run has
+//! read the log, that run aborts the transaction and the next one commits it. [`Log::next_run`] must
+//! therefore *fence* all earlier runs. In Postgres, with one pair of tables per coordinator:
+//!
+//! ```sql
+//! CREATE TABLE current_run AS SELECT NULL::bigint AS coordinator, 0::bigint AS run;
+//! CREATE TABLE commits (run bigint, number bigint, PRIMARY KEY (run, number));
+//!
+//! -- coordinator_id
+//! UPDATE current_run SET coordinator = COALESCE(coordinator, $1) RETURNING coordinator;
+//!
+//! -- next_run: keep the result in your `Log`.
+//! UPDATE current_run SET run = run + 1 RETURNING run;
+//!
+//! -- insert: $1 and $2 are the transaction's run and number, and $3 is the result of `next_run`.
+//! -- Return an error unless the statement affects one row.
+//! INSERT INTO commits SELECT $1, $2 FROM current_run WHERE run = $3 FOR SHARE
+//! ON CONFLICT (run, number) DO UPDATE SET number = excluded.number;
+//! ```
+//!
+//! `FOR SHARE` makes `next_run` wait for the inserts that are under way, and any later insert of the old run
+//! finds no matching row. `$3` differs from `$1` when recovery repeats an earlier run's commit. Run `commits`
+//! on the primary, because a replica may lag.
+//!
+//! # Limitations
+//!
+//! Two-phase commit blocks: no transaction commits while a participant is down, and prepared transactions
+//! keep their locks while their coordinator is down. If a coordinator's log is lost, nobody knows their
+//! outcomes, so they stay prepared until an operator finishes them.
+//!
+//! If the participants are overloaded, the excess transactions abort. Admission control cannot see your
+//! `Log`, so if that is the bottleneck, limit the number of concurrent `transact` calls.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,6 +67,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, join_all};
+use gorums::testing::sim;
 use gorums::{Configuration, QuorumError, Status};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -25,7 +82,7 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TransactionId {
     /// The coordinator that decides the transaction.
-    pub coordinator: u32,
+    pub coordinator: u64,
     /// Increases each time the coordinator starts.
     pub run: u64,
     /// Increases with each transaction of a run.
@@ -78,11 +135,17 @@ pub trait Participant {
 /// Give each call a timeout, because recovery and [`Coordinator::close`] wait for it. A panic in `insert` or
 /// `remove` counts as an error.
 pub trait Log: Send + Sync + 'static {
+    /// Stores `new` as the coordinator's id unless the log already has one, and returns the stored id.
+    ///
+    /// The id must be durable once [`next_run`](Self::next_run) has returned. It is below 2⁶³, so it fits in
+    /// a signed column.
+    fn coordinator_id(&self, new: u64) -> impl Future<Output = io::Result<u64>> + Send;
+
     /// Durably increments a counter, and returns its new value.
     ///
     /// **Once this returns, no `insert` of an earlier run may take effect,** not even one that has timed out.
-    /// Otherwise, this run aborts a transaction that the next run commits. The README shows how a SQL table
-    /// fences earlier runs.
+    /// Otherwise, this run aborts a transaction that the next run commits. The [module's docs](self) show
+    /// how a SQL table fences earlier runs.
     fn next_run(&self) -> impl Future<Output = io::Result<u64>> + Send;
 
     /// Lists the commit records.
@@ -119,9 +182,11 @@ pub struct Coordinator<L> {
 impl<L: Log> Coordinator<L> {
     /// Reads the log, and starts recovery in the background.
     ///
-    /// Coordinators that share a participant need different ids. After a restart, pass the same id, log and
-    /// participants. Recovery relies on the configuration's timeout to get past a hung participant.
-    pub async fn start(id: u32, log: L, participants: Configuration) -> io::Result<Self> {
+    /// After a restart, pass the same log and participants. Recovery relies on the configuration's timeout to
+    /// get past a hung participant.
+    pub async fn start(log: L, participants: Configuration) -> io::Result<Self> {
+        // The id belongs to the log. With another log's id, recovery would abort what that log has committed.
+        let id = log.coordinator_id(sim::random(..1 << 63)).await?;
         let run = log.next_run().await?;
         let commits = log.commits().await?;
 
@@ -178,8 +243,8 @@ struct State {
 }
 
 impl State {
-    /// Returns whether recovery may abort a prepared transaction. If this run is still alive after it has been
-    /// replaced, it must leave the transactions of later runs alone.
+    /// Returns whether recovery may abort a prepared transaction. If this run is still alive after it has
+    /// been replaced, it must leave the transactions of later runs alone.
     fn is_orphan(&self, id: TransactionId) -> bool {
         let is_own = id.coordinator == self.latest.coordinator && id.run <= self.latest.run;
         is_own && !self.unfinished.contains_key(&id)

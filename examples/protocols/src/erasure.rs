@@ -8,17 +8,82 @@
 //! A write stores its shards next to the old ones, under a new version. Only when a quorum has them does it
 //! *commit* the version, which lets the nodes delete all older versions. A write that fails, is cancelled or
 //! competes with another one therefore never destroys the object.
+//!
+//! Overwriting shards in place would be unsafe, because two concurrent writes, or a single cancelled one,
+//! could leave too few shards of any version. Every shard carries its version and its index in the code. A
+//! read asks a quorum for the newest committed version, and decodes only that version's shards.
+//!
+//! | *n* | *k* | quorum | nodes that may be down | storage per byte of data |
+//! |--:|--:|--:|--:|--:|
+//! | 5 | 3 | 4 | 1 | 1.67 |
+//! | 6 | 4 | 5 | 1 | 1.5 |
+//! | 10 | 6 | 8 | 2 | 1.67 |
+//!
+//! # Example
+//!
+//! ```
+//! use gorums::Server;
+//! use protocols::erasure::{Client, Node, ShardsServer};
+//!
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() -> Result<(), protocols::erasure::Error> {
+//! let server = |_| Server::builder().add_service(ShardsServer::new(Node::for_new_store()));
+//! let mut cluster = gorums::testing::Cluster::in_memory(5, server).await;
+//! let store = Client::new(cluster.configuration(), 3)?;
+//! cluster.stop(1).await;
+//!
+//! store.write("greeting", "hello".into()).await?;
+//! assert_eq!(store.read("greeting").await?, Some(b"hello".to_vec()));
+//! # Ok(()) }
+//! ```
+//!
+//! # Large objects
+//!
+//! [`Client::write_stream`] and [`Client::read_stream`] handle objects that do not fit in the client's
+//! memory. [`scatter`] sends the first shard of each stripe to the first node in the configuration, the
+//! second to the second, and so on, all in one upload. One call per stripe would not do: each call could
+//! succeed on a different quorum, leaving too few nodes with the whole object.
+//!
+//! A node that is left behind sees its stream end with an error, and counts as having missed the upload. The
+//! handler therefore stores the shards only after the last one has arrived.
+//!
+//! # Replacing a disk
+//!
+//! An object survives the loss of as many disks as nodes may be down. A node with an empty disk has forgotten
+//! which versions are committed, though. If it counted towards a read's quorum, the read could return an
+//! older version, or none. An empty [`Node`] therefore has to say why it is empty:
+//!
+//! 1. Start the node with [`Node::after_disk_loss`]. It stores new shards, but otherwise counts as down.
+//! 2. Wait for one call timeout, so that the calls which the lost disk has acknowledged have ended.
+//! 3. Call [`Client::repair`] for every object. Other clients can keep reading and writing.
+//! 4. Call [`Node::finish_recovery`].
+//!
+//! # Costs and limitations
+//!
+//! - **Storage.** Each version takes *n* / *k* times the object's size, plus a small header per shard.
+//!   Stripes have up to 1 MiB, and shards are padded to a multiple of 64 bytes. During an overwrite, the
+//!   nodes hold the committed version and one more per concurrent writer.
+//! - **Old versions.** A node deletes all older versions when it learns of a commit, from the writer or from
+//!   a later reader. A write that is abandoned after its upload leaves shards behind until a newer version
+//!   commits. To free an object's space, overwrite it with an empty one.
+//! - **Reads during overwrites.** If its version is deleted midway, `read` starts over with the newer one. It
+//!   fails with [`Error::Overwritten`] after eight attempts, and `read_stream` after one. The object itself
+//!   remains intact.
+//! - **No background repair.** A node that missed a write has no shards until the next write or `repair`. The
+//!   store does not list its objects, so keep their names elsewhere.
+//! - **Overload.** Admission control never sheds uploads. If storing the shards is the bottleneck, limit the
+//!   number of concurrent writes.
 
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use gorums::quorum::{Successes, threshold};
+use gorums::quorum::{Successes, all, threshold};
+use gorums::testing::sim;
 use gorums::{Configuration, QuorumError, ReplySet, Requests, Status, scatter};
 use reed_solomon_simd::ReedSolomonEncoder;
 use serde::{Deserialize, Serialize};
@@ -101,9 +166,8 @@ pub enum Fetched {
 
 /// A storage node. Each handler must be atomic, and may reply only when its effect is durable.
 ///
-/// **A node that has lost its disk must fail `versions` until every object has been written again.**
-/// Otherwise, it hides the commits that it has forgotten, and a read can return an older version. See the
-/// README for the steps.
+/// A node that has lost its disk fails `versions` until it has recovered, as [`Node`] does. Otherwise, it
+/// would hide the commits that it has forgotten.
 #[gorums::service(package = "protocols.erasure", codec = "postcard")]
 pub trait Shards {
     /// Lists an object's versions.
@@ -153,13 +217,8 @@ impl Client {
     /// Creates a client with a random id. `data_shards` is *k*, and must be less than the number of nodes.
     /// All clients must use the same nodes and the same *k*.
     pub fn new(nodes: Configuration, data_shards: usize) -> Result<Self, Error> {
-        Self::with_id(nodes, data_shards, RandomState::new().hash_one(()))
-    }
-
-    /// Creates a client for a reproducible test. No other client, past or present, may have the same id.
-    pub fn with_id(nodes: Configuration, data_shards: usize, id: u64) -> Result<Self, Error> {
         let code = Code::new(data_shards, nodes.len().saturating_sub(data_shards))?;
-        Ok(Self { nodes, code, id, writes: AtomicU64::new(0) })
+        Ok(Self { nodes, code, id: sim::random(..), writes: AtomicU64::new(0) })
     }
 
     /// Creates or replaces an object.
@@ -212,12 +271,55 @@ impl Client {
 
     /// Like [`read`](Self::read), but yields one stripe at a time. All stripes belong to the same version: if
     /// the object is overwritten meanwhile, the stream may end with [`Error::Overwritten`].
-    pub async fn read_stream<'a>(
-        &'a self,
-        name: &'a str,
-    ) -> Result<Option<impl Stream<Item = Result<Vec<u8>, Error>> + 'a>, Error> {
+    pub async fn read_stream(
+        &self,
+        name: &str,
+    ) -> Result<Option<impl Stream<Item = Result<Vec<u8>, Error>> + use<>>, Error> {
         let version = self.committed_version(name).await?;
         Ok(version.map(|version| self.stripes(name, version)))
+    }
+
+    /// Rebuilds the shards of an object's committed version on the nodes that lack them. This creates no new
+    /// version, so it cannot undo a concurrent write. `timeout` limits the upload.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless every node replies, and may fail if the object is overwritten meanwhile. Call it again in
+    /// either case.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, some of the nodes may still lack their shards.
+    pub async fn repair(&self, name: &str, timeout: Duration) -> Result<(), Error> {
+        let Some(version) = self.committed_version(name).await? else {
+            return Ok(());
+        };
+
+        // The writer may have listed the nodes in another order, so ask which shards they have. This also
+        // tells every node that the version is committed.
+        let mut lacking = Vec::new();
+        let mut unused: BTreeSet<_> = (0..self.nodes.len()).collect();
+        for (node, reply) in self.nodes.fetch(name.to_owned(), version, 0).decide(all()).await? {
+            match reply {
+                Fetched::Found { shard: Some(shard), .. } => _ = unused.remove(&shard.index),
+                Fetched::Found { shard: None, .. } => {}
+                Fetched::Missing => lacking.push(node),
+                Fetched::Overwritten(newer) => return Err(Error::Overwritten(newer)),
+            }
+        }
+        if lacking.is_empty() {
+            return Ok(());
+        }
+
+        // Assign the unused indexes in the order of the node ids, so that concurrent repairs agree.
+        let lacking = self.nodes.only(lacking).sorted_by(gorums::Node::id);
+        let indexes: Vec<_> = unused.into_iter().take(lacking.len()).collect();
+        let select = move |chunks: Vec<Chunk>| indexes.iter().map(|index| chunks[*index].clone()).collect();
+
+        let stripes = self.stripes(name, version).map_ok(Bytes::from).map_err(io::Error::other);
+        let chunks = self.code.chunks(name.to_owned(), version, stripes).map_ok::<Vec<_>, _>(select);
+        lacking.put(scatter(chunks)).order_key(UPLOADS).timeout(timeout).all().await?;
+        Ok(())
     }
 
     /// Returns a version higher than any that a quorum of nodes reports. This includes the versions of
@@ -240,24 +342,25 @@ impl Client {
         self.nodes.versions(name.to_owned()).decide(threshold(self.code.quorum())).await
     }
 
-    fn stripes<'a>(
-        &'a self,
-        name: &'a str,
-        version: Version,
-    ) -> impl Stream<Item = Result<Vec<u8>, Error>> + 'a {
+    fn stripes(&self, name: &str, version: Version) -> impl Stream<Item = Result<Vec<u8>, Error>> + use<> {
+        let nodes = self.nodes.clone();
+        let name = name.to_owned();
+        let code = self.code;
+
         // The number of stripes is unknown until the first one arrives.
-        stream::try_unfold(0..1, move |mut remaining| async move {
-            let Some(stripe) = remaining.next() else {
-                return Ok(None);
-            };
+        stream::try_unfold(0..1, move |mut remaining| {
+            let call = remaining.next().map(|stripe| nodes.fetch(name.clone(), version, stripe));
+            async move {
+                let Some(call) = call else {
+                    return Ok(None);
+                };
 
-            let code = self.code;
-            let call = self.nodes.fetch(name.to_owned(), version, stripe);
-            let found = call.quorum(move |replies: &mut ReplySet<Fetched>| code.gather(replies)).await?;
-            let (shards, stripes) = found.map_err(Error::Overwritten)?;
+                let found = call.quorum(move |replies: &mut ReplySet<Fetched>| code.gather(replies)).await?;
+                let (shards, stripes) = found.map_err(Error::Overwritten)?;
 
-            remaining.end = stripes;
-            Ok(Some((code.decode(&shards)?, remaining)))
+                remaining.end = stripes;
+                Ok(Some((code.decode(&shards)?, remaining)))
+            }
         })
     }
 }
@@ -318,12 +421,15 @@ impl Code {
     /// The quorum function of a read. Returns a stripe's shards and the number of stripes, or the version
     /// that has replaced the requested one.
     fn gather(self, replies: &ReplySet<Fetched>) -> Option<Result<(Vec<Shard>, usize), Version>> {
-        let mut shards = Vec::new();
+        let mut shards = Vec::<Shard>::new();
         let mut holders = 0;
         let mut stripe_count = 0;
         let mut newer = None;
         for (_, reply) in replies.successes() {
             match reply {
+                // A repair that races with the writer's upload can give two nodes the same shard.
+                Fetched::Found { shard: Some(shard), .. }
+                    if shards.iter().any(|known| known.index == shard.index) => {}
                 Fetched::Found { shard, stripes } => {
                     shards.extend(shard.clone());
                     holders += 1;
@@ -367,8 +473,15 @@ impl Code {
 /// A node that keeps its shards in memory. In production, implement [`Shards`] on a store with checksums,
 /// because a node must not forget a shard or a commit when it restarts, and the code cannot detect
 /// corruption.
-#[derive(Clone, Debug, Default)]
-pub struct Node(Arc<Mutex<BTreeMap<String, Object>>>);
+///
+/// There is no default, because only the operator can tell a new store from a lost disk. A node with a real
+/// disk saves that statement when the disk is set up, and does not start from a disk without one.
+#[derive(Clone, Debug)]
+pub struct Node {
+    objects: Arc<Mutex<BTreeMap<String, Object>>>,
+    /// Whether the node may have forgotten a commit.
+    is_recovering: Arc<AtomicBool>,
+}
 
 #[derive(Debug, Default)]
 struct Object {
@@ -378,8 +491,25 @@ struct Object {
 }
 
 impl Node {
+    /// Creates an empty node for a store that has never been written to.
+    pub fn for_new_store() -> Self {
+        Self { objects: Arc::default(), is_recovering: Arc::new(AtomicBool::new(false)) }
+    }
+
+    /// Creates an empty node in place of one that has lost its disk. It stores new shards, but does not
+    /// report versions until [`finish_recovery`](Self::finish_recovery) is called.
+    pub fn after_disk_loss() -> Self {
+        Self { objects: Arc::default(), is_recovering: Arc::new(AtomicBool::new(true)) }
+    }
+
+    /// Lets the node count towards every quorum again, once [`Client::repair`] has succeeded for every
+    /// object.
+    pub fn finish_recovery(&self) {
+        self.is_recovering.store(false, Ordering::SeqCst);
+    }
+
     fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Object>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.objects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -394,6 +524,12 @@ impl Object {
 
 impl Shards for Node {
     async fn versions(&self, name: String) -> Result<Versions, Status> {
+        if self.is_recovering.load(Ordering::SeqCst) {
+            return Err(Status::unavailable(
+                "the node has lost its disk; repair every object, then finish its recovery",
+            ));
+        }
+
         let objects = self.objects();
         let Some(object) = objects.get(&name) else {
             return Ok(Versions::default());

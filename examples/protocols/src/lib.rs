@@ -1,13 +1,22 @@
-//! Complete protocols of one file each: the ABD register, single-decree Paxos, Bracha's reliable broadcast,
-//! two-phase commit, a lock with fencing tokens, and an erasure-coded store.
+//! Protocols and recipes of one file each, for you to read and copy. Each module's docs explain its design,
+//! its assumptions and its limitations.
 
 pub mod abd;
+pub mod axum_host;
+pub mod batch;
 pub mod bracha;
+pub mod broadcast;
+pub mod certificate;
 pub mod commit;
 pub mod erasure;
+pub mod joint;
+pub mod leader;
 pub mod lock;
+pub mod log;
 pub mod paxos;
 pub mod repair;
+pub mod snapshot;
+pub mod tonic_clients;
 pub mod wal;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

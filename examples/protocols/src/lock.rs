@@ -6,14 +6,75 @@
 //! A node grants a token only if it is higher than all the node's earlier ones, and saves the token before it
 //! replies. Any two majorities share a node, so each holder's token is higher than every earlier holder's.
 //! Unlike the leases, this does not depend on clocks.
+//!
+//! # Example
+//!
+//! Await [`Client::close`] before the process exits. Dropping the guard only queues an uncancellable unlock,
+//! so without `close`, the lock can stay held until its lease expires.
+//!
+//! ```
+//! use std::error::Error;
+//! use std::time::Duration;
+//!
+//! use gorums::Configuration;
+//! use protocols::lock::Client;
+//!
+//! async fn update(client: &Client) -> Result<(), Box<dyn Error>> {
+//!     let guard = client.try_acquire(Duration::from_secs(10)).await?;
+//!     update_resource(guard.token()).await
+//! }
+//!
+//! async fn run(nodes: Configuration) -> Result<(), Box<dyn Error>> {
+//!     let client = Client::new(nodes);
+//!     let result = update(&client).await;
+//!     client.close().await; // even after an error
+//!     result
+//! }
+//! # async fn update_resource(token: u64) -> Result<(), Box<dyn Error>> {
+//! #     Err(format!("token {token}").into())
+//! # }
+//! # use protocols::lock::{Disk, Grant, LocksServer, Node};
+//! # struct Empty;
+//! # impl Disk for Empty {
+//! #     fn load(&mut self) -> std::io::Result<Option<Grant>> { Ok(None) }
+//! #     fn save(&mut self, _: Grant) -> std::io::Result<()> { Ok(()) }
+//! # }
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() {
+//! # let node = |_| gorums::Server::builder().add_service(LocksServer::new(Node::create(Empty).unwrap()));
+//! # let mut cluster = gorums::testing::Cluster::in_memory(3, node).await;
+//! # for token in 1..=2 {
+//! #     assert_eq!(run(cluster.configuration()).await.unwrap_err().to_string(), format!("token {token}"));
+//! # }
+//! # }
+//! ```
+//!
+//! # Leases
+//!
+//! - **Expiry.** The lock of a crashed holder is free again after one lease. To hold it for longer, call
+//!   [`Guard::renew`] while [`Guard::remaining`] is still positive. Renewals are never shed, but they can
+//!   time out under overload, so choose a lease that lasts several call timeouts.
+//! - **Late grants.** A slow node may grant the lock long after `try_acquire` has returned. The guard
+//!   releases such grants too, because each node handles `unlock` after `lock`. For this, both calls have the
+//!   same order key, and `lock` is not idempotent, retried, staged or parallel.
+//! - **Node failures.** Any majority can renew a lease, including nodes that granted the same token to a
+//!   rival. The exception is a node that has granted a *higher* token to a failed attempt. It counts as down
+//!   for this lease, so one more failure can end the lease. Acquire the lock again in that case.
+//! - **Restarts.** A restarted node honours its last grant for one more lease, even if that grant was
+//!   released. A node that has lost its [`Disk`] does not start, because it could grant an old token again.
+//!
+//! # Limitations
+//!
+//! The nodes serve a single lock, and waiting clients are not served in order. Under heavy contention, most
+//! attempts fail, so back off between them.
 
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use gorums::quorum::majority;
+use gorums::testing::sim;
 use gorums::{Configuration, QuorumCall, QuorumError, Status};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -42,6 +103,11 @@ pub struct Grant {
     pub attempt: u64,
     /// How long a node keeps the grant, unless it is renewed.
     pub lease: Duration,
+}
+
+impl Grant {
+    /// Stands for no grant at all, because token 0 is never granted.
+    const NONE: Self = Self { token: 0, client: 0, attempt: 0, lease: Duration::ZERO };
 }
 
 /// A node that grants the lock.
@@ -89,12 +155,7 @@ pub struct Client {
 impl Client {
     /// Creates a client with a random id. All clients must use the same nodes.
     pub fn new(nodes: Configuration) -> Self {
-        Self::with_id(nodes, RandomState::new().hash_one(()))
-    }
-
-    /// Creates a client for a reproducible test. No other client, past or present, may have the same id.
-    pub fn with_id(nodes: Configuration, id: u64) -> Self {
-        Self { nodes, id, attempts: AtomicU64::new(0), releases: AtomicU64::new(0) }
+        Self { nodes, id: sim::random(..), attempts: AtomicU64::new(0), releases: AtomicU64::new(0) }
     }
 
     /// Makes one attempt to acquire the lock. If it fails, try again after a random delay. While a node
@@ -128,9 +189,8 @@ impl Client {
     /// If you drop the future and exit, a node may stay locked until its lease expires.
     pub async fn close(self) {
         if self.attempts.into_inner() > self.releases.into_inner() {
-            // Token 0 is never granted, so this unlock does nothing but queue behind the earlier ones.
-            let barrier = Grant { token: 0, client: self.id, attempt: 0, lease: Duration::ZERO };
-            let call = self.nodes.unlock(barrier).order_key(LOCKS).essential(true);
+            // This unlock does nothing but queue behind the earlier ones.
+            let call = self.nodes.unlock(Grant::NONE).order_key(LOCKS).essential(true);
             _ = call.timeout(MIN_UNLOCK_TIMEOUT).majority().await;
         }
         self.nodes.close().await;
@@ -231,10 +291,8 @@ impl Fence {
 }
 
 /// Stores a node's latest grant, for example in a file. Both methods may block.
-///
-/// A node that has lost its disk must not rejoin, because it could grant an old token again.
 pub trait Disk: Send + 'static {
-    /// Returns the saved grant, or `None` if there has never been one.
+    /// Returns the saved grant, or `None` if the disk is empty.
     fn load(&mut self) -> io::Result<Option<Grant>>;
 
     /// Atomically replaces the saved grant, and returns when the new one is durable. A call that fails may
@@ -247,14 +305,38 @@ pub trait Disk: Send + 'static {
 pub struct Node<D>(Arc<Mutex<State<D>>>);
 
 impl<D: Disk> Node<D> {
+    /// Sets up a node of a new lock, blocking on the disk. Call this once, from a setup step, and call
+    /// [`open`](Self::open) at each later start.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk is not empty.
+    pub fn create(mut disk: D) -> io::Result<Self> {
+        if disk.load()?.is_some() {
+            let message = "the disk already belongs to a lock node; use `Node::open`";
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
+        }
+        Self::start(disk, Grant::NONE)
+    }
+
     /// Loads the node's state, blocking on the disk. The node does not know whether its latest grant was
     /// renewed or released before the restart, so it honours that grant for one more lease.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk is empty.
     pub fn open(mut disk: D) -> io::Result<Self> {
-        let latest = disk.load()?;
-        if let Some(grant) = latest {
-            // The previous process may have crashed between the write and the sync.
-            disk.save(grant)?;
-        }
+        let Some(latest) = disk.load()? else {
+            let message = "the disk is empty; set up a new lock with `Node::create`, but keep a node that \
+                           has lost its disk out of service, because it could grant an old token again";
+            return Err(io::Error::new(io::ErrorKind::NotFound, message));
+        };
+        Self::start(disk, latest)
+    }
+
+    fn start(mut disk: D, latest: Grant) -> io::Result<Self> {
+        // Save even a loaded grant, because the previous process may have crashed before its sync.
+        disk.save(latest)?;
 
         let state = State { disk, latest, renewed: Some(Instant::now()) };
         Ok(Self(Arc::new(Mutex::new(state))))
@@ -287,7 +369,7 @@ impl<D: Disk> Locks for Node<D> {
 
     async fn unlock(&self, grant: Grant) -> Result<(), Status> {
         self.with_state(move |state| {
-            if state.latest == Some(grant) {
+            if state.latest == grant {
                 state.renewed = None;
             }
             Ok(())
@@ -300,14 +382,14 @@ impl<D: Disk> Locks for Node<D> {
 struct State<D> {
     disk: D,
     /// The grant with the highest token.
-    latest: Option<Grant>,
+    latest: Grant,
     /// When the latest grant's lease was started or renewed, or `None` if the grant was released.
     renewed: Option<Instant>,
 }
 
 impl<D: Disk> State<D> {
     fn lock(&mut self, grant: Grant) -> Result<(), Status> {
-        let is_renewal = self.latest == Some(grant) && self.renewed.is_some();
+        let is_renewal = self.latest == grant && self.renewed.is_some();
         if !is_renewal {
             if grant.token <= self.token_if_free()? {
                 return Err(Status::aborted("the token is outdated"));
@@ -321,7 +403,7 @@ impl<D: Disk> State<D> {
 
     fn confirm(&mut self, winner: Grant) -> Result<(), Status> {
         // Any other attempt with the same token has lost, and one with a lower token can no longer renew.
-        if self.latest.is_some_and(|latest| latest != winner && latest.token <= winner.token) {
+        if self.latest != winner && self.latest.token <= winner.token {
             self.replace(winner)?;
             self.renewed = Some(Instant::now());
         }
@@ -332,17 +414,14 @@ impl<D: Disk> State<D> {
         // Even a failed save may replace the old grant on the disk, so the old grant must not be renewed.
         self.renewed = None;
         self.disk.save(grant)?;
-        self.latest = Some(grant);
+        self.latest = grant;
         Ok(())
     }
 
     fn token_if_free(&self) -> Result<u64, Status> {
-        let Some(latest) = self.latest else {
-            return Ok(0);
-        };
-        if self.renewed.is_some_and(|renewed| renewed.elapsed() < latest.lease) {
+        if self.renewed.is_some_and(|renewed| renewed.elapsed() < self.latest.lease) {
             return Err(Status::aborted("the lock is held"));
         }
-        Ok(latest.token)
+        Ok(self.latest.token)
     }
 }

@@ -1,14 +1,58 @@
 //! Single-value consensus that tolerates the crash of a minority of the nodes.
 //!
 //! Based on "Paxos Made Simple" (Lamport, 2001). The proposers are clients, and the acceptors are nodes.
+//!
+//! Each attempt consists of two idempotent quorum calls. In `prepare`, an acceptor promises to reject lower
+//! ballots, and returns the last proposal that it accepted, if any. In `accept`, the proposer asks it to
+//! accept a value.
+//!
+//! In the paper, an acceptor may silently ignore a stale ballot. Here, it replies with a [`Refusal`] that
+//! contains the higher ballot. The proposer's call therefore fails as soon as a majority is out of reach, and
+//! the proposer learns which ballot its next attempt must exceed.
+//!
+//! No ballot may be used twice, whether by a concurrent call, after a dropped attempt, or after a restart.
+//! Otherwise, two values could be accepted under the same ballot. A [`Proposer`] therefore pairs a counter
+//! with a random id, and makes one attempt at a time.
+//!
+//! Overlapping attempts preempt one another, so under constant contention, none may succeed. The proposer
+//! backs off exponentially. If that is not enough, let one elected proposer do the work, as in `leader.rs`.
+//!
+//! # Example
+//!
+//! ```
+//! use gorums::Server;
+//! use protocols::paxos::{AcceptorServer, Node, Proposer};
+//!
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() -> Result<(), gorums::QuorumError> {
+//! let server = |_| Server::builder().add_service(AcceptorServer::new(Node::default()));
+//! let mut cluster = gorums::testing::Cluster::in_memory(3, server).await;
+//!
+//! assert_eq!(Proposer::new(cluster.configuration()).propose(7).await?, 7);
+//! assert_eq!(Proposer::new(cluster.configuration()).propose(8).await?, 7);
+//! # Ok(()) }
+//! ```
+//!
+//! # Assumptions
+//!
+//! A [`Node`] keeps its state in memory. In production, an acceptor must sync its state to disk before it
+//! replies, and one that has lost its disk must not rejoin under its old id.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use gorums::quorum::{QuorumRule, Successes, majority};
+use gorums::testing::sim;
 use gorums::{Code, Configuration, QuorumError, ServiceError};
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use crate::lock;
+
+/// Limits how often one proposal backs off, because constant contention could keep it busy forever.
+const BACKOFFS: u32 = 8;
+/// The longest first backoff, in milliseconds. It lets a competitor finish an attempt, and doubles each time.
+const FIRST_BACKOFF_MS: u64 = 50;
 
 /// Identifies and orders the attempts. No two proposers use the same ballot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -16,7 +60,7 @@ pub struct Ballot {
     /// Increases with each of the proposer's attempts.
     pub round: u64,
     /// The proposer's id, which breaks ties.
-    pub proposer: u32,
+    pub proposer: u64,
 }
 
 /// A ballot and its proposed value.
@@ -60,7 +104,7 @@ struct Memory {
     accepted: Option<Proposal>,
 }
 
-/// An in-memory acceptor. In production, its state must survive a restart, and be on disk before it replies.
+/// An in-memory acceptor.
 #[derive(Clone, Debug, Default)]
 pub struct Node(Arc<Mutex<Memory>>);
 
@@ -96,19 +140,51 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Creates a proposer. The id must be unique, and a proposer that restarts needs a new one.
-    pub fn new(id: u32, nodes: Configuration) -> Self {
-        Self { ballot: Ballot { round: 0, proposer: id }, nodes }
+    /// Creates a proposer. All proposers must use the same nodes.
+    pub fn new(nodes: Configuration) -> Self {
+        // The id is random, because a proposer that restarts has forgotten which ballots it has used.
+        Self { ballot: Ballot { round: 0, proposer: sim::random(..) }, nodes }
     }
 
-    /// Makes one attempt to get a value chosen: either `own`, or a value that may have been chosen earlier.
-    /// Returns the chosen value, which never changes afterwards.
+    /// Returns the highest ballot that the proposer has used or has to exceed, with the proposer's own id.
+    pub fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    /// Gets a value chosen: either `own`, or a value that may have been chosen earlier. Returns the chosen
+    /// value, which never changes afterwards.
     ///
     /// # Errors
     ///
-    /// Fails if competing proposers or timeouts leave the attempt without a majority. Retry after a random
-    /// delay. The proposed value may still be chosen later.
+    /// Fails if too many acceptors are unavailable, or if competing proposers preempt every attempt. The
+    /// proposed value may still be chosen later.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, the proposed value may still be chosen.
     pub async fn propose(&mut self, own: u64) -> Result<u64, QuorumError> {
+        let is_refused = |error: &QuorumError| error.service_errors::<Refusal>().next().is_some();
+
+        let mut backoffs = 0;
+        loop {
+            // The ballot may be stale, at first or after a backoff. One refusal then only reveals the current
+            // ballot, and it takes a second one to show that there is a competitor.
+            let result = match self.try_propose(own).await {
+                Err(error) if is_refused(&error) => self.try_propose(own).await,
+                result => result,
+            };
+            if backoffs == BACKOFFS || !result.as_ref().is_err_and(is_refused) {
+                return result;
+            }
+
+            sleep(Duration::from_millis(sim::random(..FIRST_BACKOFF_MS << backoffs))).await;
+            backoffs += 1;
+        }
+    }
+
+    /// Like [`propose`](Self::propose), but makes only one attempt. Even without contention, a new proposer's
+    /// first attempt can be refused, because it does not know the promised ballot yet.
+    pub async fn try_propose(&mut self, own: u64) -> Result<u64, QuorumError> {
         self.ballot.round += 1;
         self.attempt(own).await.inspect_err(|error| {
             // The next ballot must exceed those that the acceptors have promised.

@@ -1,4 +1,4 @@
-//! A scripted test of the ABD register, in which a write fails halfway.
+//! Scripted tests of the ABD register, in which a write fails halfway.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -28,18 +28,22 @@ impl Register for FlakyReplica {
     }
 }
 
-/// A failed write may still be read. If its timestamp were reused, two readers could see different values
-/// with the same timestamp, and a write-back of one would never replace the other.
-#[tokio::test(start_paused = true)]
-async fn timestamp_of_failed_write_is_not_reused() {
-    let replicas = [FlakyReplica::default(), FlakyReplica::default(), FlakyReplica::default()];
+async fn start() -> (Cluster, [FlakyReplica; 3]) {
+    let replicas: [FlakyReplica; 3] = Default::default();
     let nodes = replicas.clone();
     let server = move |id: NodeId| {
         Server::builder().add_service(RegisterServer::new(nodes[id.get() as usize - 1].clone()))
     };
-    let mut cluster = Cluster::in_memory(3, server).await;
+    (Cluster::in_memory(3, server).await, replicas)
+}
+
+/// A failed write may still be read. If its timestamp were reused, two readers could see different values
+/// with the same timestamp, and a write-back of one would never replace the other.
+#[tokio::test(start_paused = true)]
+async fn timestamp_of_failed_write_is_not_reused() {
+    let (mut cluster, replicas) = start().await;
     let configuration = cluster.configuration();
-    let mut client = Client::new(1, configuration.clone());
+    let mut client = Client::new(configuration.clone());
 
     // The first write fails, and only node 1 stores its value.
     replicas[1..].iter().for_each(|replica| replica.rejects_writes.store(true, Ordering::SeqCst));
@@ -59,10 +63,26 @@ async fn timestamp_of_failed_write_is_not_reused() {
     assert_eq!(read.timestamp, written);
 
     let first_node = configuration.only([1]);
-    let stored = Client::new(2, first_node).read().await.unwrap();
+    let stored = Client::new(first_node).read().await.unwrap();
     assert_eq!(stored.value, 8, "the read should have repaired node 1");
     assert_eq!(stored.timestamp, written, "the read should have repaired node 1");
 
     drop((client, configuration));
     cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_client_does_not_reuse_a_timestamp() {
+    let (mut cluster, replicas) = start().await;
+    let nodes = cluster.configuration();
+    replicas[1..].iter().for_each(|replica| replica.rejects_writes.store(true, Ordering::SeqCst));
+    Client::new(nodes.clone()).write(7).await.unwrap_err();
+    let abandoned = Client::new(nodes.only([1])).read().await.unwrap();
+
+    replicas[1..].iter().for_each(|replica| replica.rejects_writes.store(false, Ordering::SeqCst));
+    cluster.stop(1).await;
+    let written = Client::new(nodes).write(8).await.unwrap();
+
+    assert_eq!(written.number, abandoned.timestamp.number);
+    assert_ne!(written, abandoned.timestamp);
 }

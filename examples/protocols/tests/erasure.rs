@@ -15,9 +15,10 @@ use tokio::time::sleep;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts nodes that lose their shards when they restart.
+/// Starts nodes that lose their shards when they restart, and yet count towards quorums.
 async fn cluster(nodes: u32) -> Cluster {
-    Cluster::in_memory(nodes, |_| Server::builder().add_service(ShardsServer::new(Node::default()))).await
+    Cluster::in_memory(nodes, |_| Server::builder().add_service(ShardsServer::new(Node::for_new_store())))
+        .await
 }
 
 fn data(len: usize) -> Bytes {

@@ -14,8 +14,7 @@ macro_rules! recipe_test_modules {
     )*};
 }
 
-recipe_test_modules!(batches calls event_loop leader log protocols quorums recipes symmetric);
-recipe_test_modules!(lasting_leader lasting_log lasting_retries);
+recipe_test_modules!(calls event_loop lasting_retries quorums symmetric tutorial);
 
 /// Pages and blocks that contain async code, but no protocol that users would copy.
 const NOT_RECIPES: &[&str] = &[
@@ -23,10 +22,8 @@ const NOT_RECIPES: &[&str] = &[
     "first-cluster.md",
     "first-simulation.md",
     "grpc.md",
-    "leader.md#the-simulation",
     "load.md#simulating-latency-and-overload",
     "quick-start.md",
-    "recipes.md#mounting-in-axum",
     "systems.md#committees",
     "systems.md#creating-a-system",
     "systems.md#server-identity",
@@ -52,7 +49,7 @@ const NOT_RECIPES: &[&str] = &[
 
 /// Recipes that are tested without `recipe!`.
 const TESTED_OTHERWISE: &[&str] = &[
-    // This block has a deliberate bug. `outages/protocols.rs` runs it with the fix from the next page.
+    // This block has a deliberate bug. `outages/tutorial.rs` runs it with the fix from the next page.
     "first-protocol.md#writing-the-protocol",
     // These recipes need certificates, tokens or membership changes, so they have their own tests.
     "security.md",

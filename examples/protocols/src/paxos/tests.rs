@@ -6,7 +6,7 @@ use gorums::testing::MockNodes;
 
 use super::*;
 
-const fn ballot(round: u64, proposer: u32) -> Ballot {
+const fn ballot(round: u64, proposer: u64) -> Ballot {
     Ballot { round, proposer }
 }
 
@@ -24,7 +24,7 @@ fn acceptors() -> (MockNodes<AcceptorMock>, Proposer) {
         node.accept.replies(());
     }
 
-    let proposer = Proposer::new(1, nodes.configuration());
+    let proposer = Proposer { ballot: ballot(0, 1), nodes: nodes.configuration() };
     (nodes, proposer)
 }
 
@@ -79,17 +79,17 @@ async fn attempt_fails_if_majority_promised_higher_ballot() {
     nodes[0].prepare.fails(refusal());
     nodes[1].prepare.replies(NOTHING);
     nodes[2].prepare.replies(NOTHING);
-    assert_eq!(proposer.propose(7).await.unwrap(), 7);
+    assert_eq!(proposer.try_propose(7).await.unwrap(), 7);
 
     nodes[1].prepare.fails(refusal());
     let accept_calls = nodes[2].accept.calls();
-    let error = proposer.propose(8).await.unwrap_err();
+    let error = proposer.try_propose(8).await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
     assert_eq!(nodes[2].accept.calls(), accept_calls);
     assert_eq!(nodes[2].prepare.requests(), [ballot(1, 1), ballot(2, 1)], "each attempt uses a new ballot");
 
     nodes[1].prepare.replies(NOTHING);
-    proposer.propose(8).await.unwrap();
+    proposer.try_propose(8).await.unwrap();
     assert_eq!(nodes[2].prepare.requests()[2], ballot(6, 1), "the retry must exceed the promised ballot");
 }
 
@@ -103,10 +103,49 @@ async fn attempt_fails_if_preempted_between_phases() {
     // One acceptor promises a higher ballot between the phases and another is down, which leaves no majority.
     nodes[0].accept.fails(Refusal(ballot(5, 2)).to_status());
     nodes.stop(2).await;
-    let error = proposer.propose(7).await.unwrap_err();
+    let error = proposer.try_propose(7).await.unwrap_err();
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
 
     nodes.start(2).await;
     nodes[0].accept.replies(());
-    assert_eq!(proposer.propose(7).await.unwrap(), 7);
+    assert_eq!(proposer.try_propose(7).await.unwrap(), 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_proposer_does_not_reuse_a_ballot() {
+    let (nodes, _) = acceptors();
+    for node in &nodes {
+        node.prepare.replies(NOTHING);
+    }
+
+    for own in [7, 8] {
+        Proposer::new(nodes.configuration()).propose(own).await.unwrap();
+    }
+
+    nodes[0].accept.received(2).await;
+    let proposals = nodes[0].accept.requests();
+    assert_ne!(proposals[0].0, proposals[1].0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_service_is_a_permanent_error() {
+    let mut cluster = gorums::testing::Cluster::in_memory(3, |_| gorums::Server::builder()).await;
+
+    let error = Proposer::new(cluster.configuration()).propose(1).await.unwrap_err();
+
+    assert!(!error.is_transient(), "{error:#}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn proposal_gives_up_if_every_attempt_is_refused() {
+    let (nodes, mut proposer) = acceptors();
+    for node in &nodes {
+        node.prepare.fails(Refusal(ballot(5, 2)).to_status());
+    }
+
+    proposer.propose(7).await.unwrap_err();
+
+    let attempts = 2 * (BACKOFFS as usize + 1);
+    nodes[0].prepare.received(attempts).await;
+    assert_eq!(nodes[0].prepare.requests().len(), attempts);
 }

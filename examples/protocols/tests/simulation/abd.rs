@@ -58,11 +58,11 @@ fn register_is_atomic() {
         let timestamps = Rc::new(Timestamps::default());
         add_replicas(&sim);
 
-        for number in 1..=4 {
+        for number in 1..=4_u32 {
             let history = history.clone();
             let timestamps = timestamps.clone();
             sim.client(format!("client{number}"), async move |host| {
-                let mut client = Client::new(number, impatient(host.configuration()).connect_lazy()?);
+                let mut client = Client::new(impatient(host.configuration()).connect_lazy()?);
                 for value in u64::from(number) * 1_000.. {
                     let op = if chance(0.4) { Op::Write(value) } else { Op::Read };
                     let before = timestamps.newest();
@@ -96,8 +96,8 @@ fn register_tolerates_one_failed_node() {
         add_replicas(&sim);
 
         let workload = Workload::<Register>::new().read(|_| Op::Read).write(Op::Write);
-        sim.workload(workload.nemesis(Nemesis::during(HEALED)).tolerates(1), async |user| {
-            let mut client = Client::new(user.id(), user.host().configuration().connect_lazy()?);
+        sim.workload(workload.nemesis(Nemesis::during(HEALED).crash_clients()).tolerates(1), async |user| {
+            let mut client = Client::new(user.host().configuration().connect_lazy()?);
             let execute = async |op| match op {
                 Op::Read => client.read().await.map(|read| read.value),
                 Op::Write(value) => client.write(value).await.map(|_| value),

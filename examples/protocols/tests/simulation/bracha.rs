@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use gorums::testing::sim::{Host, Nemesis, Result, Sim, Simulation, agree, chance, random, reached};
 use gorums::{BoundSystem, Configuration, Server};
-use protocols::bracha::{BroadcastNodeClient, BroadcastServer, Memory, Message, Node};
+use protocols::bracha::{BroadcastNodeClient, BroadcastServer, MAX_UNDELIVERED, Memory, Message, Node};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -96,14 +96,14 @@ fn member(host: &Host) -> Result<BoundSystem> {
 async fn run_node(host: &Host, disk: &Disk) -> Result {
     let bound = member(host)?;
     let (sender, mut receiver) = mpsc::unbounded_channel();
-    let node = Node::start(bound.configuration().clone(), disk.memory.clone(), sender);
+    let node = Node::start(bound.id(), bound.configuration().clone(), disk.memory.clone(), sender);
     let _system = bound.add_service(BroadcastServer::new(node.clone())).serve();
 
     let origin = host.id().get();
     for number in (0..BROADCASTS).filter(|_| !disk.has_broadcast.get()) {
         // A twin broadcasts different values than the original.
         let value = value_of(origin, number) + 50 * u64::from(host.is_twin());
-        node.broadcast(Message { origin, number, value });
+        assert_eq!(node.broadcast(value)?, number);
     }
     disk.has_broadcast.set(true);
 
@@ -147,9 +147,10 @@ async fn forge(host: &Host) -> Result {
 async fn rejected_message_is_resent_after_long_pauses_until_configuration_closes() {
     let mut without_service = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
     let nodes = without_service.configuration();
-    let node = Node::start(nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
+    let node =
+        Node::start(nodes.nodes()[0].id(), nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
 
-    node.broadcast(Message { origin: 1, number: 1, value: 7 });
+    node.broadcast(7).unwrap();
     sleep(25_000 * MS).await;
 
     assert_eq!(nodes.nodes()[0].stats().queue.sent, 3);
@@ -166,9 +167,10 @@ async fn message_to_dead_node_is_sent_after_it_restarts() {
     let mut cluster = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
     cluster.kill(1).await;
     let nodes = cluster.configuration();
-    let node = Node::start(nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
+    let node =
+        Node::start(nodes.nodes()[0].id(), nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
 
-    node.broadcast(Message { origin: 1, number: 1, value: 7 });
+    node.broadcast(7).unwrap();
     sleep(12_000 * MS).await;
     let queue = || nodes.nodes()[0].stats().queue;
     assert_eq!(queue().offered, 3, "expected one attempt per timeout");
@@ -177,4 +179,22 @@ async fn message_to_dead_node_is_sent_after_it_restarts() {
     cluster.start(1).await;
     sleep(6_000 * MS).await;
     assert_eq!(queue().sent, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn numbers_and_the_limit_on_undelivered_broadcasts_survive_restarts() {
+    let mut cluster = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
+    cluster.kill(1).await;
+    let nodes = cluster.configuration();
+    let memory = Memory::default();
+    let restart =
+        || Node::start(nodes.nodes()[0].id(), nodes.clone(), memory.clone(), mpsc::unbounded_channel().0);
+
+    assert_eq!(restart().broadcast(7).unwrap(), 0);
+    let node = restart();
+    for number in 1..MAX_UNDELIVERED as u64 {
+        assert_eq!(node.broadcast(7).unwrap(), number);
+    }
+
+    assert_eq!(restart().broadcast(7).unwrap_err().code(), gorums::Code::ResourceExhausted);
 }

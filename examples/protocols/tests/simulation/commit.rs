@@ -162,7 +162,7 @@ async fn coordinate(host: &Host, id: u32, world: &Arc<Mutex<World>>, bug: Option
     loop {
         let nodes = impatient(host.configuration()).connect_lazy()?;
         let log = SimLog { file: host.file("log"), world: world.clone() };
-        let coordinator = Coordinator::start(id, log, nodes.clone()).await?;
+        let coordinator = Coordinator::start(log, nodes.clone()).await?;
 
         if world.lock().unwrap().is_stopping {
             world.lock().unwrap().idle.insert(id);
@@ -231,6 +231,7 @@ struct SimLog {
 
 #[derive(Default, Serialize, Deserialize)]
 struct Content {
+    coordinator: Option<u64>,
     run: u64,
     commits: BTreeSet<TransactionId>,
 }
@@ -251,6 +252,10 @@ impl SimLog {
 }
 
 impl Log for SimLog {
+    async fn coordinator_id(&self, new: u64) -> io::Result<u64> {
+        self.update(|content| *content.coordinator.get_or_insert(new))
+    }
+
     async fn next_run(&self) -> io::Result<u64> {
         let run = self.update(|content| {
             content.run += 1;

@@ -12,7 +12,7 @@ use protocols::erasure::{Chunk, Client, Fetched, Node, Shards, ShardsServer, Ver
 use tokio::time::sleep;
 
 use crate::abd::{Op, Register};
-use crate::{HEALED, MS, RECOVERY, RECOVERY_TIME, impatient, maybe_cancel};
+use crate::{HEALED, MS, RECOVERY, RECOVERY_TIME, impatient, maybe_cancel, pause};
 
 const NODES: usize = 5;
 const DATA_SHARDS: usize = 3;
@@ -36,7 +36,8 @@ fn overwrites_never_destroy_an_object() {
 }
 
 pub async fn script(sim: Sim, bug: Option<Bug>) {
-    let drives: [Drive; NODES] = std::array::from_fn(|_| Drive { bug, ..Drive::default() });
+    let drives: [Drive; NODES] =
+        std::array::from_fn(|_| Drive { node: Node::for_new_store(), bug, replaced: Arc::default() });
     for (id, drive) in (1..).zip(drives.clone()) {
         sim.node(id, async move |host| {
             host.serve(Server::builder().add_service(ShardsServer::new(drive.clone()))).await
@@ -47,8 +48,12 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     let workload = workload.nemesis(Nemesis::during(HEALED).crash_clients()).tolerates(1);
     let clients = sim.workload(workload, async |user| {
         let nodes = impatient(user.host().configuration()).connect_lazy()?;
-        let client = Client::with_id(nodes, DATA_SHARDS, user.id().into())?;
-        user.run(async |op| execute(&client, op).await).await
+        let client = Client::new(nodes, DATA_SHARDS)?;
+        tokio::select! {
+            biased;
+            result = user.run(async |op| execute(&client, op).await) => result,
+            () = keep_repairing(&client) => unreachable!(),
+        }
     });
     let invariant = async {
         loop {
@@ -61,7 +66,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     sim.client("last writer", async |host| {
         // Let the abandoned writes arrive first.
         sleep(HEALED).await;
-        let client = Client::with_id(host.configuration().connect().await?, DATA_SHARDS, 0)?;
+        let client = Client::new(host.configuration().connect().await?, DATA_SHARDS)?;
         for _ in 0..2 {
             client.write(NAME, Bytes::new()).await?;
         }
@@ -75,6 +80,14 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
             versions(&drives).await.iter().all(|node| node.stored == Vec::from_iter(node.committed))
         })
         .await;
+}
+
+/// Runs repairs that race with the writes and with one another. They must not change the object.
+async fn keep_repairing(client: &Client) {
+    loop {
+        pause(400).await;
+        maybe_cancel(60, client.repair(NAME, RECOVERY_TIME)).await;
+    }
 }
 
 async fn execute(client: &Client, op: Op) -> Result<u64, Box<dyn Error>> {
@@ -142,7 +155,7 @@ fn assert_recoverable(nodes: &[Versions]) {
 }
 
 /// A node into which a bug can be planted.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Drive {
     node: Node,
     bug: Option<Bug>,

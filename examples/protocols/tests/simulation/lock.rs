@@ -1,14 +1,14 @@
 //! Checks that the lock has one holder at a time, that its tokens increase, and that a clean exit releases
 //! it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums::Server;
-use gorums::testing::sim::{self, File, Host, Nemesis, Sim, Simulation, chance, elapsed, random, reached};
+use gorums::testing::sim::{self, File, Host, Nemesis, Sim, Simulation, chance, elapsed, reached};
 use protocols::lock::{Client, Disk, Fence, Grant, Guard, LocksServer, Node};
 use tokio::time::sleep;
 
@@ -53,7 +53,7 @@ fn restarted_node_keeps_lease_and_token() {
     Simulation::new().seeds(2).run(async |sim| {
         let nodes = add_nodes(&sim, None);
         sim.client("client", async move |host| {
-            let client = Client::with_id(impatient(host.configuration()).connect_lazy()?, 1);
+            let client = Client::new(impatient(host.configuration()).connect_lazy()?);
             let mut guard = client.try_acquire(LONG_LEASE).await?;
             let first_token = guard.token();
 
@@ -77,7 +77,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     for number in 1..=CLIENTS {
         let world = world.clone();
         sim.host(format!("client{number}"), async move |host| {
-            let client = Client::with_id(impatient(host.configuration()).connect_lazy()?, random(..));
+            let client = Client::new(impatient(host.configuration()).connect_lazy()?);
             join_all((0..TASKS_PER_CLIENT).map(|_| compete(&client, &world))).await;
             Ok(())
         });
@@ -107,7 +107,7 @@ pub async fn exit_script(sim: Sim, bug: Option<Bug>) {
     add_nodes(&sim, bug);
     for id in 1..=8 {
         let program = sim.client(format!("client{id}"), async move |host| {
-            let client = Client::with_id(host.configuration().connect().await?, id);
+            let client = Client::new(host.configuration().connect().await?);
             match maybe_cancel(60, client.try_acquire(LONG_LEASE)).await {
                 Some(Ok(guard)) if chance(0.5) => guard.release().await?,
                 Some(Ok(guard)) => drop(guard),
@@ -205,10 +205,17 @@ async fn hold(mut guard: Guard<'_>, world: &RefCell<World>) {
 
 fn add_nodes(sim: &Sim, bug: Option<Bug>) -> [Host; 3] {
     [1, 2, 3].map(|id| {
+        let is_set_up = Cell::new(false);
         sim.node(id, async move |host| {
-            let disk = SimDisk { file: host.file("grant"), bug };
-            sim::count(RESTARTED, u64::from(disk.file.size()? > 0));
-            host.serve(Server::builder().add_service(LocksServer::new(Node::open(disk)?))).await
+            let mut disk = SimDisk { file: host.file("grant"), bug };
+            let saved = disk.load()?;
+            sim::count(RESTARTED, u64::from(saved.is_some_and(|grant| grant.token > 0)));
+
+            // The operator repeats the setup if a crash has interrupted it.
+            let node =
+                if saved.is_some() || is_set_up.get() { Node::open(disk)? } else { Node::create(disk)? };
+            is_set_up.set(true);
+            host.serve(Server::builder().add_service(LocksServer::new(node))).await
         })
     })
 }
@@ -225,7 +232,7 @@ impl Disk for SimDisk {
     }
 
     fn save(&mut self, grant: Grant) -> io::Result<()> {
-        if self.bug != Some(Bug::GrantNotSaved) {
+        if self.bug != Some(Bug::GrantNotSaved) || grant.token == 0 {
             self.file.replace(&postcard::to_allocvec(&grant).unwrap())?;
         }
         self.file.sync_blocking()

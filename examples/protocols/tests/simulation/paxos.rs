@@ -13,9 +13,9 @@ fn one_proposed_value_is_chosen() {
     Simulation::new().explore().seeds(14).must_reach([REPEATED]).run(async |sim| {
         add_acceptors(&sim);
 
-        for number in 1..=4 {
+        for number in 1..=4_u32 {
             sim.client(format!("proposer{number}"), async move |host| {
-                let mut proposer = Proposer::new(number, impatient(host.configuration()).connect_lazy()?);
+                let mut proposer = Proposer::new(impatient(host.configuration()).connect_lazy()?);
                 pause(500).await;
 
                 // Keep proposing to check that the chosen value never changes. Stop at the first success
@@ -39,6 +39,22 @@ fn one_proposed_value_is_chosen() {
     });
 }
 
+#[test]
+fn backoff_lets_simultaneous_proposers_succeed() {
+    Simulation::new().seeds(20).run(async |sim| {
+        add_acceptors(&sim);
+
+        for own in 1..=10 {
+            sim.client(format!("proposer{own}"), async move |host| {
+                let mut proposer = Proposer::new(host.configuration().connect().await?);
+                agree("the chosen value", proposer.propose(own).await?);
+                Ok(())
+            });
+        }
+        sim.join_clients().await;
+    });
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct WriteOnce(Option<u64>);
 
@@ -57,10 +73,13 @@ fn consensus_tolerates_one_failed_node() {
         add_acceptors(&sim);
 
         let workload = Workload::<WriteOnce>::new().write(|number| number).clients(3);
-        sim.workload(workload.nemesis(Nemesis::during(HEALED)).tolerates(1), async |client| {
-            let mut proposer = Proposer::new(client.id(), client.host().configuration().connect_lazy()?);
-            client.run(async |value| proposer.propose(value).await).await
-        })
+        sim.workload(
+            workload.nemesis(Nemesis::during(HEALED).crash_clients()).tolerates(1),
+            async |client| {
+                let mut proposer = Proposer::new(client.host().configuration().connect_lazy()?);
+                client.run(async |value| proposer.propose(value).await).await
+            },
+        )
         .await;
     });
 }

@@ -72,7 +72,7 @@ pub(super) fn intercept(server: ServerBuilder, id: u32, current: Current) -> Ser
             let fault = current.borrow().filter(|(fault, node)| *node == id || *fault == Fault::AllBusy);
             match fault {
                 Some((Fault::AllBusy, _)) => sleep(Duration::from_secs(1) / REQUESTS_PER_SECOND).await,
-                // This handler in `leader.md` only queues an operation, so it uses no storage.
+                // This handler in `leader.rs` only queues an operation, so it uses no storage.
                 _ if call.method().ends_with("Register.Execute") => {}
                 Some((Fault::SlowStorage, _)) => sleep(SLOW_SYNC).await,
                 Some((Fault::FailsLate, _)) => {

@@ -1,6 +1,6 @@
 //! Checks that broadcasts are delivered while one of four nodes is down or runs as twins.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use gorums::Status;
@@ -28,11 +28,11 @@ fn broadcast_tolerates_one_failed_node_of_four() {
         let workload = Workload::<Identity>::new().write(|number| number).clients(1);
         sim.workload(workload.nemesis(Nemesis::during(HEALED / 2)).tolerates(1), async |client| {
             let nodes = client.host().configuration().timeout(500 * MS).connect_lazy()?;
-            let broadcast = async |number| -> sim::Result<u64> {
+            let broadcast = async |value| -> sim::Result<u64> {
                 let origin = &nodes.nodes()[sim::random(..u64::from(LIAR)) as usize];
-                origin.submit(number).await?;
+                origin.submit(value).await?;
 
-                let deliveries = nodes.delivered(number).decide(matching(3)).await?;
+                let deliveries = nodes.delivered(value).decide(matching(3)).await?;
                 Ok(deliveries[0].1)
             };
             client.run(broadcast).await
@@ -56,37 +56,35 @@ impl Model for Identity {
 
 #[gorums::service(codec = "postcard")]
 trait Frontend {
-    /// Starts a broadcast that uses `number` as both its number and its value.
-    async fn submit(&self, number: u64) -> Result<(), Status>;
+    /// Starts a broadcast, and returns its number.
+    async fn submit(&self, value: u64) -> Result<u64, Status>;
 
-    /// Waits until this node has delivered a broadcast, and returns its value.
+    /// Waits until this node has delivered `value`, and returns it.
     #[quorumcall(idempotent, concurrent)]
-    async fn delivered(&self, number: u64) -> Result<u64, Status>;
+    async fn delivered(&self, value: u64) -> Result<u64, Status>;
 }
 
 #[derive(Default)]
 struct Disk {
     memory: Memory,
-    delivered: Mutex<BTreeMap<u64, u64>>,
+    delivered: Mutex<BTreeSet<u64>>,
     changed: Notify,
 }
 
 struct Member {
-    id: u32,
     node: Node,
     disk: Arc<Disk>,
 }
 
 impl Frontend for Member {
-    async fn submit(&self, number: u64) -> Result<(), Status> {
-        self.node.broadcast(Message { origin: self.id, number, value: number });
-        Ok(())
+    async fn submit(&self, value: u64) -> Result<u64, Status> {
+        self.node.broadcast(value)
     }
 
-    async fn delivered(&self, number: u64) -> Result<u64, Status> {
+    async fn delivered(&self, value: u64) -> Result<u64, Status> {
         loop {
             let changed = self.disk.changed.notified();
-            if let Some(value) = self.disk.delivered.lock().unwrap().get(&number) {
+            if let Some(value) = self.disk.delivered.lock().unwrap().get(&value) {
                 return Ok(*value);
             }
             changed.await;
@@ -97,15 +95,15 @@ impl Frontend for Member {
 async fn serve(host: &Host, disk: &Arc<Disk>) -> sim::Result {
     let bound = host.system()?;
     let (sender, mut receiver) = mpsc::unbounded_channel();
-    let node = Node::start(bound.configuration().clone(), disk.memory.clone(), sender);
+    let node = Node::start(bound.id(), bound.configuration().clone(), disk.memory.clone(), sender);
 
-    let member = Member { id: host.id().get(), node: node.clone(), disk: disk.clone() };
+    let member = Member { node: node.clone(), disk: disk.clone() };
     let _system =
         bound.add_service(BroadcastServer::new(node)).add_service(FrontendServer::new(member)).serve();
 
     while let Some(Message { origin, number, value }) = receiver.recv().await {
         sim::agree(("broadcast", origin, number), value);
-        disk.delivered.lock().unwrap().insert(number, value);
+        disk.delivered.lock().unwrap().insert(value);
         disk.changed.notify_waiters();
     }
     Ok(())

@@ -49,7 +49,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
 
     sim.workload(workload().tolerates(1), async move |client| {
         let nodes = client.host().configuration().connect_lazy()?;
-        let writer = if bug == Some(Bug::TimestampWithoutWriter) { 0 } else { client.id() };
+        let writer = if bug == Some(Bug::TimestampWithoutWriter) { 0 } else { client.id().into() };
         let mut register = Client { nodes, last: Timestamp { number: 0, writer }, bug };
         client.run(async |op| register.execute(op).await).await
     })

@@ -50,7 +50,7 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     sim.workload(workload().tolerates(1), async move |client| {
         let nodes = client.host().configuration().connect_lazy()?;
         let id = if bug == Some(Bug::BallotWithoutProposer) { 0 } else { client.id() };
-        let mut proposer = Proposer { nodes, ballot: Ballot { round: 0, proposer: id }, bug };
+        let mut proposer = Proposer { nodes, ballot: Ballot { round: 0, proposer: id.into() }, bug };
         client.run(async |op| proposer.execute(&op).await).await
     })
     .await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use gorums::Server;
@@ -17,6 +17,7 @@ const DRIVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct Database {
+    coordinator: OnceLock<u64>,
     run: AtomicU64,
     commits: Mutex<BTreeSet<TransactionId>>,
     insert_time: Mutex<Duration>,
@@ -26,13 +27,17 @@ struct Database {
     remove_panics: AtomicU32,
 }
 
-/// A log that fences earlier runs, like the SQL statements in the README.
+/// A log that fences earlier runs, like the SQL statements in the docs of `commit.rs`.
 struct Table {
     database: Arc<Database>,
     run: AtomicU64,
 }
 
 impl Log for Table {
+    async fn coordinator_id(&self, new: u64) -> io::Result<u64> {
+        Ok(*self.database.coordinator.get_or_init(|| new))
+    }
+
     async fn next_run(&self) -> io::Result<u64> {
         let run = self.database.run.fetch_add(1, Relaxed) + 1;
         self.run.store(run, Relaxed);
@@ -91,7 +96,7 @@ impl Fixture {
 
     async fn coordinator(&mut self) -> Coordinator<Table> {
         let log = Table { database: self.database.clone(), run: AtomicU64::new(0) };
-        Coordinator::start(1, log, self.cluster.configuration()).await.unwrap()
+        Coordinator::start(log, self.cluster.configuration()).await.unwrap()
     }
 
     /// Waits for recovery, and checks that the transaction has ended in the same way everywhere.
@@ -172,6 +177,19 @@ async fn earlier_run_that_is_still_alive_does_not_abort_later_transactions() {
     let second = fixture.coordinator().await;
 
     second.transact(change()).await.unwrap();
+
+    fixture.assert_finished(true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn coordinator_with_another_log_does_not_abort_running_transactions() {
+    let mut fixture = Fixture::start().await;
+    *fixture.database.insert_time.lock().unwrap() = DRIVER_TIMEOUT / 2;
+    let coordinator = fixture.coordinator().await;
+    let other_log = Table { database: Arc::default(), run: AtomicU64::new(0) };
+    let _other = Coordinator::start(other_log, fixture.cluster.configuration()).await.unwrap();
+
+    coordinator.transact(change()).await.unwrap();
 
     fixture.assert_finished(true).await;
 }

@@ -35,6 +35,10 @@ impl Disk for Memory {
 /// Starts three nodes whose `lock` handlers stall for this long.
 async fn start(stall: Duration) -> Cluster {
     let disks: [Memory; 3] = Default::default();
+    for disk in &disks {
+        Node::create(disk.clone()).unwrap();
+    }
+
     Cluster::in_memory(3, move |id| {
         let node = Node::open(disks[id.get() as usize - 1].clone()).unwrap();
         let server = Server::builder().add_service(LocksServer::new(node));
@@ -56,7 +60,7 @@ fn rival(token: u64, lease: Duration) -> Grant {
 async fn lease_survives_a_failure_after_a_contested_acquisition() {
     for has_rival_unlocked in [true, false] {
         let mut cluster = start(Duration::ZERO).await;
-        let client = Client::with_id(cluster.configuration(), 1);
+        let client = Client::new(cluster.configuration());
         let third = cluster.configuration().only([3]);
 
         // A rival with the same token wins only node 3.
@@ -76,11 +80,11 @@ async fn lease_survives_a_failure_after_a_contested_acquisition() {
 #[tokio::test(start_paused = true)]
 async fn former_holder_cannot_renew_after_its_successor_has_released() {
     let mut cluster = start(Duration::ZERO).await;
-    let client = Client::with_id(cluster.configuration(), 1);
+    let client = Client::new(cluster.configuration());
     let mut former = client.try_acquire(SECOND).await.unwrap();
     sleep(2 * SECOND).await;
 
-    let successor = Client::with_id(cluster.configuration().only([2, 3]), 2);
+    let successor = Client::new(cluster.configuration().only([2, 3]));
     successor.try_acquire(SECOND).await.unwrap().release().await.unwrap();
 
     former.renew().await.unwrap_err();
@@ -89,7 +93,7 @@ async fn former_holder_cannot_renew_after_its_successor_has_released() {
 #[tokio::test(start_paused = true)]
 async fn close_waits_for_an_unlock_behind_a_stalled_disk() {
     let mut cluster = start(20 * SECOND).await;
-    let client = Client::with_id(cluster.configuration(), 1);
+    let client = Client::new(cluster.configuration());
     client.try_acquire(HOUR).await.map(drop).unwrap_err();
 
     client.close().await;
@@ -101,7 +105,7 @@ async fn close_waits_for_an_unlock_behind_a_stalled_disk() {
 #[tokio::test(start_paused = true)]
 async fn close_gives_up_on_disks_that_never_recover() {
     let mut cluster = start(HOUR).await;
-    let client = Client::with_id(cluster.configuration(), 1);
+    let client = Client::new(cluster.configuration());
     client.try_acquire(HOUR).await.map(drop).unwrap_err();
 
     let started = Instant::now();
@@ -114,7 +118,7 @@ async fn close_gives_up_on_disks_that_never_recover() {
 async fn close_after_a_release_waits_only_for_the_drain_timeout() {
     let mut cluster = start(Duration::ZERO).await;
     let nodes = cluster.configure(|builder| builder.drain_timeout(SECOND)).unwrap();
-    let client = Client::with_id(nodes, 1);
+    let client = Client::new(nodes);
     client.try_acquire(HOUR).await.unwrap().release().await.unwrap();
     for id in 1..=3 {
         cluster.faults(id).set_both(Traffic::Hold);
@@ -132,7 +136,7 @@ async fn save_that_fails_late_does_not_shorten_a_lease() {
         [|| Err(io::Error::other("the sync has failed")), || panic!("the disk has a bug")];
     for failure in failures {
         let disk = Memory::default();
-        let node = Node::open(disk.clone()).unwrap();
+        let node = Node::create(disk.clone()).unwrap();
         let holder = Grant { token: 1, client: 1, attempt: 0, lease: MINUTE };
         node.lock(holder).await.unwrap();
         sleep(2 * MINUTE).await;
@@ -148,4 +152,23 @@ async fn save_that_fails_late_does_not_shorten_a_lease() {
 
         assert_ne!(is_renewed, is_taken_over, "exactly one of the two should hold the node");
     }
+}
+
+#[test]
+fn node_that_has_lost_its_disk_does_not_start() {
+    let error = Node::open(Memory::default()).map(drop).unwrap_err();
+
+    assert_eq!(error.kind(), io::ErrorKind::NotFound);
+}
+
+/// A program that always calls `create` fails at its first restart, long before it loses a disk.
+#[test]
+fn disk_is_set_up_only_once() {
+    let disk = Memory::default();
+    Node::create(disk.clone()).unwrap();
+
+    let error = Node::create(disk.clone()).map(drop).unwrap_err();
+
+    assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
+    Node::open(disk).unwrap();
 }

@@ -1,7 +1,12 @@
-// Tests for the "Replicated log" page. The page's doctest includes this file after its own code.
+//! Checks that the replicas of the log agree on every committed entry, and that a majority stores it.
 
-use gorums::Server;
+use std::sync::Arc;
+use std::time::Duration;
+
 use gorums::testing::sim::{self, Nemesis, Simulation};
+use gorums::{Configuration, Server, ServerContext, Status};
+use protocols::log::{Append, BATCH, Leader, PAUSE, Replica, Replication, ReplicationServer, WINDOW};
+use tokio::time::sleep;
 
 const GAP: &str = "an append arrived after a missed one";
 const DUPLICATE: &str = "an entry arrived twice";
@@ -10,55 +15,8 @@ const FAULTY_TIME: Duration = Duration::from_secs(3);
 /// Long enough to detect a dead connection and reconnect.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
-pub fn run() {
-    guide::trial::run(large_entries_and_permanent_errors());
-    simulate_faults();
-}
-
-async fn large_entries_and_permanent_errors() -> Result<(), Box<dyn std::error::Error>> {
-    let disks: [Arc<Replica>; 3] = Default::default();
-    let limit = Arc::new(Mutex::new(4 << 20));
-    let served = disks.clone();
-    let next_limit = limit.clone();
-    let mut cluster = gorums::testing::Cluster::in_memory(3, move |id| {
-        let replica = ReplicationServer::from_arc(served[id.get() as usize - 1].clone());
-        Server::builder().max_message_size(*next_limit.lock().unwrap()).add_service(replica)
-    })
-    .await;
-
-    let nodes = cluster.configuration();
-    let leader = Leader::start(&nodes, 1);
-    let write = |len| leader.write("x".repeat(len));
-
-    let sizes = [BATCH_BYTES - 1, MAX_ENTRY_BYTES, 0, 1 << 20, 1 << 20];
-    futures_util::future::try_join_all(sizes.map(write)).await?;
-    assert_eq!(write(MAX_ENTRY_BYTES + 1).await.unwrap_err().code(), gorums::Code::OutOfRange);
-
-    // Restart replicas with a message size limit that is too small: first one, then a majority.
-    *limit.lock().unwrap() = 1 << 10;
-    sleep(LONG_PAUSE).await;
-    cluster.restart(3).await;
-    write(2 << 10).await?;
-    sleep(3 * LONG_PAUSE).await;
-    assert!((1..=4).contains(&guide::trial::printed("max_message_size")));
-
-    cluster.restart(2).await;
-    assert!(write(2 << 10).await.unwrap_err().message().contains("max_message_size"));
-
-    // Once the limit is raised again, all replicas catch up.
-    *limit.lock().unwrap() = 4 << 20;
-    cluster.restart(2).await;
-    cluster.restart(3).await;
-    sleep(2 * LONG_PAUSE).await;
-    assert!(disks.iter().all(|disk| disk.0.lock().unwrap().commit == sizes.len() + 2));
-    write(1).await?;
-
-    nodes.close().await;
-    assert!(write(1).await.unwrap_err().message().contains("closed"));
-    Ok(())
-}
-
-fn simulate_faults() {
+#[test]
+fn replicas_agree_and_catch_up() {
     Simulation::new().explore().seeds(12).must_reach([GAP, DUPLICATE, FAR_BEHIND]).run(async |sim| {
         // Use an even cluster size half the time, to check how the majority is rounded.
         let size: u32 = if sim::chance(0.5) { 3 } else { 4 };
@@ -82,8 +40,8 @@ fn simulate_faults() {
 /// Writes entries during the faults, and continues until every replica has caught up. Each entry contains its
 /// own index.
 async fn lead(nodes: &Configuration, disks: &Arc<[Replica]>) {
-    let leader = Leader::start(nodes, 1);
-    let lowest_commit = || disks.iter().map(|disk| disk.0.lock().unwrap().commit).min().unwrap();
+    let leader = Leader::start(nodes);
+    let lowest_commit = || disks.iter().map(|disk| disk.log().commit).min().unwrap();
 
     let mut writes = Vec::new();
     while sim::elapsed() < FAULTY_TIME || lowest_commit() + BATCH < writes.len() {
@@ -108,7 +66,7 @@ async fn lead(nodes: &Configuration, disks: &Arc<[Replica]>) {
 }
 
 fn assert_on_majority(disks: &[Replica], len: usize) {
-    let holders = disks.iter().filter(|disk| disk.0.lock().unwrap().entries.len() >= len).count();
+    let holders = disks.iter().filter(|disk| disk.log().entries.len() >= len).count();
     assert!(holders > disks.len() / 2, "only {holders} replicas have {len} committed entries");
 }
 
@@ -126,8 +84,8 @@ impl Replication for Observed {
         }
 
         let replica = &self.disks[self.own];
-        let before = replica.0.lock().unwrap().entries.len();
-        let committed_before = replica.0.lock().unwrap().commit;
+        let before = replica.log().entries.len();
+        let committed_before = replica.log().commit;
         for (state, is_reached) in [
             (GAP, append.first > before),
             (DUPLICATE, append.first < before && !append.entries.is_empty()),
@@ -140,7 +98,7 @@ impl Replication for Observed {
 
         let len = replica.append(ctx, append).await?;
         let commit = {
-            let log = replica.0.lock().unwrap();
+            let log = replica.log();
             assert!(
                 (before..len).all(|index| log.entries[index] == index.to_string()),
                 "an entry is at the wrong index"
