@@ -122,8 +122,8 @@ impl Tls {
         self.start_watcher(None, None)
     }
 
-    /// Also checks the files of a [watched](Self::watch_as) node against the address that its cluster has saved
-    /// for it, which is the latest item of `addresses`.
+    /// Also checks the files of a [watched](Self::watch_as) node against the address that its cluster has
+    /// saved for it, which is the latest item of `addresses`.
     ///
     /// # Panics
     ///
@@ -257,7 +257,7 @@ impl InUse {
         }
     }
 
-    /// Returns the addresses that the certificate must cover. Wildcards do not count, because nobody dials them.
+    /// Returns the addresses that the certificate must cover. Nobody dials a wildcard, so it is left out.
     fn dialled_addresses(&self) -> BTreeSet<String> {
         let Addresses { listed, saved } = self.addresses.borrow().clone();
         [listed, saved].into_iter().flatten().filter(|address| !is_wildcard(address)).collect()

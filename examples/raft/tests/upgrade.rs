@@ -97,10 +97,13 @@ fn cluster_id_is_stable_while_nodes_run_old_release_or_are_down() {
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
-fn old_node_joining_new_cluster_gets_same_state() {
+fn old_node_in_new_cluster_catches_up_to_same_state() {
     let cluster = cluster();
     (1..=2).for_each(|id| cluster.start(id, New));
-    let id = cluster_id(&cluster, 1);
+    cluster.start(3, Old);
+    let id = cluster_id(&cluster, 3);
+
+    cluster.stop(3);
     assert_eq!(cluster.run(New, "put first v"), "ok, revision 1\n");
 
     cluster.start(3, Old);

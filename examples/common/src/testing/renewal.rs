@@ -107,8 +107,8 @@ pub fn renew_under_load(program: fn() -> Command, write: &[&str]) {
     assert_eq!(site.name_presented_by_client(2, &new_ca), latest);
 }
 
-/// Restarts one node with files that agree with each other, but not with its peers'. It must not be ready until
-/// its files are fixed, and the other nodes must be ready meanwhile, even after a restart.
+/// Restarts one node with files that agree with each other, but not with its peers'. It must not be ready
+/// until its files are fixed, and the other nodes must be ready meanwhile, even after a restart.
 pub fn restart_with_rejected_files(program: fn() -> Command) {
     let [ca, other_ca] = ["ca", "other"].map(Ca::new);
     let site = Site::new(program);

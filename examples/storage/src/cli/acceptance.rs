@@ -42,8 +42,8 @@ impl Acceptance {
 }
 
 /// Fails if a majority of the members are up, but the node cannot connect to them. The two ends of a failed
-/// handshake cannot tell whose files are wrong, so the majority decides. This keeps one misconfigured node from
-/// making the others unready.
+/// handshake cannot tell whose files are wrong, so the majority decides. This keeps one misconfigured node
+/// from making the others unready.
 async fn check_peers(tls: &Tls, members: &Configuration, own: NodeId) -> Result<(), String> {
     let majority = members.len() / 2 + 1;
     let disconnected: Vec<_> =
