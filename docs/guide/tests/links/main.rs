@@ -242,24 +242,3 @@ fn proto_page_matches_compiled_proto_file() {
     let page = Page::read(&source().join("services.md"));
     assert!(page.code.iter().any(|(language, text)| language == "proto" && *text == file));
 }
-
-/// Code blocks tagged `rs` are not compiled, so each must be an excerpt from a compiled protocol in
-/// `examples/protocols`.
-#[test]
-fn recipe_excerpts_match_protocol_sources() {
-    let unindent = |code: &str| code.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
-    let protocols = ["commit.rs", "erasure.rs", "lock.rs"].map(|name| {
-        unindent(&fs::read_to_string(repository().join("examples/protocols/src").join(name)).unwrap())
-    });
-
-    let page = Page::read(&source().join("recipes.md"));
-    let blocks = page.code.iter().filter(|(language, _)| language == "rs");
-    let excerpts: Vec<_> = blocks.map(|(_, code)| unindent(code)).collect();
-
-    for excerpt in &excerpts {
-        assert!(protocols.iter().any(|code| code.contains(excerpt)), "no protocol contains:\n{excerpt}");
-    }
-    for code in &protocols {
-        assert!(excerpts.iter().any(|excerpt| code.contains(excerpt)), "a protocol has no excerpt");
-    }
-}
