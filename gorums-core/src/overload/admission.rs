@@ -18,6 +18,11 @@
 //! If the nodes report a [latency target](crate::ServerBuilder::latency_target) for the method, it replaces
 //! any longer timeout, both here and in the meters.
 //!
+//! A node starts reporting only when requests miss their deadlines, or the method's latency target. Rising
+//! latency alone does not prove that requests are queueing, because the handlers may just have become slower.
+//! An estimate must never keep rejecting the calls that would correct it, so an overload ends when no slow
+//! request ends, and hung handlers stop counting once later requests overtake them.
+//!
 //! # Bounds
 //!
 //! `tests/load/shapes.rs` generates random mixes of clients, methods, order keys, costs, timeouts, stalls and

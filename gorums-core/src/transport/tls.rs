@@ -3,6 +3,10 @@
 //!
 //! Sessions are never resumed, so every connection fully verifies the certificates. Otherwise, a session
 //! ticket could keep a replaced or expired certificate usable.
+//!
+//! TLS sits between the connector and HTTP/2, so it encrypts every transport, not only TCP. A client verifies
+//! the server's node id during the handshake, so a server with the wrong id learns that it was rejected, and
+//! never sees the client's certificate. With `from_rustls`, the id is checked after the handshake.
 
 mod advice;
 mod client;

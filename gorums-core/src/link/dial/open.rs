@@ -1,4 +1,17 @@
 //! Opens a channel's streams. The main stream gets a new connection, which the other order keys then share.
+//!
+//! Requests wait until the node has accepted the stream. A Rust server does so by sending response headers. A
+//! Go server sends no headers before its first message, so the client needs [another sign](crate::wire::PROBE).
+//!
+//! Requests may have run even if their stream ends with an error status, because a proxy can forward some
+//! requests and then send the status itself. Also, a client does not always wait for the response headers, so
+//! it may send requests before it learns of a rejection. Requests that were already sent therefore fail with
+//! `ConnectionLost`. They fail with `Unavailable` only in the two cases where the status proves that nothing
+//! ran:
+//!
+//! - The status comes with the `gorums-features` header, which shows that the node itself, not a proxy,
+//!   rejected the stream.
+//! - The status says that the stream's path is unknown.
 
 use std::sync::{Arc, Weak};
 

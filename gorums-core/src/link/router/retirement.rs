@@ -3,6 +3,13 @@
 //! An end *retires* a stream when it stops sending requests on it, and announces this with [`wire::RETIRE`].
 //! Replies still travel in both directions. An end that is shutting down sends [`wire::GO_AWAY`] to ask its
 //! peer to retire.
+//!
+//! 1. Each end sends `RETIRE` after its last request on the old stream.
+//! 2. Only then does the client open a new stream. If the old stream breaks during step 1, no newer request has
+//!    been sent yet, so the client can resend the old requests in order.
+//! 3. The new stream lists the old one in the `gorums-draining` header, so that the server does not fence it
+//!    off. The server runs the old requests first, and replies to them on the old stream. Callbacks to the
+//!    client use the new stream.
 
 use std::mem;
 

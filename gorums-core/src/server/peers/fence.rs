@@ -7,7 +7,7 @@
 //!
 //! A client may instead ask the server to let its old stream drain. If the client has retired the old stream,
 //! the new one takes over immediately, and its requests wait for their turns. Otherwise, the new stream waits
-//! for the old one to end.
+//! for the old one to end, but at most for the `handshake_timeout`.
 
 mod departed;
 mod expired;
