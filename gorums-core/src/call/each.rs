@@ -53,6 +53,21 @@ type Function<'a, T, E> =
 /// The function may fail with any error type; use [`NodeError::find_source`] to retrieve it. The error is
 /// always [ambiguous](NodeError::is_ambiguous), because an earlier step of the function may have taken
 /// effect.
+///
+/// # Comparison with quorum calls
+///
+/// gorums cannot see what the function does, so prefer a quorum call if it can do the job. Some guarantees
+/// hold only for each *step*, that is, each gorums call inside the function. To run the function on your own
+/// clients, such as tonic clients, wrap them in [`Clients`].
+///
+/// | guarantee | quorum call | `each` on nodes | `each` on your clients |
+/// |---|---|---|---|
+/// | a node handles calls in order | yes | only within one run of the function | no |
+/// | an error can prove that nothing took effect | yes | for each step | no |
+/// | handlers learn the deadline | yes | each step's deadline | if the client sends it |
+/// | calls are rejected under overload | yes | yes, as a whole | no |
+/// | no server counts twice towards a quorum | yes | yes, unless its address changes during the call | no |
+/// | metrics and spans | yes | for each step | no |
 #[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
 pub struct Each<'a, T, E> {
     peers: Peers,

@@ -80,6 +80,9 @@ impl ConfigurationExt {
     ///
     /// The stream neither opens connections nor keeps them open. It ends when all nodes are closed.
     ///
+    /// To learn when other processes connect to your server, use
+    /// [`on_connect`](crate::ServerBuilder::on_connect).
+    ///
     /// # Cancel safety
     ///
     /// You can stop waiting for the next item and start again later. No item is lost.

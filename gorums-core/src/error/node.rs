@@ -276,6 +276,9 @@ impl From<NodeError> for Status {
     /// node to `UNAVAILABLE`. Overload, a full queue or an overrun maps to `RESOURCE_EXHAUSTED`, and an
     /// encoding or decoding failure to `INTERNAL`. A cancelled request or a closed or excluded node maps to
     /// `CANCELLED`.
+    ///
+    /// The status for a failover's error includes the address and message of every node that was tried. If
+    /// your callers must not see these, map the error to your own status.
     fn from(error: NodeError) -> Self {
         ambiguity::mark_ambiguous(error.summary())
     }

@@ -23,6 +23,23 @@ use crate::util::one_line::OneLine;
 /// }
 /// # }
 /// ```
+///
+/// # Class and ambiguity
+///
+/// The last column applies to a single attempt. If an earlier attempt may have taken effect, or an
+/// uncancellable request is still queued, an error of any kind is
+/// [ambiguous](crate::NodeError::is_ambiguous).
+///
+/// | kind | [class](ErrorClass) | ambiguous |
+/// |---|---|---|
+/// | `Status` | [depends on the code](ErrorClass::of) | usually depends on the code |
+/// | `Unavailable`, `Overloaded`, `QueueFull`, `Lagging` | transient | no |
+/// | `ConnectionLost` | transient | yes |
+/// | `DeadlineExceeded` | transient | if the handler may have started |
+/// | `Cancelled`, `Closed` | permanent | if the request was sent |
+/// | `Encode`, `Skipped` | permanent | no |
+/// | `Decode`, `Overrun`, `Filtered` | permanent | yes |
+/// | `Function` | that of the function's error | yes |
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum NodeErrorKind {
@@ -40,6 +57,9 @@ pub enum NodeErrorKind {
     ///
     /// A call interceptor can also [create](crate::NodeError::from_status) one.
     ///
+    /// A status carries text, details and UTF-8 metadata, each up to a limit. Longer text is truncated, and
+    /// details or metadata that do not fit are omitted.
+    ///
     /// Status details can be arbitrary bytes, and reach a Rust caller unchanged. A Go caller sees a list of
     /// typed messages: the `details` field if the bytes encode a `google.rpc.Status`, or a single untyped
     /// detail otherwise.
@@ -50,7 +70,7 @@ pub enum NodeErrorKind {
     /// Errors and logs escape control characters in a status message, so that the sender cannot forge log
     /// lines. `status.message()` returns the original text.
     Status(Status),
-    /// There is no connection, and the request was never sent.
+    /// There is no connection, or the node rejected this caller. The request was never sent.
     Unavailable,
     /// The connection broke after the request was sent. It is unknown whether the request took effect.
     ConnectionLost,

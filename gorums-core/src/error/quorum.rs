@@ -32,6 +32,7 @@ const MAX_LISTED_BYSTANDERS: usize = 8;
 #[non_exhaustive]
 pub enum QuorumErrorKind {
     /// The quorum is out of reach: too many nodes have failed, or there were never enough.
+    /// A call that is rejected due to [overload](QuorumError::is_overloaded) also has this kind.
     Incomplete,
     /// The deadline passed first. This kind is also used if the call fails after the last attempt on a node
     /// hits its `attempt_timeout`. If a handler's nested call times out, the handler's node fails with a

@@ -166,6 +166,9 @@ pub trait QuorumRule<Resp> {
     /// If the first rule needs more replies than the second, give it time with a
     /// [grace period](crate::QuorumFuture::grace). The call then ends as soon as the first rule decides or
     /// fails, or the period is over.
+    ///
+    /// A [staged](crate::QuorumCall::staged) call starts with the smaller quorum, which costs a larger first
+    /// rule a second round trip.
     fn or<B: QuorumRule<Resp>>(self, other: B) -> Or<Self, B>
     where
         Self: Sized,

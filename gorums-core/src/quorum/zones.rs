@@ -7,6 +7,31 @@ use crate::quorum::system::QuorumSystem;
 
 /// Maps each node to a failure domain: a zone, rack or region.
 ///
+/// Nodes in the same zone tend to fail together. A write whose quorum spans several zones survives the loss
+/// of one:
+///
+/// ```
+/// # #[derive(Clone)] struct Value { version: u64 }
+/// # trait Register {
+/// #     fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>;
+/// #     fn write(&self, _: Value) -> gorums::QuorumCall<Value, ()>;
+/// # }
+/// # async fn run(nodes: impl Register, value: Value) -> Result<(), gorums::QuorumError> {
+/// use gorums::NodeId;
+/// use gorums::quorum::{Zones, gather, newest_of};
+///
+/// // All callers must agree on each node's zone, so assign the zones by node id.
+/// let zones = [(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "c"), (6, "c")];
+/// let zones = Zones::new(zones.map(|(id, zone)| (NodeId::new(id).unwrap(), zone)));
+///
+/// let write = zones.spread(3, 2); // 3 copies in 2 zones
+/// nodes.write(value).decide(gather(&write)).await?;
+///
+/// let read = newest_of(write.read_quorums(), &write, |value: &Value| value.version);
+/// let newest = nodes.read(()).decide(read).await?;
+/// # Ok(()) }
+/// ```
+///
 /// For nested domains, create one `Zones` per level and combine their systems with
 /// [`and`](QuorumSystem::and).
 #[derive(Clone, Debug, PartialEq, Eq)]

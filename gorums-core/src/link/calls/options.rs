@@ -47,6 +47,10 @@ call_options! {
     /// Per-call options override the configuration's options, which in turn override the builder's. Unset
     /// options use the defaults documented on their methods.
     ///
+    /// A server's `peers()`, `clients()` and `ctx.caller()` do not come from a configuration builder, so they
+    /// start without defaults. They use connections that the other end has opened, which have a single order
+    /// key and cannot be waited for.
+    ///
     /// ```
     /// use std::time::Duration;
     ///
@@ -115,6 +119,10 @@ impl CallOptions {
     ///
     /// If a call and its configuration both have metadata, the two are merged. When a key appears in both,
     /// the call's values take precedence.
+    ///
+    /// A key's values arrive in order. gorums reserves the `grpc-timeout` key for the call's deadline, and
+    /// the [`membership`](crate::membership) module reserves `gorums-epoch`, `gorums-lineage` and
+    /// `gorums-transfer`.
     #[must_use]
     pub fn metadata(mut self, metadata: MetadataMap) -> Self {
         self.metadata = Some(Box::new(metadata));
@@ -179,6 +187,9 @@ impl CallOptions {
     /// addition to key 0 ([`max_streams`](crate::ServerBuilder::max_streams)); calls with further keys fail.
     /// The key is ignored for calls to [peers](crate::ServerContext::peers) and
     /// [clients](crate::ServerContext::clients) over connections that they opened.
+    ///
+    /// Each stream costs memory at both ends. Keys do not get their own threads, so on a current-thread
+    /// runtime, a handler that blocks the thread holds up all keys.
     #[must_use]
     pub fn order_key(mut self, key: u8) -> Self {
         self.order_key = Some(key);

@@ -87,6 +87,11 @@ impl ServerContext {
     ///
     /// In a handler that awaits, call this as soon as ordering no longer matters.
     ///
+    /// gorums releases the turn for you when a handler reads the chunks of an upload, and when a streaming
+    /// handler has to wait for a slow Rust caller. After a release, the next handler still cannot start until
+    /// this one first yields, and [`max_concurrent_requests`](crate::ServerBuilder::max_concurrent_requests)
+    /// still limits how many handlers run concurrently per sender and order key.
+    ///
     /// If a handler calls its own caller, and the caller must send another request before it can answer, the
     /// handler must release its turn first. Otherwise, the call fails at its deadline, with an error that
     /// mentions this method. If a handler calls the local node in-process, it gets this error immediately.

@@ -92,6 +92,10 @@ pub trait Interceptor: Send + Sync + 'static {
     /// The future is dropped if the server stops first. With
     /// [`drop_abandoned_handlers`](crate::ServerBuilder::drop_abandoned_handlers), it is also dropped if the
     /// caller gives up before the call is passed on.
+    ///
+    /// Once it has called `next.run`, neither that setting nor `plain_grpc_like_tonic` drops it. An
+    /// interceptor that hangs after that point holds its turn forever, so put a timeout on everything that it
+    /// awaits.
     fn intercept(&self, call: ServerCall, next: Next) -> impl Future<Output = Result<Reply, Status>> + Send;
 }
 

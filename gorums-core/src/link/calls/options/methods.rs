@@ -86,8 +86,15 @@ macro_rules! single_reply_options {
         ///   [`queue_limit`](crate::ConfigurationBuilder::queue_limit). If a node's backlog is full, an
         ///   awaited call waits for room as a successful call does. A dropped call cannot wait, so that node
         ///   misses the request.
+        /// - Requests are kept whenever they fit in the backlog, even for a lagging node, and take priority
+        ///   over calls that are waiting for room.
         /// - Each unacknowledged request counts as [missed](crate::NodeStats::missed). A node known to be
         ///   down gets no request, unless you add [`wait_for_ready`](Self::wait_for_ready).
+        /// - A member still rejects a request with an outdated view. That request counts as missed, even if
+        ///   an awaited `Members::call` then retries with the newer view.
+        ///
+        /// A drop guard suits an unlock. To announce the outcome of a two-phase commit, spawn a task instead,
+        /// because a guard that is dropped during the log write cannot know the outcome.
         ///
         /// # Errors
         ///
