@@ -15,9 +15,21 @@ use crate::codec::untyped::Untyped;
 
 /// A [`Codec`] that encodes serde types as CBOR, including field and variant names.
 ///
-/// New versions of a type can therefore add, remove and reorder fields and variants, and attributes such as
-/// `flatten`, `untagged` and `skip_serializing_if` work. Types with a text form, such as addresses, are sent
-/// as text, as in JSON.
+/// Nodes with different versions of a type can therefore interoperate:
+///
+/// - Reordering named fields or variants has no effect.
+/// - A receiver ignores unknown fields. A missing field is an error, unless it is an `Option` or has
+///   `#[serde(default)]`.
+/// - An old receiver cannot decode messages that contain a new variant, but decodes all others.
+/// - If an integer changes its type, the receiver decodes values that fit in its own type and rejects the
+///   rest.
+///
+/// Attributes such as `flatten`, `untagged` and `skip_serializing_if` work as they do with JSON. An untagged
+/// value is decoded as the first matching variant, so put the most specific variant first. Types with a text
+/// form, such as addresses, are sent as text.
+///
+/// serde writes a `Vec<u8>` as a list of numbers, so use `bytes::Bytes` or the `serde_bytes` crate for large
+/// values.
 ///
 /// CBOR has only one null. `Some(None)` and `Some(())` would arrive as `None`, so encoding them fails.
 ///

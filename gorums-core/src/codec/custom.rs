@@ -14,6 +14,9 @@ use crate::codec::{Encoding, Format, MessageError};
 /// Choose a codec for a service with `#[gorums::service(codec = MyCodec)]`, or for one method with
 /// `#[quorumcall(codec = MyCodec)]`. Both ends must use the same codec, because messages do not identify it.
 ///
+/// When a node calls itself, gorums clones the request instead of encoding it, except for upload chunks. The
+/// request therefore keeps fields that encoding would omit, such as those with `#[serde(skip)]`.
+///
 /// ```
 /// use gorums::{Codec, CodecError};
 ///

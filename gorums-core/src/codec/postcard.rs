@@ -17,10 +17,20 @@ use crate::codec::{Encoding, Format, MessageError};
 
 /// A compact [`Codec`] for serde types, based on [postcard](https://postcard.jamesmunns.com/wire-format).
 ///
-/// It sends no names or type information, so both ends must use the same type; a different version may be
-/// silently misread. Encoding fails if `skip_serializing_if` omits a named field, or if a skipped enum variant
-/// would make the receiver misread another. To check that, each thread decodes the first message in which it
-/// sends a variant.
+/// It sends no names or type information: only the field values, in order, and an index for each enum
+/// variant. **A different version of a type may therefore be silently misread.** You can safely rename a
+/// field or variant. You can also add variants at the end, although an old receiver cannot decode them. For
+/// other changes, add a method, or wrap the messages in an enum with a variant for each version.
+///
+/// Some of serde's attributes do not work even with the same type at both ends:
+///
+/// - Encoding fails with `flatten`, or if `skip_serializing_if` omits a named field.
+/// - Encoding fails for a variant that follows one with `skip` or `skip_deserializing`, because the receiver
+///   would misread it. To check that, each thread decodes the first message in which it sends a variant.
+/// - Decoding fails with `untagged` or `tag`.
+/// - A message **may be silently misread** if a field has `skip_serializing` or `skip_deserializing` alone,
+///   or an unnamed field has `skip_serializing_if`, because serde does not tell the codec that something was
+///   left out.
 ///
 /// Decoding fails if bytes are left over, or if values are nested more than 128 levels deep. A linked list of
 /// `Option<Box<_>>` takes two levels per element, so use a `Vec` instead.

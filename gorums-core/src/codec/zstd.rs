@@ -14,6 +14,14 @@ use crate::codec::custom::{Codec, CodecError};
 ///
 /// `LIMIT` is the maximum size of an uncompressed message in bytes, 4 MiB by default. Senders and receivers
 /// both reject larger messages, so a few bytes from a peer cannot expand to exhaust memory.
+/// To raise the limit to 64 MiB, write `Zstd<Cbor, { 64 << 20 }>`.
+///
+/// The general limit, `max_message_size`, applies to the compressed size. However, a node's messages to
+/// itself are not compressed, so their full size counts.
+///
+/// Write `#[quorumcall(codec = gorums::Zstd<gorums::Cbor>)]` on methods with large messages. For a `.proto`
+/// service, use the generator's `codec` setting. Each message is compressed separately, so small messages
+/// gain nothing. The `zstd` feature needs a C compiler to build.
 ///
 /// ```
 /// use gorums::{Codec, Prost, Zstd};

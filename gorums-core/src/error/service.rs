@@ -15,7 +15,8 @@ use crate::wire::{Any, MAX_STATUS};
 ///
 /// It counts as a node failure, like any [`Status`]. It is sent as a status detail, with its `Display` output
 /// as the message. Callers read it with [`NodeError::service_error`] and [`QuorumError::service_errors`].
-/// Callers that do not know the type see an ordinary status.
+/// Callers that do not know the type see an ordinary status. In other languages, the error is the first entry
+/// in the status details.
 ///
 /// ```
 /// use gorums::{Code, ServiceError};

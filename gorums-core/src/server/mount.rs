@@ -64,6 +64,19 @@ use crate::wire;
 ///
 /// The host server's layers see one long-lived request per client and order key, not individual calls. A
 /// client's address and certificates come from tonic, unless a layer has added a [`GrpcPeer`] to the request.
+/// If a layer adds other values, such as the authenticated user, read them from `ctx.connection_extensions()`
+/// in a handler, or `ConnectRequest::extensions()` in a connect hook.
+///
+/// # Host server settings
+///
+/// The host server owns the connections, so configure these there:
+///
+/// - **Flow-control windows.** By default, all streams on a connection share 1 MiB, which allows only 7 MB/s
+///   at a round-trip time of 150 ms. For distant clients, set the stream window (`initial_stream_window_size`
+///   in tonic) to at least your target throughput times the round-trip time. Keep the connection window
+///   larger than that, so that one full stream does not block the others.
+/// - **Keepalive.** Without pings, the host server cannot detect a dead client. `peers()` and `clients()`
+///   then keep listing that client until a new connection from it replaces the old one.
 #[derive(Clone)]
 pub struct MountedServer {
     handle: ServerHandle,

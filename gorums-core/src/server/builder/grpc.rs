@@ -69,6 +69,13 @@ impl ServerBuilder {
     /// package are never exposed. For a mounted server, also add a `MountedServer::plain_service` to the host
     /// server for each service.
     ///
+    /// A gRPC client has no long-lived stream, so three things differ from a gorums client's calls:
+    ///
+    /// - The connect hooks run for every call, including health probes.
+    /// - `ctx.metadata()` and `ctx.connection_metadata()` both return the call's headers.
+    /// - [`max_concurrent_requests`](Self::max_concurrent_requests) and [`max_streams`](Self::max_streams)
+    ///   limit the number of gRPC calls per connection.
+    ///
     /// # Limits and failures
     ///
     /// These rules also apply with `plain_grpc_like_tonic`:
@@ -96,23 +103,14 @@ impl ServerBuilder {
         self
     }
 
-    /// Enables [`plain_grpc`](Self::plain_grpc), and treats plain gRPC clients as a tonic server would. The
-    /// following applies only to those clients:
+    /// Enables [`plain_grpc`](Self::plain_grpc), and treats plain gRPC clients as a tonic server would.
     ///
-    /// - A connection stays open while its client is idle or busy with other work, and may carry 65,536
-    ///   calls.
-    /// - A reply may be up to 2 GiB, and a handler's headers, trailers and status may be any size.
-    /// - A deadline applies only until the response begins. A streaming handler has no deadline.
-    /// - A handler is [dropped](Self::drop_abandoned_handlers) when its client gives up, so it may stop at
-    ///   any `await`. One-way handlers keep running.
-    /// - Shutdown gives calls and streams 30 s to finish.
+    /// A handler is [dropped](Self::drop_abandoned_handlers) when its client gives up, so it may stop at any
+    /// `await`. One-way handlers keep running.
     ///
-    /// Values set with [`idle_timeout`](Self::idle_timeout), [`keepalive`](Self::keepalive),
-    /// [`max_streams`](Self::max_streams), [`max_concurrent_requests`](Self::max_concurrent_requests),
-    /// [`max_message_size`](Self::max_message_size),
-    /// [`drop_abandoned_handlers`](Self::drop_abandoned_handlers) or [`drain_timeout`](Self::drain_timeout)
-    /// take precedence, regardless of call order. Set limits if you do not trust your clients: each can now
-    /// hold connections and memory indefinitely.
+    /// Explicit settings, such as [`idle_timeout`](Self::idle_timeout), take precedence regardless of call
+    /// order. Set limits if you do not trust your clients, because each can otherwise hold connections and
+    /// memory indefinitely.
     ///
     /// A proxy may carry gorums clients and gRPC clients over the same connection. Once a gorums client has
     /// used that connection, the stricter idle, keepalive and shutdown rules apply to it. The other rules for
@@ -123,6 +121,8 @@ impl ServerBuilder {
     /// gorums::Server::builder().add_service(storage).plain_grpc_like_tonic().serve("0.0.0.0:8080").await
     /// # }
     /// ```
+    ///
+    #[doc = include_str!("grpc_modes.md")]
     #[must_use]
     pub fn plain_grpc_like_tonic(mut self) -> Self {
         self.options.is_like_tonic = true;
@@ -151,9 +151,9 @@ impl ServerBuilder {
 
     /// Serves standard gRPC reflection (`grpc.reflection.v1` and `v1alpha`) for tools such as grpcurl.
     ///
-    /// It lists the node stream, the [health](Self::health) service if enabled, and the services and messages
-    /// in these encoded `FileDescriptorSet`s. `gorums_gen` writes such a set with `file_descriptor_set_path`.
-    /// protoc, prost and tonic can write one, too.
+    /// It lists the node stream (`stream.Gorums`), the [health](Self::health) service if enabled, and the
+    /// services and messages in these encoded `FileDescriptorSet`s. `gorums_gen` writes such a set with
+    /// `file_descriptor_set_path`. protoc, prost and tonic can write one, too.
     ///
     /// Tools can call the listed gorums services only if [`plain_grpc`](Self::plain_grpc) is enabled. A
     /// service defined by a trait has no descriptors until you describe it in a `.proto` file; the server

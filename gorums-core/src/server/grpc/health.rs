@@ -32,6 +32,28 @@ use crate::server::handler::services::Services;
 /// health.set_serving(Health::SERVER);
 /// # drop(server);
 /// ```
+///
+/// # Kubernetes probes
+///
+/// ```yaml
+/// containers:
+///   - name: my-service
+///     ports:
+///       - containerPort: 8080
+///     readinessProbe:            # no traffic while this replica has no quorum
+///       grpc:
+///         port: 8080
+///         service: storage.Storage
+///     livenessProbe:             # the process itself: the empty name
+///       grpc:
+///         port: 8080
+/// ```
+///
+/// The liveness probe gets the status of the whole server. Set that status to `NOT_SERVING` only for problems
+/// that a restart fixes: restarting a replica because the others are down does not help.
+///
+/// Kubernetes gRPC probes do not support TLS. If your server requires TLS, use an `exec` probe with
+/// `grpc_health_probe -tls -tls-client-cert ..`.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     /// The statuses that were set explicitly, by service name. `true` means serving.

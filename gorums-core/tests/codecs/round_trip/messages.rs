@@ -28,7 +28,7 @@ fn postcard_round_trips_or_rejects_each_value() {
         let sample = Sample::draw(seed);
         let sent = format!("{:?}", sample.sent);
 
-        // According to the guide, this shape uses attributes that are unsafe with postcard, and the shapes in
+        // According to the docs, this shape uses attributes that are unsafe with postcard, and the shapes in
         // `needs_names` are rejected.
         if sent.contains("OneSided") {
             return None;

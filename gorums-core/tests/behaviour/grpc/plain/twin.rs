@@ -77,10 +77,10 @@ fn assert_same(name: &str, script: &[Round]) {
     }
 }
 
-/// Checks the input-dependent rows in the guide's table of differences. Each case lists the status codes from
-/// tonic and from gorums.
+/// Checks the input-dependent rows in the table of differences in `grpc_modes.md`. Each case lists the status
+/// codes from tonic and from gorums.
 #[tokio::test(start_paused = true)]
-async fn intended_differences_match_the_guide() {
+async fn intended_differences_match_the_docs() {
     let [quick, slow, panicking] = [(0, false), (9, false), (0, true)].map(|(seconds, panics)| Call {
         work: seconds * SECOND,
         panics,
@@ -235,7 +235,7 @@ async fn perform(
     Ok(replies.trailers().await?.unwrap_or_default())
 }
 
-/// Formats the metadata for comparison, omitting the headers that the guide lists as different.
+/// Formats the metadata for comparison, omitting the headers that the docs list as different.
 fn entries(metadata: &MetadataMap) -> Vec<String> {
     let is_compared = |key: &str| !["date", "content-length", "grpc-accept-encoding"].contains(&key);
     let mut entries: Vec<_> = metadata.as_ref().iter().filter(|(key, _)| is_compared(key.as_str())).collect();
