@@ -34,8 +34,8 @@
 //!
 //! # Blind spots
 //!
-//! See "Overload and network latency" in the guide for the blind spots that users can work around. The others
-//! are:
+//! See [`admission_control`](crate::ConfigurationBuilder::admission_control) for the blind spots that users
+//! can work around. The others are:
 //!
 //! - The first `each` calls with a new function ignore queueing in handlers, because the methods that the
 //!   function calls are not known yet. For the same reason, they ignore latency targets.

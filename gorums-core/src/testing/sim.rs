@@ -57,6 +57,11 @@
 //!
 //! `spawn_local` and `block_in_place` panic on a host, and so do Tokio's sockets.
 //!
+//! There is no TCP, and so no TCP keepalive. gorums still detects dead connections with its own pings.
+//!
+//! Virtual time cannot advance while a task loops without sleeping. A run with such a task fails after
+//! several minutes of real time, and the report names the task's host.
+//!
 //! # Reproducing a run
 //!
 //! gorums behaves identically for the same seed, in any process. Your code does too, if it avoids these:
@@ -73,6 +78,9 @@
 //!
 //! With `RUSTFLAGS="--cfg tokio_unstable"`, the seed also controls the first three, in your dependencies as
 //! well. [`Simulation::check_repeats`] runs each seed twice and shows where the runs diverge.
+//!
+//! hyper and tonic use the real clock to expire reset streams, so a run that includes them can occasionally
+//! diverge if it takes more than a few seconds of real time.
 
 #![cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "some parts only serve workloads"))]
 

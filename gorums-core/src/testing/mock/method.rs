@@ -23,7 +23,9 @@ use crate::testing::mock::script::{Script, recorded};
 ///   [`answers`](Self::answers), [`fails`](Self::fails) or [`hangs`](Self::hangs).
 /// - Without any of these, the answer is `UNIMPLEMENTED`.
 ///
-/// Clones are handles to the same method.
+/// A mock receives multiple arguments as a tuple, and an upload as a `Vec` of all its chunks. One-way and
+/// streaming methods have their own mock types, [`MockOneWay`](crate::testing::MockOneWay) and
+/// [`MockStream`](crate::testing::MockStream). Clones are handles to the same method.
 ///
 /// ```
 /// # #[gorums_macros::service(crate = "::gorums_core", mock(all()))]
@@ -86,7 +88,7 @@ where
         self.answers(move |_| Ok(reply.clone()))
     }
 
-    /// Always fails with this status.
+    /// Always fails with this status. For a custom error type, pass `error.to_status()`.
     pub fn fails(&self, status: Status) -> &Self {
         self.answers(move |_| Err(status.clone()))
     }

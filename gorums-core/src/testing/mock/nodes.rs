@@ -27,7 +27,9 @@ use crate::util::sync::Mutex;
 /// a paused clock, a test never waits, and always has the same outcome.
 ///
 /// For code that uses [`Members`](crate::membership::Members), pass `Members::new(nodes.configuration())`.
-/// Its membership never changes.
+/// Its membership never changes. To test a change, start real nodes, and give each a mock in place of your
+/// service: `node.add_service(mock.clone()).add_service(member)`. A mock is a service, so you can also mix it
+/// with real servers in a [`Cluster`](crate::testing::Cluster) or a simulation.
 ///
 /// The nodes run until this value is dropped. Dropping it panics if any mock closure has panicked, so a
 /// failed assertion in a closure fails the test.

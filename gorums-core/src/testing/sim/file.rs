@@ -33,6 +33,34 @@ const MAX_LEN: usize = 1 << 30;
 ///   they have unsynced data. Most of its crashes lose the page cache.
 ///
 /// After a crash, all I/O on old handles fails. So does any operation that would grow the file beyond 1 GiB.
+///
+/// Code that still runs after a crash can change captured variables, so a test should record a write as
+/// durable only after its sync has returned `Ok`. The trace shows which writes were lost or torn in a crash.
+/// A passing sweep prints disk fault statistics, or notes that no simulated file was used; without a
+/// workload, pass `--nocapture` to see that line.
+///
+/// # What is not simulated
+///
+/// The simulated disk does not model the following faults, although other tools do. [ALICE] is the tool from
+/// "All File Systems Are Not Created Equal" (Pillai et al., OSDI 2014).
+///
+/// | fault | modelled by |
+/// |---|---|
+/// | a new file that vanishes, because its directory was not synced | ALICE, [turmoil-fs] |
+/// | a rename or a deletion that is incomplete, or is lost because its directory was not synced | ALICE |
+/// | garbage in place of zeros in a torn append; a write that tears within a sector; an incomplete truncation | ALICE |
+/// | a crash that corrupts a sector which was being written, including its older data | [TigerBeetle] |
+/// | a misdirected write, which lands at the wrong offset | [TigerBeetle] |
+/// | corruption of synced data (bit rot) | [TigerBeetle], turmoil-fs |
+/// | I/O errors, short reads, and a full disk | turmoil-fs |
+///
+/// In addition, a sync fails only after a crash, and a disk never acknowledges a sync that it has not
+/// performed. The page cache does no background writeback. A host's blocking jobs always run in order.
+/// [`sync_blocking`](Self::sync_blocking) takes no virtual time, so it never stalls outside a blocking job.
+///
+/// [ALICE]: https://github.com/madthanu/alice/blob/master/alicedefaultfs.py
+/// [turmoil-fs]: https://github.com/tokio-rs/turmoil/blob/main/crates/turmoil-fs/src/lib.rs
+/// [TigerBeetle]: https://github.com/tigerbeetle/tigerbeetle/blob/main/src/testing/storage.zig
 #[derive(Clone, Default)]
 pub struct File {
     content: Arc<Mutex<Content>>,

@@ -178,6 +178,9 @@ impl Nemesis {
     ///
     /// As soon as a node has recovered, the nemesis often crashes another one, to test whether the first
     /// reported recovery too early.
+    ///
+    /// If no node ever calls `recovered`, the first crashes use up the budget for the rest of the run, and
+    /// the sweep fails.
     pub fn max_down(mut self, nodes: usize) -> Self {
         self.max_down = Some(nodes);
         self
@@ -185,6 +188,30 @@ impl Nemesis {
 
     /// Makes half of all node crashes also [lose the whole disk](Host::lose_disk). These crashes respect
     /// [`max_down`](Self::max_down), which then defaults to 1.
+    ///
+    /// Losing a disk does not reset the variables that the program's closure has captured. If they represent
+    /// on-disk data, clear them yourself when the program finds its file empty.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use gorums::testing::sim::{self, Host, Nemesis};
+    ///
+    /// fn nemesis() -> Nemesis {
+    ///     Nemesis::during(Duration::from_secs(12)).max_down(1).lose_disks()
+    /// }
+    ///
+    /// async fn recover(host: &Host) -> sim::Result {
+    ///     let log = host.file("log");
+    ///     if host.starts() > 1 && log.size()? == 0 {
+    ///         // .. fetch the log from the other nodes, and sync it
+    ///     }
+    ///
+    ///     // Call this on every start, even if nothing was lost.
+    ///     host.recovered();
+    ///     Ok(())
+    /// }
+    /// ```
     pub fn lose_disks(mut self) -> Self {
         self.lost_disk_share = LOST_DISK_SHARE;
         self.max_down.get_or_insert(1);

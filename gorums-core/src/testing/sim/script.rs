@@ -69,7 +69,12 @@ impl Sim {
     /// together they tell different peers different things, as a Byzantine node would ("Twins: BFT Systems
     /// Made Robust", Bano et al., 2021). Use [`Host::is_twin`] to give each copy its own disk or input.
     ///
-    /// With [`explore`](super::Simulation::explore), a host may also hear both copies.
+    /// Both copies share the variables that `program` captures, and never hear each other. The nemesis may
+    /// switch a host over to the other copy. A failure report lists the hosts that heard each copy.
+    ///
+    /// A host that talks to one copy rarely gets two proposals in the same round, so use
+    /// [`explore`](super::Simulation::explore) to find a voter that votes twice. It lets both copies call the
+    /// same host, whose own calls still go to one of them.
     ///
     /// # Panics
     ///

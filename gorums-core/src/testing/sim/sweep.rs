@@ -139,10 +139,41 @@ impl Simulation {
     /// - starts a workload's operations, a few at a time, so that they go through different quorums;
     /// - lets hosts hear both copies of a node that has [twins](Sim::twins).
     ///
-    /// It only uses the kinds of faults and the hosts that the nemesis allows, and mostly leaves heartbeats
-    /// alone. A workload's exploring run lasts for a few dozen operations, whatever the nemesis's duration, and
-    /// has a calm phase but no outages. Its history is left undecided if checking it would take too much of the
-    /// sweep's time. If a workload has several tiers, the ordinary run also takes them out one at a time.
+    /// Every run of a seed has the same [`Sim::seed`]. To replay only its third exploring run, set
+    /// `GORUMS_FAULTS=explore=3` along with `GORUMS_SEED`.
+    ///
+    /// # Faults
+    ///
+    /// The explorer only does what a real network, crash or pause could do. In particular, no message
+    /// overtakes another on its connection, and a connection that loses a message breaks. It obeys the
+    /// nemesis's `only`, `without`, `among`, `max_down` and `longest`, but does not use its `aim`. It needs
+    /// `FaultKind::Hold` to hold messages and `FaultKind::Cut` to lose them, and does little without the two.
+    ///
+    /// Most runs leave heartbeats alone, and aim at the messages that the clients' operations cause. If your
+    /// clients call several servers, and those only replicate on a timer, the explorer takes their messages
+    /// for heartbeats.
+    ///
+    /// # Length of a run
+    ///
+    /// A workload's exploring run lasts for a few dozen operations, whatever the nemesis's duration, and has
+    /// a calm phase but no outages. Some runs wait for a failover for up to half of the recovery time, but
+    /// never for more than two minutes. If a workload has several tiers, the ordinary run also takes them out
+    /// one at a time.
+    ///
+    /// Without a workload, the explorer runs for exactly as long as the nemesis would, and your clients keep
+    /// their own pace. If a script starts several nemeses, each exploring run replaces one of them, and the
+    /// others inject no faults.
+    ///
+    /// # Reports
+    ///
+    /// A passing sweep prints what the explorer did. With a workload, it warns if most exploring runs had no
+    /// successful operation. A history is left undecided if checking it would take too much of the sweep's
+    /// time; the summary counts those runs, and they never fail a sweep.
+    ///
+    /// A failing run also shrinks to fewer operations, which its command lists along with the faults. The
+    /// trace and the diagram mark each message that the explorer has stopped as *held*, and say whether it
+    /// ever arrived. A failure that follows several elections may shrink poorly, because removing an early
+    /// fault changes who leads later.
     pub fn explore(mut self) -> Self {
         self.explores = true;
         self
@@ -188,6 +219,10 @@ impl Simulation {
     /// The search takes at most about 150 runs' worth of virtual time. If up to ten faults remain, it then
     /// removes single faults until the failure needs every one of them. It uses all cores, but the result
     /// does not depend on the core count. For a workload, some attempts use different latencies.
+    ///
+    /// The report says if shrinking gave up before it could show that the failure needs each listed fault. A
+    /// delay is listed until its last message arrives. Turn shrinking off if your script uses a real
+    /// directory or a `static` per seed, because attempts with the same seed run concurrently.
     pub fn shrink(mut self, shrinks: bool) -> Self {
         self.shrinks = shrinks;
         self

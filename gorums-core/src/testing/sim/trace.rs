@@ -42,6 +42,9 @@ pub(super) struct OperationId(usize);
 /// does so for three kinds of methods: a one-way method, the only method of a service, and a method whose
 /// request type is an enum. It does not look inside lists, maps, or messages of more than about 2 KB. A
 /// [nemesis](super::Nemesis) prefers rare variants as well as rare methods.
+///
+/// If your service is generic over its message type, add a `Debug` bound to that parameter, so that the
+/// simulator can see the variants.
 #[derive(Clone, Default)]
 pub struct Trace {
     pub(super) hosts: Vec<String>,

@@ -113,24 +113,74 @@ impl<M: Model> Workload<M> {
     /// Tests that the service keeps working while up to `failed_nodes` nodes are unavailable. The default is
     /// 0, which skips this test.
     ///
-    /// This adds *outages* between the nemesis and the calm phase. An outage takes nodes out until each kind
-    /// of operation has succeeded without them, and fails the run if that takes longer than
-    /// [`recovery_time`](Self::recovery_time). For the exact rules, see "Fault tolerance" on the guide's
-    /// "Testing your protocol" page.
+    /// This adds three *outages* between the nemesis and the calm phase. Each has four steps:
+    ///
+    /// 1. The workload waits until operations succeed, and gives the nodes time to rejoin.
+    /// 2. Up to `failed_nodes` nodes are crashed, paused, isolated, or cut off from their peers and one
+    ///    writing client. Two of the outages include the busiest node, which is usually the leader. The third
+    ///    outage's target rotates with the seed.
+    /// 3. The nodes stay unavailable until at least one operation of every kind has started and succeeded
+    ///    during the outage, at any client.
+    /// 4. The nodes return while the clients are active, so a deposed leader can act on its stale state. If
+    ///    several clients only read, one of them stays idle until writes succeed in step 3, so that it still
+    ///    sends its next read to the old leader.
+    ///
+    /// If step 1 or 3 takes longer than [`recovery_time`](Self::recovery_time), the run fails. The report
+    /// names the unavailable hosts and the stuck operations, each with its last error and up to five other
+    /// distinct errors. For a client that is stuck before [`Client::run`], it shows the last call, and any
+    /// addresses that the client cannot connect to.
+    ///
+    /// In every tenth seed, the last outage waits for half of the recovery time (at most 5 minutes) before
+    /// step 3, to catch a service that only works until its lease expires.
     ///
     /// To also take out other servers, call [`tolerates_among`](Self::tolerates_among). To test that a client
-    /// can start during an outage, call [`tolerates_client_restarts`](Self::tolerates_client_restarts).
+    /// can start during an outage, call [`tolerates_client_restarts`](Self::tolerates_client_restarts). A
+    /// passing sweep prints which of these its outages did not test.
+    ///
+    /// # Choosing the nodes
+    ///
+    /// Outages respect the [`Nemesis`]'s `only`, `without`, `among` and `max_down`, and apply its
+    /// `lose_disks` and `skew_clocks` to the nodes that they take out. For example, if a primary cannot write
+    /// without its backup, use `among` to take out only the primary.
+    ///
+    /// Some nodes already count as failed. To keep the total within `failed_nodes`, an outage stops fewer
+    /// healthy nodes, or ends early. These nodes are:
+    ///
+    /// - [twins](Sim::twins);
+    /// - nodes that have exited, or that your script has crashed or paused;
+    /// - nodes that your script has cut off from all other nodes, and nodes at either end of any other link
+    ///   that it has cut;
+    /// - restarted nodes that have yet to call [`recovered`](super::Host::recovered), if the test uses that
+    ///   method or `max_down`.
+    ///
+    /// # Limitations
+    ///
+    /// - One success per kind of operation counts as progress. To require progress on every shard, add a
+    ///   separate kind for each. To test that clients fail over, start them all at the same node.
+    /// - Outages miss a service that keeps working for more than half of the recovery time (or 5 minutes, if
+    ///   that is less) before it stalls. Set the recovery time to at least twice your longest lease.
+    /// - A returning node has 2 s to rejoin, or the duration of the longest outage so far if that is greater.
+    ///   Only a crashed node can extend this, by delaying its call to `recovered`.
+    /// - No server starts during an outage, so outages miss a server that needs all of its peers to start.
     pub fn tolerates(mut self, failed_nodes: usize) -> Self {
         self.tolerance.set_default_limit(failed_nodes);
         self
     }
 
-    /// Adds a *tier*: a group of servers, of which up to `failed_hosts` may be unavailable. Each
-    /// [outage](Self::tolerates) takes out hosts of all tiers at the same time. With
-    /// [`explore`](super::Simulation::explore), each tier also gets an outage of its own.
+    /// Adds a *tier*: a group of servers, of which up to `failed_hosts` may be unavailable. That may be the
+    /// whole tier, such as a cache that the service can do without.
     ///
-    /// The hosts may come from [`Sim::host`] or [`Sim::node`]. A node in a tier no longer counts toward
-    /// [`tolerates`](Self::tolerates), which covers the remaining nodes.
+    /// Each [outage](Self::tolerates) takes out hosts of all tiers at the same time, and its rules apply to
+    /// each tier separately. Some bugs only appear while another tier is healthy, so with
+    /// [`explore`](super::Simulation::explore), each tier also gets an outage of its own, which is a long one
+    /// in every tenth seed.
+    ///
+    /// The hosts may come from [`Sim::host`] or [`Sim::node`], for example the nodes of one shard. A node in
+    /// a tier no longer counts toward [`tolerates`](Self::tolerates), which covers the remaining nodes.
+    ///
+    /// If you restrict the nemesis with `among`, include at least one host of each tier. Its `max_down` and
+    /// `lose_disks` only apply to nodes. Apart from `max_down`, the workload waits for
+    /// [`recovered`](super::Host::recovered) only in a tier where some host calls it.
     ///
     /// ```
     /// # use gorums::testing::sim::{Host, Model, Workload};
@@ -155,9 +205,16 @@ impl<M: Model> Workload<M> {
 
     /// Tests that a client can start while servers are unavailable.
     ///
-    /// Each [outage](Self::tolerates) then also restarts one client, and lasts until each kind of operation
-    /// has succeeded on that client. In contrast, [`Nemesis::crash_clients`] only applies before the outages,
-    /// so a client can wait for all servers to return.
+    /// A client that is already connected may survive an outage that it could not start in, for example
+    /// because its setup code needs every node. With this option, each [outage](Self::tolerates) continues
+    /// after the service has made progress. It crashes a writing client, possibly in the middle of an
+    /// operation, and runs its program again. Each kind of operation then has to succeed on that client,
+    /// within another [`recovery_time`](Self::recovery_time).
+    ///
+    /// The restarted client gets a new [id](Client::id), and an interrupted write is ambiguous. These
+    /// restarts happen regardless of the nemesis's `only`, `without`, `among` and `crash_clients`.
+    /// [`Nemesis::crash_clients`] only applies before the outages, so on its own it lets a client wait for
+    /// all servers to return.
     pub fn tolerates_client_restarts(mut self) -> Self {
         self.tolerance.restarts_client = true;
         self
