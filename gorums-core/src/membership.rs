@@ -39,15 +39,41 @@
 //! To finish the change, request it again. To undo it, request the reverse change. Any other change finishes
 //! the pending one first.
 //!
+//! A change is rejected, and the membership stays as it is, if a joining node does not respond, or if a node
+//! is being removed and fewer than a majority of the others respond. Concurrent changes are applied one at a
+//! time. The second is rejected if it has become impossible, for example because both replace the same node.
+//! While a majority of the members is down, changes and majority calls fail.
+//!
+//! # Removed nodes
+//!
+//! After step 4, a removed node is sent the new view. It ends its streaming calls, and rejects calls to its
+//! gorums services with `UNAVAILABLE`, including those on an ordinary configuration. It still tells callers
+//! the view, and you can add it again with [`Change::join`].
+//!
+//! Each remaining member ends the removed node's streaming calls and uploads immediately. It disconnects the
+//! node a second later or, if the node has requested the change, a second after the reply. This applies if
+//! the members know the node's id: it must call them as a [`System`](crate::System), or with a certificate
+//! that names it. The node can reconnect as an ordinary client. To keep it out, revoke its certificate.
+//!
 //! # Clusters
 //!
 //! The members agree on a random [id](View::cluster_id) for their cluster. A node in another cluster does not
 //! handle their requests, and its replies and views are ignored.
 //!
+//! The members agree on the id when the first calls arrive. Until then, they identify their cluster by a hash
+//! of its first view. A caller that was not given the id may not notice if all of its responding seeds belong
+//! to the wrong cluster.
+//!
 //! # Access control
 //!
 //! With mutual TLS, only nodes can change the membership, unless you
 //! [allow other callers](Member::allow_changes_from). Without it, anyone who can call a node can do so.
+//!
+//! [`MembersOnly`](crate::MembersOnly) and a server's peers follow the view: a joining node becomes a member
+//! in step 1, and a leaving node remains one until step 4. To use `MembersOnly` on a plain
+//! [`Server`](crate::Server), call `.membership(id, [id])?` on its builder; the view then replaces that list.
+//! Such a server also needs mutual TLS with certificates that name the nodes, because only a `System` tells
+//! the other members its id.
 
 mod access;
 mod call;

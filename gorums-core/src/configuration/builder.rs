@@ -220,6 +220,10 @@ impl ConfigurationBuilder {
     }
 
     /// Sets metadata that is sent to every node once per connection.
+    ///
+    /// It travels in the HTTP headers of each stream. gorums reserves the keys `te`, `content-type`,
+    /// `content-length` and those that start with `gorums-`. If you use a key that HTTP/2 forbids, such as
+    /// `connection`, the client cannot connect.
     pub fn metadata(self, metadata: MetadataMap) -> Self {
         self.metadata_from(watch::channel(metadata).1)
     }
@@ -232,6 +236,9 @@ impl ConfigurationBuilder {
     /// A token bucket limits these dials to a burst of 16, and then to one per second. While the bucket is
     /// empty, calls fail with the node's last [status](crate::NodeError::stream_status), and their error says
     /// that the latest token has not been tried yet.
+    ///
+    /// If several tokens in a row are rejected, wait a second between logins. Logging in sooner can replace
+    /// or revoke a valid token before it has been tried, or before the nodes have learned of it.
     ///
     /// An `Unavailable` status, which is also returned when a connect hook times out, says nothing about the
     /// token's validity. If a node has returned it for a renewed token in the last second, calls do not wait
@@ -265,7 +272,7 @@ impl ConfigurationBuilder {
     ///
     /// Call metrics are recorded immediately. Gauges and per-node counters are published every `interval`,
     /// when the configuration closes, and when a node is dropped. Metric names are stable, and are listed
-    /// under "Observability" in the guide.
+    /// in the `gorums::observability` module.
     ///
     /// Install the recorder before creating the configuration.
     #[cfg(feature = "_metrics")]

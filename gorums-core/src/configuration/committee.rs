@@ -29,6 +29,13 @@ type KeyMap = std::convert::Infallible;
 /// [client](crate::ConfigurationBuilder::committee), and later ones to
 /// [`System::set_committee`](crate::System::set_committee) or [`ConfigurationExt::switch_committee`]. To have
 /// gorums agree on the members for you, use [`membership`](crate::membership) instead.
+///
+/// If members register their own addresses and keys, make sure that no single member can block a new epoch:
+///
+/// - Use `Committee::new_lenient`. Otherwise, a duplicate or malformed address is an error.
+/// - Have each member prove that it holds its key, for example by signing its id and the epoch. Otherwise, it
+///   could register another member's key, and a committee in which two members share a key is always an
+///   error.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Committee {
     ids: Arc<[NodeId]>,
@@ -219,6 +226,14 @@ impl ConfigurationExt {
     /// Members whose address and key are unchanged keep their connections, and call order is preserved. All
     /// nodes outside the committee are disconnected. They remain in older configurations, but calls to them
     /// fail.
+    ///
+    /// ```
+    /// # fn run(first: gorums::Committee, next: gorums::Committee) -> Result<(), gorums::ConfigError> {
+    /// // This client presents no key, so servers with pinned keys need `allow_anonymous_clients()`.
+    /// let validators = gorums::Configuration::builder().committee(&first).connect_lazy()?;
+    /// let validators = validators.switch_committee(&next)?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

@@ -26,6 +26,9 @@ use crate::link::node::Node;
 /// let missed: u64 = stats.nodes.iter().map(|node| node.stats.missed).sum();
 /// # }
 /// ```
+///
+/// The `owed` column shows [`NodeStats::pending`]. `latency` and `ping` can be stale: a node that has just
+/// stopped responding may keep its last values, and a busy connection is not pinged.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ConfigurationStats {

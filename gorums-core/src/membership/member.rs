@@ -234,6 +234,14 @@ impl Member {
     /// default. Others can read the view, but get `PERMISSION_DENIED` for a change. Where callers cannot
     /// prove who they are, as without TLS, all of them may change the membership, and `allow` is not called.
     ///
+    /// Custom transports that identify their peers are checked in the same way. If client certificates are
+    /// optional or gorums cannot tell, as with `ServerTls::from_rustls` or a tonic host server's TLS, a
+    /// caller without one is rejected unless you set `trust_claimed_ids`.
+    ///
+    /// The members vote by calling each other, so `allow` must also admit them if their own certificates name
+    /// no node. A handler that requests a change uses its own node's certificate, so it must authorize its
+    /// caller first.
+    ///
     /// ```
     /// # fn run(member: gorums::membership::Member) {
     /// let member = member.allow_changes_from(|ctx| {

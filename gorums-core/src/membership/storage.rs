@@ -94,6 +94,12 @@ impl View {
 ///
 /// It first writes a file with the suffix `.new`, and then renames it, so the old state stays intact until
 /// the new one is on disk.
+///
+/// A member migrates a file from any release, and an older release may not be able to read the result. A view
+/// that gorums 0.1.1 saved has no [cluster id](crate::membership::View::cluster_id), and the cluster gets one
+/// once a majority of its members are upgraded. Until then, do not change the membership, and do not mix up
+/// the addresses of two clusters, because they cannot detect it. If most members were replaced while a node
+/// without the id was down, replace that node too.
 #[derive(Clone, Debug)]
 pub struct File {
     path: PathBuf,

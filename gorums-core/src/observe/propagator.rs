@@ -14,6 +14,15 @@ use tracing::Span;
 /// Without a propagator, `traceparent` and `tracestate` are still forwarded: a handler's calls inherit them
 /// from its request unless they set their own.
 ///
+/// Work that you pass to [`detach`](crate::ServerContext::detach) inherits these entries too. It also runs in
+/// the current span, which stays open until the work ends. A task that you start with `tokio::spawn` inherits
+/// neither.
+///
+/// Calls on a server's `peers()` and `clients()` have no propagator, because the server creates those
+/// configurations. Inside a handler, such a call forwards the request's trace context unchanged, so it stays
+/// in the trace, but the remote handler appears as a sibling of the local one. Elsewhere, the call carries no
+/// context, unless you call [`inject`](Self::inject) yourself and pass the result as call metadata.
+///
 /// ```
 /// use gorums::{MetadataMap, Propagator};
 /// use tracing::Span;
@@ -108,6 +117,8 @@ use tracing::Span;
 /// This setup relies on the OpenTelemetry layer's context activation, which is on by default. If that layer
 /// filters out gorums spans, create the spans for [detached](crate::ServerContext::detach) work in the
 /// handler, and attach them with `instrument`.
+///
+/// To export the call and handler spans themselves, enable `gorums=debug` for the OpenTelemetry layer.
 pub trait Propagator: Send + Sync + 'static {
     /// Writes the context of `span` into the metadata of a call that is about to be sent.
     ///

@@ -117,6 +117,36 @@ impl FromStr for Token {
 /// }
 /// # }
 /// ```
+///
+/// # What a client detects
+///
+/// | the client knows | it rejects |
+/// |---|---|
+/// | only addresses | a server that it already reaches at another address in the list, and servers from a second cluster |
+/// | node ids, from `node` or `node_map` | also a server with a different node id |
+/// | the cluster id | also any server with a different cluster id, or with none |
+///
+/// A rejected node is `Unreachable`. gorums keeps dialling it, so it becomes reachable once its address
+/// points to the right server. To call several clusters, use a separate builder and configuration for each.
+///
+/// These mistakes can go unnoticed:
+///
+/// - Go servers report no identity, and Go clients check none.
+/// - A node id is checked only if the client expects one and the server reports one. A server without a node
+///   id is known only by its [instance id](Self::instance), so clients treat it as a new server after a
+///   restart.
+/// - A client without a cluster id notices that its list mixes two clusters only after it has reached servers
+///   in both. Until then, a call that needs one reply may get it from either cluster.
+/// - A server that starts from a copy of a node's settings and data has that node's ids.
+///
+/// # Introducing a cluster id
+///
+/// In a running cluster, give the id to the servers before the clients. A server without an id is accepted
+/// while it may still learn one: it has a [`Member`](crate::membership::Member) service, or an open channel
+/// from [`cluster_id_from`](crate::ServerBuilder::cluster_id_from).
+///
+/// The members of a [`System`](crate::System) are clients of one another, so restart them twice: first with
+/// `cluster_id_from` and an open channel that holds `None`, and then with the id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerIdentity {
     pub(crate) instance: Token,

@@ -44,6 +44,8 @@ use crate::util::ordered::OrderedSet;
 /// println!("listening on {}", server.local_addr());
 /// # Ok(()) }
 /// ```
+///
+#[doc = include_str!("request_paths.md")]
 #[derive(Debug)]
 pub struct ServerBuilder {
     pub(crate) methods: Methods,
@@ -176,8 +178,8 @@ impl ServerBuilder {
     /// Publishes this server's metrics through the [`metrics`] crate, with `name` as the `server` label.
     ///
     /// This adds an interceptor, which measures the handlers and any interceptors added after it. Gauges are
-    /// published every `interval`, and set to 0 when the server stops. The guide lists the metrics under
-    /// "Observability"; their names are stable.
+    /// published every `interval`, and set to 0 when the server stops. The `gorums::observability` module
+    /// lists the metrics; their names are stable.
     ///
     /// Install the recorder before you call this.
     #[cfg(feature = "_metrics")]
@@ -420,6 +422,10 @@ impl ServerBuilder {
     /// Hooks run in the order they were added, and all must accept the client. The [handshake
     /// timeout](Self::handshake_timeout) limits their total running time. Without hooks, there is no
     /// overhead.
+    ///
+    /// Reject a bad token with `Unauthenticated` or `PermissionDenied`. These codes tell the client that the
+    /// token itself is at fault, so after a renewal it avoids sending calls with that token to other nodes.
+    /// Use `Unavailable` only if the hook cannot check any token.
     ///
     /// Hooks also run for each plain gRPC call (`grpc` feature). This includes Kubernetes probes, which
     /// send no metadata. Use `ConnectRequest::grpc_path` to identify these calls.

@@ -51,6 +51,10 @@ impl ServerHandle {
     /// The listener is closed when [`serve`](crate::BoundServer::serve) returns. Await that, too, before you
     /// bind the same address again.
     ///
+    /// A shutdown drops the services, interceptors and hooks even if you keep this handle, so a service can
+    /// hold a handle to its own server without leaking. The TLS settings live until the last handle is
+    /// dropped.
+    ///
     /// ```
     /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
     /// let server = gorums::Server::builder().add_service(storage).bind("127.0.0.1:0").await?;

@@ -1,5 +1,5 @@
-//! Checks the guide's tables of which server settings apply to which request paths. Each cell is verified
-//! from the outside, by running the same calls with and without the setting.
+//! Checks the table in `ServerBuilder`'s docs of which settings apply to which request paths. Each cell is
+//! verified from the outside, by running the same calls with and without the setting.
 
 mod effect;
 mod fixture;
@@ -16,7 +16,9 @@ use self::fixture::{Fixture, RequestPath, Variant};
 use self::rows::Row;
 use self::work::Work;
 
-/// Observes the effect of a row's setting on one request path, and returns the text that the guide should
+const PAGE: &str = include_str!("../../src/server/request_paths.md");
+
+/// Observes the effect of a row's setting on one request path, and returns the text that the table should
 /// have in that cell.
 fn observe(row: &Row, path: RequestPath) -> &'static str {
     let has_effect = |variant| {
@@ -47,15 +49,12 @@ fn observe(row: &Row, path: RequestPath) -> &'static str {
     }
 }
 
-/// Parses the table on a page of the guide, and returns each row's cells by label. Skips headings, which are
-/// rows without cells.
-fn table(page: &str) -> BTreeMap<String, Vec<String>> {
-    let file = format!("{}/../docs/guide/src/{page}", env!("CARGO_MANIFEST_DIR"));
-    let text = std::fs::read_to_string(file).unwrap();
+/// Parses the documented table, and returns each row's cells by label. Skips headings, which are rows without
+/// cells.
+fn table() -> BTreeMap<String, Vec<String>> {
     let header = format!("| | {} |", RequestPath::ALL.map(RequestPath::title).join(" | "));
-    let table = text.split("\n\n").find(|block| block.starts_with(&header));
-    let rows =
-        table.unwrap_or_else(|| panic!("{page} has no table that starts with {header}")).lines().skip(2);
+    let table = PAGE.split("\n\n").find(|block| block.starts_with(&header));
+    let rows = table.unwrap_or_else(|| panic!("no table starts with {header}")).lines().skip(2);
 
     let row = |line: &str| {
         let mut cells =
@@ -65,11 +64,14 @@ fn table(page: &str) -> BTreeMap<String, Vec<String>> {
     rows.map(row).filter(|(_, cells)| !cells.is_empty()).collect()
 }
 
-fn assert_page_matches(page: &str, rows: &[Row]) {
-    let mut documented = table(page);
+#[test]
+fn documented_table_matches_behaviour() {
+    let settings = ServerSetting::ALL.iter().flat_map(|setting| rows::of(*setting));
+
+    let mut documented = table();
     let mut mismatches = Vec::new();
-    for row in rows {
-        let observed = RequestPath::ALL.map(|path| observe(row, path));
+    for row in settings.chain(rows::without_setting()) {
+        let observed = RequestPath::ALL.map(|path| observe(&row, path));
         if documented.remove(row.label).is_none_or(|cells| cells != observed) {
             mismatches.push(format!("| {} | {} |", row.label, observed.join(" | ")));
         }
@@ -77,24 +79,13 @@ fn assert_page_matches(page: &str, rows: &[Row]) {
 
     assert!(
         mismatches.is_empty(),
-        "add or correct these rows in docs/guide/src/{page}:\n{}",
+        "add or correct these rows in gorums-core/src/server/request_paths.md:\n{}",
         mismatches.join("\n")
     );
     assert!(
         documented.is_empty(),
-        "add these rows of {page} to gorums-core/tests/behaviour/server_settings/rows.rs: {documented:?}"
+        "add these documented rows to gorums-core/tests/behaviour/server_settings/rows.rs: {documented:?}"
     );
-}
-
-#[test]
-fn guide_table_of_settings_matches_behaviour() {
-    let rows: Vec<_> = ServerSetting::ALL.iter().flat_map(|setting| rows::of(*setting)).collect();
-    assert_page_matches("symmetric.md", &rows);
-}
-
-#[test]
-fn guide_table_of_access_checks_matches_behaviour() {
-    assert_page_matches("security.md", &rows::of_checks());
 }
 
 #[test]

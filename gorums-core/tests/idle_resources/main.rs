@@ -30,8 +30,8 @@ static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
-/// How much memory a client and two servers may retain beyond that of idle connections. The guide's tuning
-/// page gives the breakdown.
+/// How much memory a client and two servers may retain beyond that of idle connections. "Limits" in the
+/// guide gives the breakdown.
 const KEPT_BYTES: usize = 6 * MIB;
 /// The maximum frame size. A connection needs a buffer this large to receive such a frame.
 const FRAME_BYTES: usize = 256 << 10;

@@ -18,9 +18,17 @@ impl ServerHandle {
     /// - Members whose address and key are unchanged keep their connections and call ordering.
     /// - Removed members are [disconnected](Self::disconnect), and rejected until a later committee includes
     ///   them again.
-    /// - New members are admitted. A [`System`](crate::System) also connects to them.
+    /// - New members are admitted. A [`System`](crate::System) also connects to them. You may start a new
+    ///   member earlier: it keeps dialling until the others admit it.
+    /// - A member with a new address is dialled there. A call to the new address may overtake an earlier call
+    ///   to the old one.
+    /// - A member with a new key is disconnected, and must present the new key.
     ///
     /// The committee may exclude this server. The change is local, so call this on each member.
+    ///
+    /// A server remembers former members only until it restarts. After that, a former member is like any
+    /// other client: with pinned keys, it is rejected by default, but a CA-signed certificate is still
+    /// accepted.
     ///
     /// # Errors
     ///
@@ -76,9 +84,36 @@ impl ServerHandle {
     /// Calls in both directions fail with [`Unavailable`](crate::NodeErrorKind::Unavailable), and the error
     /// says how long the ban lasts. A banned member stays in the configuration, so quorums keep their size.
     ///
-    /// To revoke a node, ban it for [`Duration::MAX`] on every server. Bans are not persisted, so repeat the
-    /// call on every startup, before serving. A ban does not affect a [`Configuration`] that you have built
-    /// separately.
+    /// # Revoking a node
+    ///
+    /// If your CA publishes no revocation list, ban the node's id permanently. This requires mutual TLS, so
+    /// that the node cannot use another id. If its certificate names several nodes, ban all of them.
+    ///
+    /// 1. Add the id to a list of revoked nodes that each server reads at startup. Bans are not persisted, so
+    ///    apply that list before serving, as shown below. For a mounted server, apply it before the host
+    ///    server starts. A ban does not protect the host server's other services.
+    /// 2. Ban the id for [`Duration::MAX`] on every running server. The node now counts as down, so the other
+    ///    members must form a quorum without it.
+    /// 3. Remove the node with a [membership change](crate::membership), a [new
+    ///    committee](Self::set_committee), or by editing your static list of nodes.
+    /// 4. Drop the node from every other [`Configuration`], including your clients'. **A ban covers only the
+    ///    server, its system's configuration, and those derived from it.** Any other configuration still
+    ///    sends requests to the node and counts its votes.
+    /// 5. Give the replacement a new id. A new certificate for the old id would be banned too, and lifting
+    ///    the ban would readmit the old certificate.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use gorums::{BoundSystem, NodeId, System};
+    ///
+    /// fn serve(bound: BoundSystem, revoked: &[NodeId]) -> System {
+    ///     for &id in revoked {
+    ///         bound.server().ban(id, Duration::MAX);
+    ///     }
+    ///     bound.serve()
+    /// }
+    /// ```
     pub fn ban(&self, peer: impl Into<PeerId>, duration: Duration) {
         let (peer, client) = self.resolve(peer.into());
         self.shared.pool.options().access.ban(peer, client, duration);

@@ -1,7 +1,7 @@
 //! The paths by which requests reach a handler, and what a session knows about the sender on each path.
 //!
 //! A session takes its limits from its process's server, or from its channel's pool if there is no server.
-//! The guide's page on symmetric systems shows which limits apply where.
+//! `server/request_paths.md` shows which limits apply where.
 
 use std::sync::Arc;
 

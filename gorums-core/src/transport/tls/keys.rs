@@ -20,6 +20,13 @@ const DISPLAYED: usize = 32;
 /// The private key that authenticates a process: Ed25519, ECDSA on P-256 or P-384, or RSA. Cheap to clone.
 ///
 /// `Debug` shows only the public key.
+///
+/// To generate a key pair with OpenSSL:
+///
+/// ```sh
+/// openssl genpkey -algorithm ed25519 -out node2.key
+/// openssl pkey -in node2.key -pubout -out node2.pub
+/// ```
 #[derive(Clone)]
 pub struct PrivateKey {
     /// Presents this key during handshakes, in a self-signed certificate. Unlike a raw key, a certificate

@@ -34,6 +34,22 @@ impl PrivateKey {
     /// Secures connections with [`server_config`](Self::server_config), for use with tonic's
     /// `serve_with_incoming`. Handshakes run concurrently. A connection is dropped if its handshake fails, or
     /// takes over 5 s.
+    ///
+    /// This example mounts a committee's member in a tonic server. The pinned keys do not protect that
+    /// server's other services.
+    ///
+    /// ```no_run
+    /// # async fn run(committee: gorums::Committee, key: gorums::PrivateKey) -> Result<(), Box<dyn std::error::Error>> {
+    /// use tonic::transport::server::{Server, TcpIncoming};
+    ///
+    /// let tcp = TcpIncoming::bind("0.0.0.0:8080".parse()?)?.with_nodelay(Some(true));
+    /// let incoming = key.tls_incoming(tcp);
+    ///
+    /// let (bound, mounted) = gorums::System::builder().committee(&committee).key(key).mount()?;
+    /// let system = bound.serve();
+    /// Server::builder().add_service(mounted).serve_with_incoming(incoming).await?;
+    /// # Ok(system.stop().await?) }
+    /// ```
     pub fn tls_incoming<S, I>(&self, incoming: S) -> impl Stream<Item = io::Result<TlsStream<I>>> + use<S, I>
     where
         S: Stream<Item = io::Result<I>>,

@@ -59,7 +59,7 @@ impl RequestPath {
         Self::LocalPeer,
     ];
 
-    /// Returns the title of this path's column in the guide.
+    /// Returns the title of this path's column in the documented table.
     pub fn title(self) -> &'static str {
         match self {
             Self::Client => "client",

@@ -18,7 +18,7 @@ type OnServer = fn(ServerBuilder, &Work) -> ServerBuilder;
 type OnConfiguration = fn(ConfigurationBuilder) -> ConfigurationBuilder;
 
 pub struct Row {
-    /// The first cell of the row in the guide.
+    /// The first cell of the row in the documented table.
     pub label: &'static str,
     pub setting: Option<ServerSetting>,
     pub effect: Effect,
@@ -73,18 +73,14 @@ pub fn of(setting: ServerSetting) -> Vec<Row> {
     rows.into_iter().map(|row| Row { setting: Some(setting), ..row }).collect()
 }
 
-/// Returns the rows of the table on the security page: the access checks, and the request details that a
-/// check can use.
-pub fn of_checks() -> Vec<Row> {
-    use ServerSetting::{Interceptor, Membership, OnConnect, Tls};
+/// Returns the rows that belong to no setting: bans, and the request details that an access check can use.
+pub fn without_setting() -> [Row; 3] {
     let regardless = |label, effect| Row::new(label, effect, |server, _| server).if_seen_anyway("yes");
-    let mut rows = Vec::from([Tls, OnConnect, Interceptor, Membership].map(main_row));
-    rows.extend([
+    [
         regardless("`ban`", Effect::RejectedAfterBan),
         regardless("`ctx.sender()`", Effect::ReplyContains(HAS_SENDER)),
         regardless("`ctx.connection_metadata()`", Effect::ReplyContains(TOKEN)),
-    ]);
-    rows
+    ]
 }
 
 #[expect(clippy::too_many_lines, reason = "a table with one entry per setting")]

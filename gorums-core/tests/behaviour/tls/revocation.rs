@@ -1,5 +1,5 @@
-//! Tests the guide's procedure for revoking a node on every request path, with both standalone and mounted
-//! servers.
+//! Tests the procedure for revoking a node in the docs of `ServerHandle::ban`. It runs on every request path,
+//! with both standalone and mounted servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};

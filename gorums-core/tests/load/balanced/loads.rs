@@ -95,7 +95,6 @@ loads! {
         ..LIGHT
     };
 
-    /// The figures in the guide's upgrade notes come from this row.
     two_hung_nodes_and_a_long_timeout: NoFailures, ShortTail, Load {
         clients: Clients::Steady(100),
         calls_per_second: 50.0,
