@@ -170,6 +170,42 @@ impl ConfigurationBuilder {
     /// Sets whether to reject calls with [`Overloaded`](crate::NodeErrorKind::Overloaded) when queueing at
     /// the nodes would make them miss their deadlines; on by default. Disable this only if you limit
     /// in-flight calls yourself.
+    ///
+    /// A call is rejected if its expected wait is close to its timeout. The error arrives after a short
+    /// delay, so that a caller that retries immediately does not spin. A burst that can be handled in time is
+    /// not an overload. Neither are long polls, hangs on a minority of nodes, or slow handlers that finish in
+    /// time. Streaming calls, uploads, one-way messages, calls without a deadline and
+    /// [essential](crate::CallOptions::essential) calls are never rejected.
+    ///
+    /// Under overload, [retries](crate::Retry) are limited by a budget. It also applies to essential calls,
+    /// but not to calls without a deadline.
+    ///
+    /// # Limitations
+    ///
+    /// Admission control relies on estimates. It detects these overloads late or not at all:
+    ///
+    /// | case | what happens | mitigation |
+    /// |---|---|---|
+    /// | the start of any overload | for one or two timeouts, calls are still admitted, and fail at their deadlines | a [latency target](crate::ServerBuilder::latency_target) |
+    /// | the first calls on a new configuration | they are admitted until a node has connected and reported its queueing delay | await `wait_connected()` first |
+    /// | handlers wait on a semaphore, then process even expired requests | new requests wait behind all the expired ones | `max_concurrent_handlers` |
+    /// | most requests to a method are fast, such as cache hits | too few miss their deadlines, so the overload can go unnoticed | a separate method for the fast requests |
+    /// | requests take most of their timeout even on an idle node, or their durations vary widely | the wait is hard to predict, and goodput can fall to half of capacity | a longer timeout |
+    /// | calls have an `attempt_timeout` | admission control compares the wait only with the call's timeout, so it admits calls whose attempts time out in the queue | limit each client's calls in flight, for example with a semaphore |
+    /// | callers drop their calls before an eighth of the timeout has passed | the overload goes undetected | `.timeout(..)` instead of dropping |
+    /// | handlers stop halfway when their request is cancelled | behind a long queue, none of them replies, so the node cannot measure the wait | let short handlers finish |
+    /// | handlers for many clients wait for one lock without releasing their turns | a node measures each client's queue separately, and replicas may miss requests | `concurrent` methods |
+    /// | the nodes run Gorums for Go, which does not report queueing delays | a client detects the overload only if it has many calls in flight itself | |
+    ///
+    /// In these cases, it rejects calls that would have succeeded:
+    ///
+    /// - Many handlers take longer than the timeout or the latency target, for example because a database
+    ///   stalls. This counts as overload even though there is no queue, and some calls may be rejected for
+    ///   several timeout periods after the handlers recover.
+    /// - A brief overload clears on its own, but a caller that retries immediately has already exhausted its
+    ///   attempts. Back off between attempts.
+    /// - A method has both fast and slow requests. There is one wait estimate per method, so the fast
+    ///   requests are rejected too.
     pub fn admission_control(mut self, enabled: bool) -> Self {
         self.options.admission_control = enabled;
         self

@@ -251,9 +251,21 @@ impl ServerBuilder {
     /// control uses this target in place of any longer timeout: once many requests miss it, callers reject
     /// enough calls to keep the others within it. A request that misses the target still runs.
     ///
-    /// By default, a method has no target, and its queue may grow as far as the calls' timeouts allow. Choose
-    /// at least three times the handler's usual duration, more than its slow requests take, and at least
-    /// twice the round-trip time to the callers. The minimum is 1 ms.
+    /// By default, a method has no target, and its queue may grow as far as the calls' timeouts allow. The
+    /// nodes send the target to their callers, which add the round-trip time and need no setting of their
+    /// own. If the nodes' targets differ, the longest applies.
+    ///
+    /// The minimum is 1 ms. Choose at least the largest of these:
+    ///
+    /// | lower bound | with a lower target |
+    /// |---|---|
+    /// | three times the handler's usual duration | the queue is too short to keep the workers busy |
+    /// | the duration of the method's slow requests, including the calls that their handlers make | slow requests look like a queue, and goodput falls by up to half |
+    /// | twice the round-trip time to the callers | the nodes' reports arrive too late, and goodput falls by up to half |
+    /// | the time needed to drain the bursts that you want to accept | part of a burst is rejected, although its calls would meet their timeout |
+    ///
+    /// Do not set a target for long polls. A target is also no help against callers that admission control
+    /// never rejects, such as Go and gRPC clients: if they fill the queue, all other calls are rejected.
     ///
     /// `method` is the full name of a method with one request and one reply, because other calls are never
     /// rejected. Any other name is an [error](ServerError::UnknownMethod) at startup.
