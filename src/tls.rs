@@ -100,7 +100,6 @@
 //!
 //! - gorums does not use the Workload API. Call `reload` on both TLS settings whenever your agent rotates the
 //!   files. `reload` does not check that the SPIFFE ID stays the same.
-//! - Any CA in the bundle can vouch for any URI, so leave out the bundles of federated trust domains.
 //! - rustls rejects certificates from a CA with URI name constraints. It also rejects a CA certificate as a
 //!   leaf, but ignores a leaf's key usage bits.
 //!
