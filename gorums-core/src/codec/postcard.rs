@@ -86,11 +86,8 @@ impl<T: Serialize + DeserializeOwned> RoundTrip for Trial<'_, T> {
         write(self.0, on_variant)
     }
 
-    fn receive(&self, bytes: &[u8], on_enum: OnEnum<'_>, on_variant: OnVariant<'_>) -> bool {
-        match read::<T>(bytes, Some(on_enum)) {
-            Ok(copy) => write(&copy, on_variant).is_ok(),
-            Err(_) => false,
-        }
+    fn receive(&self, bytes: &[u8], on_enum: OnEnum<'_>, on_variant: OnVariant<'_>) -> Option<Vec<u8>> {
+        write(&read::<T>(bytes, Some(on_enum)).ok()?, on_variant).ok()
     }
 }
 

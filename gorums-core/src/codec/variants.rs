@@ -30,9 +30,9 @@ pub(super) trait RoundTrip {
     /// Encodes the message.
     fn send(&self, on_variant: OnVariant<'_>) -> Result<Vec<u8>, String>;
 
-    /// Decodes a copy from `bytes`, and reports its variants by encoding it. Returns whether both steps
-    /// succeeded.
-    fn receive(&self, bytes: &[u8], on_enum: OnEnum<'_>, on_variant: OnVariant<'_>) -> bool;
+    /// Decodes a copy from `bytes`, and reports its variants by encoding it. Returns the copy's bytes, or
+    /// `None` if either step fails.
+    fn receive(&self, bytes: &[u8], on_enum: OnEnum<'_>, on_variant: OnVariant<'_>) -> Option<Vec<u8>>;
 }
 
 /// The check of one message's variants.
@@ -71,22 +71,32 @@ fn check_round_trip(message: &dyn RoundTrip) -> Result<(), String> {
     };
 
     let received = Variants::default();
-    if !message.receive(&bytes, &on_enum, &|variant| received.add(variant)) {
+    let Some(copy) = message.receive(&bytes, &on_enum, &|variant| received.add(variant)) else {
         // If no variant is to blame, the receiver reports why it cannot decode the message.
         return suspect.get().map_or(Ok(()), |variant| Err(refusal(variant)));
-    }
+    };
 
     // Compare sets rather than sequences, because decoding may reorder a map.
     let received: HashSet<_> = received.into_distinct().collect();
     let (kept, lost): (Vec<_>, Vec<_>) = sent.into_distinct().partition(|variant| received.contains(variant));
     let is_misread = |lost: &Variant| received.iter().any(|other| is_later(*other, *lost));
-    if let Some(variant) = lost.into_iter().find(is_misread) {
+    if let Some(variant) = lost.into_iter().find(is_misread)
+        && (suspect.get().is_some() || !keeps_variants(message, &copy, &received))
+    {
         return Err(refusal(variant));
     }
 
     // This fails only while the thread is exiting.
     _ = SOUND.try_with(|sound| sound.borrow_mut().extend(kept.into_iter().map(key)));
     Ok(())
+}
+
+/// Returns whether a copy keeps its `variants` in a further round trip. It does if `Deserialize` has converted
+/// a variant on purpose, as from an old version to the current one. A shifted variant would shift again.
+fn keeps_variants(message: &dyn RoundTrip, copy: &[u8], variants: &HashSet<Variant>) -> bool {
+    let received = Variants::default();
+    message.receive(copy, &|_, _| {}, &|variant| received.add(variant)).is_some()
+        && received.into_distinct().collect::<HashSet<_>>() == *variants
 }
 
 /// Returns whether a variant's index is too high for its place among the `decodable` names. The list also

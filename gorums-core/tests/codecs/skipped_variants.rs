@@ -103,6 +103,24 @@ fn accepts_variants_that_keep_their_index() {
 }
 
 #[test]
+fn accepts_variant_that_the_receiver_converts() {
+    fn upgrade<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Record, D::Error> {
+        Ok(match Record::deserialize(deserializer)? {
+            Record::V1(key) => Record::V2(key.into()),
+            current @ Record::V2(_) => current,
+        })
+    }
+
+    messages! {
+        enum Record { V1(u32), V2(u64) }
+        struct Stored(#[serde(deserialize_with = "upgrade")] Record);
+    }
+
+    let bytes = Postcard::encode(&Stored(Record::V1(7))).unwrap();
+    assert_eq!(<Postcard as Codec<Stored>>::decode(&bytes).unwrap(), Stored(Record::V2(7)));
+}
+
+#[test]
 fn checks_each_variant_once() {
     thread_local!(static DECODED: Cell<usize> = const { Cell::new(0) });
 
