@@ -21,6 +21,9 @@ trait Log {
     /// Returns the node's id.
     #[rpc(concurrent)]
     async fn append(&self, ctx: &ServerContext) -> Result<u32, Status>;
+    /// Returns the node's id. It takes a second to find that an entry is a duplicate.
+    #[rpc(concurrent)]
+    async fn insert(&self, is_duplicate: bool) -> Result<u32, Status>;
 }
 
 struct Replica {
@@ -40,6 +43,17 @@ impl Log for Replica {
             return Err(Status::cancelled("the caller has given up"));
         }
         if self.id == FOLLOWER { Err(Status::failed_precondition("not the leader")) } else { Ok(self.id) }
+    }
+
+    async fn insert(&self, is_duplicate: bool) -> Result<u32, Status> {
+        if self.id == FOLLOWER {
+            return Err(Status::failed_precondition("not the leader"));
+        }
+        if is_duplicate {
+            sleep(SECOND).await;
+            return Err(Status::already_exists("a duplicate"));
+        }
+        Ok(self.id)
     }
 }
 
@@ -83,6 +97,21 @@ async fn only_one_write_fails_when_a_disk_hangs() {
 
         assert_eq!(lost, 1, "{has_staged_reads}, {limit:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_permanent_error_does_not_divert_later_failovers() {
+    let (_cluster, nodes, _hung) = start().await;
+    let insert = |is_duplicate| nodes.node(FOLLOWER).unwrap().insert(is_duplicate).failover(&nodes);
+    insert(true).await.unwrap_err();
+
+    // The reads bring the node's average latency back down.
+    for _ in 0..60 {
+        nodes.read().all().await.unwrap();
+        sleep(SECOND).await;
+    }
+
+    assert_eq!(insert(false).await.unwrap(), NEAR);
 }
 
 #[tokio::test(start_paused = true)]

@@ -100,7 +100,10 @@ impl CallLoad {
             balancer.debt.record_reply(latency, has_wasted_hedge, now);
             balancer.record_reply(node, latency, counters.dial_time(sent_at), now);
         } else if let Some(failure) = failure {
-            balancer.record_failure(node.id, failure, latency, now);
+            // A permanent status is the call's result, so the time that its handler took was not lost.
+            let is_result = fault.is_some_and(is_permanent_status);
+            let lost_time = if is_result { latency.min(node.round_trip) } else { latency };
+            balancer.record_failure(node.id, failure, lost_time, now);
         }
 
         self.requests[index] = Request { node, sent_at: None, has_failed: fault.is_some(), is_trial: false };
@@ -182,4 +185,8 @@ fn failure_of(fault: &Fault) -> Option<Failure> {
         }
         _ => Some(Failure::Error),
     }
+}
+
+fn is_permanent_status(fault: &Fault) -> bool {
+    matches!(fault.kind, NodeErrorKind::Status(_)) && fault.kind.class() == ErrorClass::Permanent
 }
