@@ -76,6 +76,7 @@ impl Echo {
                 status.metadata_mut().insert("why", "because".parse().unwrap());
                 Err(status)
             }
+            "fail at length" => Err(Status::with_details(tonic::Code::Aborted, "no", vec![1; 6000].into())),
             "panic" => panic!("told to panic"),
             "hang" => pending().await,
             _ => Ok(Response::new(message)),

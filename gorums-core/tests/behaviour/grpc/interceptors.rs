@@ -47,6 +47,22 @@ async fn interceptor_rejects_tonic_calls_but_not_health_checks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn error_stays_whole_unless_an_interceptor_replaces_it() {
+    let passing = Fixture::new(|builder| builder.interceptor(|call: ServerCall, next: Next| next.run(call)));
+    let status = unary(passing.channel(), UNARY, text("fail at length")).await.unwrap_err();
+    assert_eq!(status.details().len(), 6000);
+
+    let redact = async |call: ServerCall, next: Next| {
+        next.run(call).await.map_err(|status| Status::new(status.code(), status.message()))
+    };
+    let redacting = Fixture::new(|builder| builder.interceptor(redact));
+    for command in ["fail", "fail at length"] {
+        let status = unary(redacting.channel(), UNARY, text(command)).await.unwrap_err();
+        assert!(status.details().is_empty() && !status.metadata().contains_key("why"), "{status:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn interceptor_sees_the_method_and_its_result() {
     let log = Arc::<Mutex<Vec<_>>>::default();
     let shared = log.clone();

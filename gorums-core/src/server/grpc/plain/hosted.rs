@@ -96,9 +96,14 @@ impl InterceptedService {
         let intercepted = intercept_opaque(interceptors, request, self.handler(call, sender)).await;
         cancel_on_drop.disarm();
 
-        intercepted?;
-        let unanswered = || Status::internal(format!("an interceptor accepted {method} without running it"));
-        let response = receiver.try_recv().map_err(|_| unanswered())?;
+        let response = receiver.try_recv().ok();
+        let response = match intercepted {
+            Ok(()) => response.filter(|response| error_in(response).is_none()).ok_or_else(|| {
+                Status::internal(format!("an interceptor accepted {method} without running it"))
+            })?,
+            // Prefer the service's own response, because encoding its status again could truncate it.
+            Err(status) => response.filter(|response| has_error(response, &status)).ok_or(status)?,
+        };
         Ok(with_metadata(response, &context))
     }
 
@@ -150,7 +155,7 @@ impl InterceptedService {
     }
 
     /// Returns the end of the interceptor chain. It calls the service with the metadata that the interceptors
-    /// have passed on, and sends a successful response to `responses`.
+    /// have passed on, and sends its response to `responses`.
     fn handler(
         &self,
         call: PlainCall<'_>,
@@ -168,18 +173,26 @@ impl InterceptedService {
 
             Box::pin(async move {
                 let response = service(request).await;
-                if let Some(status) = Status::from_header_map(response.headers())
-                    && status.code() != Code::Ok
-                {
-                    return Err(status);
-                }
+                let error = error_in(&response);
 
                 // Sending fails only if the call has been dropped.
                 let _ = responses.send(response);
-                Ok(())
+                error.map_or(Ok(()), Err)
             })
         }
     }
+}
+
+/// Returns the status of a response that has failed without a body.
+fn error_in(response: &Response<Body>) -> Option<Status> {
+    Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok)
+}
+
+fn has_error(response: &Response<Body>, status: &Status) -> bool {
+    error_in(response).is_some_and(|own| {
+        (own.code(), own.message(), own.details()) == (status.code(), status.message(), status.details())
+            && own.metadata().as_ref() == status.metadata().as_ref()
+    })
 }
 
 /// Adds the headers and trailers that interceptors have set through the call's context.
