@@ -24,7 +24,7 @@ impl ConfigurationExt {
     /// ```
     ///
     /// The node that the function gets carries the configuration's options, and the call's
-    /// [timeout](Each::timeout).
+    /// [timeout](Each::timeout). It keeps them, so return its [id](Node::id) if you want to call the node later.
     pub fn each<'a, T, E, F>(&self, mut function: impl FnMut(Node) -> F + Send + 'a) -> Each<'a, T, E>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
