@@ -12,7 +12,7 @@ use crate::error::ConfigError;
 use crate::id::{AsNodeId, Initiator};
 use crate::link::backoff::Backoff;
 use crate::link::calls::options::CallOptions;
-use crate::link::dial::claims::IdSource;
+use crate::link::dial::claims::{ClusterSource, IdSource};
 use crate::link::dial::{ChannelTaskFactory, DialSettings};
 use crate::link::node::directory::Directory;
 use crate::link::pool::drain::DrainTimeout;
@@ -371,7 +371,7 @@ impl ConfigurationBuilder {
         let naming = if has_positions { IdSource::Position } else { IdSource::Given };
         let directory = Directory::new(Pool::new(Initiator::Client, self.options), naming, self.settings);
         if let Some(cluster) = self.cluster {
-            directory.claims.set_cluster(cluster);
+            directory.claims.set_cluster(cluster, ClusterSource::User);
         }
 
         let nodes = add_nodes(&directory, &[], self.nodes)?;

@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::configuration::Configuration;
+use crate::link::dial::claims::ClusterSource;
 use crate::link::node::members::Members;
 use crate::link::pool::drain::DrainError;
 use crate::peer::identity::ClusterId;
@@ -28,7 +29,7 @@ impl ConfigurationExt {
     /// peers and clients.
     pub fn set_cluster_id(&self, id: ClusterId) {
         if let Some(directory) = self.members.directory() {
-            directory.set_cluster(id);
+            directory.set_cluster(id, ClusterSource::User);
         }
     }
 

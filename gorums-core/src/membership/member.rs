@@ -14,6 +14,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
 use crate::id::{AsNodeId, NodeId};
+use crate::link::dial::claims::ClusterSource;
 use crate::link::handling::CurrentRequest;
 use crate::membership::access::AllowChanges;
 use crate::membership::change::Change;
@@ -437,7 +438,7 @@ impl Member {
             // and reject their requests individually. Those requests are how the node detects that it has
             // lost its storage.
             if let Some(cluster) = view.cluster_id().filter(|_| !view.has_single_initial_member()) {
-                registry.set_cluster_id(cluster);
+                registry.set_cluster_id(cluster, ClusterSource::View);
             }
         }
     }

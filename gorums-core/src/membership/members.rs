@@ -15,6 +15,7 @@ use crate::ClusterId;
 use crate::configuration::{Configuration, QuorumTarget, latency};
 use crate::error::{ConfigError, ErrorClass, NodeError, QuorumError, QuorumErrorKind, Reason};
 use crate::link::calls::options::{CallOptions, Retry};
+use crate::link::dial::claims::{ClusterSource, IdSource};
 use crate::membership::call::MembersCall;
 use crate::membership::change::Change;
 use crate::membership::lineage::Relation;
@@ -124,7 +125,7 @@ impl Members {
     /// [`node_map`](crate::ConfigurationBuilder::node_map).
     #[expect(clippy::needless_pass_by_value, reason = "the members take its connections over")]
     pub fn new(seeds: Configuration) -> Self {
-        seeds.set_id_source(crate::link::dial::claims::IdSource::Seed);
+        seeds.set_id_source(IdSource::Seed);
         let view = View { epoch: 0, ..View::first(seeds.iter().map(|node| (node.id(), node.address()))) };
         let owns_pool = seeds.members().directory().is_some_and(|all| all.nodes().len() == seeds.len());
         let shared = Shared { owns_pool, seeds: view.nodes(), ..Shared::default() };
@@ -457,8 +458,10 @@ impl Members {
             });
 
             if is_adopted {
-                if let Some(cluster) = cluster.filter(|_| self.shared.owns_pool) {
-                    nodes.set_cluster_id(cluster);
+                if let Some(cluster) = cluster.filter(|_| self.shared.owns_pool)
+                    && let Some(directory) = nodes.members().directory()
+                {
+                    directory.set_cluster(cluster, ClusterSource::View);
                 }
                 return Ok(true);
             }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt};
 
 use crate::configuration::Configuration;
+use crate::link::dial::claims::ClusterSource;
 use crate::link::pool::drain::DrainError;
 use crate::peer::identity::ClusterId;
 use crate::server::peers::registry::Group;
@@ -41,7 +42,7 @@ impl ServerHandle {
     /// clients that expect a different cluster. To serve clients that have the id before the server does, use
     /// [`cluster_id_from`](crate::ServerBuilder::cluster_id_from) instead.
     pub fn set_cluster_id(&self, id: ClusterId) {
-        self.shared.registry.set_cluster_id(id);
+        self.shared.registry.set_cluster_id(id, ClusterSource::User);
     }
 
     /// Shuts the server down gracefully: running handlers may finish and reply within the drain timeout. When

@@ -81,7 +81,7 @@ pub(crate) struct Serving {
     pub(crate) shared: Arc<Shared>,
     pub(crate) services: Services,
     pub(super) hooks: Hooks,
-    pub(super) cluster_id: tokio::sync::watch::Receiver<Option<ClusterId>>,
+    pub(crate) cluster_id: tokio::sync::watch::Receiver<Option<ClusterId>>,
     /// The server's name in metrics, and the publishing interval.
     #[cfg(feature = "_metrics")]
     pub(super) metrics: Option<(String, Duration)>,

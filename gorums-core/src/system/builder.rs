@@ -9,7 +9,7 @@ use sync_wrapper::SyncWrapper;
 use crate::configuration::{Committee, Configuration, ConfigurationBuilder, NodeSpec};
 use crate::error::{ServerError, SystemError};
 use crate::id::AsNodeId;
-use crate::link::dial::claims::IdSource;
+use crate::link::dial::claims::{ClusterSource, IdSource};
 use crate::server::peers::registry::member;
 use crate::server::session::drain::Drain;
 use crate::server::{BoundServer, Incoming, Server, ServerBuilder, TcpIncoming};
@@ -318,7 +318,9 @@ impl SystemBuilder {
         }
 
         let configuration = Current::new(configuration.connect_lazy()?, id);
-        shared.registry.manage(&configuration.newest);
+        let is_stated = shared.cluster_id.borrow().is_some();
+        let source = if is_stated { ClusterSource::User } else { ClusterSource::View };
+        shared.registry.manage(&configuration.newest, source);
 
         let bound = BoundServer::new(acceptor, incoming);
         let server = bound.handle();

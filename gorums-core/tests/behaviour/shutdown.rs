@@ -22,6 +22,24 @@ async fn default_shutdown_lets_running_handlers_reply() {
     assert!(reply.is_ok(), "{}", reply.unwrap_err());
 }
 
+#[tokio::test(start_paused = true)]
+async fn draining_node_does_not_use_up_the_time_of_a_failover() {
+    let (cluster, _nodes) = &mut faulty(Transport::Memory, 2).await;
+    let configuration = cluster.configuration();
+    let first = &configuration.nodes()[0];
+    let slow = first.rpc(&ECHO, text("sleep:4500")).send();
+    tokio::time::sleep(10 * MS).await;
+
+    let failover = async {
+        tokio::time::sleep(10 * MS).await;
+        first.rpc(&ECHO, text("x")).timeout(1500 * MS).failover(&configuration).await
+    };
+    let (reply, slow_reply, ()) = tokio::join!(failover, slow, cluster.stop(1));
+
+    assert_eq!(reply.unwrap().number, 2);
+    assert_eq!(slow_reply.unwrap().number, 1);
+}
+
 #[tokio::test]
 async fn graceful_shutdown_lets_running_handlers_reply() {
     let test = Test::new(1);

@@ -48,6 +48,21 @@ impl IdSource {
     }
 }
 
+/// Where a configuration's cluster id comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClusterSource {
+    User,
+    View,
+}
+
+/// What a stream asks of its server when it opens.
+#[derive(Clone, Copy)]
+pub(super) struct ExpectedServer {
+    pub(super) name: NodeName,
+    /// Whether a server without a cluster id must reject the stream.
+    pub(super) needs_cluster: bool,
+}
+
 #[derive(Default)]
 pub(crate) struct Claims {
     state: Mutex<ClaimTable>,
@@ -58,6 +73,9 @@ pub(crate) struct Claims {
 #[derive(Default)]
 struct ClaimTable {
     cluster: Option<ClusterId>,
+    /// Whether the user has stated the cluster id. If `Members` has only learned it, the user's own nodes may
+    /// be servers without one.
+    is_cluster_stated: bool,
     /// Each node's record, keyed by the ordinal of its main channel.
     nodes: OrderedMap<Ordinal, NodeRecord>,
     index: ServerIndex,
@@ -104,9 +122,19 @@ impl Claims {
         self.state.lock().cluster
     }
 
-    pub(crate) fn set_cluster(&self, cluster: ClusterId) {
-        self.state.lock().cluster = Some(cluster);
-        self.recheck_signal.send_replace(());
+    /// Sets the cluster id, and returns whether that has changed which servers are accepted.
+    pub(crate) fn set_cluster(&self, cluster: ClusterId, source: ClusterSource) -> bool {
+        let mut state = self.state.lock();
+        let before = (state.cluster, state.is_cluster_stated);
+        state.cluster = Some(cluster);
+        state.is_cluster_stated |= source == ClusterSource::User;
+        let has_changed = before != (state.cluster, state.is_cluster_stated);
+        drop(state);
+
+        if has_changed {
+            self.recheck_signal.send_replace(());
+        }
+        has_changed
     }
 
     /// Changes how a node's id is checked, unless its source is already `IdSource::Member`.
@@ -123,12 +151,17 @@ impl Claims {
 }
 
 impl Listing {
-    /// Returns the node id and cluster that the next stream expects the server to have.
-    pub(super) fn expected_server_name(&self) -> NodeName {
+    /// Returns what the next stream expects of the server.
+    pub(super) fn expected_server(&self) -> ExpectedServer {
         let state = self.claims.state.lock();
-        let is_named =
-            matches!(state.record(&self.main_channel).id_source, IdSource::Given | IdSource::Member);
-        NodeName { node: is_named.then(|| self.main_channel.id()), cluster: state.cluster }
+        let id_source = state.record(&self.main_channel).id_source;
+        let is_named = matches!(id_source, IdSource::Given | IdSource::Member);
+
+        ExpectedServer {
+            name: NodeName { node: is_named.then(|| self.main_channel.id()), cluster: state.cluster },
+            needs_cluster: state.cluster.is_some()
+                && (state.is_cluster_stated || !id_source.is_user_listed()),
+        }
     }
 
     /// Returns the server that accepted the node's last stream.
@@ -357,15 +390,19 @@ impl NodeRecord {
 }
 
 impl ServerClaim {
-    /// Waits until a stream that was opened with `expected_name` must end. Returns an error if its server
+    /// Waits until a stream that was opened for `expected` must end. Returns an error if its server
     /// turns out to be the wrong one, or `Ok` if a new stream is needed to check the server's cluster.
-    pub(super) async fn wait_until_outdated(&self, expected_name: NodeName) -> Result<(), WrongServer> {
+    pub(super) async fn wait_until_outdated(&self, expected: ExpectedServer) -> Result<(), WrongServer> {
         let Listing { claims, main_channel } = &*self.listing;
         let mut recheck_signal = claims.recheck_signal.subscribe();
 
         loop {
             claims.state.lock().check_node_and_cluster_id(main_channel, self.server)?;
-            if self.server.cluster_id().is_none() && claims.cluster() != expected_name.cluster {
+
+            let current = self.listing.expected_server();
+            let has_changed = current.name.cluster != expected.name.cluster
+                || current.needs_cluster != expected.needs_cluster;
+            if self.server.cluster_id().is_none() && has_changed {
                 return Ok(());
             }
             // `changed` cannot fail, because `claims` keeps the sender alive.

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use crate::link::channel::Channel;
 use crate::link::dial::DialSettings;
 use crate::link::dial::accept::accepted;
-use crate::link::dial::claims::Listing;
+use crate::link::dial::claims::{ExpectedServer, Listing};
 use crate::link::dial::connection::{Connection, MainConnection, SharedConnectionState};
 use crate::link::dial::stream::{DialledStream, Role};
 use crate::link::pool::SentMetadata;
@@ -31,7 +31,7 @@ use crate::link::router::serving::Handling;
 use crate::link::stream::driver::Driver;
 use crate::link::stream::network::Network;
 use crate::peer::access::Permit;
-use crate::peer::identity::{NodeName, ServerIdentity, Token, set_header};
+use crate::peer::identity::{ServerIdentity, Token, set_header};
 use crate::transport::{
     self, Connected, Duplex, Hop, PeerCertificates, PingPolicy, Streams, TcpDialler, TransportError,
     header_list_size,
@@ -159,7 +159,7 @@ impl Opener {
             waited.map_err(|_| TransportError::NoResponse(limit))?;
         }
 
-        let expected_server = self.node.listing.expected_server_name();
+        let expected_server = self.node.listing.expected_server();
         let mut duplex = self.send_open_request(&mut streams, expected_server)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
         let headers =
@@ -220,7 +220,7 @@ impl Opener {
         let slot = slot.map_err(|_| TransportError::NoMoreStreams(limit))?;
         let role = Role::Secondary { _token: token, _slot: slot };
 
-        let expected_server = self.node.listing.expected_server_name();
+        let expected_server = self.node.listing.expected_server();
         let mut duplex = self.send_open_request(&mut streams, expected_server)?;
         let headers = accepted(&mut duplex, None, limit).await;
         let headers = headers.map_err(|error| self.explain(error, duplex.hop()))?;
@@ -262,7 +262,7 @@ impl Opener {
     fn send_open_request(
         &mut self,
         streams: &mut Streams,
-        expected_server: NodeName,
+        expected_server: ExpectedServer,
     ) -> Result<Duplex, TransportError> {
         // Record the end of each queue before reading the metadata. This ensures that none of the requests
         // queued up to that point was made with a newer token than the one sent here.
@@ -275,8 +275,8 @@ impl Opener {
         let sent = self.sent_metadata.insert(channel.pool().last_sent_metadata.refresh(&options.headers));
 
         let mut headers = sent.snapshot.to_headers();
-        expected_server.write(&mut headers);
-        set_header(&mut headers, wire::NEEDS_CLUSTER, expected_server.cluster.map(|_| 1));
+        expected_server.name.write(&mut headers);
+        set_header(&mut headers, wire::NEEDS_CLUSTER, expected_server.needs_cluster.then_some(1));
         set_header(&mut headers, wire::CLIENT, Some(format!("{channel_token}-{open_attempts}")));
         set_header(&mut headers, wire::STREAM, Some(format!("{channel_token}.{open_attempts}")));
         set_header(&mut headers, wire::DRAINING, self.draining_stream_number);

@@ -9,6 +9,7 @@ use std::future::pending;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -17,15 +18,19 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::link::calls::entry::Entry;
+use crate::link::dial::claims::ExpectedServer;
 use crate::link::dial::connection::{Connection, SharedConnectionState};
 use crate::link::dial::slots::StreamSlot;
 use crate::link::router::serving::Handling;
 use crate::link::stream::driver::{Driver, End};
 use crate::link::stream::network::Network;
 use crate::peer::access::Permit;
-use crate::peer::identity::NodeName;
 use crate::transport::TransportError;
 use crate::util::task::boxed;
+
+/// How long new requests wait for a node that is shutting down. Its drain can take as long as a whole call, and
+/// a waiting request cannot fail over.
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) struct DialledStream {
     pub(super) driver: Driver<Network>,
@@ -36,9 +41,8 @@ pub(super) struct DialledStream {
 }
 
 pub(super) enum Role {
-    /// The stream for order key 0, which drives the connection. The `NodeName` is the identity that the
-    /// server is expected to have.
-    Main(Connection, NodeName),
+    /// The stream for order key 0, which drives the connection.
+    Main(Connection, ExpectedServer),
     /// The stream for any other order key, which keeps the connection open.
     Secondary { _token: TaskTrackerToken, _slot: StreamSlot },
 }
@@ -47,10 +51,10 @@ impl DialledStream {
     /// Runs the stream until it must retire or has ended.
     pub(super) async fn serve(&mut self) -> Result<(), End> {
         let shared = self.connection_state.clone();
-        let expected_server = if let Role::Main(_, name) = self.role { Some(name) } else { None };
+        let expected_server = if let Role::Main(_, expected) = self.role { Some(expected) } else { None };
         let outdated = async {
             match expected_server {
-                Some(name) => shared.server_claim.wait().await.wait_until_outdated(name).await,
+                Some(expected) => shared.server_claim.wait().await.wait_until_outdated(expected).await,
                 None => pending().await,
             }
         };
@@ -75,7 +79,7 @@ impl DialledStream {
             let peer_shutdown = self.driver.peer_shutdown_token();
             self.run_while_alive(confirmed.run_until_cancelled(async {
                 peer_shutdown.cancelled().await;
-                sleep(limit).await;
+                sleep(limit.min(SHUTDOWN_WAIT)).await;
             }))
             .await?;
         } else {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use crate::id::NodeId;
 use crate::link::channel::Channel;
-use crate::link::dial::claims::{Claims, IdSource, Listing};
+use crate::link::dial::claims::{Claims, ClusterSource, IdSource, Listing};
 use crate::link::dial::{self, ChannelTaskFactory, DialSettings};
 use crate::link::ids::Ordinal;
 use crate::link::node::{Handle, Node};
@@ -91,9 +91,8 @@ impl Directory {
 
     /// Sets the cluster id that servers must have. If it has changed, redials all nodes that have a
     /// connection error, because their servers may now be accepted.
-    pub(crate) fn set_cluster(&self, id: ClusterId) {
-        if self.claims.cluster() != Some(id) {
-            self.claims.set_cluster(id);
+    pub(crate) fn set_cluster(&self, id: ClusterId, source: ClusterSource) {
+        if self.claims.set_cluster(id, source) {
             self.nodes().iter().for_each(Node::redial_if_unreachable);
         }
     }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::ServerError;
 use crate::link::channel::Channel;
+use crate::link::dial::claims::ClusterSource;
 use crate::link::pool::drain::DrainError;
 use crate::peer::access::ConnectionId;
 use crate::server::accept::connection::{self, Acceptor};
@@ -141,7 +142,7 @@ async fn follow_cluster_id(server: &Serving) -> Infallible {
     let mut ids = server.cluster_id.clone();
     while ids.changed().await.is_ok() {
         let id = *ids.borrow_and_update();
-        id.inspect(|id| server.registry.set_cluster_id(*id));
+        id.inspect(|id| server.registry.set_cluster_id(*id, ClusterSource::User));
     }
     pending().await
 }

@@ -11,6 +11,7 @@ use http::HeaderMap;
 use crate::configuration::Configuration;
 use crate::id::NodeId;
 use crate::link::channel::Channel;
+use crate::link::dial::claims::ClusterSource;
 use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::link::pool::Pool;
@@ -132,10 +133,10 @@ impl Registry {
     }
 
     /// Sets the cluster id of this server, and the id that it expects from the members it dials.
-    pub(crate) fn set_cluster_id(&self, id: ClusterId) {
+    pub(crate) fn set_cluster_id(&self, id: ClusterId, source: ClusterSource) {
         self.identity.send_if_modified(|identity| identity.name.cluster.replace(id) != Some(id));
         if let Some(dialled) = self.dialled() {
-            dialled.set_cluster(id);
+            dialled.set_cluster(id, source);
         }
     }
 
@@ -222,10 +223,11 @@ impl Registry {
     }
 
     /// Sets the configuration through which a system dials its members. Each new committee replaces it.
-    pub(crate) fn manage(&self, configuration: &Arc<Mutex<Configuration>>) {
+    /// `source` applies to the server's cluster id, if it has one.
+    pub(crate) fn manage(&self, configuration: &Arc<Mutex<Configuration>>, source: ClusterSource) {
         self.configuration.get_or_init(|| Arc::downgrade(configuration));
         if let Some(cluster) = self.identity().cluster_id().or_else(|| self.configuration()?.cluster_id()) {
-            self.set_cluster_id(cluster);
+            self.set_cluster_id(cluster, source);
         }
     }
 

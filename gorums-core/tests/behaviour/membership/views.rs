@@ -4,12 +4,12 @@ use futures_util::StreamExt;
 use gorums_core::membership::{Change, Members, View};
 use gorums_core::quorum::gather;
 use gorums_core::testing::{Network, Traffic};
-use gorums_core::{Configuration, Method, Quorum, Stage};
+use gorums_core::{Configuration, Method, Quorum, Server, Stage};
 use tokio::time::sleep;
 
 use super::systems::{Host, PUBLIC_FEED, connect, dialler, stateless_hosts};
-use super::world::address;
-use crate::common::{ECHO, MS, OnConfiguration, SAFE, SECOND, Text, text};
+use super::world::{World, address};
+use crate::common::{ECHO, MS, OnConfiguration, OnNode, SAFE, SECOND, Test, Text, spawn, text};
 
 /// Like `SAFE`, with the version order that generated code would add.
 const VERSIONED: Method<Text, Text> = SAFE.reply_order(gorums_core::codegen::reply_order!(Text));
@@ -139,4 +139,24 @@ async fn streaming_call_from_an_earlier_view_is_rejected() {
     assert!(error.to_string().contains("is at membership epoch 3"), "{error}");
     caller.refresh().await.unwrap();
     first_reply().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_stated_cluster_id_excludes_a_server_outside_the_view() {
+    let world = World::start();
+    spawn(Server::builder().add_service(Test::new(9)).serve_with_incoming(world.network.listen(address(9))));
+    let members = world.members();
+    members.call(|nodes| nodes.quorum_call(&ECHO, text("x"))).majority().await.unwrap();
+    sleep(SECOND).await;
+    members.refresh().await.unwrap();
+
+    let extended = members.configuration().extend([(9, address(9))]).unwrap();
+    let call = || extended.node(9).unwrap().rpc(&ECHO, text("x"));
+    let learned = extended.cluster_id().unwrap();
+    assert_eq!(call().await.unwrap().number, 9);
+
+    extended.set_cluster_id(learned);
+    sleep(SECOND).await;
+    let error = call().await.unwrap_err();
+    assert!(format!("{error:#}").contains("a server without a cluster id"), "{error:#}");
 }
