@@ -57,8 +57,9 @@ impl Difference {
     /// Fails if the copy of a `T` is too different to stand in for the original.
     pub(crate) fn check<T>(self) -> Result<(), Unsendable> {
         if self.changes_type {
-            let reason = "it deserializes as a different variant of an enum. If the enum is untagged, reorder its variants or add a tag. \
-                If `Deserialize` changes a variant on purpose, make that change before you submit the command";
+            let reason = "it deserializes as a different variant of an enum. If the enum is untagged, reorder its \
+                variants or add a tag. If `Deserialize` changes a variant on purpose, make that change before \
+                you submit the command";
             return Err(Unsendable { name: type_name::<T>(), reason: reason.to_owned() });
         }
         Ok(())
