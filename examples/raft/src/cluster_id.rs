@@ -1,6 +1,8 @@
 //! How the cluster id is stored in the log and in the state machine.
 //!
 //! The id is stored under a reserved key with a compare-and-swap, so the first assignment wins.
+//!
+//! The key is 4,097 bytes of `0xff`. It is replicated and included in snapshots like any other key.
 
 use bytes::Bytes;
 use gorums::ClusterId;

@@ -1,4 +1,8 @@
 //! Sessions, which number writes so that each is applied exactly once.
+//!
+//! The state machine keeps the last reply for each of the 10,000 most recently used sessions, and rejects
+//! writes from sessions it has forgotten. To tell a forgotten session from a new one, each session carries
+//! the log index at which it was opened. Opening a session costs one round trip.
 
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -8,7 +8,12 @@
 //!
 //! The crate also shows how to layer an application on a [`raft::Node`]. It adds a state machine to the
 //! node's log ([`MarkMachine`]), a service to its server ([`TsoNode`]), a task that follows leadership
-//! changes ([`Oracle`]), and its own [`Client`]. The README explains the design.
+//! changes ([`Oracle`]), and its own [`Client`].
+//!
+//! The leader sets the mark 3 s into the future, and raises it again before the window is used up. This
+//! happens in the background, so granting a timestamp takes only a comparison and an addition under a lock. A
+//! suspended leader may have been replaced by the time it wakes up, and may still have timestamps left in its
+//! window, so each call checks that the leader still holds its lease.
 
 mod allocator;
 mod client;

@@ -8,6 +8,10 @@
 //! | permanent | stop serving permanently, and notify subscribers | the same |
 //!
 //! The task ends only when the node shuts down or after a permanent error.
+//!
+//! Giving up on the fence would leave a healthy cluster without an oracle. If extensions keep failing, calls
+//! return `Exhausted` once the window is used up. The fence starts above the mark because every timestamp in
+//! the mark's millisecond may have been granted.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,18 @@
 //! Reloads a node's certificates when their files change, and on SIGHUP.
+//!
+//! A node adopts new files only if:
+//!
+//! - a peer with the new CA file would accept it, as a server and as a client, under its id, and at both its
+//!   address in `--nodes` and the one that the cluster has saved;
+//! - a peer with the old CA file would accept the new certificate; and
+//! - the new CA file trusts the old certificate, and does not replace its CA with an intermediate of that CA.
+//!
+//! The last two conditions apply only while the old certificate is valid and trusted. If the node has neither
+//! address, or only wildcards, the certificate must keep one of its host names instead. A starting node loads
+//! any well-formed files, and is then not ready if its peers would reject them.
+//!
+//! SIGHUP stops a node only if the node's controlling terminal closes at the same time, and the node was not
+//! started with the signal ignored, as it is under `nohup`.
 
 use std::error::Error;
 use std::sync::Arc;

@@ -1,5 +1,15 @@
 //! Upholds lease [promises](crate::network::Promises): a follower keeps its promise across a restart, and a
 //! leader renews short promises between heartbeats.
+//!
+//! A follower that acknowledges a leader promises to neither vote nor campaign for one election timeout. The
+//! leader holds a *lease* while a quorum's promises are in force. It times each promise from when it sent the
+//! request, and caps it at its own timeout.
+//!
+//! A restarted node neither votes nor campaigns for two election timeouts, because the leader's lease may
+//! depend on its last reply before the restart. It saves its timeout before replying to anything, and waits
+//! for the saved timeout instead if that is longer. A leadership transfer does not wait, and neither does a
+//! cluster's sole voter. No option skips this wait, because a leader that the node cannot reach may still
+//! serve lease reads on the strength of its old timeout.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,10 @@
 //! Tracks whether a node is participating in its cluster.
+//!
+//! After startup, the `/ready` page also waits until the node has caught up once, so that a rolling restart
+//! does not leave writes waiting for a node that is far behind. A follower has caught up when it applies,
+//! within one election timeout, everything that a heartbeat has reported as committed. If it falls behind
+//! again later, it stays ready. `Node::is_ready` and the `raft_ready` metric do not wait for a node to catch
+//! up.
 
 use std::sync::atomic::Ordering;
 

@@ -5,6 +5,9 @@
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.1.1 | both files have an [identity]; sessions record when they were opened |
 //! | 3 | | both files have a format marker; the state records its [`Origin`] |
+//!
+//! A node rejects a file without modifying it if the file belongs to another program, has a newer format, or
+//! lacks one of its tables. Migration is crash-safe.
 
 use std::io;
 

@@ -3,6 +3,10 @@
 //! A node's own [check](common::diagnosis::Checks::check_tls) passes if its files agree with each other, even
 //! if they all come from the wrong CA. A Raft node is then not ready because it has no leader. A storage node
 //! needs no peers to be ready, so it has to ask them.
+//!
+//! The node is not ready if a majority of the members are up, but it cannot connect to them. One
+//! misconfigured peer therefore never makes a node unready, and a node in a store of two cannot detect this
+//! mistake.
 
 use std::time::Duration;
 

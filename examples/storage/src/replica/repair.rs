@@ -1,5 +1,9 @@
 //! Automatic repair. A node sends its peers the writes that they missed, and copies the writes that it missed
 //! itself.
+//!
+//! If a node misses a write, the client leaves a *hint* with another node, which delivers the write later
+//! (hinted handoff). Reads repair old values. For anti-entropy, nodes compare hashes of key ranges at
+//! startup, after being disconnected for over a minute, and every hour.
 
 use std::time::Duration;
 

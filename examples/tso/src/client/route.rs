@@ -1,4 +1,7 @@
 //! Chooses the node to call, and retries failed attempts.
+//!
+//! The client follows the nodes' leader hints, except those that point to an earlier term or another cluster,
+//! or that would downgrade from TLS to plaintext.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
