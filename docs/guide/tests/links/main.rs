@@ -6,6 +6,7 @@
 mod checklists;
 mod limits;
 mod messages;
+mod outside;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
