@@ -234,7 +234,7 @@ impl Leader {
         let mut quiet_until = Instant::now();
         loop {
             let error = self.replicate(replica, &node).await.err();
-            lock(&self.replicas)[replica].error = error.clone();
+            lock(&self.replicas)[replica].error.clone_from(&error);
             let Some(error) = error else { continue };
 
             // Wake the writers if this error may have put a majority out of reach. Doing so on every error

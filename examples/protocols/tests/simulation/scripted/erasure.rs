@@ -21,9 +21,9 @@ impl Fixture {
         let disks: BTreeMap<_, _> = (1..=size).map(|id| (id, Node::for_new_store())).collect();
         let disks = Arc::new(Mutex::new(disks));
 
-        let served = disks.clone();
+        let shared = disks.clone();
         let server = move |id: NodeId| {
-            Server::builder().add_service(ShardsServer::new(served.lock().unwrap()[&id.get()].clone()))
+            Server::builder().add_service(ShardsServer::new(shared.lock().unwrap()[&id.get()].clone()))
         };
         Self { cluster: Cluster::in_memory(size, server).await, disks }
     }
