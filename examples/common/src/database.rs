@@ -5,7 +5,7 @@ mod deferred;
 mod read_only;
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
 use redb::backends::FileBackend;
@@ -14,6 +14,9 @@ use redb::{Database, DatabaseError, StorageBackend};
 use self::checked::Checked;
 pub(crate) use self::deferred::Deferred;
 use self::read_only::ReadOnly;
+
+/// The bytes at the start of every redb file.
+const MAGIC: [u8; 9] = *b"redb\x1a\n\xa9\r\n";
 use crate::monitor::{CACHE_BYTES, RESERVE};
 
 /// The free space that a node needs to start, in bytes. Without this check, a node with a full disk would
@@ -58,11 +61,18 @@ pub fn on(disk: impl StorageBackend) -> Result<Database, DatabaseError> {
     builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(disk)
 }
 
+/// Returns whether `path` is a database. Only a regular file is opened, because reading a pipe could block.
+pub(crate) fn is_database(path: &Path) -> bool {
+    let mut start = [0; MAGIC.len()];
+    path.is_file()
+        && File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+        && start == MAGIC
+}
+
 /// Truncates a file whose creation was interrupted, because redb would never accept it. redb syncs the header
 /// before it adds the magic number, so an unfinished file either has a header followed only by zeros, or ends
 /// within its first page. Any other file might be damaged data, and is left untouched.
 pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> {
-    const MAGIC_BYTES: usize = 9;
     const PAGE_BYTES: usize = 4096;
 
     let is_zero = |offset, len| {
@@ -71,7 +81,7 @@ pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> 
     };
 
     let len = disk.len()?;
-    if len < MAGIC_BYTES as u64 || !is_zero(0, MAGIC_BYTES)? {
+    if len < MAGIC.len() as u64 || !is_zero(0, MAGIC.len())? {
         return Ok(());
     }
     if len < PAGE_BYTES as u64 {

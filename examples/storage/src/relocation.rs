@@ -127,7 +127,11 @@ impl Disk {
         })?;
 
         let after = node_list(nodes.members());
-        tracing::warn!("node {own}: the data from {before} now belongs to a separate store at {after}");
+        tracing::warn!(
+            "node {own}: the data from {before} now belongs to a separate store at {after}. The other \
+             members join it only if you start them with --relocate and the same --nodes. Remove the flag \
+             afterwards"
+        );
         Ok(())
     }
 }

@@ -34,6 +34,11 @@ fn file_links(page: &Path) -> Vec<String> {
 }
 
 fn resolves(page: &Path, link: &str) -> bool {
+    // rustdoc adds this section to the crate's page.
+    if page.ends_with("docs/crate.md") && link == "#modules" {
+        return true;
+    }
+
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
     target.exists() && (anchor.is_empty() || Page::read_anchors(&target).anchors.contains(anchor))
