@@ -16,13 +16,22 @@ pub const ALREADY_USED: &str = "a node has already used this directory, so start
     `init` from any script, unit file or manifest, where it would let a node that has lost its data start a \
     second cluster";
 
+/// The reason why `init` rejects the directory of a node that is known to have run with another one.
+pub const LOST: &str = "the node that last used this directory has lost its data: its peers know it with \
+    another directory. Replace it with a node that has a new id and a new directory";
+
+/// The reason why a node that its peers have rejected does not start a cluster alone, even after `init`.
+pub const KNOWN_MEMBER: &str = "this node has no data, but an existing cluster has recognized it as a \
+    member, so starting alone would create a second cluster. If it has run before, replace it with a node \
+    that has a new id and a new directory. Otherwise, list that cluster's members in --nodes";
+
 /// Declare that a node has never run before, and exit.
 ///
 /// A node with an empty directory starts a cluster only together with all other nodes in --nodes. Run this
 /// command before a node's first start if it starts a cluster alone, or if its log asks you to.
 ///
 /// Run it once, by hand. Never run it for a node that has lost its data, because acknowledged writes could
-/// be lost. It fails if a node has already used the directory.
+/// be lost. It fails if a node has already used the directory, or is known to have lost its data.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Init {
     /// The node's data directory, which is created if necessary.

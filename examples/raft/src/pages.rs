@@ -45,7 +45,9 @@ pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
                 .check_readiness()
                 .and_then(|()| ready.check_caught_up())
                 .map(|()| "ready\n".to_owned())
-                .map_err(|reason| format!("not ready: {reason}"))
+                .map_err(|reason| {
+                    format!("not ready: {}", ready.waiting_reason().as_deref().unwrap_or(reason))
+                })
         }),
         metrics: Box::new(move || match metered.metrics() {
             Ok(text) => Ok(metrics() + &text),

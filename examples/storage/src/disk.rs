@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle};
 
 use common::database;
 use common::format::{self, Found, Unchecked};
-use common::init::ALREADY_USED;
+use common::init::{ALREADY_USED, LOST};
 use common::monitor::Monitor;
 use gorums::membership::View;
 use gorums::{NodeId, Status};
@@ -170,10 +170,14 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// Fails if the disk has been part of a store, or has failed.
+    /// Fails if the disk has been part of a store, if its node is known to have lost another disk, or if it
+    /// has failed.
     pub fn init(&self) -> Result<(), Status> {
         if self.read(tables::owner)?.is_some() {
             return Err(Status::failed_precondition(ALREADY_USED));
+        }
+        if self.read(|disk| tables::number(disk, tables::LOST))? > 0 {
+            return Err(Status::failed_precondition(LOST));
         }
         self.write_now(|disk| tables::set(disk, tables::VOUCHED, 1))
     }

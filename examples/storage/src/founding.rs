@@ -20,7 +20,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use common::init::lone_founder;
+use common::init::{KNOWN_MEMBER, lone_founder};
 use common::options::node_list;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, ready, select};
@@ -31,7 +31,7 @@ use tokio::time::sleep;
 use crate::disk::{Disk, lost_disk};
 use crate::proto::{Founder, Founders, RegistersNodeClient};
 use crate::replica::Replica;
-use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, NODE, READY, VOUCHED};
+use crate::tables::{self, ALONE, FOUNDERS, LOST, MEMBERSHIP, NODE, READY, VOUCHED};
 
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -142,6 +142,9 @@ pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Fou
 
     // A store with a single initial member is ready immediately.
     let is_alone = !founders.nodes.is_empty() && founders.missing().is_empty();
+    if is_alone && disk.read(|disk| tables::number(disk, LOST))? > 0 {
+        return Err(Status::failed_precondition(KNOWN_MEMBER));
+    }
     if is_alone && disk.read(|disk| tables::number(disk, VOUCHED))? == 0 {
         return Err(Status::failed_precondition(lone_founder("storage")));
     }
@@ -193,6 +196,8 @@ pub(crate) async fn identify_store(replica: &Replica) -> Result<(), Status> {
 /// Stops the node if it joined an existing store and has since lost its disk.
 pub(crate) fn check_disk(replica: &mut Replica) {
     if replica.is_listed(1) && matches!(replica.load(), Ok(None)) {
+        // If this write fails, the node stops anyway.
+        let _ = replica.disk().write_now(|disk| tables::set(disk, LOST, 1));
         replica.disk().fail(lost_disk(replica.id().get()));
     }
 }
@@ -235,7 +240,11 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
         if let Err(reason) = learned {
             // The node has saved nothing else, so removing these two records lets it restart as a joining
             // node.
-            let forget = |disk: &redb::WriteTransaction| {
+            let is_lost = reason == lost_disk(own);
+            let forget = move |disk: &redb::WriteTransaction| {
+                if is_lost {
+                    tables::set(disk, LOST, 1)?;
+                }
                 tables::remove_message(disk, FOUNDERS)?;
                 tables::remove_message(disk, MEMBERSHIP)
             };

@@ -40,6 +40,8 @@ pub(crate) const READY: &str = "ready";
 pub(crate) const ALONE: &str = "alone";
 /// Set to 1 if the node may start a store alone. See [`Disk::init`](crate::Disk::init).
 pub(crate) const VOUCHED: &str = "vouched";
+/// Set to 1 if the node's peers have found that it has lost its disk. It then never starts a store alone.
+pub(crate) const LOST: &str = "lost";
 /// The name of the record that lists the store's initial members.
 pub(crate) const FOUNDERS: &str = "founders";
 /// The name of the record that holds the membership state.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use gorums::Configuration;
+use gorums::{ClusterId, Configuration};
 
 use crate::cli::error::SetupError;
 
@@ -15,6 +15,11 @@ pub struct RecoverOptions {
     /// The node's address in the new cluster. Required without --dry-run.
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
+    /// The id of the cluster that this recovery ends, as printed by --dry-run. Required if that cluster was
+    /// itself created by a recovery, so that a command that is left in a start script fails.
+    // This is not --cluster-id, which the environment or the configuration file may set to the current id.
+    #[arg(long, value_name = "ID")]
+    pub old_cluster: Option<ClusterId>,
     /// Print the term and index of the last log entry, without changing anything. The newest directory is the
     /// one with the highest term; ties are broken by the highest index.
     #[arg(long)]

@@ -34,7 +34,8 @@ pub trait Subject {
 }
 
 /// Stops a cluster in which node 3 has missed writes, and recovers it at new addresses using the README's
-/// commands. Then deletes the recovered node's data, and checks that the node refuses to restart.
+/// commands. Then deletes the recovered node's data, and checks that the node refuses to restart. Finally,
+/// checks that only a deliberate command recovers the cluster again.
 pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     let mut site = Site::new();
     let old_nodes = format!("--nodes={}", node_list((1..).zip(free_addresses(3).unwrap())));
@@ -58,6 +59,8 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     assert!(last_entries[2] < last_entries[0].min(last_entries[1]), "{last_entries:?}");
 
     // The README's commands recover from node 1. It has every write, because each majority included it.
+    // Until the node starts, the recovery can be repeated.
+    site.run::<S>(1, recover[0]);
     for line in &recover {
         site.run::<S>(1, line);
     }
@@ -83,6 +86,14 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     }
     subject.write(&site.nodes);
 
+    // All machines reboot, with the recovery still in their start scripts.
+    site.running.clear();
+    for id in 1..=3 {
+        site.assert_refused::<S>(id, recover[0], "--old-cluster");
+        restart(&mut site, id);
+    }
+    (1..=3).for_each(|id| site.wait_until_ready(id));
+
     site.running.remove(&1);
     fs::remove_dir_all(site.machine(1).join(S::NAME)).unwrap();
     restart(&mut site, 1);
@@ -92,6 +103,19 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     assert_eq!(status.code(), Some(1));
     assert!(site.log(1).contains("raft member replace"), "{}", site.log(1));
     subject.verify(&site.nodes);
+
+    // The dry run shows how to recover again, and that command cannot be left behind either.
+    site.running.clear();
+    let report = site.recover::<S>(2, compare[0]);
+    let (_, id) = report.split_once("--old-cluster ").unwrap();
+    let again = format!("{} --old-cluster {}", recover[0], id.split('`').next().unwrap());
+    site.run::<S>(2, &again);
+
+    site.nodes = format!("2={}", site.addresses[0]);
+    site.run::<S>(2, &format!("{0} serve --id 2 --data /var/lib/{0}", S::NAME));
+    subject.verify(&site.nodes);
+    site.running.clear();
+    site.assert_refused::<S>(2, &again, "but --old-cluster names");
 }
 
 /// Returns the commands in each numbered recovery step of the README, without their comments.
@@ -199,6 +223,17 @@ impl Site {
         assert!(text.contains("eep the other directories"), "{line}: {output:?}");
 
         text
+    }
+
+    /// Checks that a `recover` command fails for this reason, and changes nothing.
+    fn assert_refused<S: Subject>(&self, id: usize, line: &str, reason: &str) {
+        let contents = || fixtures::contents(self.machine(id).join(S::NAME));
+
+        let before = contents();
+        let output = S::program().args(&self.words(id, line)[1..]).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{line}: {output:?}");
+        assert!(contents() == before, "the refused recovery changed directory {id}");
     }
 
     /// Returns the term and index that a dry run prints, and checks that the dry run changes nothing.

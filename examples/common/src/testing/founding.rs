@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
-use super::{MS, Process, SECOND, fixtures};
+use test_support::blocking::eventually;
+
+use super::{MS, Process, SECOND, fixtures, http};
 use crate::Directory;
 use crate::options::node_list;
 use crate::processes::free_addresses;
@@ -67,6 +69,32 @@ pub fn check_rejected_options(program: fn() -> Command) {
     }
 }
 
+/// Checks that a `raft` or `tso` node that waits for another initial member names that node and both
+/// remedies, in its warning and on its `/ready` page.
+pub fn check_waiting_is_explained(program: fn() -> Command) {
+    let directory = Directory::new(None, "waiting");
+    let log = directory.path().join("log");
+    let [own, absent, page] = free_addresses(3).unwrap().try_into().unwrap();
+
+    let mut serve = program();
+    serve.args(["serve", "--until-stdin-closes", "--id=1", "--election-timeout=500ms", "--http", &page]);
+    serve.arg(format!("--nodes=1={own},2={absent}")).arg("--data").arg(directory.path().join("data"));
+    let _node =
+        Process::spawn(serve.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(&log).unwrap()));
+
+    let warning = eventually("a warning", || {
+        let log = fs::read_to_string(&log).unwrap();
+        log.split_inclusive('\n')
+            .find(|line| line.contains("not ready") && line.ends_with('\n'))
+            .map(str::to_owned)
+    });
+    for text in [warning, http(&page, "/ready").unwrap().1] {
+        for part in ["nodes {2}", "Start them", " init --data <directory>`"] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+}
+
 /// Runs the first command against nodes 1 and 2 of a three-node `raft` or `tso` cluster, and kills node 2.
 /// Then starts node 3, follows the advice in its log, and runs the second command. Both commands must
 /// succeed. Returns their output.
@@ -117,4 +145,5 @@ fn assert_fails(command: &mut Command, code: i32, reason: &str) {
 
     assert_eq!(status.code(), Some(code), "{command:?}: {message}");
     assert!(message.contains(reason), "{command:?}: {message}");
+    assert!(!message.contains("ERROR"), "{command:?}: {message}");
 }

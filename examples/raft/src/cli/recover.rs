@@ -13,9 +13,16 @@ pub(crate) fn run(options: &RecoverOptions) -> Result<ExitCode, Failure> {
     let data = &options.data;
     let failed = |error| Failure::Recover { data: data.clone(), error };
 
-    match options.new_address()? {
-        None => output::result(&Storage::inspect(data, &NoApplication).map_err(failed)?.to_string()),
+    let new_address = options.new_address()?;
+    let inspection = Storage::inspect(data, &NoApplication).map_err(failed)?;
+
+    match new_address {
+        None => output::result(&inspection.to_string()),
         Some(address) => {
+            inspection.check_recovery(options.old_cluster).map_err(failed)?;
+            // Release the inspection's file locks before opening the storage.
+            drop(inspection);
+
             let storage = Storage::in_existing_directory(data).map_err(failed)?;
             let recovered = storage.recover(address, NoApplication).map_err(failed)?;
             output::done(&recovered.next_steps(data));

@@ -41,14 +41,23 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     }
     let checks = Checks::new(node.disk(), tls.as_ref());
     let builder = node.add_services(server_builder(&checks), tls.is_some());
-    let listeners = Listeners::bind(builder, tls.as_ref(), listen_on, addresses).await?;
-
-    let nodes = connection.nodes.iter().cloned().collect();
-    let entered = match options.join {
-        Some(_) => node.join(nodes, connection.cluster_id),
-        None => node.initialize(nodes).await,
+    let entering = async {
+        let listeners = Listeners::bind(builder, tls.as_ref(), listen_on, addresses).await?;
+        let nodes = connection.nodes.iter().cloned().collect();
+        let entered = match options.join {
+            Some(_) => node.join(nodes, connection.cluster_id),
+            None => node.initialize(nodes).await,
+        };
+        entered.map(|()| listeners).map_err(|error| cannot_start(error.to_string()))
     };
-    entered.map_err(|error| cannot_start(error.to_string()))?;
+    let listeners = match entering.await {
+        Ok(listeners) => listeners,
+        Err(failure) => {
+            // The engine logs errors if it is dropped while it runs.
+            node.shutdown().await;
+            return Err(failure);
+        }
+    };
     let server = listeners.serve(raft::pages(&node, extras(checks.clone())), &checks);
 
     let failure = wait_for_stop(stop_requested, node.failed(), &checks, options.until_stdin_closes).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use common::addresses::warn_of_undialable;
-use common::init::lone_founder;
+use common::init::{KNOWN_MEMBER, lone_founder};
 use futures_util::future::BoxFuture;
 use gorums::ClusterId;
 use openraft::errors::{InitializeError, RaftError};
@@ -27,6 +27,7 @@ impl Node {
     ///
     /// Fails if this node is not in `members`, or has stopped. Also fails if the storage is empty and this
     /// node is the only initial member, unless the storage is in memory or was prepared with `Storage::init`.
+    /// A node that a cluster has rejected as one of its members never starts alone.
     pub async fn initialize(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
         self.initialize_boxed(members).await
     }
@@ -97,6 +98,8 @@ impl Node {
             if standing.begin_enrolling() {
                 self.spawn(self.clone().found_once_enrolled(members));
             }
+        } else if self.inner.was_rejected {
+            return Err(Error::Invalid(KNOWN_MEMBER.to_owned()));
         } else if self.inner.is_vouched || self.inner.is_in_memory {
             self.found(members).await?;
             standing.join();
@@ -107,8 +110,9 @@ impl Node {
     }
 
     async fn found_once_enrolled(self, members: BTreeMap<Id, Member>) {
-        if !self.enrol(&members).await {
-            return self.inner.standing.fail_enrolling();
+        if let Err(loss) = self.enrol(&members).await {
+            self.inner.waiting.send_replace(None);
+            return self.inner.standing.fail_enrolling(loss);
         }
 
         // If this fails, the engine has stopped, and `failed` reports the reason.

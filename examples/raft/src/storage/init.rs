@@ -16,8 +16,8 @@ impl Storage {
     ///
     /// # Errors
     ///
-    /// Fails without changing anything if a node has voted or stored an entry here, or if
-    /// [`Node::start`](crate::Node::start) would reject the files.
+    /// Fails without changing anything if a node has voted or stored an entry here, if its peers have found
+    /// that it has run with other storage, or if [`Node::start`](crate::Node::start) would reject the files.
     pub fn init(self, application: &impl Application) -> io::Result<()> {
         self.init_for(application.data_format())
     }
@@ -25,8 +25,12 @@ impl Storage {
     fn init_for(self, program: Option<&str>) -> io::Result<()> {
         let log = LogTables::new(format::open_unused(self.log, self.state, program)?, true);
 
-        // Keep the roster, because the node may have answered its peers while it waited for the rest.
         let disks = log.disks()?.unwrap_or_default();
+        if disks.had_other_disk {
+            return Err(io::Error::other(common::init::LOST));
+        }
+
+        // Keep the roster, because the node may have answered its peers while it waited for the rest.
         log.save_disks(&Disks { is_vouched: true, ..disks })
     }
 }

@@ -41,6 +41,8 @@ pub struct Inspection {
     /// The index of the last entry.
     pub last_index: u64,
     flaw: Option<Flaw>,
+    /// Whether a recovery of this directory was interrupted, or its node has not run since.
+    is_recovering: bool,
     program: &'static str,
     /// The state, with all of the log's application commands applied in memory only.
     state: Unchecked,
@@ -102,16 +104,65 @@ impl Inspection {
 
         // The state is ahead of the log if the node stopped just after it had installed a snapshot.
         let last = last_logged.max(meta.last_log_id);
+
+        // A recovery leaves an empty log after an entry that makes this node the only member. The node
+        // appends to that log as soon as it leads.
+        let flaw = log_tables::flaw(log)?;
+        let is_just_recovered = last == purged
+            && last == *meta.last_membership.log_id()
+            && membership.nodes().all(|(id, _)| *id == node);
+
         Ok(Self {
             node,
             cluster_id,
             members: membership.nodes().map(|(id, member)| (*id, member.address.clone())).collect(),
             last_term: last.map_or(0, term_of),
             last_index: last.index().unwrap_or(0),
-            flaw: log_tables::flaw(log)?,
+            flaw,
+            is_recovering: is_just_recovered || flaw == Some(Flaw::HalfRecovered),
             program: application.data_format().unwrap_or(RAFT),
             state,
         })
+    }
+
+    /// Checks that a request to [recover](Storage::recover) this directory is not left over from an earlier
+    /// recovery. `old_cluster` is the cluster that the operator wants to end.
+    ///
+    /// A recovery can be repeated until the node has run, because the new cluster has no other members and no
+    /// writes of its own.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `old_cluster` is not the directory's cluster, or if it is `None` and that cluster was itself
+    /// created by a recovery.
+    pub fn check_recovery(&self, old_cluster: Option<ClusterId>) -> io::Result<()> {
+        let cluster = self.cluster_name();
+        let problem = match old_cluster {
+            Some(named) if !self.is_recovering && Some(named) != self.cluster_id => {
+                format!("it belongs to {cluster}, but --old-cluster names {named}")
+            }
+            None if self.id_to_name().is_some() => {
+                format!("it belongs to {cluster}, which a recovery created")
+            }
+            _ => return Ok(()),
+        };
+
+        let program = self.program;
+        Err(io::Error::other(format!(
+            "{problem}. If this command is left over from an earlier recovery, remove it from any script, \
+             unit file or manifest, and start the node with `serve`. If this cluster has lost its majority \
+             too, stop all nodes, and run `{program} recover --dry-run --data <directory>` on each. It shows \
+             which directory is the newest, and what to pass as --old-cluster"
+        )))
+    }
+
+    /// Returns the cluster id if a recovery of this directory has to name it.
+    fn id_to_name(&self) -> Option<ClusterId> {
+        self.cluster_id.filter(|id| cluster_id::is_recovered(*id) && !self.is_recovering)
+    }
+
+    fn cluster_name(&self) -> String {
+        self.cluster_id.map_or("a cluster without an id".to_owned(), |id| format!("cluster {id}"))
     }
 
     /// Returns a value from the application's state, as it would be after applying the whole log.
@@ -127,8 +178,7 @@ impl Inspection {
 impl fmt::Display for Inspection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, last_term, last_index, program, .. } = self;
-        let cluster =
-            self.cluster_id.map_or("a cluster without an id".to_owned(), |id| format!("cluster {id}"));
+        let cluster = self.cluster_name();
         writeln!(f, "node {node} of {cluster}, with the members {}", node_list(&self.members))?;
         writeln!(f, "last entry: term {last_term}, index {last_index}")?;
 
@@ -154,12 +204,13 @@ impl fmt::Display for Inspection {
             None => {}
         }
 
+        let old_cluster = self.id_to_name().map(|id| format!(" --old-cluster {id}")).unwrap_or_default();
         write!(
             f,
             "nothing was changed. Compare all directories of this cluster: the newest has the highest term, and among those \
              the highest index\n\
-             run `{program} recover --data <directory> --address <host:port>` only on the newest, because writes that it lacks \
-             are lost. Keep the other directories"
+             run `{program} recover --data <directory> --address <host:port>{old_cluster}` only on the \
+             newest, because writes that it lacks are lost. Keep the other directories"
         )
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use gorums::ClusterId;
 use openraft::LogIdOptionExt;
 
+use crate::cluster_id;
 use crate::proto::Member;
 use crate::storage::format::{self, LOG_FILE, RAFT, STATE_FILE};
 use crate::storage::log_tables::LogTables;
@@ -80,6 +81,9 @@ impl Storage {
     /// directories first, recover the newest, and keep the others. This method blocks until everything is on
     /// disk.
     ///
+    /// Call this only on an operator's explicit request, and [check](crate::Inspection::check_recovery) that
+    /// request first. Recovering a member of a working cluster starts a second history.
+    ///
     /// # Errors
     ///
     /// Fails without changing anything if the storage has no data, or if [`Node::start`](crate::Node::start)
@@ -119,7 +123,7 @@ impl Storage {
             last_membership: StoredMembership::new(Some(first), members),
         };
 
-        let cluster_id = ClusterId::random();
+        let cluster_id = cluster_id::for_recovery();
         state.begin_cluster(cluster_id, &meta)?;
         log.begin_cluster(first, &Vote::new_committed(term, node))?;
 

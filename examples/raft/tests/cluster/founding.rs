@@ -147,6 +147,61 @@ async fn initial_members_with_different_lists_wait_until_the_lists_agree() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn init_rejects_a_node_that_its_peers_know_with_another_directory() {
+    let mut cluster = empty_network().await;
+    for id in [1, 2] {
+        cluster.found(id, &[1, 2]).await;
+    }
+    cluster.client_of([1]).put("k", "v").await.unwrap();
+
+    cluster.wipe(1).await;
+    let reason = cluster.found(1, &[1, 2]).await.failed().await;
+    assert!(reason.contains("member replace") && !reason.contains("init"), "{reason}");
+    cluster.kill(1).await;
+
+    let error = storage(&cluster.copy_disks(1)).init(&NoApplication).unwrap_err().to_string();
+    assert!(error.contains("has lost its data"), "{error}");
+}
+
+/// Node 1 founded the cluster alone, so its peers have no record of its directory.
+#[tokio::test(start_paused = true)]
+async fn rejected_node_starts_no_second_cluster_despite_init() {
+    for is_joining in [false, true] {
+        let mut cluster = empty_network().await;
+        cluster.init(1);
+        cluster.found(1, &[1]).await;
+        cluster.client_of([1]).put("k", "v").await.unwrap();
+        for id in [2, 3] {
+            cluster.join(id, &[1]).await;
+            cluster.node(1).add_learner(id, Links::address(id)).await.unwrap();
+            cluster.node(1).promote(id, None).await.unwrap();
+        }
+
+        cluster.wipe(1).await;
+        let wiped =
+            if is_joining { cluster.join(1, &[2, 3]).await } else { cluster.found(1, &[1, 2, 3]).await };
+        let reason = wiped.failed().await;
+        assert!(reason.find("member replace").unwrap() < reason.find("raft init").unwrap(), "{reason}");
+        cluster.kill(1).await;
+        cluster.init(1);
+
+        let alone = start_alone(&cluster.copy_disks(1)).await;
+        let error = alone.initialize([(1, Links::address(1))].into()).await.unwrap_err().to_string();
+        assert!(error.contains("second cluster"), "{error}");
+
+        // Nor does it start one together with another empty node.
+        cluster.kill(3).await;
+        cluster.wipe(2).await;
+        cluster.init(2);
+        for id in [1, 2] {
+            cluster.found(id, &[1, 2, 3]).await;
+        }
+        assert_no_election(&cluster, &[1]).await;
+        assert!(!cluster.node(2).is_confirmed());
+    }
+}
+
 /// Starts two single-node clusters on nodes 1 and 2. The first has a node 4, which has lost its disk.
 async fn two_clusters_and_a_dead_member(is_voter: bool) -> Cluster {
     let mut cluster = empty_network().await;

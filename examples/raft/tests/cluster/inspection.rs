@@ -5,15 +5,14 @@ use std::path::Path;
 use ::common::Directory;
 use ::common::testing::fixtures;
 use gorums::testing::Traffic;
-use raft::testing::Cluster;
+use raft::testing::{Cluster, Disk};
 use raft::{NoApplication, Storage};
 use tokio::time::sleep;
 
 use crate::common::{MS, SECOND};
 
-fn directory_of(cluster: &Cluster, id: u32) -> Directory {
+fn directory_of((log, state): &(Disk, Disk)) -> Directory {
     let directory = Directory::new(None, "raft-inspection");
-    let (log, state) = cluster.copy_disks(id);
     std::fs::write(directory.path().join("log.redb"), log.bytes()).unwrap();
     std::fs::write(directory.path().join("state.redb"), state.bytes()).unwrap();
     directory
@@ -38,7 +37,7 @@ async fn newest_directory_has_higher_term_despite_shorter_log() {
         cluster.kill(id).await;
     }
 
-    let directories = [1, 2].map(|id| directory_of(&cluster, id));
+    let directories = [1, 2].map(|id| directory_of(&cluster.copy_disks(id)));
     let [deposed, newest] =
         directories.each_ref().map(|directory| Storage::inspect(directory.path(), &NoApplication).unwrap());
     assert!(deposed.last_index > newest.last_index, "{deposed}\n{newest}");
@@ -47,6 +46,34 @@ async fn newest_directory_has_higher_term_despite_shorter_log() {
     assert_eq!(newest.cluster_id, cluster_id);
     assert_eq!(newest.node, 2);
     assert_eq!(newest.members.len(), 3);
+}
+
+/// The directory gets its new cluster id before the recovery is complete.
+#[tokio::test(start_paused = true)]
+async fn interrupted_recovery_can_be_repeated_with_the_same_options() {
+    let mut cluster = Cluster::builder(3).start().await;
+    sleep(SECOND).await;
+    let old_id = cluster.node(1).cluster_id();
+    cluster.stop(1).await;
+    let mut has_seen_new_id = false;
+
+    for syncs in 0.. {
+        let disks = cluster.copy_disks(1);
+        disks.0.fail_after_syncs(syncs);
+        let storage = Storage::on(disks.0.backend(), disks.1.backend());
+        if storage.and_then(|storage| storage.recover("node1:1", NoApplication)).is_ok() {
+            break;
+        }
+
+        [&disks.0, &disks.1].into_iter().for_each(Disk::lose_power);
+        let directory = directory_of(&disks);
+        let found = Storage::inspect(directory.path(), &NoApplication).unwrap();
+        has_seen_new_id |= found.cluster_id != old_id;
+        found.check_recovery(None).unwrap();
+        found.check_recovery(old_id).unwrap();
+    }
+
+    assert!(has_seen_new_id);
 }
 
 #[test]

@@ -45,6 +45,22 @@ fn new_node_in_its_own_node_list_fails_with_advice_to_join_or_replace() {
     );
 }
 
+#[test]
+fn init_rejects_the_directory_of_a_node_that_has_lost_its_disk() {
+    let cluster = Cluster::new("lost-init");
+    let [_first, second, _third] = start(&cluster);
+    drop(second);
+
+    let directory = ::common::Directory::new(None, "lost-init");
+    let data = directory.path().to_str().unwrap();
+    let all = cluster.addresses.join(",");
+    let alone = format!("2={}", cluster.addresses[1]);
+
+    assert_fails(&["serve", "--id", "2", "--nodes", &all, "--data", data], "node 2 has lost its disk");
+    assert_fails(&["init", "--data", data], "has lost its data");
+    assert_fails(&["serve", "--id", "2", "--nodes", &alone, "--data", data], "second cluster");
+}
+
 /// Starts three nodes, and waits until all of them are ready.
 fn start(cluster: &Cluster) -> [Server; 3] {
     let servers = [1, 2, 3].map(|id| cluster.start(id));
@@ -54,7 +70,11 @@ fn start(cluster: &Cluster) -> [Server; 3] {
 
 /// Starts a node without data, and checks that it exits with this message.
 fn assert_start_fails(id: &str, nodes: &str, message: &str) {
-    let mut node = spawn_program(&["serve", "--id", id, "--nodes", nodes, "--in-memory", "--quiet"]);
+    assert_fails(&["serve", "--id", id, "--nodes", nodes, "--in-memory", "--quiet"], message);
+}
+
+fn assert_fails(arguments: &[&str], message: &str) {
+    let mut node = spawn_program(arguments);
     eventually("the node exits", || node.child.try_wait().unwrap().is_some());
 
     let log = std::io::read_to_string(node.child.stderr.take().unwrap()).unwrap();

@@ -10,6 +10,10 @@ use tso::{Clock, Floor, Mark, MarkMachine, Options, SystemClock, Timestamp};
 use crate::cli::args::Recover;
 use crate::cli::failure::Failure;
 
+/// How far a floor may be behind the saved mark, in milliseconds. A year is longer than any reserve, and
+/// a time in seconds or microseconds is behind by decades.
+const MAX_FLOOR_AGE: u64 = 365 * 24 * 60 * 60 * 1000;
+
 /// Runs the `recover` command. This needs a Tokio runtime, although it does not connect to any node.
 pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
     let data = &options.node.data;
@@ -18,12 +22,18 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
 
     let failed = |error| Failure::Recover { data: data.clone(), error };
     let inspection = Storage::inspect(data, &MarkMachine).map_err(failed)?;
+    if new_address.is_some() {
+        inspection.check_recovery(options.node.old_cluster).map_err(failed)?;
+    }
     let saved = Mark::saved_in(&inspection).map_err(failed)?.map_or(0, |mark| mark.physical);
     let report = inspection.to_string();
     // Release the inspection's file locks before opening the storage.
     drop(inspection);
 
     let now_ms = SystemClock::default().now_ms();
+    if let Some(floor) = floor {
+        check_floor_is_recent(floor, if saved > 0 { saved } else { now_ms })?;
+    }
     let floor_needed = if floor.is_none() { why_floor_is_needed(saved, now_ms) } else { None };
     let mark = describe_mark(saved, floor);
 
@@ -61,6 +71,20 @@ pub(crate) fn floor(text: &str) -> Result<Floor, String> {
         .ok_or_else(|| "the value is too close to the maximum timestamp: check it for typos".to_owned())
 }
 
+/// Rejects a floor that is too far behind `mark` to be one of the cluster's last timestamps. A floor that is
+/// only slightly behind is plausible, because the mark includes the reserve.
+fn check_floor_is_recent(floor: Floor, mark: u64) -> Result<(), Failure> {
+    let floor = floor.physical();
+    if mark.saturating_sub(floor) <= MAX_FLOOR_AGE {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!(
+        "--floor means {floor} ms since 1970, which is more than a year before {mark} ms, so it cannot be \
+         one of the cluster's last timestamps. Check its unit: pass a timestamp or its milliseconds, as \
+         printed by `tso get`, and not seconds or microseconds"
+    )))
+}
+
 fn describe_mark(saved: u64, floor: Option<Floor>) -> String {
     let effect = match floor.map(Floor::physical) {
         Some(floor) if floor > saved => format!("; --floor raises it to {floor} ms"),
@@ -89,10 +113,16 @@ fn why_floor_is_needed(saved: u64, now_ms: u64) -> Option<String> {
 fn floor_warning(saved: u64, floor: Floor, now_ms: u64) -> Option<String> {
     let mark = saved.max(floor.physical());
     let ahead = Duration::from_millis(mark.checked_sub(now_ms).filter(|ahead| *ahead > 0)?);
+    let advice = if floor.physical() > saved {
+        "Check --floor, because the mark can never be lowered"
+    } else {
+        "--floor does not raise it, so timestamps can go backwards if a client has received one above the \
+         saved mark. In that case, run `tso recover` with that timestamp as --floor before you start the node"
+    };
+
     Some(format!(
-        "warning: the mark is {ahead:?} ahead of the clock. Check --floor, because the mark can never be \
-         lowered. As long as the difference exceeds --max-ahead, the node grants no timestamps until a \
-         second node becomes a voter"
+        "warning: the mark is {ahead:?} ahead of the clock. {advice}. As long as the difference exceeds \
+         --max-ahead, the node grants no timestamps until a second node becomes a voter"
     ))
 }
 
@@ -127,5 +157,6 @@ mod tests {
 
         assert_eq!(warning(5_000, 4_000), None);
         assert!(warning(0, 7_000).unwrap().contains("2s ahead of the clock. Check --floor"));
+        assert!(warning(7_000, 6_000).unwrap().contains("2s ahead of the clock. --floor does not raise it"));
     }
 }

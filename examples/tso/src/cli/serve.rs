@@ -44,14 +44,23 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     }
     let checks = Checks::new(node.raft().disk(), tls.as_ref());
     let builder = node.add_services(server_builder(&checks), tls.is_some(), options.allow_faults);
-    let listeners = Listeners::bind(builder, tls.as_ref(), listen_on, addresses).await?;
-
-    let nodes = connection.nodes.iter().cloned().collect();
-    let entered = match options.join {
-        Some(_) => node.raft().join(nodes, connection.cluster_id),
-        None => node.raft().initialize(nodes).await,
+    let entering = async {
+        let listeners = Listeners::bind(builder, tls.as_ref(), listen_on, addresses).await?;
+        let nodes = connection.nodes.iter().cloned().collect();
+        let entered = match options.join {
+            Some(_) => node.raft().join(nodes, connection.cluster_id),
+            None => node.raft().initialize(nodes).await,
+        };
+        entered.map(|()| listeners).map_err(|error| cannot_start(error.to_string()))
     };
-    entered.map_err(|error| cannot_start(error.to_string()))?;
+    let listeners = match entering.await {
+        Ok(listeners) => listeners,
+        Err(failure) => {
+            // The engine logs errors if it is dropped while it runs.
+            node.shutdown().await;
+            return Err(failure);
+        }
+    };
     let server = listeners.serve(pages(node.raft(), extras(&node, checks.clone())), &checks);
 
     let failure =

@@ -119,10 +119,19 @@ fn recover_requires_floor_if_mark_is_far_ahead_of_clock() {
     let refused = run(&["recover", "--data", data, "--address", &address]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
     assert!(text(&refused.stderr).contains("Pass --floor"), "{refused:?}");
+
+    // These are the current time in seconds and in microseconds.
+    for wrong in [now / 1_000, now * 1_000] {
+        let refused = run(&["recover", "--data", data, "--address", &address, "--floor", &wrong.to_string()]);
+        assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+        assert!(text(&refused.stderr).contains("milliseconds"), "{refused:?}");
+    }
     assert!(fixtures::contents(data) == before, "a refused recovery changed the directory");
 
     assert!(recover(&["--floor", &floor.to_string()])[0].contains("--floor raises it"));
-    assert!(recover(&["--floor", &now.to_string()])[0].contains("does not raise it"));
+    let [report, warning] = recover(&["--floor", &now.to_string()]);
+    assert!(report.contains("does not raise it"), "{report}");
+    assert!(!warning.contains("never be lowered"), "{warning}");
 
     let _node = serve(1, &nodes, data, &["--max-ahead=3d"]);
     assert_eq!(get(&nodes).physical(), floor.physical() + 1);

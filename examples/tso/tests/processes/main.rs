@@ -75,6 +75,11 @@ fn serve_rejects_options_that_do_not_name_one_cluster() {
 }
 
 #[test]
+fn waiting_initial_member_names_the_absent_node_and_the_remedies() {
+    founding::check_waiting_is_explained(program);
+}
+
+#[test]
 fn following_logged_advice_lets_late_initial_member_restore_quorum() {
     let outputs = founding::follow_advice_for_late_member(program, [&["get"]; 2]);
     let [before, after] = outputs.map(|output| output.split(' ').next().unwrap().parse::<u64>().unwrap());
