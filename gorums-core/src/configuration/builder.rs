@@ -276,6 +276,9 @@ impl ConfigurationBuilder {
     /// If several tokens in a row are rejected, wait a second between logins. Logging in sooner can replace
     /// or revoke a valid token before it has been tried, or before the nodes have learned of it.
     ///
+    /// `Unauthenticated` and `PermissionDenied` mean that the token itself is at fault. After a renewal, the
+    /// client therefore avoids sending calls with that token to other nodes.
+    ///
     /// An `Unavailable` status, which is also returned when a connect hook times out, says nothing about the
     /// token's validity. If a node has returned it for a renewed token in the last second, calls do not wait
     /// for the next renewal's dial.
