@@ -22,7 +22,7 @@ pub enum Bug {
     /// A node stores a value that is older than its own.
     OlderValueStored,
     AckBeforeSync,
-    /// A node empties its file before it writes the new value.
+    /// A node empties its file before it writes the new value, and treats a torn file as empty.
     TruncateThenWrite,
     /// A node answers other requests with a value that it is still syncing.
     UnsyncedValueVisible,
@@ -56,24 +56,29 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     .await;
 }
 
-fn load(file: &File) -> io::Result<Tagged> {
-    Ok(Tagged::decode(&file.read()?[..])?)
-}
-
 struct Replica {
     /// Locked during a sync, so that no query sees a value that may still be lost.
     file: Mutex<File>,
     bug: Option<Bug>,
 }
 
+impl Replica {
+    fn load(&self, file: &File) -> io::Result<Tagged> {
+        match Tagged::decode(&file.read()?[..]) {
+            Err(_) if self.bug == Some(Bug::TruncateThenWrite) => Ok(Tagged::default()),
+            tagged => Ok(tagged?),
+        }
+    }
+}
+
 impl Register for Replica {
     async fn query(&self, _: &ServerContext, (): ()) -> Result<Tagged, Status> {
-        Ok(load(&*self.file.lock().await)?)
+        Ok(self.load(&*self.file.lock().await)?)
     }
 
     async fn store(&self, _: &ServerContext, new: Tagged) -> Result<(), Status> {
         let file = self.file.lock().await;
-        if new.timestamp <= load(&file)?.timestamp && self.bug != Some(Bug::OlderValueStored) {
+        if new.timestamp <= self.load(&file)?.timestamp && self.bug != Some(Bug::OlderValueStored) {
             return Ok(());
         }
 
