@@ -6,14 +6,11 @@
 mod exit;
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
-use std::path::Path;
 use std::sync::OnceLock;
 
 use comfy_table::{ContentArrangement, Table, presets};
 
 pub use self::exit::{Exit, finish};
-use crate::database::is_database;
-use crate::input::is_standard_stream;
 
 /// The first error that occurred while writing a result.
 static FAILURE: OnceLock<ErrorKind> = OnceLock::new();
@@ -65,24 +62,6 @@ pub fn notice(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Writes `value` unmodified to a file, or to stdout for `-`. Fails rather than replace a node's database.
-pub fn write_value(file: &Path, value: &[u8]) -> io::Result<()> {
-    if !is_standard_stream(file) {
-        if is_database(file) {
-            return Err(io::Error::other(
-                "it is a database, which may hold a node's data: choose another file",
-            ));
-        }
-        return std::fs::write(file, value);
-    }
-
-    let mut out = io::stdout().lock();
-    match out.write_all(value).and_then(|()| out.flush()) {
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        written => written,
-    }
-}
-
 /// Returns the terminal's width in columns, or 80 if it is unknown.
 pub fn width() -> u16 {
     terminal_size::terminal_size().map_or(80, |(width, _)| width.0.max(1))
@@ -115,21 +94,6 @@ fn table_within<R: AsRef<[String]>>(rows: &[R], width: Option<u16>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn value_replaces_any_file_but_a_database() {
-        let directory = tempfile::tempdir().unwrap();
-        let [plain, database] = ["plain", "database"].map(|name| directory.path().join(name));
-        drop(redb::Database::create(&database).unwrap());
-
-        write_value(&plain, b"a longer value").unwrap();
-        write_value(&plain, b"value").unwrap();
-        assert_eq!(std::fs::read(plain).unwrap(), b"value");
-
-        let error = write_value(&database, b"value").unwrap_err();
-        assert!(error.to_string().contains("choose another file"), "{error}");
-        redb::Database::open(database).unwrap();
-    }
 
     #[test]
     fn columns_are_as_wide_as_their_longest_cell() {

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use common::addresses::warn_of_undialable;
 use common::cli::Connection;
+use common::export::write_value;
 use common::input::read_value;
-use common::output::{self, Exit, done, notice, result, write_value};
+use common::output::{self, Exit, done, notice, result};
 use raft::proto::Written;
 use raft::{Client, Consistency};
 

@@ -23,10 +23,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::export::write_value;
 use common::input::read_value;
 use common::input::script::is_script;
 use common::load::Load;
-use common::output::{Exit, write_value};
+use common::output::Exit;
 use gorums::Quorum;
 use gorums::quorum::gather;
 use storage::Store;
