@@ -4,7 +4,6 @@ mod binding;
 mod members;
 mod retry;
 mod routing;
-pub(crate) mod survey;
 mod watch;
 
 use std::fmt;

@@ -15,11 +15,11 @@ use gorums::{ClusterId, MetadataMap, ServerContext, Status};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
-use crate::client::survey::{Finding, survey};
 use crate::cluster_id::{self, SharedKnowledge};
 use crate::network::peers::Peers;
 use crate::proto::{IdentifyRequest, IdentityNodeClient, Member};
 use crate::storage::Raft;
+use crate::survey::{Finding, survey};
 use crate::types::Id;
 
 /// The metadata key that carries the sender's applied cluster id.

@@ -1,4 +1,4 @@
-//! Determines which cluster a list of nodes belongs to.
+//! Determines which cluster a list of nodes belongs to, for a client or a joining node.
 //!
 //! A client first asks all nodes in its list for their cluster id. When a majority has answered, it waits
 //! another 250 ms for the others. From then on, it uses only that cluster. The client fails if the nodes
