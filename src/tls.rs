@@ -87,8 +87,11 @@
 //! | a CA without a list | its certificates are accepted, even if another CA has the same name |
 //! | an expired list | the list still applies, and other certificates are accepted |
 //! | a list from an intermediate CA | it applies if that CA has signed it; the file does not need to contain that CA |
-//! | an intermediate CA, and its issuer's list that revokes it | the intermediate CA is not trusted |
-//! | a damaged, delta or version 1 list, or one that names a CA in the file but lacks its signature | loading fails with `TlsError::BadRevocationList` |
+//! | an intermediate CA, and its issuer's list that revokes it | that CA is not trusted, and neither are the file's certificates below it |
+//! | a damaged, delta or version 1 list, one that names a CA in the file but lacks its signature, or one that revokes all of the file's certificates | loading fails with `TlsError::BadRevocationList` |
+//!
+//! A chain ends at its first certificate that is in the file. To notice that a CA above that one is revoked,
+//! gorums needs the certificates between the two, including the revoked one, so keep them in the file.
 //!
 //! gorums does not download lists, and does not verify open connections again. A mounted server leaves its
 //! callers' certificates to the host server.

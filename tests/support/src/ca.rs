@@ -29,7 +29,7 @@ pub struct Issued {
 }
 
 impl Ca {
-    /// The serial number of every [intermediate](Self::intermediate) CA.
+    /// The default serial number of an [intermediate](Self::intermediate) CA.
     pub const INTERMEDIATE_SERIAL: u64 = 100;
 
     /// Creates a root CA that uses ECDSA keys.
@@ -47,9 +47,15 @@ impl Ca {
     /// Creates an intermediate CA, which is signed by this one and expires at the start of `expiry_year`.
     #[must_use]
     pub fn intermediate(&self, expiry_year: i32) -> Self {
-        let mut params = ca_params("intermediate");
-        params.not_after = date_time_ymd(expiry_year, 1, 1);
+        self.intermediate_with("intermediate", |params| params.not_after = date_time_ymd(expiry_year, 1, 1))
+    }
+
+    /// Creates an intermediate CA with this name, after `adjust` has changed its parameters.
+    #[must_use]
+    pub fn intermediate_with(&self, name: &str, adjust: impl FnOnce(&mut CertificateParams)) -> Self {
+        let mut params = ca_params(name);
         params.serial_number = Some(Self::INTERMEDIATE_SERIAL.into());
+        adjust(&mut params);
 
         let key = self.generate_key();
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();

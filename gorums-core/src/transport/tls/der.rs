@@ -104,6 +104,15 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
     flag().unwrap_or(false)
 }
 
+/// Returns the name of a certificate's issuer and its serial number, without their tags. Unlike webpki's
+/// parser for peers, this accepts every certificate that can be trusted directly.
+pub(super) fn issuer_and_serial(certificate: &[u8]) -> Option<(&[u8], &[u8])> {
+    let fields = find(SEQUENCE, find(SEQUENCE, certificate)?)?;
+    // The first sequence is the signature algorithm.
+    let (_, issuer) = values(fields).filter(|(tag, _)| *tag == SEQUENCE).nth(1)?;
+    Some((issuer, find(INTEGER, fields)?))
+}
+
 /// Creates a self-signed certificate that only carries a key. It names no host or node, and never expires.
 pub(super) fn self_signed(key: &dyn SigningKey) -> Option<Vec<u8>> {
     let (signer, algorithm) = SIGNATURES

@@ -33,15 +33,36 @@ impl RevocationLists {
         lists.collect::<Result<_, _>>().map(Self).map_err(bad)
     }
 
-    /// Removes the certificates that another one in `trusted` has revoked. A chain ends at the first trusted
-    /// certificate, so [`check`](Self::check) would not notice that this one is revoked.
+    /// Removes the revoked certificates from `trusted`, and those that depend on them. A chain ends at the
+    /// first trusted certificate, so [`check`](Self::check) would not notice that this one is revoked.
     pub(super) fn remove_revoked(&self, trusted: &mut Vec<CertificateDer<'static>>) {
-        let keys: Vec<_> = anchors(trusted).iter().map(public_key).collect();
-        trusted.retain(|der| {
-            let Ok(certificate) = EndEntityCert::try_from(der) else { return true };
-            let own_key = certificate.subject_public_key_info();
-            !keys.iter().any(|key| key[..] != own_key[..] && self.revokes(&certificate, key))
-        });
+        let keys = public_keys(trusted);
+        let mut removed: Vec<_> = trusted.extract_if(.., |der| self.revokes_trusted(der, &keys)).collect();
+
+        while !removed.is_empty() {
+            // A CA may have been given a new certificate for the same key.
+            let remaining_keys = public_keys(trusted);
+            let mut lost_keys = public_keys(&removed);
+            lost_keys.retain(|key| !remaining_keys.contains(key));
+
+            removed =
+                trusted.extract_if(.., |der| lost_keys.iter().any(|key| is_signed_with(der, key))).collect();
+        }
+    }
+
+    /// Returns whether a certificate from the CA file, which has these `keys`, is on a list from its issuer.
+    ///
+    /// The file need not contain that issuer, so a list with the right name applies unless one of the keys
+    /// shows that it is from another CA.
+    fn revokes_trusted(&self, certificate: &CertificateDer<'_>, keys: &[Vec<u8>]) -> bool {
+        let Some((issuer, serial)) = der::issuer_and_serial(certificate) else { return false };
+        let has_same_signer = |list: &List| {
+            keys.iter().all(|key| is_signed_with(&list.der, key) == is_signed_with(certificate, key))
+        };
+
+        // A root may have the same serial number as a certificate that it has issued.
+        self.0.iter().any(|list| list.contains(issuer, serial) && has_same_signer(list))
+            && !is_self_signed(certificate)
     }
 
     /// Fails if every chain from `end_entity` to the `authorities` contains a revoked certificate. Other
@@ -98,8 +119,7 @@ impl RevocationLists {
     /// Returns whether `certificate` is on a list that its issuer has signed with `issuer_key`.
     fn revokes(&self, certificate: &Cert<'_>, issuer_key: &[u8]) -> bool {
         self.0.iter().any(|list| {
-            list.parsed.issuer() == certificate.issuer()
-                && matches!(list.parsed.find_serial(certificate.serial()), Ok(Some(_)))
+            list.contains(certificate.issuer(), certificate.serial())
                 && is_signed_with(&list.der, issuer_key)
                 // Two CAs with the same name may use the same serial number.
                 && is_signed_with(&certificate.der(), issuer_key)
@@ -136,6 +156,11 @@ impl List {
 
         Ok(Self { der: der.to_vec(), parsed })
     }
+
+    /// Returns whether the list has this issuer's name and this serial number. Checks no signature.
+    fn contains(&self, issuer: &[u8], serial: &[u8]) -> bool {
+        self.parsed.issuer() == issuer && matches!(self.parsed.find_serial(serial), Ok(Some(_)))
+    }
 }
 
 fn anchors<'a>(certificates: &'a [CertificateDer<'a>]) -> Vec<TrustAnchor<'a>> {
@@ -145,6 +170,15 @@ fn anchors<'a>(certificates: &'a [CertificateDer<'a>]) -> Vec<TrustAnchor<'a>> {
 /// Returns a CA's `SubjectPublicKeyInfo`.
 fn public_key(ca: &TrustAnchor<'_>) -> Vec<u8> {
     der::sequence(&[&ca.subject_public_key_info])
+}
+
+fn public_keys(certificates: &[CertificateDer<'_>]) -> Vec<Vec<u8>> {
+    anchors(certificates).iter().map(public_key).collect()
+}
+
+fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
+    webpki::anchor_from_trusted_cert(certificate)
+        .is_ok_and(|ca| is_signed_with(certificate, &public_key(&ca)))
 }
 
 /// Returns whether a certificate or list was signed with `key`, which is a `SubjectPublicKeyInfo`.

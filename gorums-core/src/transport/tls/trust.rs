@@ -51,6 +51,10 @@ impl<V: ?Sized> Trust<V> {
         let mut certificates = contents.required_certificates()?;
         let revocation_lists = RevocationLists::new(&contents, &certificates)?;
         revocation_lists.remove_revoked(&mut certificates);
+        if certificates.is_empty() {
+            let reason = "it revokes every certificate in that file; add a CA that is still valid".to_owned();
+            return Err(TlsError::BadRevocationList { from: contents.from, reason });
+        }
 
         let all = verifier(roots(&certificates)?)?;
         let (authorities, leaves): (Vec<_>, _) = certificates.into_iter().partition(|der| der::is_ca(der));

@@ -4,6 +4,7 @@ use std::fs;
 
 use gorums_core::testing::Network;
 use gorums_core::{ClientTls, Configuration, Server, ServerTls, TlsError};
+use rcgen::CustomExtension;
 use test_support::{Ca, Issued};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
@@ -39,6 +40,11 @@ async fn assert_revoked(peer: &Issued, file: impl AsRef<[u8]>) {
         let error = result.unwrap_err();
         assert!(error.contains("has been revoked"), "{error}");
     }
+}
+
+async fn assert_rejected(peer: &Issued, file: impl AsRef<[u8]>) {
+    let results = present(peer, file).await;
+    assert!(results.iter().all(Result::is_err), "{results:?}");
 }
 
 fn list_as_der(pem: &str) -> Vec<u8> {
@@ -99,7 +105,69 @@ async fn lists_cover_the_whole_chain() {
     // A revoked CA is not trusted, even if the file contains it.
     let file = file + &intermediate.pem;
     assert_revoked(&peer, &file).await;
-    assert!(present(&issue(&intermediate, 1), &file).await.iter().all(Result::is_err));
+    assert_rejected(&issue(&intermediate, 1), &file).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn revoked_certificate_in_the_file_is_not_trusted_even_without_its_issuer() {
+    let root = Ca::new("root");
+    let revoked = root.intermediate(2999);
+    let sibling = root.intermediate_with("sibling", |params| params.serial_number = Some(2.into()));
+    let revoked_leaf = issue(&root, 3);
+    let list = root.revocation_list(&[Ca::INTERMEDIATE_SERIAL, 3]);
+    let file = [&*revoked.pem, &sibling.pem, &revoked_leaf.certificate, &list].concat();
+
+    assert_rejected(&issue(&revoked, 1).followed_by(&revoked).followed_by(&root), &file).await;
+    assert_rejected(&revoked_leaf, &file).await;
+    assert_accepted(&issue(&sibling, 3), &file).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn cas_below_a_revoked_ca_are_not_trusted() {
+    let root = Ca::new("root");
+    let revoked = root.intermediate(2999);
+    let child = revoked.intermediate_with("child", |_| ());
+    let grandchild = child.intermediate_with("grandchild", |_| ());
+    let bundle = [&*grandchild.pem, &child.pem, &revoked.pem, &root.pem].concat();
+    let file = bundle.clone() + &root.revocation_list(&[Ca::INTERMEDIATE_SERIAL]);
+
+    for ca in [&child, &grandchild] {
+        assert_accepted(&issue(ca, 1), &bundle).await;
+        assert_rejected(&issue(ca, 1), &file).await;
+    }
+    assert_accepted(&issue(&root, 1), &file).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn revoked_ca_with_an_unknown_critical_extension_is_not_trusted() {
+    let root = Ca::new("root");
+    let mut inhibit_any_policy = CustomExtension::from_oid_content(&[2, 5, 29, 54], vec![2, 1, 0]);
+    inhibit_any_policy.set_criticality(true);
+    let revoked =
+        root.intermediate_with("revoked", |params| params.custom_extensions.push(inhibit_any_policy));
+    let bundle = root.pem.clone() + &revoked.pem;
+
+    assert_accepted(&issue(&revoked, 1), &bundle).await;
+    assert_rejected(&issue(&revoked, 1), bundle + &root.revocation_list(&[Ca::INTERMEDIATE_SERIAL])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn trusted_ca_is_unaffected_by_the_list_of_another_root_with_the_same_name() {
+    let [old, new] = [Ca::new("root"), Ca::new("root")];
+    let intermediate = new.intermediate(2999);
+    let file = [&*old.pem, &intermediate.pem, &old.revocation_list(&[Ca::INTERMEDIATE_SERIAL])].concat();
+
+    assert_accepted(&issue(&intermediate, 1), file).await;
+}
+
+#[test]
+fn list_that_revokes_every_trusted_certificate_is_an_error() {
+    let root = Ca::new("root");
+    let file = root.intermediate(2999).pem + &root.revocation_list(&[Ca::INTERMEDIATE_SERIAL]);
+
+    let error = ClientTls::from_ca_pem(file).unwrap_err();
+    assert!(matches!(error, TlsError::BadRevocationList { .. }), "{error}");
+    assert!(error.to_string().contains("revokes every certificate"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
