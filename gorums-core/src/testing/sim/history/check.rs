@@ -21,6 +21,10 @@ pub trait Model: Clone + Default + Eq + Hash + Debug + Send + Sync + 'static {
     type Output: Clone + PartialEq + Debug + Send + Sync + 'static;
 
     /// Applies an operation, and returns its result.
+    ///
+    /// This must accept any operation in any state, because the check also tries orders that never happened,
+    /// and operations that failed. If the service would reject the operation, leave the state unchanged
+    /// instead of panicking.
     fn apply(&mut self, op: &Self::Op) -> Self::Output;
 
     /// The key that an operation works on. Each key gets its own model and is checked independently, which is
