@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 90
     env:
       # Warnings are errors, so a newer compiler could fail an unrelated change.
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
     steps:
       - uses: actions/checkout@v5
         with:
@@ -47,7 +47,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
     defaults:
       run:
         shell: bash

@@ -30,7 +30,7 @@ jobs:
       matrix:
         step: ${{ fromJSON(needs.list.outputs.steps) }}
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
       STEP: ${{ matrix.step }}
     steps:
       - uses: actions/checkout@v5

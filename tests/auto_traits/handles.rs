@@ -73,7 +73,7 @@ has_traits! {
     any::<gorums::Health>() => Send + Sync + Unpin + UnwindSafe + RefUnwindSafe;
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0-25")]
 has_traits! {
     any::<gorums::MeasureHandlers>() => Send + Sync + Unpin;
 }

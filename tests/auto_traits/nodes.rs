@@ -71,7 +71,7 @@ has_traits! {
     TraceHandlers::intercept(any(), any(), any()) => Send;
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0-25")]
 has_traits! {
     gorums::MeasureHandlers::intercept(any(), any(), any()) => Send;
 }

@@ -9,6 +9,10 @@ static COUNTING: &stats_alloc::StatsAlloc<std::alloc::System> = &stats_alloc::IN
 #[global_allocator]
 static MIMALLOC: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+// With both features, this tells cargo that the dependency is unused on purpose.
+#[cfg(all(feature = "mimalloc", feature = "count-alloc"))]
+use mimalloc as _;
+
 /// The allocator's name, as shown in reports.
 pub(crate) const NAME: &str = if cfg!(feature = "count-alloc") {
     "system, counting"

@@ -123,7 +123,7 @@ impl Checks {
     }
 
     fn tls_condition(&self) -> Condition {
-        self.tls.as_ref().map(|condition| condition.borrow().clone()).unwrap_or_default()
+        self.tls.as_ref().map_or_default(|condition| condition.borrow().clone())
     }
 }
 

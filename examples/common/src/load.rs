@@ -221,7 +221,7 @@ mod tests {
                 }
             };
 
-            load.run(call.clone(), move |key, _| call(key)).await;
+            assert_eq!(load.run(call.clone(), move |key, _| call(key)).await, ExitCode::SUCCESS);
 
             assert_eq!(calls.load(Relaxed), expected);
             assert_eq!(start.elapsed().as_secs(), 3);

@@ -28,5 +28,5 @@ impl Room {
 
 /// Returns the smallest key that sorts after `entries`, or the empty key if there are no entries.
 pub(crate) fn after(entries: &[Entry]) -> Bytes {
-    entries.last().map(|last| [&*last.key, &[0]].concat().into()).unwrap_or_default()
+    entries.last().map_or_default(|last| [&*last.key, &[0]].concat().into())
 }

@@ -19,7 +19,7 @@ pub(crate) struct FaultyStore<S> {
 
 impl<S> FaultyStore<S> {
     fn inject_failure(&self) -> Result<(), Trouble> {
-        match self.failures.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)) {
+        match self.failures.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)) {
             Ok(_) => Err(Trouble::Transient("injected failure".into())),
             Err(_) => Ok(()),
         }

@@ -110,7 +110,7 @@ impl UnsentWork {
 /// The unsent requests and uploads of one call that do not fit in their nodes' backlogs yet. Dropping this
 /// value [abandons](UnsentWork::abandon) them.
 pub(super) struct PendingDetach {
-    blocked_work: SmallVec<[(Node, UnsentWork); 2]>,
+    blocked_work: SmallVec<(Node, UnsentWork), 2>,
     /// The nodes whose work was dropped while the call waited.
     pub(super) nodes_with_dropped_work: Vec<Node>,
     wait: RoomWait,

@@ -33,7 +33,7 @@ use crate::quorum::tally::Quorum;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 
 /// A call's nodes. Typical configurations fit without an allocation.
-type Peers = SmallVec<[Peer; 5]>;
+type Peers = SmallVec<Peer, 5>;
 
 /// The user's function. It takes the index of a node and the timeout that was set on the call, and returns the
 /// future to run for that node.

@@ -75,7 +75,7 @@ impl Feed {
         let Some(id) = flight.id().filter(|_| self.chunk_source.is_some()) else { return };
         let limit = backlog_limit(self.largest_chunk_cost);
 
-        let mut backlogs = SmallVec::<[(&Node, usize); 8]>::new();
+        let mut backlogs = SmallVec::<(&Node, usize), 8>::new();
         let mut min_backlog = usize::MAX;
         let mut max_backlog = 0;
         for node in flight.targets.nodes() {

@@ -38,7 +38,7 @@ use crate::util::outlined::Outlined;
 pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
 
 /// For each target, the position of its request in the node's queue; `None` if it was not queued.
-pub(super) type Places = SmallVec<[Option<Place>; INLINE_PLACES]>;
+pub(super) type Places = SmallVec<Option<Place>, INLINE_PLACES>;
 /// How many queue positions are stored inline, so that calls to three or four nodes need no allocation.
 pub(super) const INLINE_PLACES: usize = 4;
 
@@ -61,7 +61,7 @@ pub(crate) struct Flight {
     pub(super) queue_places: Places,
     /// Nodes that were not asked, because they are lagging or the call was rejected. Each is removed when its
     /// error is reported.
-    pub(super) unasked_targets: SmallVec<[Target; 2]>,
+    pub(super) unasked_targets: SmallVec<Target, 2>,
     /// The unsent requests and uploads of a successful call that do not fit in their nodes' backlogs yet.
     pub(super) pending_detach: Outlined<Box<PendingDetach>>,
     /// The ticket from admission control. Taken when the end of the call is reported to admission control.

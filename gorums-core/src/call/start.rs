@@ -169,7 +169,7 @@ impl Setup {
         let flight = &mut call.flight;
 
         let mut stages = {
-            let ranks: SmallVec<[_; 8]> = flight.targets.iter().map(Rank::of).collect();
+            let ranks: SmallVec<_, 8> = flight.targets.iter().map(Rank::of).collect();
             let has_request = |index| prepared.has_request_for(Target::at(index));
             flight.targets.with_ids(|ids| {
                 stage.select_first_stage(&StageContext {
@@ -236,7 +236,7 @@ impl Setup {
         needed: usize,
         requests: &CallRequests<'_>,
         now: Instant,
-    ) -> SmallVec<[Target; 2]> {
+    ) -> SmallVec<Target, 2> {
         let mut lagging = SmallVec::new();
         if self.is_uncancellable || !self.targets.iter().any(|node| node.channel().is_lagging()) {
             return lagging;
@@ -363,8 +363,8 @@ impl Setup {
         let mut places = match targets.len() {
             // For a small number of nodes, initializing a fixed-size array is faster than the `memset` that a
             // variable length needs.
-            len @ ..=INLINE_PLACES => Places::from_buf_and_len([None; INLINE_PLACES], len),
-            len => Places::from_elem(None, len),
+            len @ ..=INLINE_PLACES => Places::inline_with_length([None; INLINE_PLACES], len),
+            len => smallvec::from_elem(None, len),
         };
         let nodes = targets.nodes();
         let slots = &mut places[..];

@@ -1,10 +1,9 @@
-//! Plain serde types, encoded with [postcard](https://postcard.jamesmunns.com/wire-format).
+//! Plain serde types, encoded with [postcard](https://postcard.rs/wire/1.1/).
 
 use std::any::type_name;
 use std::fmt::Display;
 
 use bytes::Bytes;
-use postcard::ser_flavors::Size;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -15,7 +14,7 @@ use crate::codec::untyped::Untyped;
 use crate::codec::variants::{RoundTrip, VariantCheck};
 use crate::codec::{Encoding, Format, MessageError};
 
-/// A compact [`Codec`] for serde types, based on [postcard](https://postcard.jamesmunns.com/wire-format).
+/// A compact [`Codec`] for serde types, based on [postcard](https://postcard.rs/wire/1.1/).
 ///
 /// It sends no names or type information: only the field values, in order, and an index for each enum
 /// variant. **A different version of a type may therefore be silently misread.** You can safely rename a
@@ -57,7 +56,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
     fn encoded_len(message: &T) -> Result<usize, CodecError> {
         let check = VariantCheck::default();
         let len = checked::encode::<Self, _, _, _>(message, &|variant| check.add(variant), |message| {
-            postcard::serialize_with_flavor(message, Size::default())
+            postcard::serialized_size(message)
         })?;
         check.finish(&Trial(message))?;
         Ok(len)
@@ -65,7 +64,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
 }
 
 fn write<T: Serialize>(message: &T, on_variant: OnVariant<'_>) -> Result<Vec<u8>, String> {
-    checked::encode::<Postcard, _, _, _>(message, on_variant, |message| postcard::to_allocvec(message))
+    checked::encode::<Postcard, _, _, _>(message, on_variant, |message| postcard::to_vec(message))
 }
 
 fn read<T: DeserializeOwned>(bytes: &[u8], on_enum: Option<OnEnum<'_>>) -> Result<T, CodecError> {

@@ -57,7 +57,7 @@ pub(crate) struct Channel {
     /// `created`.
     next_refusal_warning: AtomicU64,
     /// The outboxes of the current stream, and of retired streams that have not ended yet.
-    stream_outboxes: Mutex<SmallVec<[Arc<Outbox>; 2]>>,
+    stream_outboxes: Mutex<SmallVec<Arc<Outbox>, 2>>,
     next_epoch: AtomicU32,
     uploads: Uploads,
     liveness: Liveness,

@@ -30,7 +30,7 @@ pub(super) struct Lineage {
 impl Lineage {
     /// Encodes the lineage as a metadata value.
     pub(super) fn encode(self) -> String {
-        let cluster = self.cluster.map(|cluster| cluster.to_string()).unwrap_or_default();
+        let cluster = self.cluster.map_or_default(|cluster| cluster.to_string());
         format!("{:x}/{:x}/{cluster}", self.fingerprint, self.origin)
     }
 
@@ -118,7 +118,7 @@ impl View {
     pub(super) fn merged(&self, other: &Self) -> Option<Self> {
         let mut merged = if other.epoch > self.epoch { other } else { self }.clone();
         let named = if self.cluster_id().is_some() { self } else { other };
-        merged.cluster = named.cluster_id().map(|id| id.to_bytes().to_vec()).unwrap_or_default();
+        merged.cluster = named.cluster_id().map_or_default(|id| id.to_bytes().to_vec());
         merged.origin =
             if self.origin == 0 && other.epoch >= self.epoch { other.origin } else { self.origin };
 

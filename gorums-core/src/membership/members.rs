@@ -91,7 +91,7 @@ impl Current {
 fn change_retry_policy(nodes: &Configuration) -> Retry {
     let options = nodes.members().call_options().cloned().unwrap_or_default();
     match (&options.retry, options.wait_for_ready) {
-        (Some(retry), _) => Retry::clone(retry),
+        (Some(retry), _) => **retry,
         (None, Some(true)) => Retry::until_deadline().only(|error| !error.is_ambiguous()),
         (None, _) => Retry::up_to(1),
     }

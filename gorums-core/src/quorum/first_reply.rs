@@ -58,7 +58,7 @@ struct Count {
     quorum: Quorum,
     tally: Tally,
     /// The nodes that have not replied.
-    left: SmallVec<[NodeId; 4]>,
+    left: SmallVec<NodeId, 4>,
     /// The nodes whose results were read before this rule started, and whether each succeeded. They count
     /// towards the quorum, but their replies are no longer available.
     before: Vec<(NodeId, bool)>,
@@ -72,7 +72,7 @@ impl Count {
 
     fn begin(&mut self, nodes: &[NodeId]) {
         self.tally = Tally::new(self.quorum, nodes.len());
-        self.left = SmallVec::from_slice(nodes);
+        self.left = SmallVec::from(nodes);
         for index in 0..self.before.len() {
             let (node, succeeded) = self.before[index];
             self.add(node, succeeded);

@@ -6,7 +6,7 @@ use crate::error::{ErrorClass, NodeError, Reason};
 use crate::id::NodeId;
 
 /// A list of node ids, stored inline for typical configuration sizes.
-type NodeIds = SmallVec<[NodeId; 7]>;
+type NodeIds = SmallVec<NodeId, 7>;
 
 /// A predicate that tests whether a node is in a set.
 pub(super) type Has<'a> = &'a dyn Fn(NodeId) -> bool;
@@ -21,8 +21,8 @@ pub(super) struct Outstanding {
 
 impl Outstanding {
     pub(super) fn begin(&mut self, nodes: &[NodeId]) {
-        self.nodes = NodeIds::from_slice(nodes);
-        self.left = NodeIds::from_slice(nodes);
+        self.nodes = NodeIds::from(nodes);
+        self.left = NodeIds::from(nodes);
         self.failed.clear();
     }
 

@@ -44,7 +44,7 @@ impl ServerOptions {
 pub(crate) const MAX_CALLS_LIKE_TONIC: u32 = 1 << 16;
 /// The ping interval that gRPC recommends for servers. tonic sends no pings, so it keeps dead connections
 /// open forever.
-const GRPC_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
+const GRPC_PING_INTERVAL: Duration = Duration::from_hours(2);
 
 /// The options for plain gRPC clients under `plain_grpc_like_tonic`. The builder also writes explicit
 /// settings here, so they override the defaults.

@@ -92,7 +92,7 @@ pub(crate) enum TransportError {
 impl TransportError {
     /// Returns the error for a stream whose headers exceed the limit of `hop`.
     pub(crate) fn metadata_too_large(hop: &Hop) -> Self {
-        let limit = hop.max_header_list_size().map(|bytes| format!(" of {bytes} bytes")).unwrap_or_default();
+        let limit = hop.max_header_list_size().map_or_default(|bytes| format!(" of {bytes} bytes"));
         let reason = "the configuration's metadata is larger than the server's `max_metadata_size`";
         Self::Status(StreamStatus::new(Status::out_of_range(format!("{reason}{limit}")), true))
     }

@@ -66,7 +66,7 @@ impl<A: SortKey, B: SortKey> SortKey for (A, B) {
 }
 
 /// Pairs of sort key and item index. The inline capacity covers the nodes of a typical call.
-type Ranking = SmallVec<[(u128, usize); 8]>;
+type Ranking = SmallVec<(u128, usize), 8>;
 
 /// Sorts `items` by key. The sort is stable.
 pub(crate) fn sort_by_key<T, K: SortKey>(items: &mut [T], key: impl Fn(&T) -> K) {

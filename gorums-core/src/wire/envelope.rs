@@ -158,7 +158,7 @@ pub(crate) fn encode(
     payload_len: usize,
     payload: impl FnOnce(&mut BytesMut),
 ) {
-    let last_field = Some((field_key::PAYLOAD, payload_len)).filter(|_| payload_len > 0);
+    let last_field = (payload_len > 0).then_some((field_key::PAYLOAD, payload_len));
     let start = begin(buf, outline, last_field);
     if payload_len > 0 {
         payload(buf);

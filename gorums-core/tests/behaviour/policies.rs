@@ -39,8 +39,7 @@ impl Flaky {
 
     fn answer(&self, request: &Text) -> Result<Text, Status> {
         self.requests.lock().unwrap().push(request.text.clone());
-        let fails =
-            self.failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+        let fails = self.failures.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         match fails {
             Ok(_) => Err(self.status.lock().unwrap().clone().unwrap()),
             Err(_) => Ok(Text { text: request.text.clone(), number: self.id }),

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use gorums_core::testing::Network;
 use gorums_core::{Configuration, Connector, Server, ServerStats};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use test_support::soak::length;
 use test_support::{MS, SECOND};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

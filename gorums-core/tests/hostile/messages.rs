@@ -5,7 +5,7 @@ use gorums_core::Code;
 use gorums_core::wire::{CANCEL, Entry, Envelope, RpcStatus};
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use test_support::soak::length;
 
 use crate::fixture::Fixture;

@@ -99,7 +99,7 @@ impl Call {
             }
             Self::Multicast => {
                 let sent = QuorumTarget::multicast(&nodes, &TELL, request).order_key(key).all().await;
-                sent.err().map(|error| error.nodes().to_vec()).unwrap_or_default()
+                sent.err().map_or_default(|error| error.nodes().to_vec())
             }
         };
 

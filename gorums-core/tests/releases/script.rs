@@ -126,7 +126,7 @@ impl Client {
             // Together, these messages exceed the window, so each end needs credit from the other.
             "long" => {
                 for long in ["x", "y", "z"].map(|letter| letter.repeat(3 << 19)) {
-                    assert!(ask(&long).await.unwrap() == long);
+                    assert!(ask(&long).await.unwrap() == long, "the reply differs");
                 }
             }
             "call-back" => assert_eq!(ask("call back").await.unwrap(), called_back),

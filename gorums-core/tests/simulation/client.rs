@@ -25,7 +25,7 @@ use crate::{MS, SECOND, builders};
 const PROBE_KEY: u8 = 7;
 /// A timeout longer than all of a plan's handlers combined. Anything that is still waiting after this long is
 /// stuck.
-pub const STUCK_TIMEOUT: Duration = Duration::from_secs(900);
+pub const STUCK_TIMEOUT: Duration = Duration::from_mins(15);
 /// How long a configuration's tasks may take to exit after the drain timeout.
 const CLOSING: Duration = Duration::from_millis(200);
 /// How long after a call's deadline a miss may be counted. If a call succeeds but one node never replies,

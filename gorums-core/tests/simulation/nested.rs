@@ -42,7 +42,7 @@ impl Probe for Pong {
 /// Returns the name that the client gave its stream. The name is empty for callbacks and in-process calls.
 pub fn stream_name(ctx: &ServerContext) -> String {
     let name = ctx.connection_metadata().get(gorums::wire::STREAM);
-    name.map(|name| name.to_str().unwrap().to_owned()).unwrap_or_default()
+    name.map_or_default(|name| name.to_str().unwrap().to_owned())
 }
 
 /// A service that members call on one another. Its handler makes a nested call to all members.

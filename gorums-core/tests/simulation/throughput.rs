@@ -181,7 +181,7 @@ async fn script(sim: Sim) {
     let slowdown = one_of(&[if load.short_pauses { 3 } else { 5 }, 5, 10, 20, 50]);
     let fault = one_of(&["a slow disk", "a slow disk", "a slow link", "a hung node"]);
     match fault {
-        "a slow disk" => drop(disks[0].fetch_update(Relaxed, Relaxed, |millis| Some(millis * slowdown))),
+        "a slow disk" => drop(disks[0].try_update(Relaxed, Relaxed, |millis| Some(millis * slowdown))),
         "a slow link" => {
             let bits_per_second = 8 * load.block as u64 * 1_000 / (load.disk.as_millis() as u64 * slowdown);
             sim.set_traffic(&client, &nodes[0], Traffic::Link { delay: Duration::ZERO, bits_per_second });

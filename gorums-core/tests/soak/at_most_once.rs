@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use futures_util::future::join_all;
 use gorums_core::testing::{Cluster, Faults};
 use gorums_core::{Backoff, Node, NodeErrorKind, Server};
-use rand::Rng;
+use rand::RngExt;
 use test_support::soak::{alone, length, report};
 use test_support::{MS, SECOND};
 use tokio::task::yield_now;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use gorums_core::testing::{Cluster, Traffic};
 use gorums_core::{Configuration, NodeErrorKind, NodeId, Overflow, Server};
-use rand::Rng;
+use rand::RngExt;
 use test_support::soak::{alone, length, report};
 use test_support::{MS, SECOND};
 use tokio::time::{Instant, sleep};

@@ -156,7 +156,7 @@ proptest! {
     ) {
         let converted = call_types_in(&request(&items, &format!("{setting}=.")).files()[0].1);
         let plain = request(&items, "").run().file;
-        let plain = plain.first().map(|file| call_types_in(file.content())).unwrap_or_default();
+        let plain = plain.first().map_or_default(|file| call_types_in(file.content()));
         for (method, _) in plain.split(' ').filter_map(|entry| entry.split_once('=')) {
             assert!(converted.contains(&format!("{method}=")), "{method} in {converted}");
         }

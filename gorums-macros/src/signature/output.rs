@@ -48,7 +48,7 @@ pub(super) fn parse(
 
     // A macro cannot resolve type aliases, so accept any name that ends in `Result`.
     let segment = last_segment(output).filter(|segment| segment.ident.to_string().ends_with("Result"));
-    let arguments = segment.map(type_arguments).unwrap_or_default();
+    let arguments = segment.map_or_default(type_arguments);
     let Some((reply, others)) = arguments.split_first() else {
         errors.at(output, no_result_help(output, call_type));
         return None;

@@ -202,7 +202,7 @@ fn sorted_debug(value: &impl Debug) -> Vec<u8> {
 
 /// Returns the approximate size of a value once packed, in bytes.
 pub(super) fn size(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or_else(|_| {
+    postcard::serialized_size(value).unwrap_or_else(|_| {
         let mut bytes = Vec::new();
         // Ignore encoding errors here; sending the append reports them.
         let _ = ciborium::into_writer(value, &mut bytes);

@@ -25,7 +25,7 @@ use crate::{MS, SECOND};
 const CHUNK: usize = 256 * KIB;
 const CHUNKS: usize = 12;
 /// Longer than any of these tests.
-const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
+const FOREVER: Duration = Duration::from_hours(365 * 24);
 
 #[tokio::test(start_paused = true)]
 async fn stalled_transfer_is_logged_and_started_again() {

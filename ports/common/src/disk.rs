@@ -45,7 +45,7 @@ impl Disk {
     ///
     /// If the future is dropped, the file has either the old state or the new one.
     pub async fn save(&self, state: &impl Serialize) -> io::Result<()> {
-        let bytes = postcard::to_stdvec(state).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(state).map_err(io::Error::other)?;
         match self {
             Self::Simulated(file) => {
                 file.replace(&bytes)?;

@@ -79,7 +79,7 @@ pub async fn run(system: BoundSystem, disk: Disk, first_term: u64) -> Result {
             Some(message) = messages.recv() => node.step(message)?,
             Some(request) = requests.recv() => {
                 if let Some(command) = replica.admit(request, id.into(), Some(node.raft.leader_id)) {
-                    node.propose(Vec::new(), postcard::to_stdvec(&command)?)?;
+                    node.propose(Vec::new(), postcard::to_vec(&command)?)?;
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! Implements, serves and calls the example service from the documentation.
 #![deny(warnings, missing_docs, unreachable_pub, clippy::pedantic)]
+#![allow(clippy::unused_async_trait_impl, reason = "the handlers are written by hand")]
 
 /// The service. Its types come from imports that only the trait uses.
 pub mod service {

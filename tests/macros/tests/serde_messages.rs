@@ -1,6 +1,7 @@
 //! Services and mocks whose messages are plain serde types, including foreign types and types that prost does
 //! not support.
 #![deny(warnings, missing_docs, unreachable_pub, clippy::pedantic)]
+#![allow(clippy::unused_async_trait_impl, reason = "the handlers are written by hand")]
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@ pub const SECOND: Duration = Duration::from_secs(1);
 /// One minute.
 pub const MINUTE: Duration = Duration::from_secs(60);
 /// One hour.
-pub const HOUR: Duration = Duration::from_secs(60 * 60);
+pub const HOUR: Duration = Duration::from_hours(1);
 
 /// The number of bytes in a kibibyte.
 pub const KIB: usize = 1 << 10;

@@ -13,7 +13,7 @@ use test_support::Polling;
 use super::{Certificates, MS, Process, SECOND, http, limited};
 use crate::processes::free_addresses;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 const POLLING: Polling = Polling { interval: MS.saturating_mul(50), limit: SECOND.saturating_mul(60) };
 
 /// A single-node cluster of an example program, with a temporary data directory.

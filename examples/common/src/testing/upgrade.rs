@@ -58,8 +58,8 @@ impl Cluster {
     pub fn with_tls(mut self) -> Self {
         let certificates = Certificates::new(self.data.path().join("tls"));
         self.tls[0] = certificates.options("client", None);
-        for id in 1..=3 {
-            self.tls[id] = certificates.options(&format!("node{id}"), Some(id));
+        for (id, tls) in self.tls.iter_mut().enumerate().skip(1) {
+            *tls = certificates.options(&format!("node{id}"), Some(id));
         }
         self
     }

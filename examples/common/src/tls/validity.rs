@@ -14,7 +14,7 @@ use webpki::{
 use crate::tls::files::Contents;
 
 /// How long before its expiry a certificate is reported, unless it is short-lived.
-const NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+const NOTICE: Duration = Duration::from_hours(14 * 24);
 /// A short-lived certificate is reported only in the last `1 / LIFETIME_DIVISOR` of its lifetime.
 const LIFETIME_DIVISOR: u32 = 10;
 

@@ -246,7 +246,7 @@ impl SimLog {
     fn update<T>(&self, change: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
         let mut content = Self::read(&self.file)?;
         let output = change(&mut content);
-        self.file.replace(&postcard::to_allocvec(&content).unwrap())?;
+        self.file.replace(&postcard::to_vec(&content).unwrap())?;
         Ok(output)
     }
 }

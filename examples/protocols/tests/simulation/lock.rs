@@ -233,7 +233,7 @@ impl Disk for SimDisk {
 
     fn save(&mut self, grant: Grant) -> io::Result<()> {
         if self.bug != Some(Bug::GrantNotSaved) || grant.token == 0 {
-            self.file.replace(&postcard::to_allocvec(&grant).unwrap())?;
+            self.file.replace(&postcard::to_vec(&grant).unwrap())?;
         }
         self.file.sync_blocking()
     }

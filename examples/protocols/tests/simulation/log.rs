@@ -103,8 +103,8 @@ impl Replication for Observed {
                 (before..len).all(|index| log.entries[index] == index.to_string()),
                 "an entry is at the wrong index"
             );
-            for index in committed_before..log.commit {
-                sim::agree(("log index", index), &log.entries[index]);
+            for (index, entry) in log.entries[..log.commit].iter().enumerate().skip(committed_before) {
+                sim::agree(("log index", index), entry);
             }
             log.commit
         };

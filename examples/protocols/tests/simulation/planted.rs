@@ -38,7 +38,7 @@ fn load<T: DeserializeOwned + Default>(file: &File) -> T {
 
 /// Replaces the file's contents and syncs it. Without `wait_for_sync`, the sync runs in the background.
 async fn save(file: &File, content: &impl Serialize, wait_for_sync: bool) {
-    file.replace(&postcard::to_allocvec(content).unwrap()).unwrap();
+    file.replace(&postcard::to_vec(content).unwrap()).unwrap();
     if wait_for_sync {
         file.sync().await.unwrap();
     } else {

@@ -108,7 +108,7 @@ async fn query_cluster(client: &Client, connection: &Connection) -> Result<Vec<A
     }
 
     let most_recent = statuses(&answers).max_by_key(|status| status.committed);
-    let members = most_recent.map(|status| status.peers.clone()).unwrap_or_default();
+    let members = most_recent.map_or_default(|status| status.peers.clone());
     let unlisted = members.into_iter().filter(|member| answers.iter().all(|answer| answer.id != member.node));
     let nodes: Vec<_> = unlisted.map(|member| (member.node, member.address)).collect();
 

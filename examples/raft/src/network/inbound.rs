@@ -250,6 +250,6 @@ impl Peer for PeerService {
         let request = request.try_into().map_err(malformed)?;
         let response = self.raft.handle_transfer_leader(request).await;
         let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(TransferReply { refusal: response.err().map(|error| error.to_string()).unwrap_or_default() })
+        Ok(TransferReply { refusal: response.err().map_or_default(|error| error.to_string()) })
     }
 }

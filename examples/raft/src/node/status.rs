@@ -77,7 +77,7 @@ impl Node {
 
     fn peer(&self, id: Id, member: &Member, metrics: &RaftMetrics<Types>) -> PeerStatus {
         let peer = self.inner.peers.known(id);
-        let stats = peer.as_ref().map(gorums::Node::stats).unwrap_or_default();
+        let stats = peer.as_ref().map_or_default(gorums::Node::stats);
         let matched = metrics.replication.as_ref().and_then(|known| known.get(&id));
         let acknowledged = metrics.heartbeat.as_ref().and_then(|known| *known.get(&id)?);
 

@@ -204,7 +204,7 @@ impl fmt::Display for Inspection {
             None => {}
         }
 
-        let old_cluster = self.id_to_name().map(|id| format!(" --old-cluster {id}")).unwrap_or_default();
+        let old_cluster = self.id_to_name().map_or_default(|id| format!(" --old-cluster {id}"));
         write!(
             f,
             "nothing was changed. Compare all directories of this cluster: the newest has the highest term, and among those \

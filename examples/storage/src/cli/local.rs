@@ -33,7 +33,7 @@ const REDIAL: Backoff = Backoff { initial: Duration::from_millis(50), max: Durat
 const DRAIN: Duration = Duration::from_millis(100);
 /// A long keepalive, so that the prompt stays connected to a paused node and can distinguish it from a
 /// stopped one.
-const KEEPALIVE: Duration = Duration::from_secs(60 * 60);
+const KEEPALIVE: Duration = Duration::from_hours(1);
 
 /// A cluster of in-process nodes, listening on free ports. If their data is kept, they reuse the same
 /// addresses on the next run, because the member list on disk refers to those addresses.

@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// A node that is disconnected for longer than this may have missed writes for which there are no hints.
 const LONG: Duration = Duration::from_secs(60);
 /// The interval between periodic comparisons, which find missed writes that have no hint.
-const COMPARE_EVERY: Duration = Duration::from_secs(60 * 60);
+const COMPARE_EVERY: Duration = Duration::from_hours(1);
 /// The minimum number of bytes charged for a run of adjacent entries: one disk page on each node.
 const RUN_BYTES: usize = 2 * 4096;
 /// Sets the size of a batch of hints, which holds as much data as the repair rate allows in this duration.
@@ -39,7 +39,7 @@ const PORTION: Duration = Duration::from_millis(32);
 /// A membership change fails after this many consecutive failed attempts to copy.
 const ATTEMPTS: u32 = 20;
 /// The time limit for a node to copy all keys.
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Sends `peer` the writes that it missed, whenever it is connected.
 pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Status> {

@@ -34,7 +34,7 @@ impl Gated {
         let signal = rejected.clone();
         let gate = move |call: ServerCall, next: Next| {
             let passes = call.method() != method
-                || left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
+                || left.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
             if !passes {
                 signal.notify_one();
             }

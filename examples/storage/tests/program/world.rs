@@ -156,7 +156,7 @@ impl World {
         let id = NodeId::new(node).unwrap();
         let listener = self.network.listen(&own_address);
         let faults = listener.faults();
-        let disk = self.nodes.remove(&node).map(|host| host.disk).unwrap_or_default();
+        let disk = self.nodes.remove(&node).map_or_default(|host| host.disk);
 
         let initial_members = (1..=self.initial_members).map(|node| (node, address(node)));
         let initial_members =

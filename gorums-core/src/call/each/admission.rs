@@ -55,7 +55,7 @@ impl Admission {
             .clone()
             .any(Channel::affects_admission)
             .then(|| roster.overloaded_nested_method(&pool.admission_gates, function_type_name));
-        let reported = nested_method.map(|method| quorum_load(channels, method, needed)).unwrap_or_default();
+        let reported = nested_method.map_or_default(|method| quorum_load(channels, method, needed));
 
         let call = Candidate {
             method: function_type_name,

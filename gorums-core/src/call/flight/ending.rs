@@ -61,7 +61,7 @@ impl Flight {
 
         let snapshot = |entry: &mut Entry| {
             entry.begin_reading_stragglers();
-            (Records::from_slice(entry.records()), entry.last_answer_at)
+            (Records::from(entry.records()), entry.last_answer_at)
         };
         if let Some(id) = self.id().filter(|_| was_running)
             && let Some((records, last_answer_at)) = self.with_entry(snapshot)
@@ -90,7 +90,7 @@ impl Flight {
 
     /// Returns a snapshot of the call's records, which is empty if the call has no entry.
     fn records(&self) -> Records {
-        self.with_entry(|entry| Records::from_slice(entry.records())).unwrap_or_default()
+        self.with_entry(|entry| Records::from(entry.records())).unwrap_or_default()
     }
 
     /// Detaches the queued requests of a call that keeps its entry.
@@ -110,7 +110,7 @@ impl Flight {
             // grace period.
             Phase::Closed(summary) if summary.counts_missed_on_success => {
                 summary.counts_missed_on_success = false;
-                let records = Records::from_slice(&summary.records);
+                let records = Records::from(&summary.records[..]);
                 progress_by_target(&records)
                     .filter(|(_, progress)| misses_success(*progress))
                     .for_each(|(target, progress)| self.count_missed(target, progress));
@@ -247,7 +247,7 @@ impl Flight {
             self.move_stragglers_to_ledgers(id, call, entry.records());
         }
 
-        UnsettledRequests { call, records: Records::from_slice(entry.records()) }
+        UnsettledRequests { call, records: Records::from(entry.records()) }
     }
 
     /// Moves the unanswered requests to their nodes' ledgers, which track whether they are answered after the
@@ -365,7 +365,7 @@ impl Flight {
         let Phase::Closed(summary) = &mut self.phase else { return errors };
 
         // Mark the unfinished records as failed, so that each node's error is taken only once.
-        let records = Records::from_slice(&summary.records);
+        let records = Records::from(&summary.records[..]);
         for record in summary.records.iter_mut().filter(|record| record.progress.is_unfinished()) {
             record.progress = Progress::Failed;
         }

@@ -80,8 +80,7 @@ impl Setup {
 
         let recipients = Recipients { targets: &self.targets, requests, lagging_targets: &[] };
         let on_refusal = &mut |node: &Node, fault: Fault| errors.push(fault.into_node_error(node));
-        let places =
-            id.map(|id| self.offer(id, Awaits::Nothing, timing, recipients, on_refusal)).unwrap_or_default();
+        let places = id.map_or_default(|id| self.offer(id, Awaits::Nothing, timing, recipients, on_refusal));
 
         OfferedMessage { id, queue_places: places, errors, timing }
     }

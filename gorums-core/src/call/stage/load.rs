@@ -21,7 +21,7 @@ const NEGLIGIBLE_SHARE_DIVISOR: u32 = 10;
 pub(in crate::call) struct CallLoad {
     pub(super) balancer: SharedBalancer,
     /// One entry for each of the call's nodes.
-    pub(super) requests: SmallVec<[Request; 8]>,
+    pub(super) requests: SmallVec<Request, 8>,
     pub(super) round_started_at: Instant,
     deadline: Option<Instant>,
     /// The delay of [`balanced_after`](super::Stage::balanced_after), or `None` for the automatic rule.

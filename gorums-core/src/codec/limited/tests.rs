@@ -12,7 +12,7 @@ fn decoded<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, String> {
 }
 
 fn round_trip<T: Serialize + serde::de::DeserializeOwned>(value: &T) -> Result<T, String> {
-    decoded(&postcard::to_allocvec(value).unwrap())
+    decoded(&postcard::to_vec(value).unwrap())
 }
 
 /// A recursive type that covers every way of nesting one value in another.
@@ -83,7 +83,7 @@ fn accepts_large_collections_of_small_values() {
 
 #[test]
 fn limits_length_of_zero_sized_sequences() {
-    let max_len = postcard::to_allocvec(&u64::MAX).unwrap();
+    let max_len = postcard::to_vec(&u64::MAX).unwrap();
     assert_eq!(decoded::<Vec<()>>(&max_len), Err("it declares more elements than it has bytes".to_owned()));
     assert!(decoded::<BTreeSet<()>>(&max_len).is_err());
 
@@ -130,12 +130,12 @@ impl<'de, const KIND: char> Visitor<'de> for Trusting<KIND> {
 
 #[test]
 fn declared_length_is_not_preallocated() {
-    let max_len = postcard::to_allocvec(&u64::MAX).unwrap();
+    let max_len = postcard::to_vec(&u64::MAX).unwrap();
     assert!(decoded::<Trusting<'s'>>(&max_len).is_err());
     assert!(decoded::<Trusting<'m'>>(&max_len).is_err());
 
     let many = vec![7; 5000];
-    let bytes = postcard::to_allocvec(&many).unwrap();
+    let bytes = postcard::to_vec(&many).unwrap();
     assert_eq!(decoded::<Trusting<'s'>>(&bytes), Ok(Trusting(many.clone())));
 
     // A tuple's length comes from its type rather than the peer, so its size hint is kept.

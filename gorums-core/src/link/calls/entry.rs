@@ -134,8 +134,8 @@ impl Entry {
         self.roster = roster;
         let size = self.target_channels().len();
         self.unfinished_requests = size as u32;
-        if size <= self.records.inline_size() && !self.records.spilled() {
-            self.records = Records::from_buf_and_len([Record::QUEUED; 4], size);
+        if size <= Records::inline_size() && !self.records.spilled() {
+            self.records = Records::inline_with_length([Record::QUEUED; 4], size);
         } else {
             self.records.resize(size, Record::QUEUED);
         }

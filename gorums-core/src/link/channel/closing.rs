@@ -15,7 +15,7 @@ use crate::link::ids::Epoch;
 use crate::link::queue::Queue;
 
 /// A delay that stands in for "never", but can be added to an `Instant` without overflow.
-pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const NEVER: Duration = Duration::from_hours(24);
 
 #[derive(Debug, thiserror::Error)]
 #[error(

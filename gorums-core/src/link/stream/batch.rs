@@ -46,7 +46,7 @@ impl Batch {
     }
 
     /// Takes the pieces of the next frame, up to `max_bytes` bytes in total.
-    pub(crate) fn take_frame(&mut self, mut max_bytes: usize) -> SmallVec<[Bytes; 2]> {
+    pub(crate) fn take_frame(&mut self, mut max_bytes: usize) -> SmallVec<Bytes, 2> {
         let mut frame = SmallVec::new();
         while max_bytes > 0
             && let Some(mut piece) = self.pieces.pop_front()

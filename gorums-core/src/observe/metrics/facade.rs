@@ -14,12 +14,12 @@ macro_rules! for_each_version {
     ($metrics:ident => $block:block) => {
         #[cfg(feature = "metrics")]
         {
-            use ::metrics as $metrics;
+            use ::metrics_0_24 as $metrics;
             $block
         }
         #[cfg(feature = "metrics-0-25")]
         {
-            use ::metrics_0_25 as $metrics;
+            use ::metrics as $metrics;
             $block
         }
     };
@@ -31,9 +31,9 @@ macro_rules! register {
     ($handle:ident, $register:ident, $($arguments:tt)*) => {
         $crate::observe::metrics::facade::$handle {
             #[cfg(feature = "metrics")]
-            v0_24: ::metrics::$register!($($arguments)*),
+            v0_24: ::metrics_0_24::$register!($($arguments)*),
             #[cfg(feature = "metrics-0-25")]
-            v0_25: ::metrics_0_25::$register!($($arguments)*),
+            v0_25: ::metrics::$register!($($arguments)*),
         }
     };
 }
@@ -53,9 +53,9 @@ pub(crate) use {counter, for_each_version, histogram, register};
 #[derive(Debug)]
 pub(crate) struct Counter {
     #[cfg(feature = "metrics")]
-    pub(crate) v0_24: metrics::Counter,
+    pub(crate) v0_24: metrics_0_24::Counter,
     #[cfg(feature = "metrics-0-25")]
-    pub(crate) v0_25: metrics_0_25::Counter,
+    pub(crate) v0_25: metrics::Counter,
 }
 
 impl Counter {
@@ -71,9 +71,9 @@ impl Counter {
 #[derive(Debug)]
 pub(crate) struct Histogram {
     #[cfg(feature = "metrics")]
-    pub(crate) v0_24: metrics::Histogram,
+    pub(crate) v0_24: metrics_0_24::Histogram,
     #[cfg(feature = "metrics-0-25")]
-    pub(crate) v0_25: metrics_0_25::Histogram,
+    pub(crate) v0_25: metrics::Histogram,
 }
 
 impl Histogram {

@@ -113,7 +113,7 @@ where
         let publish = async {
             #[cfg(feature = "_metrics")]
             if let Some((gauges, every)) = &metrics {
-                return gauges::publish(gauges, ServerHandle { shared: server.shared.clone() }, *every).await;
+                gauges::publish(gauges, ServerHandle { shared: server.shared.clone() }, *every).await;
             }
             pending::<Infallible>().await
         };

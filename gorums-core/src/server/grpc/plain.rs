@@ -220,8 +220,8 @@ fn find<'a>(methods: &'a Methods, path: &str) -> Result<&'a Handler, Status> {
 }
 
 /// Turns the path `/storage.Storage/Read` into the name `storage.Storage.Read`.
-fn method_name(path: &str) -> Option<SmallVec<[u8; INLINE_NAME_BYTES]>> {
-    let mut name = SmallVec::from_slice(path.strip_prefix('/')?.as_bytes());
+fn method_name(path: &str) -> Option<SmallVec<u8, INLINE_NAME_BYTES>> {
+    let mut name = SmallVec::from(path.strip_prefix('/')?.as_bytes());
     let slash = name.iter().position(|byte| *byte == b'/')?;
 
     // Each method must have exactly one path, because hooks and proxies authorize calls by path.

@@ -70,7 +70,7 @@ const MAX_SPARE_METADATA_SIZE: usize = 2 << 10;
 
 /// The rate-limiting period for warnings about dropped metadata. It is long, because a caller tends to keep
 /// sending the same keys.
-const METADATA_WARNING_PERIOD: Duration = Duration::from_secs(10 * 60);
+const METADATA_WARNING_PERIOD: Duration = Duration::from_mins(10);
 /// The maximum length of the key list in a warning about dropped metadata, in bytes.
 const MAX_LOGGED_KEYS: usize = 256;
 

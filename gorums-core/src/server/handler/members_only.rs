@@ -69,7 +69,7 @@ fn check_member(context: &ServerContext) -> Result<(), Status> {
     // process connected to it.
     let node = context.caller().map(Node::id);
     let certificates = context.peer_certificates();
-    let named = certificates.map(PeerCertificates::node_ids).unwrap_or_default();
+    let named = certificates.map_or_default(PeerCertificates::node_ids);
     if node.iter().chain(named).any(|id| registry.is_member(*id)) {
         return Ok(());
     }

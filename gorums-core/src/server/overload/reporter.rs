@@ -165,7 +165,7 @@ impl Reporter {
         for (method, target) in targets.into_iter().flatten() {
             report.latency_targets.insert(method.clone(), LoadReport::micros(*target));
         }
-        report.delay_cause = delay.map(|delay| delay.to_string()).unwrap_or_default();
+        report.delay_cause = delay.map_or_default(|delay| delay.to_string());
         if let Some(estimate) = self.turns.estimate(waiting, now) {
             report.turn_wait = LoadReport::micros(estimate.wait_for_admission);
             report.longest_wait =

@@ -197,7 +197,7 @@ impl Registry {
         self.state.lock().follows_views = true;
         if self.replace_members(Some(epoch), members.collect()).is_some() {
             // Connect to the other members, so that they also list this process as a peer.
-            let dialled = self.dialled().map(|dialled| dialled.nodes()).unwrap_or_default();
+            let dialled = self.dialled().map_or_default(|dialled| dialled.nodes());
             for node in dialled {
                 node.channel().request_connection();
             }
@@ -249,7 +249,7 @@ impl Registry {
     /// Skips the reconnect backoff for a member that should be reachable again, for example because it has
     /// just connected to this server.
     pub(crate) fn redial(&self, id: NodeId) {
-        let dialled = self.dialled().map(|dialled| dialled.nodes_with_id(id)).unwrap_or_default();
+        let dialled = self.dialled().map_or_default(|dialled| dialled.nodes_with_id(id));
         for node in dialled {
             node.channel().request_redial();
         }

@@ -13,7 +13,7 @@ use crate::wire::CancelReason;
 #[derive(Default)]
 pub(crate) struct Cancellations {
     /// A retry reuses its call's id, and may arrive while the handler of the failed attempt is still running.
-    attempts: Mutex<HashMap<MessageId, SmallVec<[Attempt; 1]>>>,
+    attempts: Mutex<HashMap<MessageId, SmallVec<Attempt, 1>>>,
     /// The parent of all tokens.
     stream_ended: CancellationToken,
 }
@@ -119,7 +119,7 @@ impl Cancellations {
     }
 }
 
-fn find_or_insert(attempts: &mut SmallVec<[Attempt; 1]>, turn: u64) -> &mut Attempt {
+fn find_or_insert(attempts: &mut SmallVec<Attempt, 1>, turn: u64) -> &mut Attempt {
     let index = attempts.iter().position(|attempt| attempt.turn == turn).unwrap_or_else(|| {
         attempts.push(Attempt { turn, token: None, cancel_reason: None });
         attempts.len() - 1

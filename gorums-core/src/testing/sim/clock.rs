@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use super::host::Host;
 
 /// Each run begins at 2030-01-01 00:00 UTC.
+#[expect(clippy::duration_suboptimal_units, reason = "Unix time is in seconds")]
 const START: Duration = Duration::from_secs(1_893_456_000);
 const MILLION: i128 = 1_000_000;
 

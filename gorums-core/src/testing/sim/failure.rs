@@ -80,7 +80,7 @@ impl Failure {
     fn new(run: Run, remark: &str) -> Self {
         let seed = run.seed;
         let test = test_name();
-        let reason = run.problem.as_ref().map(|problem| problem.text.clone()).unwrap_or_default();
+        let reason = run.problem.as_ref().map_or_default(|problem| problem.text.clone());
         let faults = fault_lines(&run);
 
         let mut command = format!("GORUMS_SEED={seed} ");

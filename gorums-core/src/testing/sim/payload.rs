@@ -34,8 +34,7 @@ impl Printers {
     /// Formats a message's content, with a leading space.
     pub(super) fn describe(&self, message: &Message) -> String {
         let printers = self.by_method.get(&*message.method);
-        let mut printer =
-            printers.map(|both| both[usize::from(message.is_reply)].clone()).unwrap_or_default();
+        let mut printer = printers.map_or_default(|both| both[usize::from(message.is_reply)].clone());
         printer.debug.take_if(|_| printer.is_protobuf && !self.prefers_debug);
         describe(&message.head, message.len, &printer)
     }

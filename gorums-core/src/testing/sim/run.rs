@@ -204,9 +204,9 @@ fn install_panic_hook() {
 }
 
 fn describe(world: &World, panic: &PanicHookInfo<'_>) -> Problem {
-    let location = panic.location().map(ToString::to_string).unwrap_or_default();
+    let location = panic.location().map_or_default(ToString::to_string);
     // The panicking code may be holding the lock.
-    let host = world.trace.try_lock().map(|trace| trace.running_name().to_owned()).unwrap_or_default();
+    let host = world.trace.try_lock().map_or_default(|trace| trace.running_name().to_owned());
     let text = format!("{host} panicked at {location}:\n{}", panic_text(panic.payload()));
     Problem::new(location, text)
 }

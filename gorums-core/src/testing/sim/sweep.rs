@@ -291,7 +291,7 @@ impl Simulation {
 
         let work = || {
             let take_seed = |seed: u64| (seed < end.load(SeqCst)).then(|| seed + 1);
-            while let Ok(seed) = next.fetch_update(SeqCst, SeqCst, take_seed) {
+            while let Ok(seed) = next.try_update(SeqCst, SeqCst, take_seed) {
                 if let Err(runs) = self.run_seed(runner, seed, selection, &report) {
                     // Only the lowest failing seed is reported, so higher seeds need not run.
                     end.fetch_min(seed, SeqCst);

@@ -20,7 +20,7 @@ const MAX_UNREAD: usize = 16;
 
 /// A connection's streams, sorted by id. Most connections have only one, which is stored inline.
 #[derive(Default)]
-pub(super) struct Streams(SmallVec<[Stream; 1]>);
+pub(super) struct Streams(SmallVec<Stream, 1>);
 
 impl Streams {
     /// Returns the index of a stream, or the index at which to insert it.

@@ -55,7 +55,7 @@ impl WindowSize {
         }
 
         let more = wanted - self.extra;
-        let left = self.budget.fetch_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(more)));
+        let left = self.budget.try_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(more)));
         let more = more.min(left.unwrap_or(0));
         self.extra += more;
         consumed + more

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep};
 use crate::common::spawn;
 
 /// The default `MinTime`, which is the minimum interval between pings.
-pub(crate) const MIN_TIME: Duration = Duration::from_secs(5 * 60);
+pub(crate) const MIN_TIME: Duration = Duration::from_mins(5);
 /// The minimum interval if the client has no stream, since `PermitWithoutStream` is off by default.
-const MIN_TIME_WITHOUT_STREAM: Duration = Duration::from_secs(2 * 60 * 60);
+const MIN_TIME_WITHOUT_STREAM: Duration = Duration::from_hours(2);
 /// The value of `maxPingStrikes` in grpc-go.
 const MAX_STRIKES: u32 = 2;
 /// How long the server keeps reading after it sends GOAWAY.

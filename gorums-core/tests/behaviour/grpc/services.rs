@@ -53,12 +53,12 @@ async fn transfers_messages_larger_than_the_window_in_both_directions() {
 
     let calls = async {
         let reply = unary(channel.clone(), UNARY, large.clone()).await.unwrap();
-        assert!(reply == large);
+        assert!(reply == large, "the reply differs");
 
         let requests = stream::iter(vec![large.clone(); 3]);
         let replies: Vec<_> =
             chat(channel.clone(), CHAT, requests).await.unwrap().try_collect().await.unwrap();
-        assert!(replies == vec![large.clone(); 3]);
+        assert!(replies == vec![large.clone(); 3], "the replies differ");
     };
     fixture.undisturbed(calls).await;
 

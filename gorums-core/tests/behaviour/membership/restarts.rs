@@ -71,7 +71,7 @@ impl Cluster {
         let seeds = seeds.jitter_seed(id.into()).connector(connector).connect_lazy().unwrap();
 
         let before = self.nodes.iter().position(|node| node.id == id);
-        let disk = before.map(|place| self.nodes.remove(place).disk).unwrap_or_default();
+        let disk = before.map_or_default(|place| self.nodes.remove(place).disk);
         let members = Members::new(seeds.clone());
         let is_broken = self.is_transfer_broken.clone();
         let first = if id <= 3 { initial_view() } else { View::default() };

@@ -41,7 +41,7 @@ impl World {
     }
 
     fn run_with(&mut self, id: u32, address: &str, options: &dyn Fn(Member) -> Member) {
-        let disk = self.hosts.get(&id).map(|host| host.disk.clone()).unwrap_or_default();
+        let disk = self.hosts.get(&id).map_or_default(|host| host.disk.clone());
         let first = if id <= 3 { self.first.clone() } else { View::default() };
         let members = self.members();
         let member = options(Member::open(id, members.clone(), disk.clone(), first).unwrap().stateless());

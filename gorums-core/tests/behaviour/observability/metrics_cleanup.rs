@@ -136,9 +136,14 @@ async fn warns_once_if_no_recorder_is_installed() {
     let warnings = log.take_lines("no recorder is installed");
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     let manifest = include_str!("../../../Cargo.toml");
-    let version = manifest.split("metrics = { version = \"").nth(1).unwrap();
-    let version = version.splitn(3, '.').take(2).collect::<Vec<_>>().join(".");
-    assert!(warnings[0].contains(&format!("version {version} of the `metrics` crate")), "{warnings:?}");
+    let dependencies =
+        manifest.lines().filter(|line| line.starts_with("metrics") && line.contains("optional"));
+    let versions: Vec<_> = dependencies.map(|line| line.split("version = \"").nth(1).unwrap()).collect();
+    assert_eq!(versions.len(), 2);
+    for version in versions {
+        let version = version.split(['.', '"']).take(2).collect::<Vec<_>>().join(".");
+        assert!(warnings[0].contains(&format!("version {version} ")), "{warnings:?}");
+    }
 
     drop(both);
     cluster.finish().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use gorums_core::{QuorumError, Stage, latency};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 use crate::staged::cluster::{Action, MS, Nodes};

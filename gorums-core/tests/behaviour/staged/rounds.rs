@@ -223,7 +223,7 @@ async fn deadline_reports_last_error_from_each_node() {
 #[tokio::test(start_paused = true)]
 async fn endless_rounds_run_twice_per_second_and_stop_on_close() {
     let nodes = nodes_with_action(3, Action::FailWith(Code::Unavailable)).await;
-    let day = Duration::from_secs(24 * 3_600);
+    let day = Duration::from_hours(24);
 
     let mut call = failover(&nodes, &READ).timeout(day).retry(rounds()).send();
     timeout(100 * SECOND, &mut call).await.unwrap_err();

@@ -11,7 +11,7 @@ use gorums::{Backoff, Configuration, ConfigurationBuilder, Quorum, Server, Serve
 use gorums::{Status, quorum::gather};
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::MS;
@@ -57,7 +57,7 @@ struct Host {
 
 impl Host {
     fn saved(&self) -> View {
-        self.disk.clone().load().unwrap().map(|state| View::from_saved(&state).unwrap()).unwrap_or_default()
+        self.disk.clone().load().unwrap().map_or_default(|state| View::from_saved(&state).unwrap())
     }
 }
 

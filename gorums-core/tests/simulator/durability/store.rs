@@ -76,7 +76,8 @@ impl Store {
         let [log, snapshot] = ["log", "snapshot"].map(|name| host.file(name));
         let read = |file: &File| {
             let bytes = file.read()?;
-            let entries = bytes.chunks_exact(RECORD_LEN).map_while(|record| Entry::decode(record, bug));
+            let entries =
+                bytes.as_chunks::<RECORD_LEN>().0.iter().map_while(|record| Entry::decode(record, bug));
             io::Result::Ok(entries.collect::<Vec<_>>())
         };
         let logged = read(&log)?;

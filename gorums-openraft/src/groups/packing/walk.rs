@@ -1,6 +1,7 @@
 //! Visits each part of a value through its `Serialize` impl. This lets us compare commands that do not
 //! implement `PartialEq`.
 
+use std::fmt;
 use std::hash::{BuildHasher, Hash};
 
 use foldhash::quality::FixedState;
@@ -59,7 +60,7 @@ fn hash(value: impl Hash) -> u64 {
     FixedState::default().hash_one(value)
 }
 
-type Result<T = ()> = postcard::Result<T>;
+type Result<T = ()> = std::result::Result<T, fmt::Error>;
 type Name = &'static str;
 
 /// A serializer that visits one part of a value.
@@ -113,7 +114,7 @@ macro_rules! compounds {
 
 impl<F: FnMut(Part)> Serializer for Walker<'_, F> {
     type Ok = ();
-    type Error = postcard::Error;
+    type Error = fmt::Error;
     type SerializeTupleVariant = Self;
     type SerializeStructVariant = Self;
 
@@ -181,7 +182,7 @@ macro_rules! contents {
     ($trait:ident { $($methods:tt)* }) => {
         impl<F: FnMut(Part)> $trait for Walker<'_, F> {
             type Ok = ();
-            type Error = postcard::Error;
+            type Error = fmt::Error;
 
             $($methods)*
 

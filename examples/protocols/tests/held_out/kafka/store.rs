@@ -27,7 +27,7 @@ impl Store {
     }
 
     pub fn save(&self, value: &impl Serialize) {
-        self.file.replace(&postcard::to_allocvec(value).unwrap()).unwrap();
+        self.file.replace(&postcard::to_vec(value).unwrap()).unwrap();
         self.saved.fetch_add(1, SeqCst);
     }
 

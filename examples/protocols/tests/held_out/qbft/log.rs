@@ -42,7 +42,7 @@ impl Log {
         }
 
         for record in records {
-            self.0.append(&postcard::to_extend(&(digest(record), record), Vec::new())?)?;
+            self.0.append(&postcard::to_vec(&(digest(record), record))?)?;
         }
         Ok(self.0.sync().await?)
     }

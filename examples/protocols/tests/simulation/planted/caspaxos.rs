@@ -71,7 +71,7 @@ struct Node {
 impl Node {
     /// Saves the state, but skips the sync if `skips_sync` is this node's planted bug.
     async fn save(&self, file: &File, stored: &Stored, skips_sync: Bug) {
-        file.replace(&postcard::to_allocvec(stored).unwrap()).unwrap();
+        file.replace(&postcard::to_vec(stored).unwrap()).unwrap();
         if self.bug != Some(skips_sync) {
             file.sync().await.unwrap();
         }

@@ -74,7 +74,7 @@ impl Log for Table {
 }
 
 fn panic_if_due(remaining: &AtomicU32) {
-    let is_due = remaining.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1)).is_ok();
+    let is_due = remaining.try_update(Relaxed, Relaxed, |count| count.checked_sub(1)).is_ok();
     assert!(!is_due, "the log has a bug");
 }
 

@@ -24,7 +24,7 @@ use crate::cli::local::LocalCluster;
 use crate::cli::logging::Logs;
 use crate::cli::output;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Why a command failed.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use crate::error::Fault;
 use crate::link::ids::Epoch;
 
 /// A call's records, indexed by target.
-pub(crate) type Records = SmallVec<[Record; 4]>;
+pub(crate) type Records = SmallVec<Record, 4>;
 
 /// The state of one request. `Replied`, `Failed`, `Undelivered` and `Skipped` are final, unless a retry
 /// resets the request to `Held`.

@@ -56,7 +56,7 @@ pub struct Retry {
 /// The shortest delay before a retry.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// The longest delay before a retry. This cap prevents overflow when the delay is added to an `Instant`.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_RETRY_DELAY: Duration = Duration::from_hours(24);
 
 impl Retry {
     /// Makes up to `attempts` attempts per node in total, so 1 means no retries. The maximum delay starts at

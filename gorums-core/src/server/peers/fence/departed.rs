@@ -15,7 +15,7 @@ use crate::id::MessageId;
 
 /// The minimum time for which a client is remembered. This is several times longer than common proxy
 /// timeouts.
-const RETENTION: Duration = Duration::from_secs(10 * 60);
+const RETENTION: Duration = Duration::from_mins(10);
 /// A client may be forgotten sooner if this many others depart after it. This bounds memory use to about 2
 /// MiB.
 const MAX_CLIENTS: usize = 50_000;
@@ -77,7 +77,7 @@ impl DepartedRefusals {
 
     pub(super) fn take(&mut self, client: &str) -> RefusedIds {
         let index = self.0.iter().position(|(name, _)| name == client);
-        index.map(|index| self.0.remove(index).1).unwrap_or_default()
+        index.map_or_default(|index| self.0.remove(index).1)
     }
 }
 

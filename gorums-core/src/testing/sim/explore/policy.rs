@@ -70,7 +70,7 @@ const REORDER_SHARE: f64 = 0.5;
 /// The share of runs that use splits, if the servers call one another to carry out operations.
 const SPLIT_SHARE: f64 = 0.6;
 /// Keeps a fault's limit within the range that a plan's text can express.
-const LONGEST_FAULT: Duration = Duration::from_secs(24 * 60 * 60);
+const LONGEST_FAULT: Duration = Duration::from_hours(24);
 
 type Hosts = BTreeSet<HostId>;
 

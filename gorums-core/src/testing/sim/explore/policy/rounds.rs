@@ -173,7 +173,7 @@ impl Policy<'_> {
         let heard = &peers - &blocked;
         let has_given_up = matches!(until, Until::Abandoned { is_alone: true } | Until::Crash);
         if !heard.is_empty() && suspects.is_empty() && self.dice.chance(SUSPECTED_SHARE) {
-            self.suspect(heard, Some(caller).filter(|_| is_client && has_given_up));
+            self.suspect(heard, (is_client && has_given_up).then_some(caller));
         }
     }
 

@@ -7,7 +7,7 @@ use gorums_core::{Code, MetadataMap, Status};
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tonic::metadata::MetadataValue;
 
 use crate::grpc::plain::SECOND;
