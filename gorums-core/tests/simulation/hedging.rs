@@ -138,19 +138,29 @@ impl Plan {
         millis(0..=2 * mean_pause)
     }
 
-    /// A stated delay is four times the read's duration, plus the wait behind a scan if there are any.
     fn stage(self, millis: u64) -> Stage {
         if !self.has_stated_delays {
             return Stage::balanced();
         }
 
-        let queue_millis = if self.has_scans { SCAN_COST * self.read_millis } else { 0 };
-        Stage::balanced_after(Duration::from_millis(4 * millis.max(self.read_millis) + queue_millis))
+        Stage::balanced_after(self.stated_delay(millis))
     }
 
-    /// The timeout is four times the latency of a scan that waits behind another.
+    /// A stated delay is four times the read's duration, plus the wait behind a scan if there are any.
+    fn stated_delay(self, millis: u64) -> Duration {
+        let queue_millis = if self.has_scans { SCAN_COST * self.read_millis } else { 0 };
+        Duration::from_millis(4 * millis.max(self.read_millis) + queue_millis)
+    }
+
+    /// The timeout is four times the latency of a scan that waits behind another, and at least four times the
+    /// longest stated delay, as the stages' docs ask.
     fn options(self) -> CallOptions {
-        let timeout = Duration::from_millis(8 * SCAN_COST * self.read_millis);
+        let scan_millis = SCAN_COST * self.read_millis;
+        let timeout = if self.has_stated_delays && self.has_scans {
+            4 * self.stated_delay(scan_millis)
+        } else {
+            4 * Duration::from_millis(2 * scan_millis)
+        };
         if self.has_timeout { CallOptions::new().timeout(timeout) } else { CallOptions::new().no_timeout() }
     }
 }
