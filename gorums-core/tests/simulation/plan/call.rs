@@ -232,7 +232,7 @@ impl Call {
         let is_idempotent = chance(0.5) || kind == CallKind::Each && options.retry.is_some();
         let is_uncancellable = matches!(kind, CallKind::Rpc | CallKind::QuorumCall)
             && !shape.is_staged()
-            && swarm.uses(Feature::Uncancellable, 0.5);
+            && swarm.uses(Feature::Uncancellable, 0.8);
 
         Self {
             client,
