@@ -1,6 +1,7 @@
 //! Presents errors to operators, who can set flags but cannot call methods.
 
 use std::error::Error;
+use std::fmt::Display;
 
 use gorums::Advice;
 
@@ -27,6 +28,14 @@ fn flag_advice(advice: Advice) -> Option<&'static str> {
         Advice::MatchSchema => "do both ends run the same program?",
         _ => return None,
     })
+}
+
+/// Returns the reason why `node` rejects the data of `owner`.
+pub fn belongs_to_other_node(owner: impl Display, node: impl Display) -> String {
+    format!(
+        "this data belongs to node {owner}, not node {node}: check --id and --data, and whether the nodes' \
+         disks have been swapped. Do not delete it"
+    )
 }
 
 /// Formats an error and its sources as a single line for operators.

@@ -111,7 +111,7 @@ impl Disk {
         match (owner.map_err(|error| failed(error.to_string()))?, node) {
             (Some(_), None) => return Err(failed(ALREADY_USED.to_owned())),
             (Some(owner), Some(node)) if owner != u64::from(node.get()) => {
-                return Err(failed(format!("this data belongs to node {owner}, not node {node}")));
+                return Err(failed(common::errors::belongs_to_other_node(owner, node)));
             }
             _ => {}
         }
@@ -458,7 +458,8 @@ fn damaged(what: &str) -> String {
 /// Returns the error message for a node that was a member, but now has an empty disk.
 pub(crate) fn lost_disk(own: u32) -> String {
     format!(
-        "node {own} has lost its disk, including writes that it had acknowledged. {}",
+        "node {own} has lost its disk, including writes that it had acknowledged. Keep its new directory if it \
+         has served clients since then. {}",
         how_to_replace(&format!("node {own}"))
     )
 }

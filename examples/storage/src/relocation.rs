@@ -130,7 +130,8 @@ impl Disk {
         tracing::warn!(
             "node {own}: the data from {before} now belongs to a separate store at {after}. The other \
              members join it only if you start them with --relocate and the same --nodes. Remove the flag \
-             afterwards"
+             afterwards. If it was left over from an earlier move, undo this one: start this node once more \
+             with --relocate and --nodes {before}"
         );
         Ok(())
     }

@@ -33,7 +33,7 @@ pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) 
     // Accept another node's log if it has no votes or entries, because it may be left over from a start with
     // the wrong id.
     if let Some(other) = log.node.filter(|other| *other != node && log.is_used) {
-        return Err(io::Error::other(format!("this data belongs to node {other}, not node {node}")));
+        return Err(io::Error::other(common::errors::belongs_to_other_node(other, node)));
     }
 
     let identity = log.identity.unwrap_or_else(common::unique_number);
