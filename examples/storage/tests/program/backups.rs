@@ -223,6 +223,29 @@ fn backup_of_empty_store_overwrites_earlier_backup_only_with_force() {
 }
 
 #[test]
+fn backup_that_lacks_most_keys_overwrites_earlier_backup_only_with_force() {
+    let server = Server::alone();
+    let directory = tempdir().unwrap();
+    let file = directory.path().join("nightly");
+    let backup = ["--nodes", &server.address, "backup", file.to_str().unwrap()];
+    let backup_after = |script: &str| {
+        assert_eq!(run(&["--nodes", &server.address, "-e", script]).code, Some(0));
+        run(&backup)
+    };
+
+    assert_eq!(backup_after("put b 1; put d 1; put f 1; put h 1").code, Some(0));
+    assert_eq!(backup_after("delete b; delete h; put c 1; put d 2").code, Some(0), "half of the keys remain");
+    let good = fs::read(&file).unwrap();
+
+    // New keys do not make up for the missing ones, wherever they sort.
+    let refused = backup_after("delete c; delete f; put a 1; put e 1; put z 1");
+    assert_failed(&refused, "lacks 2 of the 3 keys");
+    assert_eq!(contents(&directory), [(file.clone(), good)].into());
+
+    assert_eq!(run(&[&backup[..], &["--force"]].concat()).out, "saved 4 keys, 8 bytes\n");
+}
+
+#[test]
 fn verify_detects_truncation_and_damage_at_every_byte() {
     assert!(verify(FORMAT_1, ignore_progress).unwrap().keys > 0);
 
