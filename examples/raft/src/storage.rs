@@ -20,6 +20,7 @@ mod log_store;
 mod log_tables;
 mod reader;
 mod recovery;
+mod running_members;
 mod snapshot;
 mod state_machine;
 mod state_tables;

@@ -8,7 +8,7 @@ use raft::{NoApplication, Storage};
 
 use crate::cli::failure::Failure;
 
-/// Runs the `recover` command. This needs a Tokio runtime, although it does not connect to any node.
+/// Runs the `recover` command. This needs a Tokio runtime.
 pub(crate) fn run(options: &RecoverOptions) -> Result<ExitCode, Failure> {
     let data = &options.data;
     let failed = |error| Failure::Recover { data: data.clone(), error };
@@ -20,6 +20,7 @@ pub(crate) fn run(options: &RecoverOptions) -> Result<ExitCode, Failure> {
         None => output::result(&inspection.to_string()),
         Some(address) => {
             inspection.check_recovery(options.old_cluster).map_err(failed)?;
+            inspection.check_members_have_stopped(options.old_cluster).map_err(failed)?;
             // Release the inspection's file locks before opening the storage.
             drop(inspection);
 

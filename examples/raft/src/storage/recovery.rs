@@ -81,8 +81,8 @@ impl Storage {
     /// directories first, recover the newest, and keep the others. This method blocks until everything is on
     /// disk.
     ///
-    /// Call this only on an operator's explicit request, and [check](crate::Inspection::check_recovery) that
-    /// request first. Recovering a member of a working cluster starts a second history.
+    /// Call this only on an operator's explicit request, and first check [that request](crate::Inspection::check_recovery)
+    /// and [the other members](crate::Inspection::check_members_have_stopped). Recovering a member of a working cluster starts a second history.
     ///
     /// # Errors
     ///

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use ::common::testing::disaster::{self, Subject};
+use ::common::testing::fixtures::contents;
 
 use crate::cluster::{Processes, eventually, program, run};
 
@@ -81,6 +82,27 @@ fn recovery_advice_starts_with_dry_run() {
     let without_address = run(["recover", "--data", &data]);
     assert_eq!(without_address.code, Some(2), "{without_address:?}");
     assert!(without_address.err.contains("--dry-run"), "{without_address:?}");
+}
+
+#[test]
+fn member_of_a_running_cluster_is_recovered_only_if_the_cluster_is_named() {
+    let mut cluster = Processes::start("live", 3, 1, |_| Vec::new());
+    cluster.ok(&["put", "k", "v", "--timeout=60s"]);
+    let id = cluster.leader();
+    cluster.kill(id);
+
+    let data = cluster.directory(id).display().to_string();
+    let recover = ["recover", "--data", &data, "--address", &cluster.addresses[3]];
+    let before = contents(&data);
+
+    let refused = run(recover);
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert!(refused.err.contains("seems to be running"), "{refused:?}");
+    assert!(contents(&data) == before, "a refused recovery changed the directory");
+
+    let (_, old_cluster) = refused.err.trim_end().rsplit_once("--old-cluster ").unwrap();
+    let copied = run(recover.iter().chain(&["--old-cluster", old_cluster]));
+    assert_eq!(copied.code, Some(0), "{copied:?}");
 }
 
 #[test]

@@ -14,7 +14,11 @@ use crate::cli::failure::Failure;
 /// a time in seconds or microseconds is behind by decades.
 const MAX_FLOOR_AGE: u64 = 365 * 24 * 60 * 60 * 1000;
 
-/// Runs the `recover` command. This needs a Tokio runtime, although it does not connect to any node.
+/// What a directory cannot show, because its node may have stopped before the rest of the cluster.
+const MISSED_MARKS_NOTE: &str = "note: if the old cluster had a longer --window-ahead than this node, or clocks that were ahead of \
+     this one, timestamps can go backwards. In that case, run `tso recover` again with --floor before you start the node";
+
+/// Runs the `recover` command. This needs a Tokio runtime.
 pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
     let data = &options.node.data;
     let floor = options.floor;
@@ -24,6 +28,7 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
     let inspection = Storage::inspect(data, &MarkMachine).map_err(failed)?;
     if new_address.is_some() {
         inspection.check_recovery(options.node.old_cluster).map_err(failed)?;
+        inspection.check_members_have_stopped(options.node.old_cluster).map_err(failed)?;
     }
     let saved = Mark::saved_in(&inspection).map_err(failed)?.map_or(0, |mark| mark.physical);
     let report = inspection.to_string();
@@ -43,6 +48,9 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
             let storage = Storage::in_existing_directory(data).map_err(failed)?;
             let recovered = storage.recover(address, floor.unwrap_or_default()).map_err(failed)?;
             output::done(&format!("{}\n{mark}", recovered.next_steps(data)));
+            if floor.is_none() {
+                output::notice(MISSED_MARKS_NOTE);
+            }
         }
         (None, floor_needed) => {
             output::result(&format!("{report}\n{mark}"));

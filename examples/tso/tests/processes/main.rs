@@ -165,7 +165,13 @@ fn leader_hands_over_on_sigterm_and_its_directory_is_recoverable() {
     let (_, since) = log.rsplit_once("this node is the leader in term").unwrap();
     assert!(since.contains(" is the leader in term"), "the node did not log a successor: {log}");
 
-    let recovered = run(&["recover", "--data", &directory(leader), "--address", &addresses[2]]);
+    let recover = || run(&["recover", "--data", &directory(leader), "--address", &addresses[2]]);
+    let refused = recover();
+    assert!(text(&refused.stderr).contains("stop all nodes first"), "{refused:?}");
+
+    drop(running);
+    let recovered = recover();
+    assert!(text(&recovered.stderr).contains("--floor"), "{recovered:?}");
     assert!(text(&recovered.stdout).contains("`tso serve --id"), "{recovered:?}");
     let nodes = format!("--nodes={leader}={}", addresses[2]);
     let _recovered = serve(leader, &nodes);
