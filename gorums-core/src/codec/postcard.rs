@@ -57,7 +57,8 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
         let check = VariantCheck::default();
         let len = checked::encode::<Self, _, _, _>(message, &|variant| check.add(variant), |message| {
             postcard::serialized_size(message)
-        })?;
+        })
+        .map_err(explain)?;
         check.finish(&Trial(message))?;
         Ok(len)
     }
@@ -65,16 +66,39 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
 
 fn write<T: Serialize>(message: &T, on_variant: OnVariant<'_>) -> Result<Vec<u8>, String> {
     checked::encode::<Postcard, _, _, _>(message, on_variant, |message| postcard::to_vec(message))
+        .map_err(explain)
 }
 
 fn read<T: DeserializeOwned>(bytes: &[u8], on_enum: Option<OnEnum<'_>>) -> Result<T, CodecError> {
     let mut deserializer = postcard::Deserializer::from_bytes(bytes);
     let message =
-        limited::decode::<Postcard, _>(&mut deserializer, bytes.len(), &Untyped::default(), on_enum)?;
+        limited::decode::<Postcard, _>(&mut deserializer, bytes.len(), &Untyped::default(), on_enum)
+            .map_err(explain)?;
     match deserializer.finalize().map_err(|error| error.to_string())? {
         [] => Ok(message),
         rest => Err(format!("{} of {} bytes are left over", rest.len(), bytes.len()).into()),
     }
+}
+
+/// Turns one of postcard's errors, which print only their variant's name, into a sentence. Other reasons are
+/// returned unchanged.
+fn explain(reason: String) -> String {
+    let explanation = match &*reason {
+        "Pop" => "the message ends too early",
+        "BadVarint" => "a number is too large for its type",
+        "BadBool" => "a `bool` is neither 0 nor 1",
+        "BadOption" => "an `Option` has a tag other than 0 or 1",
+        "BadUtf8" => "a string is not valid UTF-8",
+        "BadChar" => "a `char` is not exactly one character",
+        "SeqLengthUnknown" => {
+            "the length of a sequence or map is unknown, as it is with `flatten`; use the `cbor` codec"
+        }
+        "UnsupportedDeserAny" | "UnsupportedDeserIdent" | "UnsupportedDeserIgnoredAny" => {
+            "the type needs a self-describing format, as it does with `untagged` or `tag`; use the `cbor` codec"
+        }
+        _ => return reason,
+    };
+    explanation.to_owned()
 }
 
 /// A message whose variants are being checked.

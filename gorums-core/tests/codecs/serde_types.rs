@@ -179,8 +179,26 @@ fn postcard_fails_on_attributes_that_need_field_names() {
     }
 
     assert_needs_cbor(&Flat { rest: BTreeMap::new() }, "length");
-    assert!(<Postcard as Codec<Untagged>>::decode(&Postcard::encode(&Untagged::Number(1)).unwrap()).is_err());
-    assert!(<Postcard as Codec<Tagged>>::decode(&Postcard::encode(&Tagged::Nobody).unwrap()).is_err());
+    assert_postcard_rejects::<Untagged>(
+        &Postcard::encode(&Untagged::Number(1)).unwrap(),
+        "use the `cbor` codec",
+    );
+    assert_postcard_rejects::<Tagged>(&Postcard::encode(&Tagged::Nobody).unwrap(), "use the `cbor` codec");
+}
+
+#[test]
+fn postcard_explains_malformed_messages() {
+    assert_postcard_rejects::<(u8, u8)>(&[1], "ends too early");
+    assert_postcard_rejects::<u16>(&[0xff; 4], "too large for its type");
+    assert_postcard_rejects::<bool>(&[2], "neither 0 nor 1");
+    assert_postcard_rejects::<Option<u8>>(&[2], "a tag other than 0 or 1");
+    assert_postcard_rejects::<String>(&[1, 0xff], "not valid UTF-8");
+    assert_postcard_rejects::<char>(&[0], "not exactly one character");
+}
+
+fn assert_postcard_rejects<T: Serialize + DeserializeOwned + Debug>(bytes: &[u8], reason: &str) {
+    let error = <Postcard as Codec<T>>::decode(bytes).unwrap_err().to_string();
+    assert!(error.contains(reason), "{error}");
 }
 
 #[test]

@@ -102,7 +102,8 @@ impl Packed {
             Self::Postcard(bytes) => match postcard::take_from_bytes(&bytes.0) {
                 Ok((value, [])) => Ok(value),
                 Ok((_, rest)) => Err(format!("{} bytes are left over", rest.len())),
-                Err(error) => Err(error.to_string()),
+                // Only the `Debug` output has the cause.
+                Err(error) => Err(format!("{error:?}")),
             },
             Self::Cbor(bytes) => ciborium::from_reader(&bytes.0[..]).map_err(|error| error.to_string()),
             Self::MessagePack(bytes) => {

@@ -50,7 +50,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
             while let Some(chunk) = chunks.message().await? {
                 bytes.extend_from_slice(&chunk.0);
             }
-            let (to, packed): (_, PackedAppend<C>) = postcard::from_bytes(&bytes).map_err(undecodable)?;
+            let (to, packed): (_, PackedAppend<C>) =
+                postcard::from_bytes(&bytes).map_err(|error| undecodable(format_args!("{error:?}")))?;
             drop(bytes);
             replicas.append_packed(&ctx, &to, packed).await
         });

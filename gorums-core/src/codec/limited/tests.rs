@@ -154,8 +154,8 @@ fn preserves_error_messages() {
     let unknown = decoded::<Tree>(&[9]).unwrap_err();
     assert!(unknown.starts_with("invalid value: integer `9`, expected variant index"), "{unknown}");
 
-    assert_eq!(decoded::<(u8, u8)>(&[1]), Err("Hit the end of buffer, expected more data".to_owned()));
-    assert_eq!(decoded::<bool>(&[2]), Err("Found a bool that wasn't 0 or 1".to_owned()));
+    assert_eq!(decoded::<(u8, u8)>(&[1]), Err("Pop".to_owned()));
+    assert_eq!(decoded::<bool>(&[2]), Err("BadBool".to_owned()));
 }
 
 fn trees() -> impl Strategy<Value = Tree> {

@@ -15,6 +15,9 @@ use crate::postcard::service::{
     LONG, LONG_REPLY, SHORT, SHORT_REPLY, Tests, WRONG, WRONG_NOTE, WRONGS, Wrong,
 };
 
+const UNKNOWN_LENGTH: &str =
+    "the length of a sequence or map is unknown, as it is with `flatten`; use the `cbor` codec";
+
 /// Asserts that no call is left pending, and that a new call succeeds.
 async fn assert_healthy(configuration: &Configuration) {
     assert_eq!(configuration.pending(), 0);
@@ -32,7 +35,7 @@ fn assert_encode_error(error: &NodeError, method: &str) {
     let text = format!("{error:#}");
     let expected = format!(
         "the request could not be encoded, so it was never sent: {method}: \
-         `behaviour::postcard::service::Wrong` as postcard: The length of a sequence must be known"
+         `behaviour::postcard::service::Wrong` as postcard: {UNKNOWN_LENGTH}"
     );
     assert!(text.ends_with(&expected), "{text}");
 }
@@ -113,8 +116,9 @@ async fn unencodable_reply_is_reported_to_caller() {
     };
     let (mut cluster, configuration, _) = nodes().await;
     let with_interceptors = cluster.configure(|builder| builder.local_node(3, intercepted())).unwrap();
-    let expected = "could not encode the reply of test.Tests.Wrong: `behaviour::postcard::service::Wrong` as postcard: The length \
-                of a sequence must be known";
+    let expected = format!(
+        "could not encode the reply of test.Tests.Wrong: `behaviour::postcard::service::Wrong` as postcard: {UNKNOWN_LENGTH}"
+    );
 
     for configuration in [&configuration, &with_interceptors] {
         let replies: Vec<_> = configuration.quorum_call(&WRONG, Wrong::Fine(1)).send().collect().await;
@@ -167,7 +171,7 @@ async fn rejects_undecodable_requests() {
     let prefix = "could not decode the request of test.Tests.Wrong: `behaviour::postcard::service::Wrong` as postcard: ";
     for (replies, reason) in [
         (long, "1 of 2 bytes are left over"),
-        (short, "Hit the end of buffer, expected more data"),
+        (short, "the message ends too early"),
         (wrong, "not this number"),
     ] {
         for reply in replies {
@@ -197,7 +201,7 @@ async fn replies_of_wrong_length_fail_to_decode() {
 
     for (error, reason) in [
         (long, ": test.Tests.Wrong: `()` as postcard: 1 of 1 bytes are left over"),
-        (short, ": test.Tests.Wrong: `(u32, u32)` as postcard: Hit the end of buffer, expected more data"),
+        (short, ": test.Tests.Wrong: `(u32, u32)` as postcard: the message ends too early"),
     ] {
         for error in error.nodes().iter().filter(|error| !matches!(error.kind(), NodeErrorKind::Cancelled)) {
             assert!(matches!(error.kind(), NodeErrorKind::Decode), "{error}");
