@@ -58,6 +58,18 @@ def test_the_readme_replaces_a_backup_only_with_a_good_one(file: str, spawn: Spa
     assert (tmp_path / file).read_bytes() == (tmp_path / "good").read_bytes()
 
 
+def test_the_readme_keeps_a_dated_copy_of_each_backup(spawn: Spawn, tmp_path: Path) -> None:
+    node = Node(spawn, tmp_path, loopback_ip())
+    run(*node.client, "put", "color", "blue")
+    run(*node.client, "backup", tmp_path / "good")
+
+    script = f"{EXPORT_PATH}; kubectl() {{ cat good; }}; {readme_line('> storage.backup')}"
+    subprocess.run(["sh", "-c", script], cwd=tmp_path, check=True)
+
+    [copy] = tmp_path.glob("storage.backup.*")
+    assert copy.read_bytes() == (tmp_path / "good").read_bytes()
+
+
 def test_no_probe_restarts_a_node_whose_files_were_deleted(spawn: Spawn, tmp_path: Path) -> None:
     node = Node(spawn, tmp_path, loopback_ip())
 
