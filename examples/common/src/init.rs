@@ -20,6 +20,10 @@ pub const ALREADY_USED: &str = "a node has already used this directory, so start
 pub const LOST: &str = "the node that last used this directory has lost its data: its peers know it with \
     another directory. Replace it with a node that has a new id and a new directory";
 
+/// The first advice for a node that seems to have lost its data, which it cannot tell from a missing volume.
+pub const CHECK_VOLUME: &str = "First check --data, and that its volume is mounted: if the original directory \
+    is intact, start the node with it again";
+
 /// The reason why a node that its peers have rejected does not start a cluster alone, even after `init`.
 pub const KNOWN_MEMBER: &str = "this node has no data, but an existing cluster has recognized it as a \
     member, so starting alone would create a second cluster. If it has run before, replace it with a node \

@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle};
 
 use common::database;
 use common::format::{self, Found, Unchecked};
-use common::init::{ALREADY_USED, LOST};
+use common::init::{ALREADY_USED, CHECK_VOLUME, LOST};
 use common::monitor::Monitor;
 use gorums::membership::View;
 use gorums::{NodeId, Status};
@@ -458,8 +458,8 @@ fn damaged(what: &str) -> String {
 /// Returns the error message for a node that was a member, but now has an empty disk.
 pub(crate) fn lost_disk(own: u32) -> String {
     format!(
-        "node {own} has lost its disk, including writes that it had acknowledged. Keep its new directory if it \
-         has served clients since then. {}",
+        "node {own} has lost its disk, including writes that it had acknowledged. {CHECK_VOLUME}. Keep \
+         the new directory if it has served clients. {}",
         how_to_replace(&format!("node {own}"))
     )
 }

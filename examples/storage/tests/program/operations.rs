@@ -149,6 +149,7 @@ fn member_with_lost_disk_is_replaced_and_data_stays_readable() {
     let lost =
         run(&["serve", "--id", "2", "--nodes", &initial_members, "--data", data.join("2").to_str().unwrap()]);
     assert_failed(&lost, "node 2 has lost its disk");
+    assert_failed(&lost, "volume is mounted");
 
     let _replacement = start(4, &["--listen", &addresses[3]]);
     let new = format!("4={}", addresses[3]);
