@@ -16,11 +16,14 @@ pub struct RecoverOptions {
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
     /// The id of the cluster that this recovery ends, as printed by --dry-run. Required if that cluster was
-    /// itself created by a recovery, so that a command that is left in a start script fails. Also required
-    /// to make a separate copy of a cluster that is still running.
+    /// itself created by a recovery, so that a command that is left in a start script fails.
     // This is not --cluster-id, which the environment or the configuration file may set to the current id.
     #[arg(long, value_name = "ID")]
     pub old_cluster: Option<ClusterId>,
+    /// Recover the directory even if a member's address accepts connections, for example to make a separate
+    /// copy of a running cluster.
+    #[arg(long)]
+    pub ignore_running_nodes: bool,
     /// Print the term and index of the last log entry, without changing anything. The newest directory is the
     /// one with the highest term; ties are broken by the highest index.
     #[arg(long)]

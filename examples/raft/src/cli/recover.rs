@@ -20,7 +20,9 @@ pub(crate) fn run(options: &RecoverOptions) -> Result<ExitCode, Failure> {
         None => output::result(&inspection.to_string()),
         Some(address) => {
             inspection.check_recovery(options.old_cluster).map_err(failed)?;
-            inspection.check_members_have_stopped(options.old_cluster).map_err(failed)?;
+            if !options.ignore_running_nodes {
+                inspection.check_members_have_stopped().map_err(failed)?;
+            }
             // Release the inspection's file locks before opening the storage.
             drop(inspection);
 

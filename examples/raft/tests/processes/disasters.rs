@@ -85,7 +85,7 @@ fn recovery_advice_starts_with_dry_run() {
 }
 
 #[test]
-fn member_of_a_running_cluster_is_recovered_only_if_the_cluster_is_named() {
+fn member_of_a_running_cluster_is_recovered_only_with_the_flag() {
     let mut cluster = Processes::start("live", 3, 1, |_| Vec::new());
     cluster.ok(&["put", "k", "v", "--timeout=60s"]);
     let id = cluster.leader();
@@ -98,10 +98,15 @@ fn member_of_a_running_cluster_is_recovered_only_if_the_cluster_is_named() {
     let refused = run(recover);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(refused.err.contains("seems to be running"), "{refused:?}");
+
+    // A recovered cluster always has to be named, so naming it must not turn off the check.
+    let report = run(["recover", "--dry-run", "--data", &data]).out;
+    let old_cluster = report.split_once("of cluster ").unwrap().1.split(',').next().unwrap();
+    let named = run(recover.iter().chain(&["--old-cluster", old_cluster]));
+    assert!(named.err.contains("seems to be running"), "{named:?}");
     assert!(contents(&data) == before, "a refused recovery changed the directory");
 
-    let (_, old_cluster) = refused.err.trim_end().rsplit_once("--old-cluster ").unwrap();
-    let copied = run(recover.iter().chain(&["--old-cluster", old_cluster]));
+    let copied = run(recover.iter().chain(&["--ignore-running-nodes"]));
     assert_eq!(copied.code, Some(0), "{copied:?}");
 }
 

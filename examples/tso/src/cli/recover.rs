@@ -28,7 +28,9 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
     let inspection = Storage::inspect(data, &MarkMachine).map_err(failed)?;
     if new_address.is_some() {
         inspection.check_recovery(options.node.old_cluster).map_err(failed)?;
-        inspection.check_members_have_stopped(options.node.old_cluster).map_err(failed)?;
+        if !options.node.ignore_running_nodes {
+            inspection.check_members_have_stopped().map_err(failed)?;
+        }
     }
     let saved = Mark::saved_in(&inspection).map_err(failed)?.map_or(0, |mark| mark.physical);
     let report = inspection.to_string();
