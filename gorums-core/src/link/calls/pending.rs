@@ -354,6 +354,7 @@ impl PendingTable {
     }
 
     /// Locks a call's slot, or returns `None` if the call has ended.
+    #[inline(always)]
     fn lock_call_slot(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
         let slot = self.lock_slot_of(id)?;
         (slot.generation == Self::generation(id) && slot.is_occupied).then_some(slot)
