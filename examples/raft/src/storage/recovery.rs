@@ -82,7 +82,8 @@ impl Storage {
     /// disk.
     ///
     /// Call this only on an operator's explicit request, and first check [that request](crate::Inspection::check_recovery)
-    /// and [the other members](crate::Inspection::check_members_have_stopped). Recovering a member of a working cluster starts a second history.
+    /// and [the other members](crate::Inspection::check_members_have_stopped). Recovering a member of a
+    /// working cluster starts a second history.
     ///
     /// # Errors
     ///

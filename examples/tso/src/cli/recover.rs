@@ -15,8 +15,9 @@ use crate::cli::failure::Failure;
 const MAX_FLOOR_AGE: u64 = 365 * 24 * 60 * 60 * 1000;
 
 /// What a directory cannot show, because its node may have stopped before the rest of the cluster.
-const MISSED_MARKS_NOTE: &str = "note: if the old cluster had a longer --window-ahead than this node, or clocks that were ahead of \
-     this one, timestamps can go backwards. In that case, run `tso recover` again with --floor before you start the node";
+const MISSED_MARKS_NOTE: &str = "note: if the old cluster had a longer --window-ahead than this node, or \
+    clocks that were ahead of this one, timestamps can go backwards. In that case, run `tso recover` again \
+    with --floor before you start the node";
 
 /// Runs the `recover` command. This needs a Tokio runtime.
 pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
