@@ -14,7 +14,7 @@ use crate::cli::failure::Failure;
 /// a time in seconds or microseconds is behind by decades.
 const MAX_FLOOR_AGE: u64 = 365 * 24 * 60 * 60 * 1000;
 
-/// What a directory cannot show, because its node may have stopped before the rest of the cluster.
+/// The note for a recovery without `--floor`, whose directory may have missed the last marks.
 const MISSED_MARKS_NOTE: &str = "note: if the old cluster had a longer --window-ahead than this node, or \
     clocks that were ahead of this one, timestamps can go backwards. In that case, run `tso recover` again \
     with --floor before you start the node";
