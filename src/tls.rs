@@ -93,6 +93,9 @@
 //! A chain ends at its first certificate that is in the file. To notice that a CA above that one is revoked,
 //! gorums needs the certificates between the two, including the revoked one, so keep them in the file.
 //!
+//! If the file contains an intermediate CA without its issuer, a list can revoke that CA by the issuer's name
+//! and the serial number alone. Add the issuer to the file if another CA has the same name.
+//!
 //! gorums does not download lists, and does not verify open connections again. A mounted server leaves its
 //! callers' certificates to the host server.
 //!
