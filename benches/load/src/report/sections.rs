@@ -336,6 +336,11 @@ impl Section {
             // Each round must be long enough to include a scrape. The overhead of metrics is small, so
             // measuring it takes many rounds.
             "metrics" => "--warm-up 300ms --duration 1s --rounds 7",
+            // The README quotes these rows. With five rounds, a few fast seconds on a virtual machine can
+            // decide one cell's median, and reverse its ratio to the others.
+            "handlers" if command.contains("--in-flight 64") => {
+                "--warm-up 100ms --duration 500ms --rounds 11"
+            }
             "clients" => SLOW_CALLS,
             // Connecting takes a long time, and each of the 10,000 clients must make one call before
             // measuring starts.
