@@ -126,12 +126,19 @@ impl Disk {
             tables::remove_message(disk, MEMBERSHIP)
         })?;
 
+        // A relocated store is identified by its first addresses, so `before` leads back to it only if its
+        // members have not changed since.
+        let way_back = if saved.is_relocated() {
+            format!("undo this one: start this node once more with --relocate and --nodes {before}")
+        } else {
+            "stop this node, and replace it with a new node using `storage replace`".to_owned()
+        };
+
         let after = node_list(nodes.members());
         tracing::warn!(
             "node {own}: the data from {before} now belongs to a separate store at {after}. The other \
              members join it only if you start them with --relocate and the same --nodes. Remove the flag \
-             afterwards. If it was left over from an earlier move, undo this one: start this node once more \
-             with --relocate and --nodes {before}"
+             afterwards. If it was left over from an earlier move, {way_back}"
         );
         Ok(())
     }

@@ -2,7 +2,7 @@
 //! store, while a node that only restarts or moves must remain a member.
 
 use std::fs;
-use std::io::read_to_string;
+use std::io::{BufRead, BufReader, read_to_string};
 use std::net::TcpListener;
 
 use ::common::testing::fixtures::contents;
@@ -222,6 +222,46 @@ fn relocation_with_wrong_node_list_can_be_corrected() {
         }
         relocate_and_write(&copy);
     }
+}
+
+/// Relocates node 1 to addresses that the other members do not know, and returns its warning.
+fn relocate_by_mistake(store: &Cluster) -> String {
+    let elsewhere = other_addresses(store, store.addresses.len()).join(",");
+    let mut node = serve(store, 1, &["--relocate", "--nodes", &elsewhere]).unwrap();
+
+    let log = BufReader::new(node.child.stderr.take().unwrap());
+    log.lines().map(Result::unwrap).find(|line| line.contains("separate store")).unwrap()
+}
+
+#[test]
+fn leftover_relocate_flag_offers_an_undo_while_the_members_are_unchanged() {
+    let (original, servers) = start_cluster("leftover");
+    drop(servers);
+    let store = copy(&original, 3);
+    relocate_and_write(&store);
+
+    let warning = relocate_by_mistake(&store);
+
+    let undo = format!("once more with --relocate and --nodes 1={}", store.addresses[0]);
+    assert!(warning.contains(&undo), "{warning}");
+}
+
+#[test]
+fn leftover_relocate_flag_advises_a_replacement_after_a_membership_change() {
+    let (original, servers) = start_cluster("leftover-joined");
+    drop(servers);
+    let mut store = copy(&original, 3);
+    let [first, _second, _third] = [1, 2, 3].map(|id| store.start_with(id, RELOCATE));
+    let (_fourth, address) = start_new_node(&store, 4);
+    store.ok(&["join", &format!("4={address}")]);
+    store.addresses.push(address);
+    store.ok(&["--read-quorum", "all", "scan"]);
+    drop(first);
+
+    let warning = relocate_by_mistake(&store);
+
+    assert!(warning.contains("`storage replace`"), "{warning}");
+    assert!(!warning.contains("undo"), "{warning}");
 }
 
 #[test]
