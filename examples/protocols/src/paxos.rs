@@ -156,29 +156,38 @@ impl Proposer {
     ///
     /// # Errors
     ///
-    /// Fails if too many acceptors are unavailable, or if competing proposers preempt every attempt. The
-    /// proposed value may still be chosen later.
+    /// Fails if too many acceptors are unavailable, or if competing proposers preempt every attempt. If the
+    /// error is ambiguous, the proposed value may still be chosen later.
     ///
     /// # Cancel safety
     ///
     /// If you drop the future, the proposed value may still be chosen.
     pub async fn propose(&mut self, own: u64) -> Result<u64, QuorumError> {
-        let is_refused = |error: &QuorumError| error.service_errors::<Refusal>().next().is_some();
-
         let mut backoffs = 0;
+        let mut is_ballot_current = false;
+        let mut ambiguous_error = None;
         loop {
-            // The ballot may be stale, at first or after a backoff. One refusal then only reveals the current
-            // ballot, and it takes a second one to show that there is a competitor.
-            let result = match self.try_propose(own).await {
-                Err(error) if is_refused(&error) => self.try_propose(own).await,
-                result => result,
+            let error = match self.try_propose(own).await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
             };
-            if backoffs == BACKOFFS || !result.as_ref().is_err_and(is_refused) {
-                return result;
+
+            let is_refused = error.service_errors::<Refusal>().next().is_some();
+            if !is_refused || (is_ballot_current && backoffs == BACKOFFS) {
+                // Even if this attempt had no effect, an earlier one may have left `own` with an acceptor.
+                return Err(if error.is_ambiguous() { error } else { ambiguous_error.unwrap_or(error) });
+            }
+            if error.is_ambiguous() {
+                ambiguous_error = Some(error);
             }
 
-            sleep(Duration::from_millis(sim::random(..FIRST_BACKOFF_MS << backoffs))).await;
-            backoffs += 1;
+            // The ballot may be stale, at first or after a backoff. One refusal then only reveals the current
+            // ballot, and it takes a second one to show that there is a competitor.
+            if is_ballot_current {
+                sleep(Duration::from_millis(sim::random(..FIRST_BACKOFF_MS << backoffs))).await;
+                backoffs += 1;
+            }
+            is_ballot_current = !is_ballot_current;
         }
     }
 

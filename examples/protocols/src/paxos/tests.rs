@@ -149,3 +149,28 @@ async fn proposal_gives_up_if_every_attempt_is_refused() {
     nodes[0].prepare.received(attempts).await;
     assert_eq!(nodes[0].prepare.requests().len(), attempts);
 }
+
+#[tokio::test(start_paused = true)]
+async fn proposal_stays_ambiguous_if_a_later_attempt_has_no_effect() {
+    let (nodes, mut proposer) = acceptors();
+    let refusal = || Refusal(ballot(5, 2)).to_status();
+    let promises: Vec<_> = nodes.iter().map(|node| node.prepare.hold()).collect();
+    nodes[1].accept.fails(refusal());
+    nodes[2].accept.fails(refusal());
+
+    // Only the first attempt gets promises, and one acceptor accepts its value.
+    let promise_once = async {
+        for node in &nodes {
+            node.prepare.received(1).await;
+            node.prepare.fails(refusal());
+        }
+        for promise in promises {
+            promise.release(Ok(NOTHING));
+        }
+    };
+    let (result, ()) = tokio::join!(proposer.propose(7), promise_once);
+
+    let error = result.unwrap_err();
+    assert_eq!(nodes[0].accept.requests(), [(ballot(1, 1), 7)]);
+    assert!(error.is_ambiguous(), "{error}");
+}
