@@ -26,7 +26,8 @@ SEND = "core inherent_method_missing: Rpc::send"
 
 def changelog_breaks() -> dict[str, str]:
     """Returns the text under each `####` heading, by the heading's anchor."""
-    sections = re.findall(r"^#### (.+)\n((?:(?!#+ ).*\n)*)", (REPOSITORY / "CHANGELOG.md").read_text(), re.MULTILINE)
+    pages = "".join((REPOSITORY / page).read_text() for page in ("CHANGELOG.md", "examples/CHANGELOG.md"))
+    sections = re.findall(r"^#### (.+)\n((?:(?!#+ ).*\n)*)", pages, re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading).replace(" ", "-").lower(): text for heading, text in sections}
 
 
@@ -38,7 +39,7 @@ def test_each_listed_break_is_in_the_changelog() -> None:
     for path in REPOSITORY.glob(".ci/breaks/*"):
         name = re.fullmatch(r"(.+)\.semver|\d\d-(.+)\.patch", path.name)
         assert name, f"no guard reads {path.name}: name it ANCHOR.semver or NN-ANCHOR.patch"
-        assert (name[1] or name[2]) in changelog_breaks(), f"{path.name} matches no `####` heading in CHANGELOG.md"
+        assert (name[1] or name[2]) in changelog_breaks(), f"{path.name} matches no `####` heading in a changelog"
 
 
 def check_findings(directory: Path, listed: list[str], report: str = REPORT) -> subprocess.CompletedProcess[str]:

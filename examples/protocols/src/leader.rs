@@ -48,7 +48,7 @@
 //!   `TIMEOUT` and [`HEARTBEAT`] for slow disks or distant members.
 //! - The leader sends its whole state, and has one batch in flight. The replicated log in `log.rs` sends only
 //!   the changes, and pipelines them. To run a published consensus library instead, see `gorums-openraft`,
-//!   and the ports of raft-rs, omnipaxos and async-raft in `ports`.
+//!   and the ports of raft-rs, omnipaxos and async-raft in `examples/third-party`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

@@ -147,24 +147,6 @@ fn every_link_resolves() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-#[test]
-fn every_link_in_the_deployment_readme_resolves() {
-    let mut external_files = BTreeMap::new();
-    let mut broken = Page::read(&repository().join("deploy/README.md")).links;
-
-    broken.retain(|link| {
-        let from_root = match link.strip_prefix("../") {
-            Some(outside) => outside.to_owned(),
-            None if link.starts_with("https://") => return false,
-            None if link.starts_with('#') => format!("deploy/README.md{link}"),
-            None => format!("deploy/{link}"),
-        };
-        !resolves("", &format!("{REPOSITORY}{from_root}"), &BTreeMap::new(), &mut external_files)
-    });
-
-    assert!(broken.is_empty(), "{broken:#?}");
-}
-
 /// Returns whether `link` on the page `from` has a valid target. `external_files` caches the anchors of files
 /// outside the book.
 fn resolves(

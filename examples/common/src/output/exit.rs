@@ -73,11 +73,11 @@ mod tests {
 
     #[test]
     fn readme_lists_every_exit_code() {
-        let readme = include_str!("../../../README.md");
+        let readme = include_str!("../../../OPERATING.md");
 
         for exit in Exit::ALL {
             let row = format!("| {} | {} |", exit as u8, exit.meaning());
-            assert!(readme.contains(&row), "examples/README.md lacks the row {row}");
+            assert!(readme.contains(&row), "examples/OPERATING.md lacks the row {row}");
         }
     }
 }

@@ -43,8 +43,8 @@ class ControlPlane:
 
     def shell(self, script: str) -> None:
         """Runs a script of `kubectl` commands in the test's directory, which is also its home."""
-        (self.directory / "deploy").mkdir(exist_ok=True)
-        shutil.copy(DEPLOY / "certificates", self.directory / "deploy")
+        (self.directory / "examples/deploy").mkdir(parents=True, exist_ok=True)
+        shutil.copy(DEPLOY / "certificates", self.directory / "examples/deploy")
 
         function = f'kubectl() {{ command {shlex.join(self._kubectl())} "$@"; }}'
         run("env", f"--chdir={self.directory}", f"HOME={self.directory}", "sh", "-ec", f"{function}\n{script}")

@@ -55,7 +55,7 @@ def test_the_readme_replaces_the_pod_and_the_volume_of_a_dead_machine(cluster: C
 
     manifest = Manifest()
     manifest.set_id_as_in_readme(4)
-    manifest.write(tmp_path / "deploy/kubernetes.yaml")
+    manifest.write(tmp_path / "examples/deploy/kubernetes.yaml")
     certificates = secret(cluster)
     others = {name: uid for name, uid in cluster.uids("pods").items() if name != "storage-1"}
     cluster.shell(readme_block("delete persistentvolumeclaim"))
@@ -104,7 +104,7 @@ def test_the_secret_has_the_files_of_each_pod_but_not_the_key_of_the_ca(cluster:
     cluster.shell(readme_block("client shop"))
     manifest = Manifest()
     manifest.stateful_set["replicas"] = 4
-    manifest.write(cluster.directory / "deploy/kubernetes.yaml")
+    manifest.write(cluster.directory / "examples/deploy/kubernetes.yaml")
 
     cluster.shell(readme_block("node storage-3 5"))
 
@@ -120,7 +120,7 @@ def test_the_readme_stops_all_pods_to_switch_to_tls(cluster: ControlPlane) -> No
     wait_for(lambda: cluster.items("pods").keys(), PODS)
     claims = cluster.uids("persistentvolumeclaims")
 
-    Manifest().write(cluster.directory / "deploy/kubernetes.yaml")
+    Manifest().write(cluster.directory / "examples/deploy/kubernetes.yaml")
     cluster.shell(readme_block("--selector app=storage"))
 
     wait_for(lambda: cluster.items("pods").keys(), PODS)

@@ -10,8 +10,8 @@ import urllib.request
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-DEPLOY = REPOSITORY / "deploy"
+REPOSITORY = Path(__file__).resolve().parents[3]
+DEPLOY = REPOSITORY / "examples/deploy"
 STORAGE = Path(os.environ["STORAGE"]).resolve()
 # A shell command that puts the programs on the path.
 EXPORT_PATH = f"export PATH={shlex.quote(str(STORAGE.parent))}:$PATH"

@@ -1,6 +1,6 @@
 # Unit tests for `promtool test rules`. Each test lists every alert that fires.
 # test_metrics.py has a table of whole-cluster states.
-rule_files: [../../deploy/alerts.yaml]
+rule_files: [../alerts.yaml]
 evaluation_interval: 15s
 tests:
   - name: unused and removed nodes do not count against the quorum

@@ -1,4 +1,4 @@
-# A three-node `storage` cluster with mutual TLS. deploy/README.md shows how to create the `storage-tls` Secret.
+# A three-node `storage` cluster with mutual TLS. examples/deploy/README.md shows how to create the `storage-tls` Secret.
 # Do not apply this to a running cluster without TLS: the nodes cannot switch one at a time.
 apiVersion: v1
 kind: ConfigMap

@@ -1,4 +1,4 @@
-# Prometheus alerts for any gorums application. See deploy/README.md.
+# Prometheus alerts for any gorums application. See examples/deploy/README.md.
 # An alert is critical if users are affected, and a warning if only redundancy is lost.
 #
 # The one-minute windows need a scrape interval of 15 s or less. If a target has its own `node` label,
