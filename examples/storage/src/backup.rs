@@ -2,7 +2,6 @@
 //!
 //! These functions use blocking file I/O. In a server, run them on a dedicated thread.
 
-mod earlier;
 mod file;
 
 use std::fs::File;
@@ -14,7 +13,6 @@ use bytes::Bytes;
 use gorums::Quorum;
 use tokio::time::sleep;
 
-use self::earlier::EarlierKeys;
 use self::file::{Reader, Writer};
 use crate::disk::{DiskError, read_stopped};
 use crate::page::Room;
@@ -48,7 +46,7 @@ impl Size {
 #[non_exhaustive]
 pub enum Destination<'a> {
     /// A file. An existing backup is replaced only once the new one is complete. If it has keys, only the
-    /// backup of a running store that still has at least half of them can replace it.
+    /// backup of a running store that also has keys can replace it.
     File(&'a Path),
     /// A file that replaces any existing backup.
     ForcedFile(&'a Path),
@@ -126,23 +124,11 @@ pub enum BackupError {
     /// A restore failed after it had started writing.
     #[error("the backup may be partially restored (run the restore again to finish): {0}")]
     Unfinished(Box<Self>),
-    /// The new backup would replace an existing one, but lacks more than half of its keys.
-    #[error(
-        "the store lacks {missing} of the {total} keys in the existing backup. Check that this is the right \
-         store, and that its nodes have their disks. If the keys were deleted on purpose, choose another name, \
-         or replace the backup with --force"
-    )]
-    MissingKeys {
-        /// The number of keys that only the existing backup has.
-        missing: u64,
-        /// The number of keys in the existing backup.
-        total: u64,
-    },
 }
 
 /// Writes all keys of a running store to a file. The backup includes every write that was acknowledged before
 /// the call, but like a [scan](Store::scan), it is not a snapshot. An existing backup at `path` is replaced
-/// only once the new one is complete, and only if the store still has at least half of its keys.
+/// only once the new one is complete, and never by the backup of an empty store.
 pub async fn save(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
     save_to(store, Destination::File(path), report).await
 }
@@ -154,14 +140,12 @@ pub async fn save_to(
     report: impl Fn(Progress<'_>),
 ) -> Result<Size, BackupError> {
     let store = store.clone().read_quorum(Quorum::Majority);
-    let mut earlier = EarlierKeys::open(&to);
     let mut file = Writer::create(to)?;
 
     let mut next = Some(Bytes::new());
     while let Some(start) = next {
         let page = with_retries(&report, || store.scan("", start.clone())).await?;
         for (key, value) in &page.entries {
-            earlier.keep(key);
             file.add(key, value)?;
         }
         report(Progress::Copied(file.size, None));
@@ -171,7 +155,6 @@ pub async fn save_to(
     if file.endangers_earlier && file.size.keys == 0 {
         return Err(BackupError::EmptyStore);
     }
-    earlier.check()?;
     Ok(file.finish()?)
 }
 

@@ -269,26 +269,18 @@ fn backup_of_empty_store_overwrites_earlier_backup_only_with_force() {
 }
 
 #[test]
-fn backup_that_lacks_most_keys_overwrites_earlier_backup_only_with_force() {
+fn backup_replaces_an_earlier_one_whose_keys_have_all_expired() {
     let server = Server::alone();
     let directory = tempdir().unwrap();
     let file = directory.path().join("nightly");
-    let backup = ["--nodes", &server.address, "backup", file.to_str().unwrap()];
     let backup_after = |script: &str| {
         assert_eq!(run(&["--nodes", &server.address, "-e", script]).code, Some(0));
-        run(&backup)
+        run(&["--nodes", &server.address, "backup", file.to_str().unwrap()]).out
     };
 
-    assert_eq!(backup_after("put b 1; put d 1; put f 1; put h 1").code, Some(0));
-    assert_eq!(backup_after("delete b; delete h; put c 1; put d 2").code, Some(0), "half of the keys remain");
-    let good = fs::read(&file).unwrap();
-
-    // New keys do not make up for the missing ones, wherever they sort.
-    let refused = backup_after("delete c; delete f; put a 1; put e 1; put z 1");
-    assert_failed(&refused, "lacks 2 of the 3 keys");
-    assert_eq!(contents(&directory), [(file.clone(), good)].into());
-
-    assert_eq!(run(&[&backup[..], &["--force"]].concat()).out, "saved 4 keys, 8 bytes\n");
+    assert_eq!(backup_after("put a 1; put b 1; put c 1"), "saved 3 keys, 6 bytes\n");
+    assert_eq!(backup_after("delete a; delete b; delete c; put d 1"), "saved 1 keys, 2 bytes\n");
+    assert_eq!(run(&["verify", file.to_str().unwrap()]).out, "verified 1 keys, 2 bytes\n");
 }
 
 #[test]
