@@ -50,6 +50,8 @@ class Cluster:
         self.processes: list[subprocess.Popen[bytes]] = []
         log = cleanup.enter_context((self.data / "log").open("ab"))
         for node in NODES:
+            if self.kind != "etcd" and not (self.data / str(node)).exists():
+                subprocess.run([self.program, "init", f"--data={self.data / str(node)}"], stdout=log, check=True)
             process = cleanup.enter_context(subprocess.Popen(self.node_command(node), stdout=log, stderr=log))
             cleanup.callback(process.kill)
             self.processes.append(process)

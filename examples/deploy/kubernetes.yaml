@@ -16,7 +16,7 @@ metadata:
   name: storage
 spec:
   clusterIP: None
-  # New nodes become ready only after they have reached each other.
+  # New nodes become ready only after `storage init`, and after they have reached each other.
   publishNotReadyAddresses: true
   selector: {app: storage}
   ports:

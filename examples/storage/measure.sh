@@ -16,6 +16,7 @@ STORAGE_NODES=1=$(address 1),2=$(address 2),3=$(address 3)
 export STORAGE_NODES
 
 start() { # id
+    (($1 > 3)) || [ -e "$data/$1" ] || "$STORAGE" init --data "$data/$1" >/dev/null
     "$STORAGE" serve -q --id "$1" --listen "$(address "$1")" --data "$data/$1" >"$data/$1.out" &
     nodes+=($!)
     until [ -s "$data/$1.out" ]; do kill -0 $!; sleep 0.1; done

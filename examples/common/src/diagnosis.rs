@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use crate::Tls;
 use crate::errors::{describe, one_line};
+use crate::init::Setup;
 use crate::monitor::Monitor;
 use crate::tls::Condition;
 
@@ -43,13 +44,14 @@ struct Findings {
 #[derive(Clone, Debug)]
 pub struct Checks {
     disk: Monitor,
+    setup: Setup,
     tls: Option<watch::Receiver<Condition>>,
 }
 
 impl Checks {
     /// Creates the checks. They follow certificate renewals if `tls` is [watched](Tls::watch_as).
-    pub fn new(disk: &Monitor, tls: Option<&Tls>) -> Self {
-        Self { disk: disk.clone(), tls: tls.map(Tls::condition) }
+    pub fn new(disk: &Monitor, setup: &Setup, tls: Option<&Tls>) -> Self {
+        Self { disk: disk.clone(), setup: setup.clone(), tls: tls.map(Tls::condition) }
     }
 
     /// Returns the service that [`problems`] queries.
@@ -131,7 +133,9 @@ impl Diagnosis for Checks {
     async fn diagnose(&self, (): ()) -> Result<Findings, Status> {
         let Condition { flaw, rejection, .. } = self.tls_condition();
         let mut problems = self.disk.problems();
-        problems.extend([self.certificate_problem(), flaw, rejection].into_iter().flatten());
+        problems.extend(
+            [self.setup.check().err(), self.certificate_problem(), flaw, rejection].into_iter().flatten(),
+        );
 
         Ok(Findings { problems, time_ms: now().as_millis() as u64 })
     }

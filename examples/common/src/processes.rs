@@ -2,7 +2,6 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -11,8 +10,8 @@ use tokio::net::TcpSocket;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 
-use crate::Directory;
 use crate::options::node_list;
+use crate::{Directory, init};
 
 /// How long a node may take to stop. This covers the three steps of `System::stop`, each of which may use the
 /// whole drain timeout.
@@ -126,11 +125,18 @@ pub fn arguments(id: u32, nodes: &[(u32, String)], data: &Directory) -> Vec<OsSt
         .into()
 }
 
-/// Returns the directory that needs [`init`](crate::init) before `nodes` can start. That is the case only for
-/// a single node whose directory does not exist yet.
-pub fn directory_to_init(nodes: &[(u32, String)], data: &Directory) -> Option<PathBuf> {
-    let [(id, _)] = nodes else { return None };
-    Some(data.path().join(id.to_string())).filter(|directory| !directory.exists())
+/// Runs [`init`](crate::init) for `nodes`, unless one of them has already used its subdirectory of `data`. The
+/// program keeps its data in `files`.
+///
+/// # Errors
+///
+/// Returns a message for the operator if a directory cannot be written.
+pub fn init_if_new(nodes: &[(u32, String)], data: &Directory, files: &[&str]) -> Result<(), String> {
+    let mut directories = nodes.iter().map(|(id, _)| data.path().join(id.to_string()));
+    if !directories.clone().all(|directory| init::accepts_declaration(&directory, files)) {
+        return Ok(());
+    }
+    directories.try_for_each(|directory| init::declare(&directory, files))
 }
 
 /// Returns free addresses on the loopback interface. On Linux, they stay reserved until this process exits,

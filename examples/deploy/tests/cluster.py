@@ -15,6 +15,8 @@ class Cluster:
         self.spawn = spawn
         self.directory = directory
         self.ips = {node: loopback_ip() for node in (1, 2, 3)}
+        for node in self.ips:
+            run(self.program, "init", f"--data={directory}/{node}")
         self.processes = {node: self._start(node, ip) for node, ip in self.ips.items() if node not in absent}
         if not absent:
             wait_for(lambda: all(is_ok(f"http://{ip}:8000/ready") for ip in self.ips.values()))

@@ -33,6 +33,7 @@ class Pods:
         self.pki = directory / ("restored-pki" if namespace == "restored" else "storage-pki")
         self.ips: dict[str, str] = {}
         self.network_namespaces: dict[str, Path] = {}
+        self.is_initialized = False
 
     def start(self, pod: str, options: Sequence[str] = ()) -> None:
         """Starts a pod on its volume. As in Kubernetes, it gets a new IP address each time."""
@@ -51,8 +52,14 @@ class Pods:
         run(*self.podman, "run", *options, IMAGE, *arguments)
 
     def start_all(self) -> None:
+        """Starts all pods. The first time, also initializes them with the README's command."""
         for pod in self.manifest.names():
             self.start(pod)
+        if not self.is_initialized:
+            command = readme_line("kubectl exec storage-$pod").partition(" -- ")[2].removesuffix("; done")
+            for pod in self.manifest.names():
+                self.execute(pod, *command.split())
+            self.is_initialized = True
         self.wait_until_ready()
 
     def restart_each(self) -> None:

@@ -49,6 +49,11 @@ def test_the_command_line_starts_a_cluster_with_tls(spawn: Spawn, tmp_path: Path
 
         [command] = re.findall(r"^ExecStart=(.*)", unit_in(root), re.MULTILINE)
         processes.append(spawn(*shlex.split(command)))
+    wait_for(lambda: all(is_ok(f"http://{ip}:8000/live") for ip in ips.values()))
+
+    for node in ips:
+        init = readme_block("sudo storage init").replace("/var/lib/", f"{tmp_path}/{node}/")
+        run(STORAGE, *init.split()[2:])
     wait_for(lambda: all(is_ok(f"http://{ip}:8000/ready") for ip in ips.values()))
 
     # The nodes must survive the reload command's SIGHUP.

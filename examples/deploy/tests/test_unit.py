@@ -44,7 +44,7 @@ class Machine:
         return run(*self.podman, "exec", "machine", "bash", "-ec", script.replace("sudo ", ""))
 
     def init(self, directory: str = "/var/lib/private/storage") -> None:
-        """Lets the node start a store alone. The README's three nodes do not need this."""
+        """Declares that the node is new, before its first start."""
         self.shell(f"storage init --data={directory}")
 
     def install_unit(self) -> None:

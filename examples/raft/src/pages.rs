@@ -41,13 +41,12 @@ pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
         }),
         ready: Box::new(move || {
             ready.disk().check()?;
+            ready.setup().check().map_err(|reason| format!("not ready: {reason}"))?;
             ready
                 .check_readiness()
                 .and_then(|()| ready.check_caught_up())
                 .map(|()| "ready\n".to_owned())
-                .map_err(|reason| {
-                    format!("not ready: {}", ready.waiting_reason().as_deref().unwrap_or(reason))
-                })
+                .map_err(|reason| format!("not ready: {reason}"))
         }),
         metrics: Box::new(move || match metered.metrics() {
             Ok(text) => Ok(metrics() + &text),

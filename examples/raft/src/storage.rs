@@ -32,7 +32,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use common::database;
-use common::format::{Unchecked, prepare_directory};
+use common::format::Unchecked;
+use common::init::Setup;
 use common::monitor::Monitor;
 use openraft::type_config::alias::SnapshotOf;
 use redb::backends::InMemoryBackend;
@@ -69,9 +70,13 @@ pub struct Storage {
     synced: bool,
     /// Whether the data is lost when the node stops.
     pub(crate) is_in_memory: bool,
+    pub(crate) setup: Setup,
 }
 
 impl Storage {
+    /// The names of the files in a node's directory.
+    pub const FILES: [&str; 2] = [LOG_FILE, STATE_FILE];
+
     /// Opens the files in `directory`, creating the directory if necessary.
     ///
     /// # Errors
@@ -80,17 +85,17 @@ impl Storage {
     /// another process. Also fails if a file is corrupted, or if the disk has less than 4 MiB free.
     pub fn in_directory(directory: impl AsRef<Path>) -> io::Result<Self> {
         let directory = directory.as_ref();
-        prepare_directory(directory, &[LOG_FILE, STATE_FILE])?;
+        let setup = Setup::begin(directory, &Self::FILES)?;
 
         let open = |name| Unchecked::open(&directory.join(name)).map_err(|error| open_error(name, error));
         let storage = Self::new(open(LOG_FILE)?, open(STATE_FILE)?, Monitor::of(directory), false);
 
         database::check_room(directory)?;
-        Ok(storage)
+        Ok(Self { setup, ..storage })
     }
 
-    /// Creates in-memory storage, which is lost when the node stops. A node that uses it can start a cluster
-    /// alone without [`init`](Self::init).
+    /// Creates in-memory storage, which is lost when the node stops. It needs no
+    /// [`init`](Self::init).
     ///
     /// # Errors
     ///
@@ -115,7 +120,7 @@ impl Storage {
     fn new(log: Unchecked, state: Unchecked, monitor: Monitor, inline: bool) -> Self {
         let log = log.monitored(&monitor);
         let state = state.monitored(&monitor);
-        Self { log, state, monitor, inline, synced: true, is_in_memory: false }
+        Self { log, state, monitor, inline, synced: true, is_in_memory: false, setup: Setup::default() }
     }
 
     /// Moves I/O to dedicated threads, for backends that block like real disks.
@@ -151,7 +156,7 @@ impl Storage {
             application,
         )?;
 
-        Ok((log, machine))
+        Ok((log.clone(), machine.reading_from(&log)))
     }
 }
 

@@ -37,7 +37,10 @@ async fn check_behind_proxies(kind: Kind) {
     let _ = std::fs::remove_dir_all(&data);
 
     let start = |(id, proxy): (u32, &Proxy)| {
-        let mut node = without_environment(Command::new(env!("CARGO_BIN_EXE_raft")), "RAFT_");
+        let program = || without_environment(Command::new(env!("CARGO_BIN_EXE_raft")), "RAFT_");
+        common::testing::founding::init(program(), format!("{data}/{id}"));
+
+        let mut node = program();
         node.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--nodes", &list.join(",")]);
         node.args(["--listen", &proxy.back.address(), "--data", &format!("{data}/{id}")]);
         node.stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle};
 
 use common::database;
 use common::format::{self, Found, Unchecked};
-use common::init::{ALREADY_USED, CHECK_VOLUME, LOST};
+use common::init::{ALREADY_USED, CHECK_VOLUME, LOST, Setup};
 use common::monitor::Monitor;
 use gorums::membership::View;
 use gorums::{NodeId, Status};
@@ -43,6 +43,7 @@ pub struct Disk {
 struct Inner {
     shared: Arc<Shared>,
     monitor: Monitor,
+    setup: Setup,
     /// The writer thread and its queue. If this is `None`, each write runs in the caller's task.
     thread: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
 }
@@ -67,6 +68,9 @@ pub struct DiskError {
 }
 
 impl Disk {
+    /// The names of the files in a node's directory.
+    pub const FILES: [&str; 1] = [FILE];
+
     /// Opens a node's data, creating the directory if necessary. Reads all data to detect corruption.
     ///
     /// A directory belongs to a node once it has been part of a store. Until then, any node may use it.
@@ -76,28 +80,11 @@ impl Disk {
     /// Fails if the directory cannot be used, belongs to another node or program, or is in use by another
     /// process. Also fails if the data is corrupted or in a newer format.
     pub fn open(directory: impl AsRef<Path>, node: NodeId) -> Result<Self, DiskError> {
-        Self::open_directory(directory.as_ref(), Some(node))
-    }
-
-    /// Like [`init`](Self::init), for a directory that is not open. Creates the directory if necessary.
-    ///
-    /// # Errors
-    ///
-    /// Fails without changing anything if the directory has been part of a store, or if
-    /// [`open`](Self::open) would reject it.
-    pub fn init_directory(directory: impl AsRef<Path>) -> Result<(), DiskError> {
         let directory = directory.as_ref();
-        let disk = Self::open_directory(directory, None)?;
-        disk.init()
-            .map_err(|status| DiskError { path: directory.join(FILE), reason: status.message().to_owned() })
-    }
-
-    /// Opens the data of `node`. If that is `None`, the data must not belong to any node yet.
-    fn open_directory(directory: &Path, node: Option<NodeId>) -> Result<Self, DiskError> {
         let path = directory.join(FILE);
         let failed = |reason: String| DiskError { path: path.clone(), reason };
 
-        format::prepare_directory(directory, &[FILE])
+        let setup = Setup::begin(directory, &Self::FILES)
             .map_err(|error| DiskError { path: directory.to_owned(), reason: error.to_string() })?;
         let file = Unchecked::open(&path).map_err(|error| failed(reason(error)))?;
         let found = file.check(&tables::FORMAT).map_err(|error| failed(error.to_string()))?;
@@ -108,12 +95,10 @@ impl Disk {
             Found::Unmarked => tables::number(disk, tables::NODE).map(Some),
             Found::Version(_) => tables::owner(disk),
         });
-        match (owner.map_err(|error| failed(error.to_string()))?, node) {
-            (Some(_), None) => return Err(failed(ALREADY_USED.to_owned())),
-            (Some(owner), Some(node)) if owner != u64::from(node.get()) => {
-                return Err(failed(common::errors::belongs_to_other_node(owner, node)));
-            }
-            _ => {}
+        if let Some(owner) = owner.map_err(|error| failed(error.to_string()))?
+            && owner != u64::from(node.get())
+        {
+            return Err(failed(common::errors::belongs_to_other_node(owner, node)));
         }
 
         let monitor = Monitor::of(directory);
@@ -132,10 +117,10 @@ impl Disk {
         });
         let thread = thread.map_err(|error| failed(error.to_string()))?;
 
-        Ok(Self { inner: Arc::new(Inner { shared, monitor, thread: Some((jobs, thread)) }) })
+        Ok(Self { inner: Arc::new(Inner { shared, monitor, setup, thread: Some((jobs, thread)) }) })
     }
 
-    /// Creates an in-memory disk. A node that uses it can start a store alone without [`init`](Self::init).
+    /// Creates an in-memory disk. It needs no [`init`](Self::init).
     ///
     /// # Errors
     ///
@@ -157,13 +142,13 @@ impl Disk {
         let failed = |reason| DiskError { path: "disk".into(), reason };
         let file = Unchecked::on(disk).map_err(|error| failed(reason(error)))?;
         let monitor = Monitor::default();
-        let database =
-            accept(file.monitored(&monitor), Some(node)).map_err(|error| failed(error.to_string()))?;
-        Ok(Self { inner: Arc::new(Inner { shared: Shared::new(database), monitor, thread: None }) })
+        let database = accept(file.monitored(&monitor), node).map_err(|error| failed(error.to_string()))?;
+        let inner = Inner { shared: Shared::new(database), monitor, setup: Setup::default(), thread: None };
+        Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Declares that the node that will use this disk has never run with another one, so that it may
-    /// [start a store](crate::Node::start) alone. This method blocks until the declaration is on disk.
+    /// Declares that the node that will use this disk has never run with another one. Each initial member needs
+    /// this once to [start a store](crate::Node::start). This method blocks until the declaration is on disk.
     ///
     /// Call this only on an operator's explicit request, and never as part of starting a node. If the node
     /// has in fact lost its data, it starts a second store, and acknowledged writes can be lost.
@@ -196,6 +181,11 @@ impl Disk {
     /// Returns the monitor, which reports whether the disk is hung and how much space is free.
     pub fn monitor(&self) -> &Monitor {
         &self.inner.monitor
+    }
+
+    /// Returns the state of the node's setup, which says what a new node is waiting for.
+    pub fn setup(&self) -> &Setup {
+        &self.inner.setup
     }
 
     /// Counts the keys for which any of the `others` has a newer version. This reads all of their keys.
@@ -290,9 +280,9 @@ impl Disk {
     }
 }
 
-fn accept(file: Unchecked, node: Option<NodeId>) -> Result<Database, format::Error> {
+fn accept(file: Unchecked, node: NodeId) -> Result<Database, format::Error> {
     let database = file.accept(&tables::FORMAT, |disk, found| match found {
-        Found::Empty => tables::create(disk, node.map_or(0, NodeId::get)),
+        Found::Empty => tables::create(disk, node.get()),
         Found::Unmarked | Found::Version(_) => migration::begin(disk),
     })?;
     migration::finish(&database)?;

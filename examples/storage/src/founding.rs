@@ -1,51 +1,65 @@
 //! How a new store starts, and how a node detects that it has lost its disk.
 //!
 //! A node with an empty disk may belong to a new store, or it may have lost writes that it acknowledged. The
-//! command line is the same in both cases, so each new disk gets a random number. The initial members (the
-//! *founders*) ask each other for these numbers, and start serving once they know all of them. If its peers
-//! remember a different number for a node, that node has lost its disk. Nodes with a different list of
-//! founders are ignored: either one of the lists is wrong, or they belong to another store.
+//! command line is the same in both cases, so the operator must [declare](Disk::init) that each initial member
+//! (or *founder*) is new. Only then does its disk get a random number. The founders ask each other for these
+//! numbers, and start serving once they know all of them. If its peers remember a different number for a node,
+//! that node has lost its disk, declared or not. Nodes with a different list of founders are ignored: either
+//! one of the lists is wrong, or they belong to another store.
+//!
+//! If all founders have lost their disks and are declared new, a member that joined later may take them for the
+//! old ones. Its [checkpoints](crate::replica::checkpoints) show that they are not.
 //!
 //! A node that joins later saves the member list before it becomes a member. If it is a member but has no
 //! saved list, it has also lost its disk. If it lists itself in `--nodes`, it assumes that it is a founder,
 //! and then learns from its peers that it is already a member. The same applies to a founder whose addresses
 //! have changed since the store started.
 //!
-//! A node that starts a store alone has no peers to ask, so the operator must [declare](Disk::init) that it
-//! is new. A wrong declaration can still be detected later. Other nodes can join only with this node's vote,
-//! which it saves. If it has no saved vote and learns that the store has other members, it has lost its disk.
-//! If it is restarted with all members in `--nodes`, it assumes that they are founders too, but they all
-//! reply with an empty list of founders, because they joined later.
+//! A node that starts a store alone has no peers to ask, but a wrong declaration can still be detected later.
+//! Other nodes can join only with this node's vote, which it saves. If it has no saved vote and learns that the
+//! store has other members, it has lost its disk. If it is restarted with all members in `--nodes`, it assumes
+//! that they are founders too, but they all reply with an empty list of founders, because they joined later.
 
+use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
-use common::init::{KNOWN_MEMBER, lone_founder};
 use common::options::node_list;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, ready, select};
 use gorums::membership::{Storage, View};
-use gorums::{Configuration, Node, Status, WithoutEffect};
+use gorums::{Configuration, Status, WithoutEffect};
 use tokio::time::sleep;
 
 use crate::disk::{Disk, lost_disk};
-use crate::proto::{Founder, Founders, RegistersNodeClient};
+use crate::proto::{Founder, Founders, NodeStatus, RegistersNodeClient};
 use crate::replica::Replica;
 use crate::tables::{self, ALONE, FOUNDERS, LOST, MEMBERSHIP, NODE, READY, VOUCHED};
 
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Founders {
-    /// Creates the list of initial members from the view `first`, and generates a random number that
-    /// identifies the new disk of node `own`.
-    pub(crate) fn of(first: &View, own: u32) -> Self {
-        let disk = common::unique_number();
+    /// Creates the list of initial members from the view `first`, without their disk numbers.
+    pub(crate) fn of(first: &View) -> Self {
         let founder = |(id, address): (gorums::NodeId, &str)| Founder {
             id: id.get(),
             address: address.to_owned(),
-            disk: if id == own { disk } else { 0 },
+            disk: 0,
         };
         Self { nodes: first.members().map(founder).collect() }
+    }
+
+    fn with_disk(mut self, id: u32, disk: u64) -> Self {
+        self.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.disk = disk);
+        self
+    }
+
+    /// Saves the list. If it is complete, the node is ready.
+    fn save(&self, disk: &redb::WriteTransaction) -> Result<(), redb::Error> {
+        let is_complete = !self.nodes.is_empty() && self.missing().is_empty();
+        tables::set_message(disk, FOUNDERS, self)?;
+        tables::set(disk, ALONE, (is_complete && self.nodes.len() == 1).into())?;
+        tables::set(disk, READY, is_complete.into())
     }
 
     /// Returns the initial view, which is empty on a node that joins an existing store.
@@ -126,37 +140,54 @@ impl Founders {
 /// Returns the initial members, normally as saved on disk. If the store has not started yet, the members of
 /// `first` replace the saved list, so that the operator can correct a wrong list or id.
 pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Founders, Status> {
-    let mut founders = Founders::of(first, own);
+    let mut founders = Founders::of(first);
     if let Some(known) = disk.read(|disk| tables::message::<Founders>(disk, FOUNDERS))? {
-        let last_id = disk.read(|disk| tables::number(disk, NODE))?;
+        let last_id = disk.read(|disk| tables::number(disk, NODE))? as u32;
         let has_same_list = founders.nodes.is_empty() || known.view() == founders.view();
-        if disk.read(tables::has_begun)? || (last_id == u64::from(own) && has_same_list) {
+        if disk.read(tables::has_begun)? || (last_id == own && has_same_list) {
             return Ok(known);
         }
 
         // Keep the disk's number, because peers may already know it.
-        for before in known.nodes.iter().filter(|node| u64::from(node.id) == last_id) {
-            founders.nodes.iter_mut().filter(|node| node.id == own).for_each(|node| node.disk = before.disk);
-        }
-    }
-
-    // A store with a single initial member is ready immediately.
-    let is_alone = !founders.nodes.is_empty() && founders.missing().is_empty();
-    if is_alone && disk.read(|disk| tables::number(disk, LOST))? > 0 {
-        return Err(Status::failed_precondition(KNOWN_MEMBER));
-    }
-    if is_alone && disk.read(|disk| tables::number(disk, VOUCHED))? == 0 {
-        return Err(Status::failed_precondition(lone_founder("storage")));
+        founders = founders.with_disk(own, known.disk(last_id));
     }
 
     disk.write_now(move |disk| {
         tables::set(disk, NODE, own.into())?;
-        tables::set_message(disk, FOUNDERS, &founders)?;
         tables::remove_message(disk, MEMBERSHIP)?;
-        tables::set(disk, ALONE, is_alone.into())?;
-        tables::set(disk, READY, is_alone.into())?;
+        founders.save(disk)?;
         Ok(founders)
     })
+}
+
+/// Gives the disk of initial member `own` its number, if the operator has declared that it is new. Until then,
+/// keeps `init` possible. Fails if the node is known to have lost its disk.
+pub(crate) fn accept_declaration(disk: &Disk, own: u32, mut founders: Founders) -> Result<Founders, Status> {
+    let setup = disk.setup();
+
+    let is_lost = disk.read(|disk| Ok(tables::number(disk, LOST)? > tables::number(disk, READY)?))?;
+    if is_lost && !founders.nodes.is_empty() {
+        return Err(Status::failed_precondition(lost_disk(own)));
+    }
+
+    if founders.missing().contains(&own) {
+        if !setup.is_declared() && disk.read(|disk| tables::number(disk, VOUCHED))? == 0 {
+            return setup.accept_init().map(|()| founders).map_err(unwritable);
+        }
+
+        founders = disk.write_now(move |disk| {
+            let founders = founders.with_disk(own, common::unique_number());
+            tables::set(disk, VOUCHED, 1)?;
+            founders.save(disk).map(|()| founders)
+        })?;
+    }
+
+    setup.close().map(|()| founders).map_err(unwritable)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn unwritable(error: io::Error) -> Status {
+    Status::internal(format!("cannot write to the data directory: {error}"))
 }
 
 /// Fails if a node is neither an initial member nor part of a store, and has no `peers` that name a store to
@@ -203,91 +234,140 @@ pub(crate) fn check_disk(replica: &mut Replica) {
     }
 }
 
-/// Marks an initial member as ready once it knows all of its peers' disk numbers. The calls to `nodes` carry
-/// no epoch, because there is none yet.
+/// Marks an initial member as ready once it knows all of the disk numbers. The calls to `nodes` carry no epoch,
+/// because there is none yet.
 pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), Status> {
     let own = replica.id().get();
-    let saved: Founders = replica.disk().read(|disk| tables::message(disk, FOUNDERS))?.unwrap_or_default();
-    let mut missing = Vec::new();
+    let disk = replica.disk();
+    let mut saved: Founders = disk.read(|disk| tables::message(disk, FOUNDERS))?.unwrap_or_default();
     let mut mismatched = Vec::new();
 
     while !saved.missing().is_empty() {
-        // Call each node separately, because they may belong to different stores.
-        let peers = nodes.without([own]);
-        let answers = join_all(peers.iter().map(async |node| node.founding(()).await)).await;
-        let asked = answers.len();
+        saved =
+            accept_declaration(disk, own, saved).inspect_err(|error| disk.fail(error.message().into()))?;
+        let survey = Survey::take(&replica, &nodes.without([own]), &saved).await;
 
-        // Find the peers whose store is already running, but does not have this node's current disk number on
-        // record.
-        let started = peers.iter().zip(&answers).filter_map(|(peer, answer)| {
-            let other = answer.as_ref().ok()?;
-            (other.missing().is_empty() && other.disk(own) != saved.disk(own)).then(|| peer.clone())
-        });
-        let started: Vec<_> = started.collect();
-        let witnesses = count_witnesses(&started, own).await;
-
-        let mut founders = saved.clone();
-        let (joined, others): (Vec<_>, Vec<_>) =
-            answers.into_iter().flatten().partition(|other| other.nodes.is_empty());
-        let mut learned = founders.learn(own, &others);
-
-        // One peer that lists this node as a member is not enough evidence. That peer may belong to an
-        // unrelated store, and be in `--nodes` by mistake.
-        let is_our_store = learned.is_err() || joined.len() == asked || 2 * witnesses > saved.nodes.len();
-        if witnesses > 0 && is_our_store {
-            learned = Err(lost_disk(own));
-        }
-
-        if let Err(reason) = learned {
-            // The node has saved nothing else, so removing these two records lets it restart as a joining
-            // node.
-            let is_lost = reason == lost_disk(own);
-            let forget = move |disk: &redb::WriteTransaction| {
-                if is_lost {
-                    tables::set(disk, LOST, 1)?;
-                }
-                tables::remove_message(disk, FOUNDERS)?;
-                tables::remove_message(disk, MEMBERSHIP)
-            };
-            replica.disk().write(forget).await?;
-            replica.disk().fail(reason);
-            return Ok(());
-        }
-
+        let founders = match survey.conclude(own, &saved) {
+            Ok(founders) => founders,
+            Err(reason) => return reject(&replica, reason).await,
+        };
         if founders.missing().is_empty() {
-            let save = move |disk: &redb::WriteTransaction| {
-                tables::set_message(disk, FOUNDERS, &founders)?;
-                tables::set(disk, READY, 1)
-            };
-            replica.disk().write(save).await?;
+            disk.write(move |disk| founders.save(disk)).await?;
+            disk.setup().set_reason(None);
             replica.set_ready(true);
             return Ok(());
         }
 
-        for other in others.into_iter().filter(|other| other.view() != saved.view()) {
+        disk.setup().set_reason(Some(survey.explain_wait(disk, own, &founders)));
+        for other in survey.founders.into_iter().filter(|other| other.view() != saved.view()) {
             if !mismatched.contains(&other) {
                 warn_about_other_list(own, &saved, &other);
                 mismatched.push(other);
             }
         }
-
-        if founders.missing() != missing {
-            missing = founders.missing();
-            let view = saved.view();
-            let addresses = node_list(view.members().filter(|(id, _)| missing.contains(&id.get())));
-            tracing::info!("node {own}: waiting for nodes {missing:?} to start the store: {addresses}");
-        }
-
         sleep(PAUSE).await;
     }
     Ok(())
 }
 
-/// Counts the peers that are ready and list node `own` as a member.
-async fn count_witnesses(peers: &[Node], own: u32) -> usize {
-    let reports = join_all(peers.iter().map(async |peer| peer.report(()).await)).await;
-    let ready = reports.into_iter().flatten().filter(|status| status.ready);
-    ready.filter(|status| status.peers.iter().any(|peer| peer.node == own)).count()
+/// Stops an initial member that must not take part in the store.
+async fn reject(replica: &Replica, reason: String) -> Result<(), Status> {
+    // The node has saved nothing else, so removing these two records lets it restart as a joining node.
+    let is_lost = reason == lost_disk(replica.id().get());
+    let forget = move |disk: &redb::WriteTransaction| {
+        if is_lost {
+            tables::set(disk, LOST, 1)?;
+        }
+        tables::remove_message(disk, FOUNDERS)?;
+        tables::remove_message(disk, MEMBERSHIP)
+    };
+
+    let disk = replica.disk();
+    disk.write(forget).await?;
+    let closed = disk.setup().close();
+    disk.fail(reason);
+    closed.map_err(unwritable)
+}
+
+/// What an initial member that has not started yet has heard from the nodes in its list.
+struct Survey {
+    /// The lists of the peers that are initial members of some store.
+    founders: Vec<Founders>,
+    /// Whether every peer has answered.
+    is_complete: bool,
+    /// The reports of the peers whose store is running, but does not have this node's disk number on record.
+    running: Vec<NodeStatus>,
+    /// Whether, before the survey, a member had sent this node a view of a running store with the same founders.
+    has_seen_store: bool,
+}
+
+impl Survey {
+    async fn take(replica: &Replica, peers: &Configuration, saved: &Founders) -> Self {
+        let own = replica.id().get();
+        let view = replica.members().view();
+        // A single-node store has its id from the start.
+        let has_seen_store = view.epoch() > 1 || (view.cluster_id().is_some() && saved.nodes.len() > 1);
+
+        // Call each node separately, because they may belong to different stores.
+        let answers = join_all(peers.iter().map(async |node| node.founding(()).await.ok())).await;
+        let started = peers.iter().zip(&answers).filter(|(_, answer)| {
+            let knows_disk = |other: &Founders| saved.disk(own) != 0 && other.disk(own) == saved.disk(own);
+            answer.as_ref().is_some_and(|other| other.missing().is_empty() && !knows_disk(other))
+        });
+        let reports = join_all(started.map(async |(peer, _)| peer.report(()).await)).await;
+
+        Self {
+            is_complete: answers.iter().all(Option::is_some),
+            founders: answers.into_iter().flatten().filter(|other| !other.nodes.is_empty()).collect(),
+            running: reports.into_iter().flatten().filter(|status| status.ready).collect(),
+            has_seen_store,
+        }
+    }
+
+    /// Adds the disk numbers that the peers know to `saved`. Returns an error message if node `own` must not
+    /// take part in the store.
+    fn conclude(&self, own: u32, saved: &Founders) -> Result<Founders, String> {
+        let mut founders = saved.clone();
+        let learned = founders.learn(own, &self.founders);
+
+        // One peer that lists this node as a member is not enough evidence. That peer may belong to an
+        // unrelated store, and be in `--nodes` by mistake.
+        let lists_node = |status: &&NodeStatus| status.peers.iter().any(|peer| peer.node == own);
+        let witnesses = self.running.iter().filter(lists_node).count();
+        let have_all_joined = self.is_complete && self.founders.is_empty();
+        if witnesses > 0 && (learned.is_err() || have_all_joined || 2 * witnesses > saved.nodes.len()) {
+            return Err(lost_disk(own));
+        }
+        learned?;
+
+        // A running store has a founder that knows all the disks, unless they have all lost theirs.
+        let is_confirmed = self.founders.iter().any(|other| founders.has_disks_of(other));
+        if self.has_seen_store && !is_confirmed && (self.is_complete || saved.disk(own) == 0) {
+            return Err(lost_disk(own));
+        }
+        Ok(founders)
+    }
+
+    fn explain_wait(&self, disk: &Disk, own: u32, founders: &Founders) -> String {
+        let missing = founders.missing();
+        if let Some(peer) = self.running.first() {
+            format!(
+                "node {own} has no data, but node {} in --nodes belongs to a running store. If that is the \
+                 wrong store, correct --nodes. Otherwise, {}",
+                peer.node,
+                lost_disk(own)
+            )
+        } else if missing.contains(&own) {
+            disk.setup().init_advice("storage")
+        } else {
+            let view = founders.view();
+            let addresses = node_list(view.members().filter(|(id, _)| missing.contains(&id.get())));
+            format!(
+                "node {own}: waiting for nodes {missing:?} to start the store: {addresses}. Start them, and \
+                 follow their logs"
+            )
+        }
+    }
 }
 
 fn warn_about_other_list(own: u32, founders: &Founders, other: &Founders) {
@@ -317,7 +397,7 @@ mod tests {
     #[test]
     fn detects_lost_disk() {
         let first = View::first([(1, "a:1"), (2, "b:1"), (3, "c:1")]);
-        let [one, two, three] = [1, 2, 3].map(|id| Founders::of(&first, id));
+        let [one, two, three] = [1, 2, 3].map(|id| Founders::of(&first).with_disk(id, id.into()));
 
         let mut all = one.clone();
         all.learn(1, from_ref(&two)).unwrap();
@@ -329,10 +409,10 @@ mod tests {
         late.learn(2, from_ref(&all)).unwrap();
         assert_eq!(late, all);
 
-        let lost = Founders::of(&first, 2).learn(2, from_ref(&all)).unwrap_err();
+        let lost = Founders::of(&first).with_disk(2, 22).learn(2, from_ref(&all)).unwrap_err();
         assert!(lost.contains("node 2 has lost its disk"), "{lost}");
 
         let other = View::first([(1, "a:1"), (2, "b:1"), (4, "d:1")]);
-        assert!(Founders::of(&other, 4).learn(4, &[all]).is_err());
+        assert!(Founders::of(&other).with_disk(4, 4).learn(4, &[all]).is_err());
     }
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use common::boxed;
+use common::init::Setup;
 use common::monitor::Monitor;
 use common::options::node_list;
 use futures_util::{FutureExt, StreamExt};
@@ -17,10 +18,12 @@ use tokio::time::sleep;
 use crate::cluster_id_upgrade::{NAMING, is_anonymous, join_founders};
 use crate::collect::collect;
 use crate::disk::{Disk, lost_disk};
-use crate::founding::{check_disk, check_store_is_named, choose_founders, found, identify_store};
+use crate::founding::{
+    accept_declaration, check_disk, check_store_is_named, choose_founders, found, identify_store,
+};
 use crate::proto::{NodeStatus, Registers, RegistersMethods, RegistersServer};
 use crate::replica::Replica;
-use crate::replica::checkpoints::{make_checkpoints, share_checkpoints};
+use crate::replica::checkpoints::{make_checkpoints, save_checkpoints, share_checkpoints};
 use crate::replica::repair::{keep_up, reports, send_hints, transfer};
 use crate::tables::{self, ALONE, READY};
 
@@ -93,16 +96,15 @@ pub struct Node {
 impl Node {
     /// Starts a node on its disk, and returns the services for its server.
     ///
-    /// The members of `founders` start a new store together, once all of them are up at the same time. A node
-    /// starts a store alone only after [`Disk::init`]. With `View::default()`, the node waits until the store
+    /// The members of `founders` start a new store together, once [`Disk::init`] has been called for each, and
+    /// all of them are up at the same time. With `View::default()`, the node waits until the store
     /// that `nodes` belong to adds it. Once the store has started, the node ignores `founders` and uses the
     /// list saved on disk. It learns the current members from `nodes`.
     ///
     /// # Errors
     ///
     /// Fails if the disk has failed, has lost the node's data, is known to be an old copy, or contains
-    /// invalid addresses. Also fails if the disk is empty, and the node can neither start a store nor tell
-    /// which one to join.
+    /// invalid addresses. Also fails if a joining node cannot tell which store to join.
     ///
     /// # Panics
     ///
@@ -116,6 +118,7 @@ impl Node {
     ) -> Result<(Self, impl Service + use<>), Status> {
         let founders = choose_founders(&disk, id.get(), founders)?;
         check_store_is_named(&disk, &founders, &nodes.without([id]))?;
+        let founders = accept_declaration(&disk, id.get(), founders)?;
 
         let replica = Replica::new(id, disk, Members::new(nodes.clone()), options.repair_rate)?;
 
@@ -142,6 +145,7 @@ impl Node {
         tasks.spawn(boxed(disk.monitor().clone().run(DISK_LIMIT).map(Ok)));
         tasks.spawn(boxed(log_changes(replica.clone())));
         tasks.spawn(boxed(make_checkpoints(replica.clone())));
+        tasks.spawn(boxed(save_checkpoints(replica.clone())));
         tasks.spawn(boxed(found(replica.clone(), nodes)));
         tasks.spawn(boxed(collect(replica.clone(), options.forget_every)));
         tasks.spawn(boxed(supervise_repairs(replica.clone())));
@@ -186,6 +190,11 @@ impl Node {
     /// Returns the disk monitor, which reports whether the disk is hung and how much space is free.
     pub fn monitor(&self) -> &Monitor {
         self.replica.disk().monitor()
+    }
+
+    /// Returns the state of the node's setup, which says what a new node is waiting for.
+    pub fn setup(&self) -> &Setup {
+        self.replica.disk().setup()
     }
 
     /// Waits until the node has failed, and returns the reason.
@@ -361,6 +370,7 @@ async fn log_changes(replica: Replica) -> Result<(), Status> {
 /// hints for nodes that have left, because those nodes copy all keys before they rejoin.
 async fn supervise_repairs(replica: Replica) -> Result<(), Status> {
     let _ = replica.ready().wait_for(|ready| *ready).await;
+    replica.check_current().await?;
 
     let mut repairs: BTreeMap<NodeId, (gorums::Node, JoinSet<_>)> = BTreeMap::new();
     let mut views = replica.members().changes();

@@ -34,12 +34,12 @@ impl Disk {
         if saved.awaits_relocated_peers() && ids(nodes) == ids(&saved.view) && *nodes != saved.view {
             return reject(format!(
                 "this directory was relocated to {before}, but that store has not started yet and --nodes \
-                 lists different addresses: start each node with --relocate and the same --nodes"
+                 lists different addresses: run `storage relocate` for each node, with the same --nodes"
             ));
         }
 
         if saved.is_corrected_by(nodes) {
-            return self.relocate(own, listen, nodes);
+            return self.move_alone(own, nodes);
         }
 
         if let Some(given) = saved.other_address_in(nodes) {
@@ -61,49 +61,59 @@ impl Disk {
 
         // A single-node store has no peers to conflict with.
         if saved.addresses().count() == 1 && ids(nodes) == [own.get()] {
-            return self.relocate(own, listen, nodes);
+            return self.move_alone(own, nodes);
         }
 
         reject(format!(
             "this directory belongs to the store at {before}, but neither --listen nor --nodes contains any \
-             of these addresses. If it is a copy, or all nodes have moved, start each node with --relocate \
-             and all new addresses in --nodes to form a separate store. Otherwise, list the members in \
+             of these addresses. If it is a copy, or all nodes have moved, run `storage relocate` for each \
+             node, with all new addresses in --nodes, to form a separate store. Otherwise, list the members in \
              --nodes, and if this node has moved, run `storage join {own}=<its address>`"
         ))
     }
 
+    fn move_alone(&self, own: NodeId, nodes: &View) -> Result<(), Status> {
+        self.relocate(own, nodes)?;
+        tracing::warn!("node {own} has moved, and is now a separate store at {}", node_list(nodes.members()));
+        Ok(())
+    }
+
     /// Turns the data into a new store with its own cluster id, and the same members at the addresses in
-    /// `nodes`. Call this on each member, instead of [`check_addresses`](Self::check_addresses). Until the
-    /// members change, you can call it again, for example to correct `nodes`.
+    /// `nodes`. Call this once for each member, on an operator's request. Until the members change, you can
+    /// call it again to correct `nodes`.
     ///
     /// # Errors
     ///
     /// Fails if node `own` is not a member, if the ids in `nodes` differ from the members' ids, if `nodes`
-    /// contains one of their old addresses, or if the disk has failed.
-    pub fn relocate(&self, own: NodeId, listen: SocketAddr, nodes: &View) -> Result<(), Status> {
+    /// contains one of their old addresses, or if the disk has failed. Also fails if the store has already
+    /// started at these addresses.
+    pub fn relocate(&self, own: NodeId, nodes: &View) -> Result<(), Status> {
         let saved = Saved::read(self, own)?;
         let before = node_list(saved.view.members());
 
         if !saved.is_member() {
             return reject(saved.not_a_member_message());
         }
-        if saved.view.members().eq(nodes.members()) && (saved.is_relocated() || saved.is_at(listen)) {
-            return Ok(());
+        if saved.view.members().eq(nodes.members()) && saved.view.cluster_id().is_some() {
+            return reject(format!(
+                "this directory already belongs to the store at {before}, so start the node with `serve`. \
+                 Remove `relocate` from any script, unit file or manifest"
+            ));
         }
 
         let members = ids(&saved.view);
         let given = ids(nodes);
         if !given.contains(&own.get()) {
             return reject(format!(
-                "--relocate needs the new addresses of all members in --nodes, including node {own}: use \
+                "`relocate` needs the new addresses of all members in --nodes, including node {own}: use \
                  the same list on every node. The members recorded in this directory are {members:?}"
             ));
         }
-        if saved.is_named_in(nodes) && !saved.is_relocated() {
+        if saved.is_named_in(nodes) && !saved.may_be_corrected_to(nodes) {
             return reject(format!(
                 "this directory belongs to the store at {before}, and --nodes contains some of these \
-                 addresses. For a separate store, list only new addresses. To stay in that store, start \
-                 without --relocate, and if this node has moved, run `storage join {own}=<its address>`"
+                 addresses. For a separate store, list only new addresses. To stay in that store, just \
+                 start the node, and if this node has moved, run `storage join {own}=<its address>`"
             ));
         }
         if members != given {
@@ -118,29 +128,13 @@ impl Disk {
             ));
         }
 
-        let mut founders = Founders::of(nodes, 0);
+        let mut founders = Founders::of(nodes);
         founders.nodes.iter_mut().for_each(|node| node.disk = RELOCATED);
         self.write_now(move |disk| {
             tables::set_message(disk, FOUNDERS, &founders)?;
             tables::set(disk, ALONE, (given.len() == 1).into())?;
             tables::remove_message(disk, MEMBERSHIP)
-        })?;
-
-        // A relocated store is identified by its first addresses, so `before` leads back to it only if its
-        // members have not changed since.
-        let way_back = if saved.is_relocated() {
-            format!("undo this one: start this node once more with --relocate and --nodes {before}")
-        } else {
-            "stop this node, and replace it with a new node using `storage replace`".to_owned()
-        };
-
-        let after = node_list(nodes.members());
-        tracing::warn!(
-            "node {own}: the data from {before} now belongs to a separate store at {after}. The other \
-             members join it only if you start them with --relocate and the same --nodes. Remove the flag \
-             afterwards. If it was left over from an earlier move, {way_back}"
-        );
-        Ok(())
+        })
     }
 }
 
@@ -180,6 +174,12 @@ impl Saved {
     /// address list was wrong.
     fn awaits_relocated_peers(&self) -> bool {
         self.is_relocated() && self.view.cluster_id().is_none() && self.addresses().count() > 1
+    }
+
+    /// Returns whether `nodes` may correct a mistake in an earlier relocation. Once the store has started, a new
+    /// address for this node is a move, which must not separate it from the others.
+    fn may_be_corrected_to(&self, nodes: &View) -> bool {
+        self.is_relocated() && (self.view.cluster_id().is_none() || self.other_address_in(nodes).is_none())
     }
 
     /// Returns the ids and addresses of the current and next members.
@@ -238,8 +238,8 @@ impl Saved {
     fn not_a_member_message(&self) -> String {
         format!(
             "this directory does not belong to a member, so it cannot be relocated: check --data. If node \
-             {} has left or has not joined yet, start a node with a new id and an empty directory, without \
-             --relocate, and run `storage join`",
+             {} has left or has not joined yet, start a node with a new id and an empty directory, and \
+             run `storage join`",
             self.own
         )
     }

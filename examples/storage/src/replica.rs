@@ -25,7 +25,7 @@ use crate::proto::{
     CatchUpRequest, CollectReply, CollectRequest, Comparison, DigestReply, Entry, Founders, Held,
     HintRequest, NewerRequest, NodeStatus, Part, PeerStatus, Range, ReadRequest, Registers, WriteRequest,
 };
-use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, MEMBERSHIP, READY, Value, missed_by};
+use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, LOST, MEMBERSHIP, READY, Value, missed_by};
 
 /// The maximum key and value lengths, in bytes. A page of such entries fits in one message.
 pub(crate) const MAX_KEY: usize = 1 << 10;
@@ -114,11 +114,12 @@ impl Replica {
         self.inner.is_open.store(true, Relaxed);
     }
 
-    /// Stops this node because it started the store alone and has since lost its disk. Also clears `READY` on
-    /// disk, so that the node does not serve its empty data after a restart.
+    /// Stops this node because it started the store and has since lost its disk. Also clears `READY` on disk,
+    /// so that the node does not serve its empty data after a restart.
     pub(crate) fn fail_as_lost(&self) -> String {
         // An error here means that the disk has already failed.
-        let _ = self.disk().write_now(|disk| tables::set(disk, READY, 0));
+        let _ = self.disk().write_now(|disk| tables::set(disk, READY, 0).and(tables::set(disk, LOST, 1)));
+        let _ = self.disk().setup().close();
         self.set_ready(false);
 
         let reason = lost_disk(self.id().get());
@@ -255,7 +256,9 @@ impl Replica {
         match timeout(patience, serving).await {
             Ok(checked) => checked,
             Err(_) => {
-                Err(Status::unavailable(format!("node {} is not ready yet", self.id())).without_effect())
+                let reason = self.disk().setup().check().err();
+                let reason = reason.unwrap_or_else(|| format!("node {} is not ready yet", self.id()));
+                Err(Status::unavailable(reason).without_effect())
             }
         }
     }
@@ -320,6 +323,7 @@ fn io_error(status: Status) -> io::Error {
 impl Registers for Replica {
     async fn read(&self, ctx: &ServerContext, request: ReadRequest) -> Result<Held, Status> {
         self.wait_until_serving(ctx).await?;
+        self.note_client();
         self.inner.reads.fetch_add(1, Relaxed);
         self.inner.disk.read(|disk| tables::get(disk, &request.key, !request.version_only))
     }
@@ -339,6 +343,7 @@ impl Registers for Replica {
 
     async fn list(&self, ctx: &ServerContext, range: Range) -> Result<Part, Status> {
         self.wait_until_serving(ctx).await?;
+        self.note_client();
         self.inner.reads.fetch_add(1, Relaxed);
         self.inner.disk.read(|disk| tables::newer(disk, &range, &[]))
     }

@@ -38,9 +38,9 @@ pub(crate) const NODE: &str = "node";
 pub(crate) const READY: &str = "ready";
 /// Set to 1 on a node that started a store alone, until the first membership change.
 pub(crate) const ALONE: &str = "alone";
-/// Set to 1 if the node may start a store alone. See [`Disk::init`](crate::Disk::init).
+/// Set to 1 once the operator has declared that the node is new. See [`Disk::init`](crate::Disk::init).
 pub(crate) const VOUCHED: &str = "vouched";
-/// Set to 1 if the node's peers have found that it has lost its disk. It then never starts a store alone.
+/// Set to 1 if the node's peers have found that it has lost its disk. It then never starts a store.
 pub(crate) const LOST: &str = "lost";
 /// The name of the record that lists the store's initial members.
 pub(crate) const FOUNDERS: &str = "founders";
@@ -48,13 +48,16 @@ pub(crate) const FOUNDERS: &str = "founders";
 pub(crate) const MEMBERSHIP: &str = "membership";
 /// The node's generation, which is used to remove tombstones safely. See [`collect`](crate::collect).
 pub(crate) const GENERATION: &str = "generation";
-/// The counter that detects rollbacks. See [`checkpoints`](crate::replica::checkpoints). Releases up to 0.1.3
-/// ignore it, as well as `DIRECTORY` and `OLD_COPY`.
+/// The counter that detects rollbacks. See [`checkpoints`](crate::replica::checkpoints).
 pub(crate) const CHECKPOINT: &str = "checkpoint";
 /// A random number that identifies the data directory. It is assigned when the node first becomes ready.
 pub(crate) const DIRECTORY: &str = "directory";
 /// Set to 1 once a peer has reported a checkpoint that proves that the directory was rolled back.
 pub(crate) const OLD_COPY: &str = "old copy";
+/// The id of a peer that has continued from an old copy of its directory, without writes that this node may hold.
+pub(crate) const DIVERGED: &str = "diverged";
+/// The name of the record that holds the peers' checkpoints, and this node's recent runs.
+pub(crate) const CHECKPOINTS: &str = "checkpoints";
 
 /// Returns the name of the list of keys for which `node` has missed writes.
 pub(crate) fn missed_by(node: u32) -> String {

@@ -43,6 +43,7 @@ pub fn recover_and_lose_another_disk<S: Subject>(subject: &mut S) {
     let start = |id| format!("{0} serve --id {id} --data /var/lib/{0} {old_nodes}", S::NAME);
     let old_list = &old_nodes["--nodes=".len()..];
 
+    (1..=3).for_each(|id| super::founding::init(S::program(), site.machine(id).join(S::NAME)));
     (1..=3).for_each(|id| site.run::<S>(id, &start(id)));
     (1..=3).for_each(|id| site.wait_until_ready(id));
     subject.write(old_list);

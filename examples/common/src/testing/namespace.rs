@@ -137,6 +137,10 @@ impl Hosts {
         let log = OpenOptions::new().create(true).append(true).open(log).unwrap();
 
         let host = &mut self.all[id as usize - 1];
+        if id <= self.initial_members {
+            super::founding::init_if_new(host.command(self.program), self.directory.join(id.to_string()));
+        }
+
         let mut command = host.command(self.program);
         command.args(["serve", "--insecure", "--until-stdin-closes", "--id", &id.to_string()]);
         let nodes = node_list((1..=self.initial_members).map(|id| (id, address(id))));

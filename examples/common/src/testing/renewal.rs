@@ -225,6 +225,8 @@ impl Site {
     }
 
     fn spawn(&self, id: usize) -> Process {
+        super::founding::init_if_new((self.program)(), self.path("data", id));
+
         let mut command = self.command(&self.path("tls", id));
         command.args(["serve", "--id", &id.to_string(), "--http", &self.http_addresses[id - 1]]);
         command.arg("--data").arg(self.path("data", id));

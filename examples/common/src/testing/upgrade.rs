@@ -80,6 +80,10 @@ impl Cluster {
     /// It listens on all interfaces, as a deployed node does. Without TLS, both versions get the variable
     /// that allows this, because an operator sets it before the upgrade.
     pub fn start(&self, id: usize, version: Version) {
+        if version == Version::New {
+            super::founding::init_if_new(self.command(version), self.data.path().join(id.to_string()));
+        }
+
         let mut command = self.command(version);
         command.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--data"]);
         command.arg(self.data.path().join(id.to_string())).stdin(Stdio::piped()).stdout(Stdio::piped());

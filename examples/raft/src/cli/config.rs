@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use common::cli::{Connection, Exposure};
-use common::init::reject_first_start;
 use common::options::duration;
 use raft::Client;
 
@@ -36,9 +35,6 @@ pub(crate) struct Serve {
     /// address. The node accepts only the cluster that --nodes or --cluster-id names.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
-
-    #[arg(long = "first-start", hide = true, value_parser = reject_first_start)]
-    _first_start: bool,
 
     /// How often the leader sends heartbeats.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "100ms")]

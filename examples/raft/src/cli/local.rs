@@ -9,7 +9,7 @@ use common::input::script::is_script;
 use common::options::node_list;
 use common::output::{Exit, result};
 use common::processes::{self, Process, free_addresses};
-use raft::{NoApplication, Storage};
+use raft::Storage;
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
@@ -37,10 +37,7 @@ pub(crate) struct Local {
 /// Starts the nodes, and then runs either a script or the prompt.
 pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Result<ExitCode, Failure> {
     let mut local = Local::new(options, verbose)?;
-    if let Some(data) = processes::directory_to_init(&local.nodes, &local.data) {
-        let declared = Storage::in_directory(&data).and_then(|storage| storage.init(&NoApplication));
-        declared.map_err(|error| Failure::Start { data, reason: error.to_string() })?;
-    }
+    processes::init_if_new(&local.nodes, &local.data, &Storage::FILES).map_err(Failure::Init)?;
 
     runtime.block_on(async {
         for id in 1..=options.size {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use common::addresses::warn_of_undialable;
-use common::init::{KNOWN_MEMBER, lone_founder};
 use futures_util::future::BoxFuture;
 use gorums::ClusterId;
 use openraft::errors::{InitializeError, RaftError};
@@ -14,20 +13,23 @@ use crate::node::Node;
 use crate::proto::Member;
 use crate::types::Id;
 
+/// The reason why a node that its peers have rejected does not start a cluster alone, even after `init`.
+const KNOWN_MEMBER: &str = "this node has no data, but an existing cluster has recognized it as a member, so \
+    starting alone would create a second cluster. If it has run before, replace it with a node that has a new \
+    id and a new directory. Otherwise, list that cluster's members in --nodes";
+
 impl Node {
     /// Bootstraps a cluster with these initial members, given by id and address, unless the node already
     /// belongs to one. Call this on every initial member, at every start, with the same list.
     ///
-    /// A node with empty storage may have lost its data, so it participates only once all other initial
-    /// members have confirmed that it is new. This check runs in the background, and the node
-    /// [fails](Self::failed) if it is not new. After [`Storage::init`](crate::Storage::init), a majority of
-    /// the initial members is enough.
+    /// A node with empty storage may have lost its data, so it waits for [`Storage::init`](crate::Storage::init),
+    /// and then for a majority of the initial members to confirm that it is new. This happens in the
+    /// background, and the node [fails](Self::failed) if it is not new.
     ///
     /// # Errors
     ///
-    /// Fails if this node is not in `members`, or has stopped. Also fails if the storage is empty and this
-    /// node is the only initial member, unless the storage is in memory or was prepared with `Storage::init`.
-    /// A node that a cluster has rejected as one of its members never starts alone.
+    /// Fails if this node is not in `members`, or has stopped. A node that a cluster has rejected as one of its
+    /// members never starts alone.
     pub async fn initialize(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
         self.initialize_boxed(members).await
     }
@@ -43,6 +45,8 @@ impl Node {
     /// Fails if the storage is empty, `cluster` is `None`, and `nodes` has no node other than this one. Also
     /// fails if an address is invalid.
     pub fn join(&self, nodes: BTreeMap<Id, String>, cluster: Option<ClusterId>) -> Result<(), Error> {
+        self.inner.setup.close()?;
+
         let admission = &self.inner.admission;
         if let Some(id) = cluster {
             admission.intend(Intended::Cluster(id));
@@ -94,34 +98,20 @@ impl Node {
             return Err(Error::Invalid(format!("node {} is not one of the initial members", self.id())));
         }
 
-        if members.len() > 1 {
-            if standing.begin_enrolling() {
-                self.spawn(self.clone().found_once_enrolled(members));
-            }
-        } else if self.inner.was_rejected {
+        if members.len() == 1 && self.inner.was_rejected {
             return Err(Error::Invalid(KNOWN_MEMBER.to_owned()));
-        } else if self.inner.is_vouched || self.inner.is_in_memory {
+        }
+
+        if members.len() == 1 && self.is_declared() {
             self.found(members).await?;
             standing.join();
-        } else {
-            return Err(Error::Invalid(lone_founder(self.inner.program)));
+        } else if standing.begin_enrolling() {
+            self.spawn(self.clone().found_once_enrolled(members));
         }
         Ok(())
     }
 
-    async fn found_once_enrolled(self, members: BTreeMap<Id, Member>) {
-        if let Err(loss) = self.enrol(&members).await {
-            self.inner.waiting.send_replace(None);
-            return self.inner.standing.fail_enrolling(loss);
-        }
-
-        // If this fails, the engine has stopped, and `failed` reports the reason.
-        if self.found(members).await.is_ok() {
-            self.inner.standing.finish_enrolling();
-        }
-    }
-
-    async fn found(&self, members: BTreeMap<Id, Member>) -> Result<(), Error> {
+    pub(super) async fn found(&self, members: BTreeMap<Id, Member>) -> Result<(), Error> {
         match self.inner.raft.initialize(members).await {
             Ok(()) => {
                 // Calls from peers are checked against the membership in the metrics, so wait for the metrics

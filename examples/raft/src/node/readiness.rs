@@ -46,11 +46,6 @@ impl Node {
         }
     }
 
-    /// Returns the other initial members that this node is waiting for, and the remedies, as a message.
-    pub(crate) fn waiting_reason(&self) -> Option<String> {
-        self.inner.waiting.borrow().clone()
-    }
-
     /// Checks that the node has caught up with the cluster at least once since startup.
     pub(crate) fn check_caught_up(&self) -> Result<(), &'static str> {
         if self.inner.has_caught_up.load(Ordering::Relaxed) || self.inner.leadership.borrow().is_leading() {
@@ -105,10 +100,9 @@ impl Node {
 
             let is_cut_off = failures > TIMEOUTS_UNTIL_CUT_OFF;
             match (self.inner.is_cut_off.send_replace(is_cut_off), readiness) {
-                (false, Err(NO_MEMBER)) if is_cut_off => {
-                    let waiting = self.waiting_reason();
-                    tracing::warn!("not ready: {}", waiting.as_deref().unwrap_or(NO_MEMBER));
-                }
+                // A node that is being set up has already logged what it is waiting for.
+                (false, Err(NO_MEMBER)) if self.inner.setup.check().is_err() => {}
+                (false, Err(NO_MEMBER)) if is_cut_off => tracing::warn!("not ready: {NO_MEMBER}"),
                 (false, Err(reason)) if is_cut_off => tracing::warn!(
                     "not ready: {reason}. If the majority has moved or is permanently lost, {}",
                     recovery_advice(self.inner.program)

@@ -7,9 +7,9 @@ use crate::storage::log_tables::LogTables;
 use crate::storage::{Application, Storage, format};
 
 impl Storage {
-    /// Declares that the node that will use this storage has never run with other storage. That node can then
-    /// [start a cluster](crate::Node::initialize) alone, or with only a majority of the initial members. This
-    /// method blocks until the declaration is on disk.
+    /// Declares that the node that will use this storage has never run with other storage. Each initial member
+    /// needs this once to [start a cluster](crate::Node::initialize). This method blocks until the declaration
+    /// is on disk.
     ///
     /// Call this only on an operator's explicit request, and never as part of starting a node. If the node
     /// has in fact lost its data, it can start a second cluster, and acknowledged writes can be lost.
@@ -30,7 +30,7 @@ impl Storage {
             return Err(io::Error::other(common::init::LOST));
         }
 
-        // Keep the roster, because the node may have answered its peers while it waited for the rest.
+        // Keep the record of an earlier rejection.
         log.save_disks(&Disks { is_vouched: true, ..disks })
     }
 }

@@ -11,10 +11,11 @@ use common::monitor::Activity;
 use futures_util::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
 
 use crate::cluster_id::{Assignment, SharedKnowledge};
 use crate::history::fingerprint;
-use crate::proto::{Disks, Fingerprint, command};
+use crate::proto::{Command, Disks, Fingerprint, command};
 use crate::storage::log_tables::{LogTables, Summary};
 use crate::storage::tail::Tail;
 use crate::storage::{Application, Flaw};
@@ -159,6 +160,40 @@ impl LogStore {
         self.perform(move |tables| tables.save_flaw(flaw)).await
     }
 
+    /// Saves the commit index whenever the log has been idle for `interval`. After a restart, the node must know
+    /// that its last write was committed, or a leader that has lost that write could silently replace it.
+    pub(crate) async fn save_idle_commits(self, interval: Duration) {
+        loop {
+            let before = self.shared.tail().settled_appends();
+            sleep(interval).await;
+            if before.is_some() && self.shared.tail().settled_appends() == before {
+                self.save_commit().await;
+            }
+        }
+    }
+
+    /// Saves the commit index, if it has changed.
+    pub(crate) async fn save_commit(&self) {
+        if self.shared.tail().unsaved_commit.is_none() {
+            return;
+        }
+
+        // Take the index in the job, so that it cannot overwrite a later one that an append has saved.
+        let shared = self.shared.clone();
+        let save = move |tables: &LogTables| {
+            let committed = shared.tail().unsaved_commit.take();
+            tables.append(&[], committed)
+        };
+        if let Err(error) = self.perform(save).await {
+            tracing::warn!("cannot save the commit index: {error}");
+        }
+    }
+
+    /// Returns a handle with which the state machine reads commands.
+    pub(crate) fn commands(&self) -> Commands {
+        Commands(self.shared.clone())
+    }
+
     async fn submit(&self, job: Job) -> io::Result<()> {
         self.jobs.send(job).await.map_err(|_| io::Error::other("the log thread has stopped"))
     }
@@ -173,6 +208,30 @@ impl LogStore {
         self.submit(Job::Other(Box::new(move |tables| drop(done.send(work(tables)))))).await?;
         result.await.map_err(|_| io::Error::other("the log thread has stopped"))?
     }
+}
+
+/// Reads the commands that [`LogStore::entries_stream`] has left out.
+#[derive(Clone)]
+pub(crate) struct Commands(Arc<Shared>);
+
+impl Commands {
+    /// Returns `entry` with its command.
+    pub(crate) fn restore(&self, entry: Entry) -> io::Result<Entry> {
+        if !matches!(entry.payload, Payload::Normal(Command { kind: None })) {
+            return Ok(entry);
+        }
+
+        let index = entry.log_id.index();
+        let stored = self.0.entries(index..index + 1)?.pop().filter(|stored| stored.log_id == entry.log_id);
+        stored.ok_or_else(|| io::Error::other(format!("the log lacks the committed entry {}", entry.log_id)))
+    }
+}
+
+fn without_command(mut entry: Entry) -> Entry {
+    if let Payload::Normal(command) = &mut entry.payload {
+        command.kind = None;
+    }
+    entry
 }
 
 fn start(shared: Arc<Shared>) -> io::Result<mpsc::Sender<Job>> {
@@ -204,6 +263,12 @@ fn start_task(shared: Arc<Shared>, file: Arc<Activity>) -> mpsc::Sender<Job> {
 impl Shared {
     fn tail(&self) -> MutexGuard<'_, Tail> {
         self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the first entries in `range`, up to [`READ_AT_ONCE`] bytes.
+    fn entries(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+        let (on_disk, in_memory) = self.tail().entries(range, READ_AT_ONCE);
+        if on_disk.is_empty() { Ok(in_memory) } else { self.tables.entries(on_disk, READ_AT_ONCE) }
     }
 
     /// Runs jobs in order, writing consecutive appends in one transaction.
@@ -264,8 +329,8 @@ impl RaftLogReader<Types> for LogStore {
         Ok(entries)
     }
 
-    /// Streams the entries in batches, yielding between them. The state machine therefore applies each batch
-    /// separately, which bounds memory use no matter how much there is to apply.
+    /// Streams the entries to apply, without their commands. The engine collects the whole stream, so it would
+    /// otherwise hold a node's backlog in memory. The state machine [reads](Commands) each command in its turn.
     async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = Result<Entry, io::Error>> + Send
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
@@ -277,7 +342,8 @@ impl RaftLogReader<Types> for LogStore {
             }
             let part = log.limited_get_log_entries(next, end).await?;
             let last = part.last().map(|entry| entry.log_id.index());
-            Ok::<_, io::Error>(last.map(|last| (stream::iter(part.into_iter().map(Ok)), (log, last + 1))))
+            let entries = stream::iter(part.into_iter().map(without_command).map(Ok));
+            Ok::<_, io::Error>(last.map(|last| (entries, (log, last + 1))))
         });
         parts.try_flatten()
     }
@@ -287,8 +353,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let (on_disk, in_memory) = self.shared.tail().entries(start..end, READ_AT_ONCE);
-        if on_disk.is_empty() { Ok(in_memory) } else { self.shared.tables.entries(on_disk, READ_AT_ONCE) }
+        self.shared.entries(start..end)
     }
 }
 
@@ -324,7 +389,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     /// Defers the write to the next append, because a separate job would keep the surrounding appends from
-    /// sharing a sync. If the value is lost in a crash, the node relearns it from the leader.
+    /// sharing a sync. If none follows, [`LogStore::save_idle_commits`] writes it.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.shared.tail().unsaved_commit = committed;
         Ok(())
@@ -371,5 +436,34 @@ impl RaftLogStorage<Types> for LogStore {
         self.shared.tail().purge(upto);
         self.knowledge.send_modify(|known| known.logged.retain(|(index, _)| *index > upto.index()));
         self.perform(move |tables| tables.purge(upto)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::storage::RaftLogStorageExt;
+
+    use super::*;
+    use crate::storage::{NoApplication, Storage};
+    use crate::types::log_id;
+
+    #[tokio::test]
+    async fn backlog_for_the_engine_holds_no_commands() {
+        let (mut log, _) = Storage::in_memory().unwrap().open(1, Arc::new(NoApplication)).unwrap();
+        let entry = |index: u8| {
+            let command = Command { kind: Some(command::Kind::Application(vec![index; 1 << 20].into())) };
+            Entry { log_id: log_id(1, index.into()), payload: Payload::Normal(command) }
+        };
+        // The first entries are too many for the tail, and are read from the disk.
+        log.blocking_append((0..12).map(entry)).await.unwrap();
+
+        let commands = log.commands();
+        let backlog: Vec<_> = log.entries_stream(0..12).await.try_collect().await.unwrap();
+
+        assert_eq!(backlog.len(), 12);
+        for (index, stub) in (0..).zip(backlog) {
+            assert!(matches!(stub.payload, Payload::Normal(Command { kind: None })), "entry {index}");
+            assert!(commands.restore(stub).unwrap() == entry(index), "entry {index}");
+        }
     }
 }

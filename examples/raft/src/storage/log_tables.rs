@@ -20,19 +20,17 @@ pub(crate) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta
 
 const NODE: &str = "node";
 const IDENTITY: &str = "identity";
-/// The key for the roster of the other nodes' directories. Release 0.1.2 ignores it.
+/// The key for the roster of the other nodes' directories.
 const DISKS: &str = "disks";
-/// The key for the entry that a [`Flaw`] refers to. Release 0.1.4 reads every flaw as [`Flaw::OldCopy`], and
-/// earlier releases ignore this key.
+/// The key for the entry that a [`Flaw`] refers to.
 const LOST: &str = "lost";
 /// The key for the kind of [`Flaw`]. If it is absent, the kind is [`Flaw::OldCopy`].
 const FLAW: &str = "flaw";
 const DIVERGED: &[u8] = b"diverged";
 const HALF_RECOVERED: &[u8] = b"half recovered";
-/// The key for the highest entry that was ever truncated from the log. Releases up to 0.1.3 ignore it.
+/// The key for the highest entry that was ever truncated from the log.
 const TRUNCATED: &str = "truncated";
-/// The key for the longest election timeout that a leader may rely on, in milliseconds. Releases up to 0.1.6
-/// ignore it.
+/// The key for the longest election timeout that a leader may rely on, in milliseconds.
 const ELECTION_TIMEOUT: &str = "election timeout";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";

@@ -72,6 +72,11 @@ impl Tail {
         }
     }
 
+    /// Returns the number of appends so far, if all of them are on disk.
+    pub(crate) fn settled_appends(&self) -> Option<u64> {
+        (self.synced == self.appends).then_some(self.appends)
+    }
+
     /// Drops the entries after `last`, or all entries if it is `None`.
     pub(crate) fn truncate_after(&mut self, last: Option<LogId>) {
         while self

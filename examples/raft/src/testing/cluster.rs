@@ -97,10 +97,8 @@ impl ClusterBuilder {
         let running = BTreeMap::new();
         let mut cluster = Cluster { links, disks, running, first, adjust, server, seed, threads };
 
-        if size == 1 {
-            cluster.init(1);
-        }
         for id in 1..=size {
+            cluster.init(id);
             cluster.start(id).await;
         }
 

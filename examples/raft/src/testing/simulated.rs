@@ -1,6 +1,6 @@
 //! Runs nodes on the hosts of a [simulation](gorums::testing::sim), with disks that can lose power or fail.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use crate::node::Node;
 use crate::options::Options;
 use crate::role::Leadership;
-use crate::storage::Storage;
+use crate::storage::{Application, Storage};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
@@ -35,6 +35,8 @@ pub struct Simulated {
 struct Kept {
     /// The node, while it is serving.
     node: RefCell<Option<Node>>,
+    /// Whether the operator has run `init`, which is not repeated if the disk is lost.
+    is_initialized: Cell<bool>,
 }
 
 /// The environment that a node's program receives each time it starts.
@@ -178,11 +180,19 @@ impl Machine {
         Options { election_timeout: if is_long { LONG_TIMEOUT } else { SHORT_TIMEOUT }, ..self.options() }
     }
 
-    /// Opens the node's files on its host's simulated disk.
-    pub fn storage(&self) -> io::Result<Storage> {
+    /// Opens the node's files on its host's simulated disk. The first time, initializes them for `application`.
+    pub fn storage(&self, application: &impl Application) -> io::Result<Storage> {
         self.kept.node.take();
-        let [log, state] = ["log", "state"].map(|name| Disk::of(&self.host, name));
-        Storage::on(log.checked_backend(), state.checked_backend())
+        let open = || {
+            let [log, state] = ["log", "state"].map(|name| Disk::of(&self.host, name));
+            Storage::on(log.checked_backend(), state.checked_backend())
+        };
+
+        if !self.kept.is_initialized.get() {
+            open()?.init(application)?;
+            self.kept.is_initialized.set(true);
+        }
+        open()
     }
 
     /// Returns a `connect` function for [`Node::start`] that dials from this host.

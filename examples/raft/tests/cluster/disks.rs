@@ -200,7 +200,11 @@ async fn queued_appends_share_one_sync_despite_commits_between_them() {
     let mut cluster = Cluster::builder(3).start().await;
     let client = cluster.client();
     let leader = cluster.leader().await;
-    client.put("k", "v").await.unwrap();
+
+    // The size of a new file settles during its first commits, and each change costs a sync.
+    for _ in 0..10 {
+        client.put("k", "v").await.unwrap();
+    }
     sleep(SECOND).await;
 
     let log = cluster.node(leader).disk().files().remove(0);

@@ -35,8 +35,10 @@ async fn lone_initial_member_needs_init_which_works_only_until_it_has_run() {
     let members = || [(1, Links::address(1))].into();
 
     let node = start_alone(&disks).await;
-    let error = node.initialize(members()).await.unwrap_err().to_string();
-    assert!(error.contains("`raft init --data"), "{error}");
+    node.initialize(members()).await.unwrap();
+    sleep(30 * SECOND).await;
+    assert_eq!(node.status().term, 0);
+    assert!(node.setup().check().unwrap_err().contains("`raft init --data"));
     node.shutdown().await;
 
     // The declaration can be repeated, and survives a power failure.
@@ -57,16 +59,18 @@ async fn lone_initial_member_needs_init_which_works_only_until_it_has_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn majority_of_initial_members_waits_for_the_rest() {
+async fn initial_members_wait_until_a_majority_is_initialized() {
     let mut cluster = empty_network().await;
-    for id in [1, 2] {
+    cluster.init(1);
+    for id in [1, 2, 3] {
         cluster.found(id, &[1, 2, 3]).await;
     }
-    assert_no_election(&cluster, &[1, 2]).await;
+    assert_no_election(&cluster, &[1, 2, 3]).await;
 
     // A crash while they wait does not keep them from finishing.
-    cluster.kill(2).await;
     for id in [3, 2] {
+        cluster.kill(id).await;
+        cluster.init(id);
         cluster.found(id, &[1, 2, 3]).await;
     }
 
@@ -89,6 +93,7 @@ async fn wiped_and_late_initial_members_wait_for_the_node_with_the_data() {
     // Node 2 loses its declaration along with its data.
     cluster.kill(1).await;
     cluster.wipe(2).await;
+    cluster.init(3);
     for id in [2, 3] {
         cluster.found(id, &[1, 2, 3]).await;
     }
@@ -97,34 +102,75 @@ async fn wiped_and_late_initial_members_wait_for_the_node_with_the_data() {
     cluster.found(1, &[1, 2, 3]).await;
     timeout(20 * SECOND, cluster.node(2).failed()).await.expect("the loss was not detected");
 
-    // The advice for node 3 restores the quorum.
-    cluster.stop(2).await;
-    cluster.stop(3).await;
-    cluster.init(3);
-    cluster.found(3, &[1, 2, 3]).await;
     cluster.leader().await;
     assert_eq!(client.get("k", Consistency::Linearizable).await.unwrap().value.unwrap(), "acknowledged");
 }
 
 #[tokio::test(start_paused = true)]
-async fn wiped_majority_does_not_start_over_beside_a_member_that_has_no_record_of_it() {
+async fn late_member_rejects_a_wiped_majority_despite_init() {
+    for is_up in [true, false] {
+        let mut cluster = empty_network().await;
+        for id in [1, 2] {
+            cluster.init(id);
+            cluster.found(id, &[1, 2, 3]).await;
+        }
+        cluster.client_of([1]).put("k", "v").await.unwrap();
+        cluster.init(3);
+        cluster.found(3, &[1, 2, 3]).await;
+        cluster.caught_up(3).await;
+        sleep(5 * SECOND).await;
+
+        if !is_up {
+            cluster.kill(3).await;
+        }
+        for id in [1, 2] {
+            cluster.wipe(id).await;
+        }
+        for id in [1, 2] {
+            cluster.init(id);
+            cluster.found(id, &[1, 2, 3]).await;
+        }
+
+        if is_up {
+            assert_no_election(&cluster, &[1, 2]).await;
+        } else {
+            sleep(10 * SECOND).await;
+            cluster.found(3, &[1, 2, 3]).await;
+        }
+        for id in [1, 2] {
+            let reason =
+                timeout(20 * SECOND, cluster.node(id).failed()).await.expect("the loss was not detected");
+            assert!(reason.contains("its data is gone"), "{reason}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn advice_for_a_member_recreated_before_the_first_election_needs_no_leader() {
+    let all = [1, 2, 3, 4];
     let mut cluster = empty_network().await;
     for id in [1, 2] {
         cluster.init(id);
-        cluster.found(id, &[1, 2, 3]).await;
+        cluster.found(id, &all).await;
     }
-    cluster.client_of([1]).put("k", "v").await.unwrap();
-    cluster.found(3, &[1, 2, 3]).await;
-    cluster.caught_up(3).await;
+    assert_no_election(&cluster, &[1, 2]).await;
+
+    cluster.wipe(2).await;
+    cluster.init(2);
+    let reason = cluster.found(2, &all).await.failed().await;
+    assert!(
+        reason.contains("stop all initial members, delete their directories, run `raft init"),
+        "{reason}"
+    );
 
     for id in [1, 2] {
         cluster.wipe(id).await;
     }
-    for id in [1, 2] {
-        cluster.found(id, &[1, 2, 3]).await;
+    for id in all {
+        cluster.init(id);
+        cluster.found(id, &all).await;
     }
-
-    assert_no_election(&cluster, &[1, 2]).await;
+    cluster.client_of(all).put("k", "v").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,6 +178,7 @@ async fn initial_members_with_different_lists_wait_until_the_lists_agree() {
     let all = [1, 2, 3, 4, 5];
     let mut cluster = empty_network().await;
     for id in all {
+        cluster.init(id);
         cluster.found(id, if id <= 2 { &all[..3] } else { &all }).await;
     }
     assert_no_election(&cluster, &all).await;
@@ -148,9 +195,27 @@ async fn initial_members_with_different_lists_wait_until_the_lists_agree() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn late_nodes_with_a_longer_list_start_no_second_cluster() {
+    let mut cluster = empty_network().await;
+    for id in [1, 2] {
+        cluster.init(id);
+        cluster.found(id, &[1, 2, 3]).await;
+    }
+    cluster.client_of([1]).put("k", "v").await.unwrap();
+
+    for id in [3, 4, 5] {
+        cluster.init(id);
+        cluster.found(id, &[1, 2, 3, 4, 5]).await;
+    }
+
+    assert_no_election(&cluster, &[3, 4, 5]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn init_rejects_a_node_that_its_peers_know_with_another_directory() {
     let mut cluster = empty_network().await;
     for id in [1, 2] {
+        cluster.init(id);
         cluster.found(id, &[1, 2]).await;
     }
     cluster.client_of([1]).put("k", "v").await.unwrap();
@@ -182,7 +247,7 @@ async fn rejected_node_starts_no_second_cluster_despite_init() {
         let wiped =
             if is_joining { cluster.join(1, &[2, 3]).await } else { cluster.found(1, &[1, 2, 3]).await };
         let reason = wiped.failed().await;
-        assert!(reason.find("member replace").unwrap() < reason.find("raft init").unwrap(), "{reason}");
+        assert!(reason.contains("member replace") && !reason.contains("init"), "{reason}");
         cluster.kill(1).await;
         cluster.init(1);
 

@@ -33,7 +33,7 @@ impl World {
         let mut world = Self { links: Links::new(6), disks: BTreeMap::new(), running: BTreeMap::new() };
         for &cluster in clusters {
             for (id, host) in (1..).zip(cluster) {
-                world.start(cluster, id, host).await;
+                world.init_and_start(cluster, id, host).await;
             }
             assert_eq!(world.client(&cluster).put("k", cluster[0].to_string()).await.unwrap().revision, 1);
         }
@@ -42,7 +42,7 @@ impl World {
         world
     }
 
-    /// Starts a node that needs only a majority of the initial members.
+    /// Starts a node for the first time.
     async fn init_and_start(&mut self, cluster: Hosts, id: u32, host: u32) {
         let [log, state] = self.disks.entry((cluster, id)).or_default();
         Storage::on(log.backend(), state.backend()).unwrap().init(&NoApplication).unwrap();

@@ -263,6 +263,8 @@ async fn membership_change_waits_for_first_commit_with_timeout() {
         .start()
         .await;
 
+    cluster.init(1);
+    cluster.init(2);
     cluster.start(2).await;
     cluster.start(3).await;
     let leader = cluster.found(1, &[1, 2]).await;

@@ -106,7 +106,6 @@ fn typo_in_initial_node_list_is_reported_and_correctable() {
     };
 
     for (id, third) in [(1, &typo), (2, &three), (3, &three)] {
-        // Without `init`, node 1 would wait for node 3 at the wrong address, and never use its list.
         founding::init(program(), cluster.directory(id));
         start(&mut cluster, id, third);
     }

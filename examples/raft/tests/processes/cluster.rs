@@ -80,10 +80,8 @@ impl Processes {
             options: Box::new(options),
             running,
         };
-        if size == 1 {
-            founding::init(program(), this.directory(1));
-        }
         for id in 1..=size {
+            founding::init(program(), this.directory(id));
             this.spawn(id);
         }
 

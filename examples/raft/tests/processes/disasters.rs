@@ -107,7 +107,7 @@ fn member_of_a_running_cluster_is_recovered_only_with_the_flag() {
 }
 
 #[test]
-fn wiped_first_node_of_grown_cluster_refuses_to_start() {
+fn wiped_first_node_of_grown_cluster_does_not_serve() {
     let mut cluster = Processes::start("grown", 1, 2, |_| Vec::new());
     cluster.ok(&["put", "k", "v", "--timeout=60s"]);
     for id in [2, 3] {
@@ -118,10 +118,10 @@ fn wiped_first_node_of_grown_cluster_refuses_to_start() {
 
     cluster.kill(1);
     std::fs::remove_dir_all(cluster.directory(1)).unwrap();
-    let restart = crate::cluster::run_command(&mut cluster.serve(1));
+    cluster.spawn(1);
 
-    assert_eq!(restart.code, Some(1), "{restart:?}");
-    assert!(restart.err.contains("replace it with a node that has a new id"), "{restart:?}");
+    let read = run(["--nodes", &cluster.nodes(), "--timeout=3s", "get", "k"]);
+    assert_eq!(read.code, Some(1), "{read:?}");
     assert_eq!(ok(&format!("2={}", cluster.addresses[1]), &["get", "k"]), "v (revision 1)\n");
 }
 

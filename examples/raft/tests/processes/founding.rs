@@ -5,8 +5,15 @@ use ::common::testing::founding;
 use crate::cluster::program;
 
 #[test]
-fn lone_node_starts_a_cluster_only_after_init() {
-    founding::check_lone_node_needs_init(program, &["put", "k", "v"]);
+fn nodes_start_a_cluster_only_after_init() {
+    for size in [1, 3] {
+        founding::check_cluster_needs_init(program, size, &["put", "k", "v"]);
+    }
+}
+
+#[test]
+fn wiped_nodes_are_rejected_with_or_without_init() {
+    founding::check_wiped_nodes_are_rejected(program, &["put", "k", "v"]);
 }
 
 #[test]
@@ -20,8 +27,8 @@ fn waiting_initial_member_names_the_absent_node_and_the_remedies() {
 }
 
 #[test]
-fn following_logged_advice_lets_late_initial_member_restore_quorum() {
-    let [_, after] = founding::follow_advice_for_late_member(program, [&["put", "k", "v"], &["get", "k"]]);
+fn late_initial_member_restores_the_quorum_after_init() {
+    let [_, after] = founding::start_late_member(program, [&["put", "k", "v"], &["get", "k"]]);
     assert!(after.starts_with("v (revision "), "{after}");
 }
 

@@ -1,4 +1,4 @@
-//! Nodes crash while they start a cluster, and a majority later returns with empty disks.
+//! Nodes crash while they start a cluster, and later return with empty disks.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use tokio::time::sleep;
 use crate::operation::record;
 use crate::{client, cluster};
 
-const WRITTEN: &str = "the write was acknowledged";
-const WAITED: &str = "two initial members waited for the third";
+const TOGETHER: &str = "all initial members started together";
+const LATE: &str = "an initial member started late";
 
 #[test]
 #[ignore = "slow: simulates whole clusters"]
 fn empty_disks_never_start_a_second_history() {
-    let simulation = Simulation::new().seeds(12).must_reach([WRITTEN, WAITED]);
+    let simulation = Simulation::new().seeds(12).must_reach([TOGETHER, LATE]);
     simulation.may_always_fail(["Get"]).run(async |sim| {
         let cluster = cluster(&sim, None);
         let history = sim.history();
@@ -32,9 +32,8 @@ fn empty_disks_never_start_a_second_history() {
             cluster.hosts()[random(0..if is_late { 2 } else { 3 }) as usize].restart();
         }
 
-        let is_written = attempt(&sim, "writer", &history, Op::Set(Some(1))).await;
-        assert_eq!(is_written, !is_late, "the cluster must start if, and only if, all its nodes are up");
-        reached(if is_written { WRITTEN } else { WAITED });
+        assert!(attempt(&sim, "writer", &history, Op::Set(Some(1))).await, "the cluster did not start");
+        reached(if is_late { LATE } else { TOGETHER });
 
         // If the other two started over, the history check would catch a read that misses the write.
         keeper.crash();
@@ -44,6 +43,10 @@ fn empty_disks_never_start_a_second_history() {
         }
         sleep(500 * MS).await;
         assert!(!attempt(&sim, "reader", &history, Op::Get).await, "two empty nodes served a read");
+
+        keeper.lose_disk();
+        keeper.start();
+        assert!(!attempt(&sim, "last reader", &history, Op::Get).await, "three empty nodes served a read");
     });
 }
 

@@ -53,7 +53,8 @@ fn cluster_with_patient_keepalive(sim: &Sim) -> Rc<Simulated> {
     Simulated::start(sim, 3, async |machine| {
         let mut options = machine.options();
         options.heartbeat_interval = 100 * MS;
-        let node = Node::start(options, machine.storage()?, machine.connect(), NoApplication).await?;
+        let node =
+            Node::start(options, machine.storage(&NoApplication)?, machine.connect(), NoApplication).await?;
         machine.serve(&node, node.add_services(Server::builder(), false)).await
     })
 }

@@ -223,8 +223,13 @@ fn cluster_with(
     has_handovers: bool,
 ) -> Rc<Simulated> {
     Simulated::start(sim, 3, async move |machine| {
-        let node =
-            Node::start(options(&machine), machine.storage()?, machine.connect(), NoApplication).await?;
+        let node = Node::start(
+            options(&machine),
+            machine.storage(&NoApplication)?,
+            machine.connect(),
+            NoApplication,
+        )
+        .await?;
         if has_handovers {
             let pause = Duration::from_millis(random(500..3_000));
             tokio::spawn(hand_over_periodically(node.clone(), pause));

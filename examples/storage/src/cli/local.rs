@@ -9,10 +9,10 @@ use std::time::Duration;
 use common::Directory;
 use common::diagnosis::Checks;
 use common::options::{node, node_list};
+use common::processes::init_if_new;
 use gorums::membership::{File, Storage, View};
 use gorums::{
-    Backoff, BoundSystem, Configuration, ConfigurationBuilder, DrainError, NodeId, Server, System,
-    SystemError,
+    Backoff, BoundSystem, Configuration, ConfigurationBuilder, DrainError, Server, System, SystemError,
 };
 use storage::{Disk, Node, Options};
 use tokio::net::TcpListener;
@@ -23,6 +23,7 @@ use crate::cli::demo::Replica;
 use crate::cli::demo::proto::StorageServer;
 use crate::cli::failure::Failure;
 use crate::cli::interceptors::{self, Interceptor};
+use crate::cli::serve::node_id;
 
 /// The initial number of nodes.
 const SIZE: u32 = 4;
@@ -92,6 +93,7 @@ impl LocalCluster {
             nodes.push((id, listener.local_addr()?.to_string()));
             listeners.push((id, listener));
         }
+        init_if_new(&nodes, &this.data, &Disk::FILES).map_err(Failure::Init)?;
         this.save(&nodes)?;
         this.nodes = nodes;
 
@@ -119,9 +121,7 @@ impl LocalCluster {
 
     fn save(&self, nodes: &[(u32, String)]) -> Result<(), Failure> {
         let (path, mut file) = self.addresses();
-        // If the directory is new, this also makes its entry in the parent directory durable.
-        let saved = common::format::prepare_directory(&self.data.path().join("1"), &["storage.redb"]);
-        let saved = saved.and_then(|()| file.save(node_list(nodes.iter().cloned()).as_bytes()));
+        let saved = file.save(node_list(nodes.iter().cloned()).as_bytes());
         saved.map_err(|error| Failure::Addresses { path, reason: error.to_string() })
     }
 
@@ -141,9 +141,7 @@ impl LocalCluster {
     }
 
     fn open(&self, id: u32) -> Result<Disk, Failure> {
-        let id = NodeId::new(id)
-            .filter(|id| id.get() < 1 << 20)
-            .ok_or_else(|| Failure::usage("node ids must be between 1 and 1048575"))?;
+        let id = node_id(id)?;
         Ok(Disk::open(self.data.path().join(id.to_string()), id)?)
     }
 
@@ -161,7 +159,7 @@ impl LocalCluster {
         let member = {
             let _runtime = host.handle.enter();
             let bound = system.with_listener(listener.into_std()?)?;
-            let bound = bound.add_service(Checks::new(disk.monitor(), None).service());
+            let bound = bound.add_service(Checks::new(disk.monitor(), disk.setup(), None).service());
             Member::serve(bound, disk.clone(), &initial_members, Options::default())?
         };
 

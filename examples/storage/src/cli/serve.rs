@@ -1,6 +1,7 @@
-//! Runs one node in this process.
+//! Runs one node in this process, or prepares its directory.
 
 use std::future::pending;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use common::addresses::{warn_of_hidden_loopback, warn_of_undialable};
 use common::diagnosis::Checks;
 use common::http::{self, Pages};
 use common::init::Init;
+use common::options::node_list;
 use common::{Tls, descriptors, terminate};
 use futures_util::{Stream, StreamExt};
 use gorums::membership::View;
@@ -27,8 +29,30 @@ use crate::cli::{metrics, output};
 
 /// Declares that the node that will use a directory has never run before.
 pub(crate) fn init(options: &Init) -> Result<ExitCode, Failure> {
-    options.run(|| Disk::init_directory(&options.data)).map_err(Failure::Init)?;
+    options.run(&Disk::FILES).map_err(Failure::Init)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Moves a stopped node's data to a separate store, at the addresses in `--nodes`.
+pub(crate) fn relocate(id: u32, data: &Path, connection: &Connection) -> Result<ExitCode, Failure> {
+    let id = node_id(id)?;
+    let nodes = View::first(connection.members());
+    Disk::open(data, id)?
+        .relocate(id, &nodes)
+        .map_err(|status| Failure::Init(status.message().to_owned()))?;
+
+    output::done(&format!(
+        "node {id} now belongs to a separate store at {}: relocate the other members with the same --nodes, \
+         and start them all with `serve`",
+        node_list(nodes.members())
+    ));
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) fn node_id(id: u32) -> Result<NodeId, Failure> {
+    NodeId::new(id)
+        .filter(|id| id.get() < 1 << 20)
+        .ok_or_else(|| Failure::usage("node ids must be between 1 and 1048575"))
 }
 
 /// Serves until the process is asked to stop, or the disk fails.
@@ -40,8 +64,7 @@ pub(crate) async fn run(
     // Install the signal handlers first, before anyone can see that the node is running and try to stop it.
     let requested = terminate::requested_of_node()?;
 
-    let id =
-        NodeId::new(options.id).ok_or_else(|| Failure::usage("node ids must be between 1 and 1048575"))?;
+    let id = node_id(options.id)?;
     let tls = connection.tls.of_node().map_err(Failure::usage)?;
     let mut members = connection.members();
     let own = members.iter().position(|(id, _)| *id == options.id);
@@ -102,10 +125,10 @@ pub(crate) async fn run(
     let store = connection.store_on(gateway.connect_lazy()?);
 
     let listed = if own.is_some() { initial_members.clone() } else { View::first(connection.members()) };
-    let check = if options.relocate { Disk::relocate } else { Disk::check_addresses };
-    check(&disk, id, address, &listed).map_err(|status| Failure::Stopped(status.message().to_owned()))?;
+    disk.check_addresses(id, address, &listed)
+        .map_err(|status| Failure::Stopped(status.message().to_owned()))?;
 
-    let checks = Checks::new(disk.monitor(), tls.as_ref());
+    let checks = Checks::new(disk.monitor(), disk.setup(), tls.as_ref());
     let measured = MeasuredStore { store: store.clone(), operations: operations.clone() };
     let server = server.add_grpc_service(KeyValueServer::new(measured));
     let mut server = interceptors::add(server, interceptors);
@@ -173,6 +196,7 @@ fn http(
 ) -> impl Future<Output = ()> + use<> {
     let [health, ready, metrics] = [(); 3].map(|()| member.node.reporter());
     let [health_monitor, ready_monitor, metrics_monitor] = [(); 3].map(|()| member.node.monitor().clone());
+    let setup = member.node.setup().clone();
     let members = member.node.members().clone();
     let id = member.system.id();
     let failed = |status: Status| status.message().to_owned();
@@ -189,6 +213,7 @@ fn http(
         ready: Box::new(move || {
             ready_monitor.check()?;
             ready_checks.check_tls()?;
+            setup.check()?;
             acceptance.as_ref().map_or(Ok(()), Acceptance::check)?;
 
             let is_ready = ready().map_err(failed)?.ready;

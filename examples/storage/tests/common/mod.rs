@@ -159,7 +159,7 @@ impl Cluster {
         run.out
     }
 
-    /// Starts node `id` on its data directory.
+    /// Starts node `id` on its data directory, after `init` if that does not exist.
     pub fn start(&self, id: usize) -> Server {
         self.start_with(id, "true")
     }
@@ -169,6 +169,7 @@ impl Cluster {
         let id = id.to_string();
         let data = self.data.join(&id);
         let nodes = self.addresses.join(",");
+        ::common::testing::founding::init_if_new(program(), &data);
 
         let options = ["--id", &id, "--nodes", &nodes, "--data", data.to_str().unwrap(), "--quiet"];
         Server::start_with(&options, setup)

@@ -2,15 +2,16 @@
 //! store, while a node that only restarts or moves must remain a member.
 
 use std::fs;
-use std::io::{BufRead, BufReader, read_to_string};
+use std::io::read_to_string;
 use std::net::TcpListener;
+use std::time::Duration;
 
 use ::common::testing::fixtures::contents;
+use gorums::membership::View;
+use gorums::{CallType, Configuration, Method, NodeTarget};
 use test_support::Process;
 
-use crate::common::{Cluster, Server, free_addresses, spawn_program};
-
-const RELOCATE: &str = "export STORAGE_RELOCATE=true";
+use crate::common::{Cluster, Run, Server, assert_failed, free_addresses, run, spawn_program};
 
 /// Starts a node on its data directory, without the cluster's default `--nodes`. Returns its stderr if it
 /// fails to start.
@@ -69,9 +70,22 @@ fn other_addresses(cluster: &Cluster, count: usize) -> Vec<String> {
     free.into_iter().filter(|address| !cluster.addresses.contains(address)).take(count).collect()
 }
 
-/// Starts all nodes of a copy with `--relocate`, checks the copied value, and overwrites it.
+/// Runs `relocate` on a node's directory.
+fn relocate(cluster: &Cluster, id: usize, nodes: &str) -> Run {
+    let data = cluster.data.join(id.to_string());
+    run(&["relocate", "--id", &id.to_string(), "--data", data.to_str().unwrap(), "--nodes", nodes])
+}
+
+/// Relocates a node to the cluster's addresses, and starts it.
+fn start_relocated(cluster: &Cluster, id: usize) -> Server {
+    let relocated = relocate(cluster, id, &cluster.addresses.join(","));
+    assert_eq!(relocated.code, Some(0), "{relocated:?}");
+    cluster.start(id)
+}
+
+/// Relocates and starts all nodes of a copy, checks the copied value, and overwrites it.
 fn relocate_and_write(copy: &Cluster) {
-    let _copies: Vec<_> = (1..=copy.addresses.len()).map(|id| copy.start_with(id, RELOCATE)).collect();
+    let _copies: Vec<_> = (1..=copy.addresses.len()).map(|id| start_relocated(copy, id)).collect();
     assert_eq!(copy.ok(&["--write-quorum", "all", "-e", "get k; put k drill"]), "real\nOK\n");
 }
 
@@ -107,7 +121,7 @@ fn writes_made_after_restore_from_newest_directory_copy_are_kept() {
 }
 
 #[test]
-fn copied_directory_needs_relocate_flag_to_start_at_new_address() {
+fn copied_directory_needs_relocate_to_start_at_new_address() {
     let (mut original, servers) = start_cluster("unlisted");
     let initial_members = original.addresses.join(",");
     let (fourth, address) = start_new_node(&original, 4);
@@ -126,21 +140,16 @@ fn copied_directory_needs_relocate_flag_to_start_at_new_address() {
     let others = copy.addresses[..3].join(",");
     for (id, list) in [(4, &["--nodes", &others][..]), (4, &[]), (1, &[])] {
         let options = [&["--listen", &copy.addresses[id - 1]], list].concat();
-        assert_start_fails(&copy, id, &options, "with --relocate and all new addresses in --nodes");
-        assert_start_fails(
-            &copy,
-            id,
-            &[&options[..], &["--relocate"]].concat(),
-            "new addresses of all members in --nodes",
-        );
+        assert_start_fails(&copy, id, &options, "run `storage relocate` for each node");
     }
+    assert_failed(&relocate(&copy, 4, &others), "new addresses of all members in --nodes");
 
     relocate_and_write(&copy);
     assert_eq!(original.ok(&["--read-quorum", "all", "get", "k"]), "real\n");
 }
 
 #[test]
-fn copied_directory_needs_relocate_flag_even_at_addresses_the_original_vacated() {
+fn copied_directory_needs_relocate_even_at_addresses_the_original_vacated() {
     let (mut original, servers) = start_cluster("moved");
     let old_addresses = original.addresses.clone();
     let new_addresses = other_addresses(&original, 3);
@@ -160,7 +169,7 @@ fn copied_directory_needs_relocate_flag_even_at_addresses_the_original_vacated()
     let _servers = [1, 2, 3]
         .map(|id| serve(&original, id, &["--nodes", &stale, "--listen", &new_addresses[id - 1]]).unwrap());
 
-    assert_start_fails(&copy, 1, &["--nodes", &stale], "with --relocate");
+    assert_start_fails(&copy, 1, &["--nodes", &stale], "`storage relocate`");
     relocate_and_write(&copy);
     assert_eq!(original.ok(&["--read-quorum", "all", "get", "k"]), "real\n");
 }
@@ -172,21 +181,11 @@ fn relocate_fails_if_it_cannot_create_a_separate_store() {
     let before = cluster.addresses.join(",");
     let new = other_addresses(&cluster, 1).remove(0);
 
-    assert_start_fails(
-        &cluster,
-        3,
-        &["--relocate", "--nodes", &before, "--listen", &new],
-        "list only new addresses",
-    );
-    assert_start_fails(&cluster, 4, &["--relocate", "--nodes", &format!("4={new}")], "check --data");
+    assert_failed(&relocate(&cluster, 3, &before), "already belongs to the store");
+    assert_failed(&relocate(&cluster, 4, &format!("4={new}")), "check --data");
 
     cluster.addresses[2].clone_from(&new);
-    assert_start_fails(
-        &cluster,
-        3,
-        &["--relocate", "--nodes", &cluster.addresses.join(",")],
-        "start without --relocate",
-    );
+    assert_failed(&relocate(&cluster, 3, &cluster.addresses.join(",")), "list only new addresses");
 
     let _third = cluster.start(3);
     cluster.ok(&["--read-quorum", "all", "-e", &format!("join 3={new}; get k")]);
@@ -204,64 +203,46 @@ fn relocation_with_wrong_node_list_can_be_corrected() {
         let mut wrong = Cluster { data: copy.data.clone(), addresses: copy.addresses.clone() };
         wrong.addresses[2] = silent.local_addr().unwrap().to_string();
 
-        let servers = [1, 2, 3].map(|id| {
-            let cluster = if id <= wrong_count { &wrong } else { &copy };
-            cluster.start_with(id, RELOCATE)
-        });
+        let servers = [1, 2, 3].map(|id| start_relocated(if id <= wrong_count { &wrong } else { &copy }, id));
         let member = Cluster { data: copy.data.clone(), addresses: vec![copy.addresses[1].clone()] };
         assert_eq!(member.ok(&["get", "k"]), "real\n");
         drop(servers);
 
         if wrong_count == 1 {
-            assert_start_fails(
-                &copy,
-                1,
-                &["--nodes", &copy.addresses.join(",")],
-                "with --relocate and the same --nodes",
-            );
+            assert_start_fails(&copy, 1, &["--nodes", &copy.addresses.join(",")], "with the same --nodes");
         }
-        relocate_and_write(&copy);
+        let _servers =
+            [1, 2, 3].map(|id| if id <= wrong_count { start_relocated(&copy, id) } else { copy.start(id) });
+        assert_eq!(copy.ok(&["--write-quorum", "all", "-e", "get k; put k drill"]), "real\nOK\n");
     }
 }
 
-/// Relocates node 1 to addresses that the other members do not know, and returns its warning.
-fn relocate_by_mistake(store: &Cluster) -> String {
-    let elsewhere = other_addresses(store, store.addresses.len()).join(",");
-    let mut node = serve(store, 1, &["--relocate", "--nodes", &elsewhere]).unwrap();
+/// Waits until the node at `address` has saved the id of its store.
+#[tokio::main(flavor = "current_thread")]
+async fn wait_for_cluster_id(address: &str) {
+    const VIEW: Method<(), View> = Method::prost("gorums.Membership.View", CallType::Rpc);
 
-    let log = BufReader::new(node.child.stderr.take().unwrap());
-    log.lines().map(Result::unwrap).find(|line| line.contains("separate store")).unwrap()
+    let nodes = Configuration::builder().node(3, address).connect_lazy().unwrap();
+    while !NodeTarget::rpc(&nodes.nodes()[0], &VIEW, ()).await.is_ok_and(|view| view.cluster_id().is_some()) {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 #[test]
-fn leftover_relocate_flag_offers_an_undo_while_the_members_are_unchanged() {
+fn leftover_relocate_fails_instead_of_separating_a_node_that_moves() {
     let (original, servers) = start_cluster("leftover");
     drop(servers);
-    let store = copy(&original, 3);
-    relocate_and_write(&store);
-
-    let warning = relocate_by_mistake(&store);
-
-    let undo = format!("once more with --relocate and --nodes 1={}", store.addresses[0]);
-    assert!(warning.contains(&undo), "{warning}");
-}
-
-#[test]
-fn leftover_relocate_flag_advises_a_replacement_after_a_membership_change() {
-    let (original, servers) = start_cluster("leftover-joined");
-    drop(servers);
     let mut store = copy(&original, 3);
-    let [first, _second, _third] = [1, 2, 3].map(|id| store.start_with(id, RELOCATE));
-    let (_fourth, address) = start_new_node(&store, 4);
-    store.ok(&["join", &format!("4={address}")]);
-    store.addresses.push(address);
-    store.ok(&["--read-quorum", "all", "scan"]);
-    drop(first);
+    let [_first, _second, third] = [1, 2, 3].map(|id| start_relocated(&store, id));
+    wait_for_cluster_id(&store.addresses[2]);
+    drop(third);
 
-    let warning = relocate_by_mistake(&store);
+    assert_failed(&relocate(&store, 3, &store.addresses.join(",")), "Remove `relocate` from any script");
+    store.addresses[2] = other_addresses(&store, 1).remove(0);
+    assert_failed(&relocate(&store, 3, &store.addresses.join(",")), "storage join 3=");
 
-    assert!(warning.contains("`storage replace`"), "{warning}");
-    assert!(!warning.contains("undo"), "{warning}");
+    let _third = store.start(3);
+    store.ok(&["--write-quorum", "all", "-e", &format!("join 3={}; put k moved", store.addresses[2])]);
 }
 
 #[test]
@@ -275,17 +256,12 @@ fn node_that_missed_a_join_is_replaced_after_relocation() {
     let copy = copy(&original, 4);
     let three = copy.addresses[..3].join(",");
     let all = copy.addresses.join(",");
-    assert_start_fails(
-        &copy,
-        1,
-        &["--relocate", "--nodes", &three],
-        "[1, 2, 3, 4] in epoch 3, not [1, 2, 3]",
-    );
+    assert_failed(&relocate(&copy, 1, &three), "[1, 2, 3, 4] in epoch 3, not [1, 2, 3]");
     for advice in ["[1, 2, 3] in epoch 1", "highest epoch", "leave it stopped", "storage replace"] {
-        assert_start_fails(&copy, 3, &["--relocate", "--nodes", &all], advice);
+        assert_failed(&relocate(&copy, 3, &all), advice);
     }
 
-    let _copies = [1, 2, 4].map(|id| copy.start_with(id, RELOCATE));
+    let _copies = [1, 2, 4].map(|id| start_relocated(&copy, id));
     let (_fifth, address) = start_new_node(&copy, 5);
     copy.ok(&["replace", "3", &format!("5={address}")]);
     assert_eq!(copy.ok(&["--read-quorum", "all", "get", "k"]), "real\n");

@@ -89,6 +89,7 @@ fn node_exports_metrics_for_disk_and_calls_and_health_check_needs_majority() {
     let http_address = free_addresses(1).remove(0);
     let nodes = cluster.addresses.join(",");
     let data = cluster.data.join("1").display().to_string();
+    ::common::testing::founding::init(crate::common::program(), &data);
 
     let _first =
         Server::start(&["-q", "--id", "1", "--nodes", &nodes, "--data", &data, "--http", &http_address]);

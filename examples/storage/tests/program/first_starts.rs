@@ -20,7 +20,6 @@ fn unused_directory_is_reusable_after_start_with_wrong_id() {
     let serve = ["serve", "--id", "1", "--data", data.to_str().unwrap()];
     for (mistake, reason) in [
         (&["--nodes", &nodes, "--listen", &taken][..], "cannot listen"),
-        (&["--nodes", &nodes, "--relocate"], "check --data"),
         (&["--nodes", &nodes, "--tls-ca=missing", "--tls-cert=missing", "--tls-key=missing"], "missing"),
         (&["--listen", "127.0.0.1:0"], "which store to join"),
         // A single-node store starts immediately, so the HTTP error must be detected before that happens.
@@ -53,8 +52,20 @@ fn unused_directory_is_reusable_after_start_with_wrong_id() {
 }
 
 #[test]
-fn lone_node_starts_a_store_only_after_init() {
-    founding::check_lone_node_needs_init(program, &["put", "k", "v"]);
+fn nodes_start_a_store_only_after_init() {
+    for size in [1, 3] {
+        founding::check_cluster_needs_init(program, size, &["put", "k", "v"]);
+    }
+}
+
+#[test]
+fn wiped_nodes_are_rejected_with_or_without_init() {
+    founding::check_wiped_nodes_are_rejected(program, &["put", "k", "v"]);
+}
+
+#[test]
+fn waiting_node_names_its_missing_peer() {
+    founding::check_waiting_is_explained(program);
 }
 
 #[test]
@@ -72,6 +83,7 @@ fn typo_in_every_node_list_is_reported_and_suggested_fix_works() {
     let http_addresses = free_addresses(3);
     let start = |id: usize, nodes: &str| {
         let data = cluster.data.join(id.to_string());
+        founding::init_if_new(program(), &data);
         let listen = &cluster.addresses[id - 1];
         let options =
             ["--id", &id.to_string(), "--data", data.to_str().unwrap(), "--http", &http_addresses[id - 1]];

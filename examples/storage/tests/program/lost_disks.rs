@@ -57,8 +57,8 @@ fn init_rejects_the_directory_of_a_node_that_has_lost_its_disk() {
     let alone = format!("2={}", cluster.addresses[1]);
 
     assert_fails(&["serve", "--id", "2", "--nodes", &all, "--data", data], "node 2 has lost its disk");
-    assert_fails(&["init", "--data", data], "has lost its data");
-    assert_fails(&["serve", "--id", "2", "--nodes", &alone, "--data", data], "second cluster");
+    assert_fails(&["init", "--data", data], "already used this directory");
+    assert_fails(&["serve", "--id", "2", "--nodes", &alone, "--data", data], "node 2 has lost its disk");
 }
 
 /// Starts three nodes, and waits until all of them are ready.

@@ -30,6 +30,7 @@ fn commands_have_expected_output_and_exit_codes() {
     let start = |id: usize| {
         let id = id.to_string();
         let data = data.join(&id);
+        founding::init_if_new(program(), &data);
         Server::start(&["--id", &id, "--nodes", &nodes, "--data", data.to_str().unwrap(), "--quiet"])
     };
 
@@ -139,6 +140,7 @@ fn member_with_lost_disk_is_replaced_and_data_stays_readable() {
         Server::start(&[&common, options].concat())
     };
 
+    (1..=3).for_each(|id| founding::init(program(), data.join(id.to_string())));
     let mut servers: Vec<_> = (1..=3).map(|id| start(id, &[])).collect();
     let client = |arguments: &[&str]| run(&[&["--nodes", &initial_members], arguments].concat());
     assert_eq!(client(&["put", "k", "v", "--timeout", "20s"]).code, Some(0));

@@ -72,11 +72,14 @@ fn copies_at_new_addresses_become_a_separate_store() {
     let _servers = start(&original);
     assert_failed(
         &copy.run(&["serve", "--id", "1", "--data", copy.data.join("1").to_str().unwrap()]),
-        "--relocate",
+        "storage relocate",
     );
 
+    for id in ["1", "2", "3"] {
+        copy.ok(&["relocate", "--id", id, "--data", copy.data.join(id).to_str().unwrap()]);
+    }
     for before in ["real", "drill"] {
-        let _copies = [1, 2, 3].map(|id| copy.start_with(id, "export STORAGE_RELOCATE=true"));
+        let _copies = [1, 2, 3].map(|id| copy.start(id));
         assert_eq!(copy.ok(&["-e", "get k; put k drill"]), format!("{before}\nOK\n"));
     }
     assert_eq!(original.ok(&["get", "k"]), "real\n");
@@ -105,9 +108,10 @@ async fn old_directory_copy_does_not_resurrect_deleted_key() {
     store.delete("gone").await.unwrap();
     sleep(100 * SECOND).await;
 
-    // Restart all nodes, so that nodes 1 and 2 forget node 3's checkpoints. Only node 3's outdated generation
-    // can then reveal that it runs on an old copy.
+    // Without the checkpoints of nodes 1 and 2, only node 3's outdated generation reveals that it runs on an old
+    // copy. A store is in that state after an upgrade during which all its nodes were down.
     world.kill_all().await;
+    (1..=2).for_each(|node| world.remove_message(node, "checkpoints"));
     world.set_disk(3, old);
     (1..=3).for_each(|node| world.start_node(node));
 
@@ -255,6 +259,7 @@ fn accepts_loosely_formatted_node_lists_and_tilde_paths() {
         &format!("export HOME='{}'", home.path().display()),
     );
     assert!(home.path().join("data/storage.redb").exists());
+    ::common::testing::founding::init(program(), home.path().join("data"));
 
     let _second = Server::start(&["--id", "2", "--nodes", &list, "--in-memory"]);
     assert_eq!(run(&[&format!("--nodes={list}"), "-t", "20s", "put", "--", "--nodes", "a b"]).out, "OK\n");

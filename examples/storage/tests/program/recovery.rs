@@ -70,8 +70,10 @@ fn store_restored_from_copies_taken_during_full_shutdown_survives_disk_loss() {
             copy(&old.data.join("copies").join(id), &new.data.join(id));
         }
 
-        let environment = if has_moved { "export STORAGE_RELOCATE=true" } else { "true" };
-        lose_one_more_disk(&new, [1, 2, 3].map(|id| new.start_with(id, environment)));
+        for id in ["1", "2", "3"].into_iter().filter(|_| has_moved) {
+            new.ok(&["relocate", "--id", id, "--data", new.data.join(id).to_str().unwrap()]);
+        }
+        lose_one_more_disk(&new, [1, 2, 3].map(|id| new.start(id)));
     }
 }
 

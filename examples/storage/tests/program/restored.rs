@@ -175,3 +175,102 @@ async fn store_can_be_restored_from_copies_taken_while_all_nodes_were_down() {
     let store = world.client(1).read_quorum(Quorum::All);
     assert_eq!(store.get("k").await.unwrap().unwrap(), "after the restore");
 }
+
+/// Returns a world in which node 2 was rolled back while node 1, the only other holder of the lost writes, was
+/// down. Nodes 2 and 3 are running.
+async fn rolled_back_unnoticed() -> World {
+    let mut world = rolled_back().await;
+    world.kill(1).await;
+    world.start_node(3);
+    world.start_node(2);
+    sleep(5 * SECOND).await;
+    world
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_copy_that_has_not_served_stops_when_the_holder_returns() {
+    let mut world = rolled_back_unnoticed().await;
+
+    world.start_node(1);
+
+    assert_rollback_detected(&world).await;
+    world.kill(2).await;
+    assert_eq!(world.client(1).get("k").await.unwrap().unwrap(), "acknowledged");
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_holder_stops_instead_of_undoing_later_writes() {
+    for (other_writes, restarts) in [(0, 0), (20, 0), (20, 3)] {
+        let mut world = rolled_back_unnoticed().await;
+        put(&world, "later").await;
+        for _ in 0..other_writes {
+            world.client(1).put("other", "v").await.unwrap();
+        }
+        for _ in 0..restarts {
+            world.restart(2).await;
+            world.restart(3).await;
+            sleep(5 * SECOND).await;
+        }
+
+        world.start_node(1);
+
+        let reason = timeout(10 * SECOND, world.node(1).failed()).await.expect("node 1 should stop");
+        assert!(reason.contains("node 2 was started from an old copy"), "{reason}");
+        sleep(60 * SECOND).await;
+        assert_eq!(world.client(1).get("k").await.unwrap().unwrap(), "later");
+
+        world.kill(1).await;
+        assert!(world.start_error(1).contains("has diverged"), "the error must survive a restart");
+        assert_eq!(world.client(1).get("k").await.unwrap().unwrap(), "later");
+    }
+}
+
+/// The copy's last run had served clients, but that was before the rollback.
+#[tokio::test(start_paused = true)]
+async fn old_copy_of_a_node_that_had_only_served_reads_stops() {
+    let mut world = World::start(3, Options::default()).await;
+    put(&world, "old").await;
+    world.restart(2).await;
+    sleep(5 * SECOND).await;
+    world.client(1).read_quorum(Quorum::All).get("k").await.unwrap();
+    sleep(SECOND).await;
+    let copy = world.copy_disk(2);
+
+    put(&world, "acknowledged").await;
+    world.kill(2).await;
+    world.set_disk(2, copy);
+    world.start_node(2);
+
+    assert_rollback_detected(&world).await;
+    assert_eq!(world.client(1).get("k").await.unwrap().unwrap(), "acknowledged");
+}
+
+/// Node 3 joined later, so it has no record of the initial members' disk numbers.
+#[tokio::test(start_paused = true)]
+async fn wiped_initial_members_do_not_become_members_of_their_old_store() {
+    for is_declared in [false, true] {
+        let mut world = World::start(2, Options::default()).await;
+        world.start_node(3);
+        world.client(1).members().change(Change::join(3, address(3)), 60 * SECOND).await.unwrap();
+        put(&world, "acknowledged").await;
+
+        for node in [1, 2] {
+            world.kill(node).await;
+            world.lose_disk(node);
+        }
+        for node in [1, 2] {
+            if is_declared {
+                world.init(node);
+            }
+            world.start_node(node);
+        }
+        sleep(60 * SECOND).await;
+
+        let old_store = world.node(3).members().view().cluster_id();
+        for node in [1, 2] {
+            let is_in_old_store = world.node(node).members().view().cluster_id() == old_store;
+            assert!(!(world.status(node).ready && is_in_old_store), "node {node}, declared: {is_declared}");
+            assert!(is_declared || !world.status(node).ready, "node {node} serves without `init`");
+        }
+    }
+}

@@ -4,7 +4,7 @@
 //! Set `GORUMS_SEEDS=2000` to run that many seeds, or `GORUMS_SEED=17` to run a single one. A seed is
 //! reproducible only with `RUSTFLAGS="--cfg tokio_unstable"`, because the nodes wait on `watch` channels.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -178,6 +178,8 @@ fn calls_succeed_after_membership_change_fails_before_copying() {
 struct Machine {
     monitor: RefCell<Option<Monitor>>,
     rejects_copies: Arc<AtomicBool>,
+    /// Whether the operator has run `init`, which is not repeated if the disk is lost.
+    is_initialized: Cell<bool>,
 }
 
 impl Machine {
@@ -192,11 +194,18 @@ impl Machine {
     async fn serve(&self, host: &Host) -> Result {
         let id = host.id();
         let disk = Disk::on(TestDisk::of(host, "storage").checked_backend(), id)?;
+        if !self.is_initialized.get() {
+            disk.init()?;
+            self.is_initialized.set(true);
+        }
 
         let first_view = View::first(host.nodes().into_iter().take(INITIAL_MEMBERS));
         let first_view = if id.get() as usize <= INITIAL_MEMBERS { first_view } else { View::default() };
         let options = Options { forget_every: 310 * MS, ..Options::default() };
-        let (node, services) = Node::start(id, disk, initial_members(host)?, &first_view, options)?;
+        let (node, services) = match Node::start(id, disk, initial_members(host)?, &first_view, options) {
+            Ok(started) => started,
+            Err(status) => return exit(host, status.message()),
+        };
         self.monitor.replace(Some(node.monitor().clone()));
 
         let rejects_copies = self.rejects_copies.clone();
@@ -209,17 +218,20 @@ impl Machine {
 
         tokio::select! {
             biased;
-            reason = node.failed() => {
-                reached("a node exits");
-                if !reason.contains("has lost its disk") {
-                    return Err(reason.into());
-                }
-                host.crash();
-                Ok(())
-            }
+            reason = node.failed() => exit(host, &reason),
             served = host.serve(Server::builder().interceptor(disturb).add_service(services)) => served,
         }
     }
+}
+
+/// Ends a node's process. Only a lost disk may cause that.
+fn exit(host: &Host, reason: &str) -> Result {
+    reached("a node exits");
+    if !reason.contains("has lost its disk") {
+        return Err(reason.into());
+    }
+    host.crash();
+    Ok(())
 }
 
 /// Delays requests at random, so that many writes overtake each other and reach some nodes long before

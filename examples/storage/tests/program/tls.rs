@@ -117,6 +117,7 @@ fn node_is_ready_while_its_peers_are_down() {
     let cluster = Cluster::new("tls-alone");
     let http_addresses = free_addresses(3);
     let start = |id: usize| {
+        ::common::testing::founding::init_if_new(crate::common::program(), cluster.data.join(id.to_string()));
         let mut options = certificates.options(&format!("node{id}"), Some(id));
         options.push(format!("--id={id}"));
         options.push(format!("--nodes={}", cluster.addresses.join(",")));

@@ -52,9 +52,7 @@ impl World {
             options,
             delays: Arc::default(),
         };
-        if initial_members == 1 {
-            this.init(1);
-        }
+        (1..=initial_members).for_each(|node| this.init(node));
         (1..=initial_members).for_each(|node| this.start_node(node));
         for node in 1..=initial_members {
             this.node(node).ready().await;
@@ -62,7 +60,7 @@ impl World {
         this
     }
 
-    /// Gives a stopped node an empty disk, with which it may start a store alone.
+    /// Gives a stopped node an empty disk, and declares that it is new.
     pub fn init(&mut self, node: u32) {
         let disk = TestDisk::new();
         Disk::on(disk.backend(), NodeId::new(node).unwrap()).unwrap().init().unwrap();
@@ -198,6 +196,15 @@ impl World {
         let transaction = disk.begin_write().unwrap();
         let numbers = TableDefinition::<&str, u64>::new("numbers");
         transaction.open_table(numbers).unwrap().insert(name, number).unwrap();
+        transaction.commit().unwrap();
+    }
+
+    /// Removes an entry from the `messages` table on a stopped node's disk.
+    pub fn remove_message(&self, node: u32, name: &str) {
+        let disk = database::on(self.nodes[&node].disk.backend()).unwrap();
+        let transaction = disk.begin_write().unwrap();
+        let messages = TableDefinition::<&[u8], &[u8]>::new("messages");
+        transaction.open_table(messages).unwrap().remove(name.as_bytes()).unwrap();
         transaction.commit().unwrap();
     }
 

@@ -8,6 +8,7 @@ export STORAGE_NODES=1=127.0.0.1:24701,2=127.0.0.1:24702,3=127.0.0.1:24703 STORA
 for end in stopped:TERM killed:KILL; do
     name=${end%:*} signal=${end#*:} pids=()
     for id in 1 2 3 4; do
+        ((id > 3)) || "$storage" init --data "$data/$name/$id"
         "$storage" serve -q --id $id --listen 127.0.0.1:2470$id --data "$data/$name/$id" >"$data/$name$id" &
         pids[id]=$!
         until [ -s "$data/$name$id" ]; do kill -0 $!; sleep 0.1; done

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use common::cli::{Connection, Exposure, RecoverOptions};
-use common::init::{Init, reject_first_start};
+use common::init::Init;
 use common::options::{duration, run_length};
 use common::output::Exit;
 use tso::{Client, Floor};
@@ -103,8 +103,6 @@ pub(crate) struct Serve {
     /// value is this node's address. The node accepts only the cluster that --nodes or --cluster-id names.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
-    #[arg(long = "first-start", hide = true, value_parser = reject_first_start)]
-    _first_start: bool,
     /// How often the leader sends heartbeats.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "100ms")]
     pub(crate) heartbeat: Duration,

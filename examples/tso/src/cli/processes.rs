@@ -26,6 +26,7 @@ impl Processes {
         let running = nodes.iter().map(|_| None).collect();
         let mut this = Self { nodes, options, running, data: Directory::new(None, "tso") };
 
+        processes::init_if_new(&this.nodes, &this.data, &raft::Storage::FILES).map_err(Failure::Init)?;
         for id in 1..=size {
             this.spawn(id).await?;
         }

@@ -1,4 +1,4 @@
-//! The `serve` command, which runs a node in this process, and the `init` command, which may precede it.
+//! The `serve` command, which runs a node in this process, and the `init` command.
 
 use std::process::ExitCode;
 
@@ -8,14 +8,14 @@ use common::diagnosis::Checks;
 use common::init::Init;
 use common::{Tls, terminate};
 use raft::{Extras, Storage, pages};
-use tso::{Defect, MarkMachine, Options, TsoNode};
+use tso::{Defect, Options, TsoNode};
 
 use crate::cli::args::Serve;
 use crate::cli::failure::Failure;
 
 /// Declares that the node that will use a directory has never run before.
 pub(crate) fn init(options: &Init) -> Result<ExitCode, Failure> {
-    options.run(|| Storage::in_directory(&options.data)?.init(&MarkMachine)).map_err(Failure::Init)?;
+    options.run(&Storage::FILES).map_err(Failure::Init)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -42,7 +42,7 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     if let Some(tls) = &tls {
         tls.follow_saved_address(node.raft().saved_addresses());
     }
-    let checks = Checks::new(node.raft().disk(), tls.as_ref());
+    let checks = Checks::new(node.raft().disk(), node.raft().setup(), tls.as_ref());
     let builder = node.add_services(server_builder(&checks), tls.is_some(), options.allow_faults);
     let entering = async {
         let listeners = Listeners::bind(builder, tls.as_ref(), listen_on, addresses).await?;

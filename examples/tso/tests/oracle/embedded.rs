@@ -39,6 +39,9 @@ impl Cluster {
             seed,
         };
 
+        for (log, state) in &cluster.disks {
+            Storage::on(log.backend(), state.backend()).unwrap().init(&tso::MarkMachine).unwrap();
+        }
         for id in 1..=3 {
             cluster.spawn(id).await;
         }

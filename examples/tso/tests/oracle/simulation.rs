@@ -221,7 +221,7 @@ impl Oracle {
         let running = nodes.clone();
         let cluster = Simulated::start(sim, 3, async move |machine| {
             let index = machine.host().id().get() as usize - 1;
-            let storage = machine.storage()?;
+            let storage = machine.storage(&tso::MarkMachine)?;
             let options = Options::default();
             let clock = Arc::new(HostClock(machine.host().clock()));
             let node = TsoNode::start_with_clock(

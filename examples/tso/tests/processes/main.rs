@@ -65,8 +65,15 @@ fn node_refuses_to_start_without_log() {
 }
 
 #[test]
-fn lone_node_starts_a_cluster_only_after_init() {
-    founding::check_lone_node_needs_init(program, &["get"]);
+fn nodes_start_a_cluster_only_after_init() {
+    for size in [1, 3] {
+        founding::check_cluster_needs_init(program, size, &["get"]);
+    }
+}
+
+#[test]
+fn wiped_nodes_are_rejected_with_or_without_init() {
+    founding::check_wiped_nodes_are_rejected(program, &["get"]);
 }
 
 #[test]
@@ -80,8 +87,8 @@ fn waiting_initial_member_names_the_absent_node_and_the_remedies() {
 }
 
 #[test]
-fn following_logged_advice_lets_late_initial_member_restore_quorum() {
-    let outputs = founding::follow_advice_for_late_member(program, [&["get"]; 2]);
+fn late_initial_member_restores_the_quorum_after_init() {
+    let outputs = founding::start_late_member(program, [&["get"]; 2]);
     let [before, after] = outputs.map(|output| output.split(' ').next().unwrap().parse::<u64>().unwrap());
     assert!(before < after, "{after} came after {before}");
 }
@@ -93,6 +100,7 @@ fn status_finds_unlisted_leader_and_metrics_count_calls() {
     let nodes = format!("--nodes=1={},2={}", addresses[0], addresses[1]);
 
     let _running = [1, 2].map(|id| {
+        founding::init(program(), data.path().join(id.to_string()));
         let mut serve = program();
         serve.args([
             &nodes,
@@ -132,6 +140,7 @@ fn leader_hands_over_on_sigterm_and_its_directory_is_recoverable() {
     let addresses = common::processes::free_addresses(3).unwrap();
     let directory = |id: usize| data.path().join(id.to_string()).display().to_string();
     let serve = |id: usize, nodes: &str| {
+        founding::init_if_new(program(), directory(id));
         let mut serve = program();
         serve.args([
             nodes,

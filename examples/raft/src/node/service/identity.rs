@@ -1,6 +1,6 @@
 //! The `Identity` service, which reports the cluster that a node belongs to.
 
-use gorums::{ServerContext, Status};
+use gorums::{ServerContext, Status, WithoutEffect};
 
 use crate::node::Node;
 use crate::proto::{ClusterIdentity, IdentifyRequest, Identity};
@@ -14,6 +14,8 @@ impl Identity for IdentityService {
         _: &ServerContext,
         _: IdentifyRequest,
     ) -> Result<ClusterIdentity, Status> {
+        // Clients ask this first, so it is where they learn why a new cluster has not started.
+        self.0.setup().check().map_err(|reason| Status::unavailable(reason).without_effect())?;
         Ok(self.0.cluster_identity())
     }
 }

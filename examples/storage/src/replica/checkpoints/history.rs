@@ -1,0 +1,85 @@
+//! Records which run of a node wrote each of its checkpoints.
+//!
+//! A node on an old copy reuses the numbers of the checkpoints that it has lost. As with the terms in a Raft
+//! log, the run tells them apart.
+
+/// The number of runs that a node remembers. Every exchange carries them. A peer that has been away for more
+/// restarts than this cannot detect a rollback.
+const REMEMBERED_RUNS: usize = 32;
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Checkpoint {
+    #[prost(uint32, tag = "1")]
+    pub(super) node: u32,
+    /// The random number of the node's directory.
+    #[prost(fixed64, tag = "2")]
+    pub(super) directory: u64,
+    /// The run that wrote this checkpoint, or 0 if it is no longer known.
+    #[prost(fixed64, tag = "3")]
+    pub(super) run: u64,
+    #[prost(uint64, tag = "4")]
+    pub(super) number: u64,
+    /// Whether this was learned from a node other than its owner.
+    #[prost(bool, tag = "5")]
+    pub(super) is_hearsay: bool,
+}
+
+impl Checkpoint {
+    /// Identifies the checkpoints of which only the highest is kept. The directory is part of it, because a node
+    /// that has left may rejoin with the same id and a new directory.
+    pub(super) fn key(&self) -> Key {
+        (self.node, self.directory, self.is_hearsay)
+    }
+}
+
+pub(super) type Key = (u32, u64, bool);
+
+/// A directory's most recent runs, oldest first.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct History {
+    #[prost(message, repeated, tag = "1")]
+    runs: Vec<Run>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct Run {
+    /// A random number chosen at startup.
+    #[prost(fixed64, tag = "1")]
+    id: u64,
+    /// The checkpoint that was on disk at startup.
+    #[prost(uint64, tag = "2")]
+    start: u64,
+    /// Whether the run has served clients, with the consent of a majority.
+    #[prost(bool, tag = "3")]
+    is_established: bool,
+}
+
+impl History {
+    pub(super) fn begin_run(&mut self, id: u64, start: u64) {
+        // Replace a run that wrote nothing, so that a crash loop does not push out the others.
+        self.runs.pop_if(|last| last.start == start);
+        self.runs.push(Run { id, start, is_established: false });
+        self.runs.drain(..self.runs.len().saturating_sub(REMEMBERED_RUNS));
+    }
+
+    /// Marks the current run as established. Returns whether that is a change.
+    pub(super) fn establish_run(&mut self) -> bool {
+        self.runs.last_mut().is_some_and(|run| !std::mem::replace(&mut run.is_established, true))
+    }
+
+    /// Returns the run that wrote checkpoint `number`, or that will write it.
+    pub(super) fn run_that_wrote(&self, number: u64) -> Option<u64> {
+        self.runs.iter().rfind(|run| run.start < number).map(|run| run.id)
+    }
+
+    /// Returns whether another copy of the directory wrote `checkpoint`.
+    pub(super) fn has_lost(&self, checkpoint: &Checkpoint) -> bool {
+        self.run_that_wrote(checkpoint.number).is_some_and(|run| run != checkpoint.run)
+    }
+
+    /// Returns whether `checkpoint` is lost, and clients have been served without it.
+    pub(super) fn supersedes(&self, checkpoint: &Checkpoint) -> bool {
+        let since_rollback = self.runs.iter().rposition(|run| run.start < checkpoint.number).unwrap_or(0);
+        self.has_lost(checkpoint) && self.runs[since_rollback..].iter().any(|run| run.is_established)
+    }
+}
