@@ -4,7 +4,6 @@ mod connection;
 mod error;
 mod exposure;
 mod recover;
-pub mod serve;
 
 pub use self::connection::Connection;
 pub use self::error::SetupError;

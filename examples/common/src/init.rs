@@ -11,11 +11,13 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::cli::SetupError;
 use crate::database::sync_directory;
 use crate::format::prepare_directory;
 use crate::output;
@@ -57,23 +59,24 @@ impl Init {
     ///
     /// # Errors
     ///
-    /// Returns a message for the operator if the directory has been used, or cannot be written.
-    pub fn run(&self, files: &[&str]) -> Result<(), String> {
+    /// Fails if the directory has been used, or cannot be written.
+    pub fn run(&self, files: &[&str]) -> Result<ExitCode, SetupError> {
         declare(&self.data, files)?;
         output::done(&format!("initialized {}", self.data.display()));
-        Ok(())
+        Ok(ExitCode::SUCCESS)
     }
 }
 
 /// Leaves the declaration in `directory`, for its node to find.
-pub(crate) fn declare(directory: &Path, files: &[&str]) -> Result<(), String> {
+pub(crate) fn declare(directory: &Path, files: &[&str]) -> Result<(), SetupError> {
     let declared = prepare_directory(directory, files).and_then(|()| {
         if !accepts_declaration(directory, files) {
             return Err(io::Error::other(ALREADY_USED));
         }
         create_marker(directory, INITIALIZED)
     });
-    declared.map_err(|error| format!("cannot initialize {}: {error}", directory.display()))
+    declared
+        .map_err(|error| SetupError::Failed(format!("cannot initialize {}: {error}", directory.display())))
 }
 
 /// A node creates its marker before its files, so checking in the opposite order cannot miss a node that is

@@ -1,15 +1,18 @@
 //! Runs nodes as child processes of the current executable.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpSocket;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 
+use crate::cli::SetupError;
 use crate::options::node_list;
 use crate::{Directory, init};
 
@@ -87,7 +90,7 @@ impl Process {
     }
 
     /// Returns whether the node is still running.
-    pub fn is_running(&mut self) -> bool {
+    fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
@@ -100,20 +103,71 @@ impl Process {
         self.child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string())
     }
 
-    /// Kills the node, as `kill -9` does.
-    ///
-    /// # Errors
-    ///
-    /// The operating system refused to kill the process.
-    pub async fn kill(mut self) -> io::Result<()> {
-        self.child.kill().await
-    }
-
     /// Shuts the node down cleanly, or kills it if that takes longer than 10 s.
     pub async fn stop(mut self) {
         drop(self.lifeline.take());
         // If the node is still running after the timeout, dropping its handle kills it.
         let _ = timeout(STOP_TIMEOUT, self.child.wait()).await;
+    }
+}
+
+/// A cluster of child processes, whose nodes can be killed and restarted.
+#[derive(Debug)]
+pub struct Nodes {
+    /// The ids and addresses of all nodes, including those that are not running.
+    pub addresses: Vec<(u32, String)>,
+    running: BTreeMap<u32, Process>,
+    /// Declared after `running`, so that a temporary directory is deleted only after the nodes are killed.
+    data: Directory,
+}
+
+impl Nodes {
+    /// Reserves addresses for `size` nodes, and [initializes](init_if_new) their directories.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there are no free ports, or a directory cannot be written.
+    pub fn new(size: u32, data: Directory, files: &[&str]) -> Result<Self, SetupError> {
+        let addresses =
+            free_addresses(size as usize).map_err(|error| SetupError::Failed(error.to_string()))?;
+        let addresses: Vec<_> = (1..).zip(addresses).collect();
+        init_if_new(&addresses, &data, files)?;
+        Ok(Self { addresses, running: BTreeMap::new(), data })
+    }
+
+    /// Starts or restarts a node, as [`Process::start`] does with these further `options`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is already running, or does not start.
+    pub async fn start(&mut self, id: u32, options: &[String], log: bool) -> Result<(), SetupError> {
+        let failed = |reason: &str| SetupError::Failed(format!("node {id} did not start: {reason}"));
+        if self.running.get_mut(&id).is_some_and(Process::is_running) {
+            return Err(failed("it is already running"));
+        }
+
+        let mut arguments = arguments(id, &self.addresses, &self.data);
+        arguments.extend(options.iter().map(OsString::from));
+        self.running.insert(id, Process::start(arguments, log).await.map_err(|reason| failed(&reason))?);
+        Ok(())
+    }
+
+    /// Returns the process id of a running node.
+    pub fn process_id(&self, id: u32) -> Option<u32> {
+        self.running.get(&id)?.id()
+    }
+
+    /// Kills a node, as `kill -9` does. Returns whether it had been started.
+    pub async fn kill(&mut self, id: u32) -> bool {
+        let Some(mut process) = self.running.remove(&id) else { return false };
+        // This fails only if the process has already exited.
+        let _ = process.child.kill().await;
+        true
+    }
+
+    /// Shuts all nodes down cleanly.
+    pub async fn stop(self) {
+        join_all(self.running.into_values().map(Process::stop)).await;
     }
 }
 
@@ -130,8 +184,8 @@ pub fn arguments(id: u32, nodes: &[(u32, String)], data: &Directory) -> Vec<OsSt
 ///
 /// # Errors
 ///
-/// Returns a message for the operator if a directory cannot be written.
-pub fn init_if_new(nodes: &[(u32, String)], data: &Directory, files: &[&str]) -> Result<(), String> {
+/// Fails if a directory cannot be written.
+pub fn init_if_new(nodes: &[(u32, String)], data: &Directory, files: &[&str]) -> Result<(), SetupError> {
     let mut directories = nodes.iter().map(|(id, _)| data.path().join(id.to_string()));
     if !directories.clone().all(|directory| init::accepts_declaration(&directory, files)) {
         return Ok(());

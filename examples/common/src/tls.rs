@@ -78,7 +78,7 @@ pub struct Tls {
     ca: PathBuf,
     /// This process's certificate and private key. Servers reject clients without a certificate.
     identity: Option<(PathBuf, PathBuf)>,
-    /// The shared certificates, if the files are [watched](Self::watch).
+    /// The shared certificates, if the files are [watched](Self::watch_as).
     in_use: Option<Arc<InUse>>,
 }
 
@@ -104,22 +104,14 @@ impl Tls {
     /// # Panics
     ///
     /// Panics if called outside a Tokio runtime.
-    pub fn watch_as(self, id: u32, address: Option<&str>) -> Result<Self, TlsError> {
-        self.start_watcher(NodeId::new(id), address)
-    }
+    pub fn watch_as(mut self, id: u32, address: Option<&str>) -> Result<Self, TlsError> {
+        let Some(files) = self.files() else { return Ok(self) };
+        let watcher = Watcher::new(files, NodeId::new(id))?;
+        watcher.in_use.update_addresses(|addresses| addresses.listed = address.map(str::to_owned));
+        self.in_use = Some(watcher.in_use.clone());
 
-    /// Like [`watch_as`](Self::watch_as), but for a process that does not know its id or address. A new
-    /// certificate must keep the id and one of the host names of the certificate in use.
-    ///
-    /// # Errors
-    ///
-    /// A file cannot be read, or is invalid.
-    ///
-    /// # Panics
-    ///
-    /// Panics if called outside a Tokio runtime.
-    pub fn watch(self) -> Result<Self, TlsError> {
-        self.start_watcher(None, None)
+        watcher.spawn();
+        Ok(self)
     }
 
     /// Also checks the files of a [watched](Self::watch_as) node against the address that its cluster has
@@ -146,16 +138,6 @@ impl Tls {
 
         let condition = self.files().map(|files| Condition::of(&files.read()));
         watch::Sender::new(condition.unwrap_or_default()).subscribe()
-    }
-
-    fn start_watcher(mut self, id: Option<NodeId>, address: Option<&str>) -> Result<Self, TlsError> {
-        let Some(files) = self.files() else { return Ok(self) };
-        let watcher = Watcher::new(files, id)?;
-        watcher.in_use.update_addresses(|addresses| addresses.listed = address.map(str::to_owned));
-        self.in_use = Some(watcher.in_use.clone());
-
-        watcher.spawn();
-        Ok(self)
     }
 
     fn files(&self) -> Option<Files> {

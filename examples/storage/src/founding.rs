@@ -15,9 +15,8 @@
 //! and then learns from its peers that it is already a member. The same applies to a founder whose addresses
 //! have changed since the store started.
 //!
-//! A node that starts a store alone has no peers to ask, but a wrong declaration can still be detected later.
-//! Other nodes can join only with this node's vote, which it saves. If it has no saved vote and learns that the
-//! store has other members, it has lost its disk. If it is restarted with all members in `--nodes`, it assumes
+//! A node that starts a store alone has no peers to ask, but after a wrong declaration, it learns of its loss
+//! when a member of its old store calls. If it is restarted with all members in `--nodes`, it assumes
 //! that they are founders too, but they all reply with an empty list of founders, because they joined later.
 
 use std::io;
@@ -58,7 +57,6 @@ impl Founders {
     fn save(&self, disk: &redb::WriteTransaction) -> Result<(), redb::Error> {
         let is_complete = !self.nodes.is_empty() && self.missing().is_empty();
         tables::set_message(disk, FOUNDERS, self)?;
-        tables::set(disk, ALONE, (is_complete && self.nodes.len() == 1).into())?;
         tables::set(disk, READY, is_complete.into())
     }
 
@@ -165,7 +163,10 @@ pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Fou
 pub(crate) fn accept_declaration(disk: &Disk, own: u32, mut founders: Founders) -> Result<Founders, Status> {
     let setup = disk.setup();
 
-    let is_lost = disk.read(|disk| Ok(tables::number(disk, LOST)? > tables::number(disk, READY)?))?;
+    let is_lost = disk.read(|disk| {
+        let is_marked = tables::number(disk, LOST)? > 0 || tables::number(disk, ALONE)? > 0;
+        Ok(is_marked && tables::number(disk, READY)? == 0)
+    })?;
     if is_lost && !founders.nodes.is_empty() {
         return Err(Status::failed_precondition(lost_disk(own)));
     }
@@ -228,9 +229,7 @@ pub(crate) async fn identify_store(replica: &Replica) -> Result<(), Status> {
 /// Stops the node if it joined an existing store and has since lost its disk.
 pub(crate) fn check_disk(replica: &mut Replica) {
     if replica.is_listed(1) && matches!(replica.load(), Ok(None)) {
-        // If this write fails, the node stops anyway.
-        let _ = replica.disk().write_now(|disk| tables::set(disk, LOST, 1));
-        replica.disk().fail(lost_disk(replica.id().get()));
+        replica.fail_as_lost();
     }
 }
 
@@ -245,7 +244,7 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
     while !saved.missing().is_empty() {
         saved =
             accept_declaration(disk, own, saved).inspect_err(|error| disk.fail(error.message().into()))?;
-        let survey = Survey::take(&replica, &nodes.without([own]), &saved).await;
+        let survey = Survey::take(own, &nodes.without([own]), &saved).await;
 
         let founders = match survey.conclude(own, &saved) {
             Ok(founders) => founders,
@@ -297,17 +296,10 @@ struct Survey {
     is_complete: bool,
     /// The reports of the peers whose store is running, but does not have this node's disk number on record.
     running: Vec<NodeStatus>,
-    /// Whether, before the survey, a member had sent this node a view of a running store with the same founders.
-    has_seen_store: bool,
 }
 
 impl Survey {
-    async fn take(replica: &Replica, peers: &Configuration, saved: &Founders) -> Self {
-        let own = replica.id().get();
-        let view = replica.members().view();
-        // A single-node store has its id from the start.
-        let has_seen_store = view.epoch() > 1 || (view.cluster_id().is_some() && saved.nodes.len() > 1);
-
+    async fn take(own: u32, peers: &Configuration, saved: &Founders) -> Self {
         // Call each node separately, because they may belong to different stores.
         let answers = join_all(peers.iter().map(async |node| node.founding(()).await.ok())).await;
         let started = peers.iter().zip(&answers).filter(|(_, answer)| {
@@ -320,7 +312,6 @@ impl Survey {
             is_complete: answers.iter().all(Option::is_some),
             founders: answers.into_iter().flatten().filter(|other| !other.nodes.is_empty()).collect(),
             running: reports.into_iter().flatten().filter(|status| status.ready).collect(),
-            has_seen_store,
         }
     }
 
@@ -338,14 +329,7 @@ impl Survey {
         if witnesses > 0 && (learned.is_err() || have_all_joined || 2 * witnesses > saved.nodes.len()) {
             return Err(lost_disk(own));
         }
-        learned?;
-
-        // A running store has a founder that knows all the disks, unless they have all lost theirs.
-        let is_confirmed = self.founders.iter().any(|other| founders.has_disks_of(other));
-        if self.has_seen_store && !is_confirmed && (self.is_complete || saved.disk(own) == 0) {
-            return Err(lost_disk(own));
-        }
-        Ok(founders)
+        learned.map(|()| founders)
     }
 
     fn explain_wait(&self, disk: &Disk, own: u32, founders: &Founders) -> String {

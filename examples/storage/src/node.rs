@@ -11,13 +11,12 @@ use common::options::node_list;
 use futures_util::{FutureExt, StreamExt};
 use gorums::membership::{Member, Members, Storage, View};
 use gorums::{Configuration, Methods, Next, NodeId, Quorum, Reply, ServerCall, Service, Status};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::cluster_id_upgrade::{NAMING, is_anonymous, join_founders};
+use crate::cluster_id_upgrade::join_founders;
 use crate::collect::collect;
-use crate::disk::{Disk, lost_disk};
+use crate::disk::Disk;
 use crate::founding::{
     accept_declaration, check_disk, check_store_is_named, choose_founders, found, identify_store,
 };
@@ -25,7 +24,7 @@ use crate::proto::{NodeStatus, Registers, RegistersMethods, RegistersServer};
 use crate::replica::Replica;
 use crate::replica::checkpoints::{make_checkpoints, save_checkpoints, share_checkpoints};
 use crate::replica::repair::{keep_up, reports, send_hints, transfer};
-use crate::tables::{self, ALONE, READY};
+use crate::tables;
 
 /// How often a node exchanges views with all its peers, in case any of them missed a change.
 const REFRESH: Duration = Duration::from_secs(10);
@@ -41,6 +40,8 @@ const CHANGE: &str = "gorums.Membership.Change";
 const VOTE: &str = "gorums.Membership.Vote";
 /// The method that makes a node save a view.
 const LEARN: &str = "gorums.Membership.Learn";
+/// The method that members call to agree on a cluster id.
+const NAMING: &str = "gorums.Membership.Name";
 /// The metadata keys that mark a request as meant for a member.
 const VIEW_METADATA: [&str; 2] = ["gorums-epoch", "gorums-lineage"];
 
@@ -127,21 +128,13 @@ impl Node {
         // Operators use ordinary client certificates, which already give them full access to the data.
         let member = member.allow_changes_from(|_| true);
         let lost = replica.clone();
-        let member = member.on_lost_storage(move || drop(lost.fail_as_lost()));
+        let member = member.on_lost_storage(move || lost.fail_as_lost());
         replica.set_open();
 
         let disk = replica.disk();
-        if replica.members().view().epoch() > 1 {
-            // An older release may have changed the members without clearing the `ALONE` flag.
-            disk.write_now(|disk| tables::set(disk, ALONE, 0))?;
-        } else if disk.read(|disk| Ok(tables::number(disk, ALONE)? > tables::number(disk, READY)?))? {
-            // An earlier run detected that the disk was lost. See `Replica::fail_as_lost`.
-            return Err(Status::internal(lost_disk(id.get())));
-        }
 
         let mut tasks = JoinSet::new();
-        let (naming, may_name) = watch::channel(!is_anonymous(&replica.members().view()));
-        tasks.spawn(boxed(join_founders(replica.clone(), nodes.clone(), naming)));
+        tasks.spawn(boxed(join_founders(replica.clone(), nodes.clone())));
         tasks.spawn(boxed(disk.monitor().clone().run(DISK_LIMIT).map(Ok)));
         tasks.spawn(boxed(log_changes(replica.clone())));
         tasks.spawn(boxed(make_checkpoints(replica.clone())));
@@ -167,7 +160,7 @@ impl Node {
             }
         }));
 
-        Ok((Self { replica: replica.clone(), tasks }, Services { replica, member, may_name }))
+        Ok((Self { replica: replica.clone(), tasks }, Services { replica, member }))
     }
 
     /// Waits until the node is a member and ready.
@@ -242,9 +235,6 @@ fn open_member(mut replica: Replica, first: View) -> io::Result<Member> {
 struct Services {
     replica: Replica,
     member: Member,
-    /// Whether the members are allowed to agree on a cluster id. See
-    /// [`cluster_id_upgrade`](crate::cluster_id_upgrade).
-    may_name: watch::Receiver<bool>,
 }
 
 impl Service for Services {
@@ -252,11 +242,9 @@ impl Service for Services {
 
     fn register(self, methods: &mut Methods) {
         let monitor = self.replica.disk().monitor().clone();
-        let may_name = self.may_name;
         let replica = self.replica.clone();
 
         *methods = std::mem::take(methods).interceptor(move |call: ServerCall, next: Next| {
-            let is_naming_blocked = call.method() == NAMING && !*may_name.borrow();
             let monitor = (call.method() == CHANGE).then(|| monitor.clone());
             let voter = (call.method() == VOTE).then(|| replica.clone());
             let carries_view = [LEARN, VOTE, NAMING].contains(&call.method());
@@ -276,11 +264,6 @@ impl Service for Services {
                     // which is safe because votes are ordered by ballot.
                     call.context().release();
                     voter.check_current().await?;
-                }
-                if is_naming_blocked {
-                    return Err(Status::unavailable(
-                        "one of this store's initial members must be upgraded first",
-                    ));
                 }
 
                 let Some(monitor) = monitor else { return next.run(call).await };

@@ -12,7 +12,7 @@ use gorums::{NodeId, Status};
 
 use crate::disk::Disk;
 use crate::proto::Founders;
-use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, READY};
+use crate::tables::{self, FOUNDERS, MEMBERSHIP, READY};
 
 /// The number given to every disk in a relocated store, so that its initial members need not wait for each
 /// other. A node with an empty directory picks a different number, and is rejected.
@@ -132,7 +132,6 @@ impl Disk {
         founders.nodes.iter_mut().for_each(|node| node.disk = RELOCATED);
         self.write_now(move |disk| {
             tables::set_message(disk, FOUNDERS, &founders)?;
-            tables::set(disk, ALONE, (given.len() == 1).into())?;
             tables::remove_message(disk, MEMBERSHIP)
         })
     }

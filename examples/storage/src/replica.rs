@@ -25,7 +25,7 @@ use crate::proto::{
     CatchUpRequest, CollectReply, CollectRequest, Comparison, DigestReply, Entry, Founders, Held,
     HintRequest, NewerRequest, NodeStatus, Part, PeerStatus, Range, ReadRequest, Registers, WriteRequest,
 };
-use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, LOST, MEMBERSHIP, READY, Value, missed_by};
+use crate::tables::{self, DELETED, FOUNDERS, GENERATION, LOST, MEMBERSHIP, READY, Value, missed_by};
 
 /// The maximum key and value lengths, in bytes. A page of such entries fits in one message.
 pub(crate) const MAX_KEY: usize = 1 << 10;
@@ -114,17 +114,14 @@ impl Replica {
         self.inner.is_open.store(true, Relaxed);
     }
 
-    /// Stops this node because it started the store and has since lost its disk. Also clears `READY` on disk,
+    /// Stops this node because it has lost its disk. Also clears `READY` on disk,
     /// so that the node does not serve its empty data after a restart.
-    pub(crate) fn fail_as_lost(&self) -> String {
+    pub(crate) fn fail_as_lost(&self) {
         // An error here means that the disk has already failed.
         let _ = self.disk().write_now(|disk| tables::set(disk, READY, 0).and(tables::set(disk, LOST, 1)));
         let _ = self.disk().setup().close();
         self.set_ready(false);
-
-        let reason = lost_disk(self.id().get());
-        self.disk().fail(reason.clone());
-        reason
+        self.disk().fail(lost_disk(self.id().get()));
     }
 
     /// Stops this member if it is two or more generations behind another node. A generation begins only after
@@ -253,14 +250,11 @@ impl Replica {
             let _ = ready.wait_for(|ready| *ready).await;
             self.check_current().await
         };
-        match timeout(patience, serving).await {
-            Ok(checked) => checked,
-            Err(_) => {
-                let reason = self.disk().setup().check().err();
-                let reason = reason.unwrap_or_else(|| format!("node {} is not ready yet", self.id()));
-                Err(Status::unavailable(reason).without_effect())
-            }
-        }
+        timeout(patience, serving).await.unwrap_or_else(|_| {
+            let reason = self.disk().setup().check().err();
+            let reason = reason.unwrap_or_else(|| format!("node {} is not ready yet", self.id()));
+            Err(Status::unavailable(reason).without_effect())
+        })
     }
 }
 
@@ -283,20 +277,11 @@ impl Storage for Replica {
         // `members` already has the new view. If this node is no longer in it, the node misses all writes
         // from now on, and must copy all keys again before it can rejoin.
         let is_out = !self.is_in(&self.members().view());
-        let began_alone = self.disk().read(|disk| tables::number(disk, ALONE)).map_err(io_error)? > 0;
-        if began_alone && self.is_listed(2) {
-            // According to its disk, this node started the store alone and has never voted on a membership
-            // change. The members have changed nonetheless, so the node must have lost its original disk.
-            return Err(io::Error::other(self.fail_as_lost()));
-        }
 
         let is_change = !is_first && self.load()?.is_none_or(|saved| saved != state);
         let state = state.to_vec();
         let saved = self.disk().write_now(move |disk| {
             tables::set_message(disk, MEMBERSHIP, &state)?;
-            if !is_first {
-                tables::set(disk, ALONE, 0)?;
-            }
             if is_change {
                 tables::count_change(disk)?;
             }

@@ -36,7 +36,8 @@ pub(crate) const DELETED: &str = "deleted";
 pub(crate) const NODE: &str = "node";
 /// Set to 1 once the node is ready.
 pub(crate) const READY: &str = "ready";
-/// Set to 1 on a node that started a store alone, until the first membership change.
+/// Set to 1 by releases up to 0.2.0 on a node that started a store alone. They mark such a node as
+/// [lost](LOST) by clearing [`READY`].
 pub(crate) const ALONE: &str = "alone";
 /// Set to 1 once the operator has declared that the node is new. See [`Disk::init`](crate::Disk::init).
 pub(crate) const VOUCHED: &str = "vouched";

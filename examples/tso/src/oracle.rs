@@ -13,6 +13,7 @@
 //! return `Exhausted` once the window is used up. The fence starts above the mark because every timestamp in
 //! the mark's millisecond may have been granted.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -125,7 +126,7 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
     ///
     /// Fails after an unrecoverable error, which also poisons the allocator.
     pub async fn run(mut self, mut leadership: watch::Receiver<Leadership>) -> Result<(), Poison> {
-        let _idle = IdleOnDrop(self.allocator.clone());
+        let _idle = DropGuard::new(self.allocator.clone(), |allocator| allocator.idle(None));
         loop {
             let current = leadership.borrow_and_update().clone();
             let Leadership::Leading { term, .. } = current else {
@@ -293,12 +294,4 @@ fn mark_ahead(epoch: u64, from: u64, ahead: Duration) -> Result<Mark, Trouble> {
     let physical = from.checked_add(ahead.as_millis() as u64).filter(|physical| *physical < MAX_PHYSICAL);
     let physical = physical.ok_or_else(|| Trouble::Permanent(format!("time {from} ms is out of range")))?;
     Ok(Mark { epoch, physical })
-}
-
-struct IdleOnDrop(Arc<Allocator>);
-
-impl Drop for IdleOnDrop {
-    fn drop(&mut self) {
-        self.0.idle(None);
-    }
 }

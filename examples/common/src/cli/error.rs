@@ -1,11 +1,11 @@
-//! Errors from the shared startup steps.
+//! Errors from the steps that the programs share.
 
 use std::io;
 use std::net::SocketAddr;
 
 use gorums::{ConfigError, ServerError, TlsError};
 
-/// An error that prevents a command from starting.
+/// An error in a step that the programs share.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// An option is missing, or conflicts with another one.
@@ -35,6 +35,9 @@ pub enum SetupError {
         /// The prefix of the program's environment variables.
         prefix: &'static str,
     },
+    /// A directory cannot be used, or a node has not started or has failed.
+    #[error("{0}")]
+    Failed(String),
     /// An address cannot be bound.
     #[error("cannot listen on {address}: {error}")]
     Listen {

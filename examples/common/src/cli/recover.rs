@@ -1,5 +1,6 @@
 //! Options for the `recover` command.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use gorums::{ClusterId, Configuration};
@@ -31,6 +32,11 @@ pub struct RecoverOptions {
 }
 
 impl RecoverOptions {
+    /// Describes a failure to recover the directory.
+    pub fn failed(&self, error: impl Display) -> SetupError {
+        SetupError::Failed(format!("cannot recover {}: {error}", self.data.display()))
+    }
+
     /// Returns the node's address in the new cluster, or `None` for a dry run.
     ///
     /// This must be called within a Tokio runtime, although it does not connect to any node.

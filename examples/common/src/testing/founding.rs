@@ -109,10 +109,10 @@ impl Site {
     }
 }
 
-/// Checks that `size` nodes start a cluster only after `init`, which needs no restart. Also checks that `init`
+/// Checks that `count` nodes start a cluster only after `init`, which needs no restart. Also checks that `init`
 /// cannot be repeated, and that losing the directories also loses its effect. `write` is a client command.
-pub fn check_cluster_needs_init(program: fn() -> Command, size: usize, write: &[&str]) {
-    let site = Site::new(program, size);
+pub fn check_cluster_needs_init(program: fn() -> Command, count: usize, write: &[&str]) {
+    let site = Site::new(program, count);
     let assert_init_fails = || {
         assert_fails(program().args(["init", "--data"]).arg(site.data(1)), 1, "already used this directory");
     };
@@ -122,7 +122,7 @@ pub fn check_cluster_needs_init(program: fn() -> Command, size: usize, write: &[
     let nodes = site.start_all();
     site.assert_waits_for_init(write);
 
-    (1..=size).for_each(|id| site.init(id));
+    (1..=count).for_each(|id| site.init(id));
     site.assert_serves(write);
     assert_init_fails();
     drop(nodes);
@@ -135,7 +135,7 @@ pub fn check_cluster_needs_init(program: fn() -> Command, size: usize, write: &[
     site.assert_serves(write);
     drop(nodes);
 
-    (1..=size).for_each(|id| fs::remove_dir_all(site.data(id)).unwrap());
+    (1..=count).for_each(|id| fs::remove_dir_all(site.data(id)).unwrap());
     let _nodes = site.start_all();
     site.assert_waits_for_init(write);
 }

@@ -22,17 +22,8 @@ pub(crate) enum Failure {
     /// A read failed. Reads have no side effects, so the outcome is never ambiguous.
     #[error(transparent)]
     Read(raft::Error),
-    /// The local node stopped because of an error.
-    #[error("the node has stopped: {0}")]
-    Stopped(String),
     #[error("cannot start: {0}")]
     Runtime(io::Error),
-    #[error("cannot start on {}: {reason}", .data.display())]
-    Start { data: PathBuf, reason: String },
-    #[error("{0}")]
-    Init(String),
-    #[error("cannot recover {}: {error}", .data.display())]
-    Recover { data: PathBuf, error: io::Error },
     #[error("cannot read {}: {error}", .file.display())]
     File { file: PathBuf, error: io::Error },
     #[error("cannot write {}: {error}", .file.display())]
@@ -46,8 +37,6 @@ pub(crate) enum Failure {
     CutOff,
     #[error("cannot read from the terminal: {0}")]
     Prompt(#[from] rustyline::error::ReadlineError),
-    #[error("node {id} did not start: {reason}")]
-    Spawn { id: u32, reason: String },
     /// No node is a confirmed leader.
     #[error("not healthy: no leader is confirmed by a majority")]
     Unhealthy,

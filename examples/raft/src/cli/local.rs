@@ -8,7 +8,7 @@ use common::cli::Connection;
 use common::input::script::is_script;
 use common::options::node_list;
 use common::output::{Exit, result};
-use common::processes::{self, Process, free_addresses};
+use common::processes::{Nodes, free_addresses};
 use raft::Storage;
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
@@ -27,17 +27,14 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Nodes that this process has started.
 pub(crate) struct Local {
-    nodes: Vec<(u32, String)>,
+    nodes: Nodes,
     http_addresses: Vec<String>,
-    data: Directory,
-    running: Vec<Option<Process>>,
     verbose: u8,
 }
 
 /// Starts the nodes, and then runs either a script or the prompt.
 pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Result<ExitCode, Failure> {
     let mut local = Local::new(options, verbose)?;
-    processes::init_if_new(&local.nodes, &local.data, &Storage::FILES).map_err(Failure::Init)?;
 
     runtime.block_on(async {
         for id in 1..=options.size {
@@ -61,7 +58,7 @@ pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Res
 
     runtime.block_on(async {
         client.close().await;
-        local.finish().await;
+        local.nodes.stop().await;
     });
     Ok(exit.into())
 }
@@ -90,67 +87,49 @@ async fn wait_until_founded(client: &raft::Client, size: u32) {
 
 impl Local {
     fn new(options: &LocalOptions, verbose: u8) -> Result<Self, Failure> {
-        // Each node needs one address for gorums and one for HTTP.
-        let size = options.size as usize;
-        let addresses = free_addresses(size * 2).map_err(Failure::Runtime)?;
-        let (nodes, http_addresses) = addresses.split_at(size);
-
-        Ok(Self {
-            nodes: (1..).zip(nodes.iter().cloned()).collect(),
-            http_addresses: http_addresses.to_vec(),
-
-            data: Directory::new(options.data.clone(), "raft"),
-            running: nodes.iter().map(|_| None).collect(),
-            verbose,
-        })
+        let nodes = Nodes::new(options.size, Directory::new(options.data.clone(), "raft"), &Storage::FILES)?;
+        let http_addresses = free_addresses(options.size as usize).map_err(Failure::Runtime)?;
+        Ok(Self { nodes, http_addresses, verbose })
     }
 
     pub(crate) fn connection(&self) -> Connection {
-        Connection::new(self.nodes.clone(), CALL_TIMEOUT)
+        Connection::new(self.nodes.addresses.clone(), CALL_TIMEOUT)
     }
 
     /// Starts a node. Fails if the node is already running.
     pub(crate) async fn start(&mut self, id: u32) -> Result<(), Failure> {
-        let failed = |reason: String| Failure::Spawn { id, reason };
-        let index = self.index(id)?;
-        if self.running[index].as_mut().is_some_and(Process::is_running) {
-            return Err(failed("it is already running".into()));
-        }
-
-        let mut arguments = processes::arguments(id, &self.nodes, &self.data);
-        arguments.extend(["--http".into(), self.http_addresses[index].clone().into()]);
-        arguments.extend((0..self.verbose).map(|_| "--verbose".into()));
+        let mut options = vec![format!("--http={}", self.http_address(id)?)];
+        options.extend((0..self.verbose).map(|_| "--verbose".to_owned()));
 
         let show_log = self.verbose > 0;
-        let process = Process::start(arguments, show_log).await.map_err(failed)?;
-        self.running[index] = Some(process);
-
-        Ok(())
+        Ok(self.nodes.start(id, &options, show_log).await?)
     }
 
     /// Kills a node, as `kill -9` does.
     pub(crate) async fn kill(&mut self, id: u32) -> Result<(), Failure> {
-        let index = self.index(id)?;
-        let running = self.running[index].take();
-        let running = running.ok_or_else(|| Failure::Usage(format!("node {id} is not running")))?;
-        running.kill().await.map_err(Failure::Runtime)
+        self.http_address(id)?;
+        if self.nodes.kill(id).await {
+            Ok(())
+        } else {
+            Err(Failure::Usage(format!("node {id} is not running")))
+        }
     }
 
-    fn index(&self, id: u32) -> Result<usize, Failure> {
-        let index = self.nodes.iter().position(|(node, _)| *node == id);
-        index.ok_or_else(|| Failure::Usage(format!("there is no node {id}")))
+    fn http_address(&self, id: u32) -> Result<&str, Failure> {
+        let found = (1..).zip(&self.http_addresses).find(|(node, _)| *node == id);
+        found
+            .map(|(_, address)| address.as_str())
+            .ok_or_else(|| Failure::Usage(format!("there is no node {id}")))
     }
 
     fn announce(&self) {
-        for ((id, address), http) in self.nodes.iter().zip(&self.http_addresses) {
+        for ((id, address), http) in self.nodes.addresses.iter().zip(&self.http_addresses) {
             result(&format!("node {id}  {address}  http://{http}/metrics"));
         }
-        result(&format!("from another terminal: --nodes {}", node_list(self.nodes.iter().cloned())));
+        result(&format!(
+            "from another terminal: --nodes {}",
+            node_list(self.nodes.addresses.iter().cloned())
+        ));
         result("`help` lists the commands; try `put k v`, `status`, `kill 1`");
-    }
-
-    async fn finish(self) {
-        let stopping = self.running.into_iter().flatten().map(Process::stop);
-        futures_util::future::join_all(stopping).await;
     }
 }

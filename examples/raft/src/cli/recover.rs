@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 /// Runs the `recover` command. This needs a Tokio runtime.
 pub(crate) fn run(options: &RecoverOptions) -> Result<ExitCode, Failure> {
     let data = &options.data;
-    let failed = |error| Failure::Recover { data: data.clone(), error };
+    let failed = |error| options.failed(error);
 
     let new_address = options.new_address()?;
     let inspection = Storage::inspect(data, &NoApplication).map_err(failed)?;

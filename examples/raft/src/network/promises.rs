@@ -96,7 +96,7 @@ impl Promises {
     /// during a membership change.
     pub(crate) fn expiry(&self, term: u64, configs: &[BTreeSet<Id>]) -> Option<Instant> {
         // A sole voter cannot back a lease. It sends no vote requests, so nothing would hold it to its
-        // promise after a restart, and one that runs 0.1.10 elects itself immediately.
+        // promise after a restart.
         if matches!(configs, [voters] if voters.len() == 1) {
             return None;
         }

@@ -80,7 +80,7 @@ impl Node {
             drop(state.wait_for(|state| state.membership_config.log_id().index() > Some(0)).await);
         };
         let is_rejected =
-            answers.take_until(changed).any(|(_, reply)| ready(check(&reply) == Err(Loss::Proven)));
+            answers.take_until(changed).any(|(_, reply)| ready(check(reply) == Err(Loss::Proven)));
         if is_rejected.await { Err(Loss::Proven) } else { Ok(()) }
     }
 
@@ -94,7 +94,7 @@ impl Node {
             let answers = self.ask_initial_members(members, &has_objection);
             let mut answers = pin!(answers.take_until(sleep_until(next_round)));
             while let Some((_, reply)) = answers.next().await {
-                if let Err(loss) = check(&reply) {
+                if let Err(loss) = check(reply) {
                     return loss;
                 }
                 is_running |= reply.has_begun;
@@ -142,7 +142,7 @@ impl Node {
             let deadline = objections_until.unwrap_or_else(|| Instant::now() + PATIENCE);
             match timeout_at(deadline, answers.next()).await {
                 Ok(Some((id, reply))) => {
-                    check(&reply)?;
+                    check(reply)?;
                     silent.remove(&id);
                     has_begun |= reply.has_begun;
                 }
@@ -218,7 +218,7 @@ impl Node {
 }
 
 /// Fails if the peer considers this node to have lost its data.
-fn check(reply: &EnrolReply) -> Result<(), Loss> {
+fn check(reply: EnrolReply) -> Result<(), Loss> {
     match reply {
         EnrolReply { has_lost_data: false, .. } => Ok(()),
         EnrolReply { has_other_disk: false, .. } => Err(Loss::Suspected),

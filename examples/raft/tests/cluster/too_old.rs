@@ -52,7 +52,7 @@ async fn leader_names_the_upgrade_step_and_does_not_send_the_cluster_id() {
     cluster.client_of([1]).put("key", "value").await.unwrap();
     sleep(30 * SECOND).await;
 
-    let errors = log.take_lines("upgrade it to 0.1.10 first");
+    let errors = log.take_lines("upgrade it to 0.2.0 first");
     assert_eq!(errors.len(), 2, "expected one for the heartbeats and one for the entries");
 
     // The assignment of the cluster id is the first command in the log.

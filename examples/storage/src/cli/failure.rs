@@ -35,8 +35,6 @@ pub(crate) enum Failure {
     /// The node in this process has failed.
     #[error("the node has stopped: {0}")]
     Stopped(String),
-    #[error("{0}")]
-    Init(String),
     #[error("cannot start: {0}")]
     Runtime(#[from] io::Error),
     #[error("cannot listen on {address}: {error}")]

@@ -93,7 +93,7 @@ impl LocalCluster {
             nodes.push((id, listener.local_addr()?.to_string()));
             listeners.push((id, listener));
         }
-        init_if_new(&nodes, &this.data, &Disk::FILES).map_err(Failure::Init)?;
+        init_if_new(&nodes, &this.data, &Disk::FILES)?;
         this.save(&nodes)?;
         this.nodes = nodes;
 

@@ -1,4 +1,4 @@
-//! Runs one node in this process, or prepares its directory.
+//! Runs one node in this process, or relocates its directory.
 
 use std::future::pending;
 use std::path::Path;
@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use common::addresses::{warn_of_hidden_loopback, warn_of_undialable};
+use common::cli::SetupError;
 use common::diagnosis::Checks;
 use common::http::{self, Pages};
-use common::init::Init;
 use common::options::node_list;
 use common::{Tls, descriptors, terminate};
 use futures_util::{Stream, StreamExt};
@@ -27,19 +27,13 @@ use crate::cli::local::Member;
 use crate::cli::operations::{MeasuredStore, Operations};
 use crate::cli::{metrics, output};
 
-/// Declares that the node that will use a directory has never run before.
-pub(crate) fn init(options: &Init) -> Result<ExitCode, Failure> {
-    options.run(&Disk::FILES).map_err(Failure::Init)?;
-    Ok(ExitCode::SUCCESS)
-}
-
 /// Moves a stopped node's data to a separate store, at the addresses in `--nodes`.
 pub(crate) fn relocate(id: u32, data: &Path, connection: &Connection) -> Result<ExitCode, Failure> {
     let id = node_id(id)?;
     let nodes = View::first(connection.members());
     Disk::open(data, id)?
         .relocate(id, &nodes)
-        .map_err(|status| Failure::Init(status.message().to_owned()))?;
+        .map_err(|status| SetupError::Failed(status.message().to_owned()))?;
 
     output::done(&format!(
         "node {id} now belongs to a separate store at {}: relocate the other members with the same --nodes, \

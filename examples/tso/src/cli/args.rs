@@ -1,13 +1,13 @@
 //! Command-line arguments.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
-use common::cli::{Connection, Exposure, RecoverOptions};
+use common::cli::{Connection, RecoverOptions};
 use common::init::Init;
 use common::options::{duration, run_length};
 use common::output::Exit;
+use raft::program::NodeOptions;
 use tso::{Client, Floor};
 
 use crate::cli::failure::Failure;
@@ -23,7 +23,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub(crate) connection: Connection,
 
-    /// Log more detail to stderr. Repeat for even more.
+    /// Log more detail to stderr. Repeat up to three times for even more.
     #[arg(long, short, global = true, action = ArgAction::Count)]
     pub(crate) verbose: u8,
 
@@ -83,39 +83,13 @@ pub(crate) enum Command {
 
 /// Options for the `serve` command.
 #[derive(Clone, Debug, clap::Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct Serve {
-    /// The id of this node.
-    #[arg(long)]
-    pub(crate) id: u32,
-    /// Where to keep the log and the state.
-    #[arg(long, value_name = "DIRECTORY")]
-    pub(crate) data: PathBuf,
-    /// The address to listen on. Defaults to this node's address in the member list.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) listen: Option<String>,
     #[command(flatten)]
-    pub(crate) exposure: Exposure,
-    /// Serve `/health`, `/ready`, `/live` and `/metrics` over HTTP on this address.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) http: Option<String>,
-    /// Wait for `raft member` to add this node to an existing cluster instead of starting a new one. The
-    /// value is this node's address. The node accepts only the cluster that --nodes or --cluster-id names.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) join: Option<String>,
-    /// How often the leader sends heartbeats.
-    #[arg(long, value_parser = duration, value_name = "TIME", default_value = "100ms")]
-    pub(crate) heartbeat: Duration,
-    /// The minimum time that a follower waits for the leader before it starts an election.
-    #[arg(long, value_parser = duration, value_name = "TIME", default_value = "1s")]
-    pub(crate) election_timeout: Duration,
+    pub(crate) node: NodeOptions,
     /// How far timestamps may run ahead of this node's clock when no other node can confirm the time, such as
     /// `400d`.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "60s")]
     pub(crate) max_ahead: Duration,
-    /// Stop when stdin closes, so that a node started by `local` does not outlive its parent.
-    #[arg(long, hide = true)]
-    pub(crate) until_stdin_closes: bool,
     /// Accept commands that inject faults.
     #[arg(long, hide = true)]
     pub(crate) allow_faults: bool,

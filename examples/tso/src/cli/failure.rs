@@ -23,19 +23,11 @@ pub(crate) enum Failure {
     Node(#[from] raft::Error),
     #[error("cannot start: {0}")]
     Runtime(io::Error),
-    #[error("cannot start on {}: {reason}", .data.display())]
-    Start { data: PathBuf, reason: String },
-    #[error("{0}")]
-    Init(String),
-    #[error("cannot recover {}: {error}", .data.display())]
-    Recover { data: PathBuf, error: io::Error },
     /// `recover` cannot tell where the new cluster has to start.
     #[error("refusing to recover {} without --floor: {reason}", .data.display())]
     NoFloor { data: PathBuf, reason: String },
     #[error("not healthy: no node is granting timestamps")]
     Unhealthy,
-    #[error("node {id} did not start: {reason}")]
-    Spawn { id: u32, reason: String },
     /// The stress test found a wrong timestamp, or a gap longer than `--max-gap`.
     #[error("{0}")]
     Violation(String),

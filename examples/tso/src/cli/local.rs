@@ -25,9 +25,9 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
         () = &mut requested => return Ok(ExitCode::SUCCESS),
     };
 
-    let nodes = node_list(processes.nodes.iter().cloned());
+    let nodes = node_list(processes.nodes.addresses.iter().cloned());
     result(&format!("three nodes; from another terminal: tso --nodes {nodes} get 3"));
-    let client = Client::builder().nodes(processes.nodes.clone()).timeout(10 * SECOND).build()?;
+    let client = Client::builder().nodes(processes.nodes.addresses.clone()).timeout(10 * SECOND).build()?;
 
     let start = Instant::now();
     let end = options.duration.map(|duration| start + duration);
@@ -61,7 +61,7 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
                     print_event(start, &format!("node {dead} is back"));
                 }
                 if has_served && let Some(leader) = leader(&client).await {
-                    processes.kill(leader).await?;
+                    processes.nodes.kill(leader).await;
                     print_event(start, &format!("killed node {leader}, the leader"));
                     dead = Some(leader);
                     has_served = false;

@@ -24,7 +24,7 @@ pub(crate) fn run(options: &Recover) -> Result<ExitCode, Failure> {
     let floor = options.floor;
     let new_address = options.node.new_address()?;
 
-    let failed = |error| Failure::Recover { data: data.clone(), error };
+    let failed = |error| options.node.failed(error);
     let inspection = Storage::inspect(data, &MarkMachine).map_err(failed)?;
     if new_address.is_some() {
         inspection.check_recovery(options.node.old_cluster).map_err(failed)?;

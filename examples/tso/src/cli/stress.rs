@@ -53,13 +53,14 @@ async fn stress(options: &StressOptions, connection: Connection) -> Result<ExitC
         serve_options.push("--below-the-floor");
     }
     let mut processes = Processes::start(3, &serve_options).await?;
-    let admin = Client::builder().nodes(processes.nodes.clone()).timeout(STARTUP_TIMEOUT).build()?;
+    let admin =
+        Client::builder().nodes(processes.nodes.addresses.clone()).timeout(STARTUP_TIMEOUT).build()?;
     admin
         .get()
         .await
         .map_err(|error| Failure::Stress(format!("cannot get the first timestamp: {error:#}")))?;
 
-    let nodes = Connection::new(processes.nodes.clone(), CALL_TIMEOUT);
+    let nodes = Connection::new(processes.nodes.addresses.clone(), CALL_TIMEOUT);
     let load = Load::start(options, &nodes)?;
     let start = Instant::now();
     let injected = inject_faults(options, &mut processes, &admin, start + options.duration).await;
@@ -131,33 +132,33 @@ async fn inject_faults(
         match options.scenario {
             Scenario::Steady | Scenario::Burst | Scenario::Running => continue,
             Scenario::KillerLoop | Scenario::InjectViolation => {
-                processes.kill(leader).await?;
+                processes.nodes.kill(leader).await;
                 processes.spawn(leader).await?;
             }
             Scenario::FenceFaults => {
                 let failures = rng.random_range(1..12);
-                for (id, _) in &processes.nodes {
+                for (id, _) in &processes.nodes.addresses {
                     send_faults(admin, *id, FaultsRequest { failures, clock_shift_ms: 0 }).await;
                 }
                 if rng.random_bool(0.5) {
-                    processes.kill(leader).await?;
+                    processes.nodes.kill(leader).await;
                     processes.spawn(leader).await?;
                 }
             }
             Scenario::ClockJumps => {
-                for (id, _) in &processes.nodes {
+                for (id, _) in &processes.nodes.addresses {
                     let clock_shift_ms = rng.random_range(-20_000..20_000);
                     send_faults(admin, *id, FaultsRequest { failures: 0, clock_shift_ms }).await;
                 }
                 if rng.random_bool(0.5) {
-                    processes.kill(leader).await?;
+                    processes.nodes.kill(leader).await;
                     processes.spawn(leader).await?;
                 }
             }
             Scenario::Partition => {
-                processes.suspend(leader).await?;
+                processes.signal(leader, "-STOP").await?;
                 sleep(ELECTION_TIMEOUT * rng.random_range(1..6)).await;
-                processes.resume(leader).await?;
+                processes.signal(leader, "-CONT").await?;
             }
         }
         faults += 1;
