@@ -11,12 +11,10 @@ mod mock;
 mod names;
 mod server;
 
-use std::collections::BTreeMap;
-
 use proc_macro2::{Ident, TokenStream};
 use quote::quote;
 
-use crate::model::{Declaration, Service, Target};
+use crate::model::{Service, Target};
 
 /// Which sides of a service are generated.
 #[derive(Debug, Clone, Copy)]
@@ -36,28 +34,10 @@ impl Default for Options {
 
 /// Generates code for a service that has passed the checks in [`validate`](crate::validate).
 pub fn service(service: &Service, options: Options) -> TokenStream {
-    service_with_codecs(service, options, &Codecs::new())
-}
-
-/// Types that implement `gorums::Codec`, keyed by the full name of the method that uses each.
-pub type Codecs = BTreeMap<String, TokenStream>;
-
-/// Like [`service`], but the methods in `codecs` override the service's codec.
-pub fn service_with_codecs(service: &Service, options: Options, codecs: &Codecs) -> TokenStream {
-    declared_service(service, options, codecs, &Declaration::default())
-}
-
-/// Like [`service_with_codecs`], but also applies the [`Declaration`].
-pub fn declared_service(
-    service: &Service,
-    options: Options,
-    codecs: &Codecs,
-    declaration: &Declaration,
-) -> TokenStream {
-    let server = options.server.then(|| server::items(service, declaration));
-    let methods = methods::items(service, declaration, codecs);
-    let clients = options.client.then(|| client::items(service, declaration));
-    let mock = service.mock.as_ref().map(|condition| mock::items(service, declaration, options, condition));
+    let server = options.server.then(|| server::items(service));
+    let methods = methods::items(service);
+    let clients = options.client.then(|| client::items(service));
+    let mock = service.mock.as_ref().map(|condition| mock::items(service, options, condition));
     quote!(#server #methods #clients #mock)
 }
 

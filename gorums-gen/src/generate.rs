@@ -129,9 +129,10 @@ impl Descriptors {
             Error::new(ErrorKind::Setting, format!("gorums_path: `{path}` is not a valid Rust path"))
         })?;
         let mock = settings.mocks.as_deref().map(condition).transpose()?;
+        let codecs = settings.parse_codecs()?;
         settings.check_call_types()?;
 
-        let context = Context { pool: &self.pool, runtime, mock, settings };
+        let context = Context { pool: &self.pool, runtime, mock, codecs, settings };
         let recorded = self.record(config, wanted)?;
         let Services { checked: services, mixed, warnings } =
             Services::read(&context, &recorded, &self.only_imported)?;
@@ -139,9 +140,7 @@ impl Descriptors {
         let mut generated =
             Generated { services: HashMap::new(), mixed, packages: BTreeMap::new(), warnings };
         for service in &services {
-            let codecs = settings.codecs_of(service)?;
-            let declaration = context.declaration(service);
-            let code = emit::declared_service(service, settings.options, &codecs, &declaration).to_string();
+            let code = emit::service(service, settings.options).to_string();
             let names = generated.packages.entry(service.package.clone()).or_default();
             names.push(service.full_name());
             generated.services.insert(service.full_name(), code);

@@ -1,12 +1,12 @@
 //! The service model, which both front ends build and the emitter reads.
 
-mod declaration;
+mod signature;
 
 use heck::ToShoutySnakeCase;
 use proc_macro2::{Ident, TokenStream};
 use quote::format_ident;
 
-pub use self::declaration::{Declaration, Generics, Signature};
+pub use self::signature::{Generics, Signature};
 
 /// A service, as parsed by a front end.
 #[derive(Debug, Clone)]
@@ -21,11 +21,15 @@ pub struct Service {
     pub docs: Vec<String>,
     /// The whole `#[deprecated]` attribute.
     pub deprecated: Option<TokenStream>,
+    /// The trait's type parameters.
+    pub generics: Generics,
+    /// The bounds on implementations, besides `Send + Sync + 'static`.
+    pub supertraits: Vec<TokenStream>,
     /// The visibility of all generated items.
     pub visibility: TokenStream,
     /// The path of the runtime crate: `::gorums`.
     pub runtime: TokenStream,
-    /// How messages are encoded.
+    /// How messages are encoded, unless a method has its own codec.
     pub codec: Codec,
     /// The mock's `#[cfg(..)]` condition, or `None` to generate no mock.
     pub mock: Option<TokenStream>,
@@ -52,6 +56,10 @@ pub struct Method {
     pub idempotent: bool,
     /// Whether other requests may start while its handler runs.
     pub concurrent: bool,
+    /// Whether its handler starts in its own task.
+    pub parallel: bool,
+    /// A type that implements `gorums::Codec`, and overrides the service's codec.
+    pub codec: Option<TokenStream>,
     /// The documentation, as lines.
     pub docs: Vec<String>,
     /// The whole `#[deprecated]` attribute.
@@ -60,6 +68,8 @@ pub struct Method {
     pub request: TokenStream,
     /// The reply type; ignored for one-way calls.
     pub response: TokenStream,
+    /// How the method is written in Rust.
+    pub signature: Signature,
     /// How diagnostics refer to this method, including its source location if known.
     pub place: String,
 }

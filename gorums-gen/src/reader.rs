@@ -8,7 +8,7 @@ use quote::quote;
 use crate::adoption::{self, Plan, Role};
 use crate::clashes::{Draft, DraftMethod, Origin};
 use crate::descriptor::{EMPTY, method_place, options, rename_help, service_place};
-use crate::model::{CallType, Codec, Declaration, Method, Service};
+use crate::model::{CallType, Codec, Generics, Method, Service, Signature};
 use crate::settings::{Settings, path_matches};
 use crate::validate::{Mistake, call_type};
 
@@ -18,6 +18,8 @@ pub(crate) struct Context<'a> {
     pub(crate) pool: &'a DescriptorPool,
     pub(crate) runtime: TokenStream,
     pub(crate) mock: Option<TokenStream>,
+    /// The codec types that the user chose, each with the path of the methods that use it.
+    pub(crate) codecs: Vec<(&'a str, TokenStream)>,
     pub(crate) settings: &'a Settings,
 }
 
@@ -62,17 +64,6 @@ impl Context<'_> {
         draft
     }
 
-    /// Returns the service's declaration, which lists its parallel methods.
-    pub(crate) fn declaration(&self, service: &Service) -> Declaration {
-        let is_parallel = |method: &MethodDescriptor| {
-            options::PARALLEL.is_set(method) || any_matches(&self.settings.parallel, method.full_name())
-        };
-        let descriptor = self.pool.get_service_by_name(&service.full_name());
-        let methods = descriptor.iter().flat_map(ServiceDescriptor::methods);
-        let parallel = methods.filter(is_parallel).map(|method| method.name().to_owned()).collect();
-        Declaration { parallel, ..Declaration::default() }
-    }
-
     fn draft(
         &self,
         prost: &prost_build::Service,
@@ -90,6 +81,8 @@ impl Context<'_> {
             package: prost.package.clone(),
             docs: self.docs(full_name, &prost.comments),
             deprecated: deprecated(prost.options.deprecated()),
+            generics: Generics::default(),
+            supertraits: Vec::new(),
             visibility: quote!(pub),
             runtime: self.runtime.clone(),
             codec: Codec::Prost,
@@ -151,10 +144,13 @@ impl Context<'_> {
                 .unwrap_or_else(|| any_matches(&self.settings.idempotent, full_name)),
             concurrent: options::CONCURRENT.is_set(descriptor)
                 || any_matches(&self.settings.concurrent, full_name),
+            parallel: options::PARALLEL.is_set(descriptor) || any_matches(&self.settings.parallel, full_name),
+            codec: self.codec(full_name),
             docs: self.docs(full_name, &prost.comments),
             deprecated: deprecated(prost.options.deprecated()),
             request: TokenStream::new(),
             response: TokenStream::new(),
+            signature: Signature::default(),
             place: method_place(descriptor),
         };
 
@@ -176,6 +172,7 @@ impl Context<'_> {
 
         method.request = type_of(&method, &prost.input_type, report);
         method.response = type_of(&method, &prost.output_type, report);
+        method.signature = Signature::plain(&method.request);
 
         let reply = descriptor.output();
         let name = reply.full_name();
@@ -188,6 +185,12 @@ impl Context<'_> {
         }
 
         Some(DraftMethod { method, candidates })
+    }
+
+    /// Returns the codec that the user chose for a method. If several settings match, the last one applies.
+    fn codec(&self, full_name: &str) -> Option<TokenStream> {
+        let (_, codec) = self.codecs.iter().rfind(|(path, _)| path_matches(path, full_name))?;
+        Some(codec.clone())
     }
 
     /// Converts an item's comments to documentation lines, the same way prost does for messages.

@@ -4,12 +4,12 @@ mod call_type;
 
 use std::collections::BTreeMap;
 
+use proc_macro2::TokenStream;
 use quote::ToTokens;
 
 pub(crate) use self::call_type::{CallTypeSetting, Scope};
-use crate::emit::{Codecs, Options};
+use crate::emit::Options;
 use crate::error::{Error, ErrorKind};
-use crate::model::Service;
 
 /// The user's settings for generating services.
 #[derive(Debug, Clone)]
@@ -77,17 +77,14 @@ impl Settings {
         named.map(|(_, rust_path)| rust_path.as_str()).or(is_well_known.then_some("::prost_types"))
     }
 
-    /// Returns the codecs that the user chose for this service's methods.
-    pub(crate) fn codecs_of(&self, service: &Service) -> Result<Codecs, Error> {
-        let mut codecs = Codecs::new();
+    /// Parses the codec types, and returns each with the path of the methods that use it.
+    pub(crate) fn parse_codecs(&self) -> Result<Vec<(&str, TokenStream)>, Error> {
+        let mut codecs = Vec::new();
         for (path, codec) in &self.codecs {
             let codec: syn::Type = syn::parse_str(codec).map_err(|_| {
                 Error::new(ErrorKind::Setting, format!("codec: `{codec}` is not a valid Rust type"))
             })?;
-
-            let names = service.methods.iter().map(|method| service.wire_name(method));
-            let matching = names.filter(|name| path_matches(path, name));
-            codecs.extend(matching.map(|name| (name, codec.to_token_stream())));
+            codecs.push((path.as_str(), codec.to_token_stream()));
         }
         Ok(codecs)
     }

@@ -1,17 +1,16 @@
 //! Parses a service's type parameters and supertraits.
 
-use gorums_gen::model::{Declaration, Generics};
+use gorums_gen::model::Generics;
 use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use syn::{GenericParam, ItemTrait, Type, WherePredicate};
 
 use crate::errors::Errors;
 
-/// Builds the trait's declaration. The method signatures are added later.
-pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration {
-    let mut declaration = Declaration::default();
-    let Declaration { generics, supertraits, .. } = &mut declaration;
-    supertraits.extend(item.supertraits.iter().map(ToTokens::to_token_stream));
+/// Returns the trait's type parameters and its supertraits.
+pub(crate) fn parse(item: &ItemTrait, errors: &mut Errors) -> (Generics, Vec<TokenStream>) {
+    let mut generics = Generics::default();
+    let mut supertraits: Vec<_> = item.supertraits.iter().map(ToTokens::to_token_stream).collect();
 
     for parameter in &item.generics.params {
         match parameter {
@@ -53,7 +52,7 @@ pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration 
         );
     }
 
-    declaration
+    (generics, supertraits)
 }
 
 /// Returns the type parameters that `types` need, with their bounds. This includes parameters that appear

@@ -22,7 +22,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use gorums_gen::emit::{self, Options};
-use gorums_gen::model::{Declaration, Service};
+use gorums_gen::model::Service;
 use gorums_gen::validate;
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -54,12 +54,11 @@ fn expand(
         return Some(services);
     }
 
-    let Parsed { mut service, mut declaration, codecs, type_checks, builtin } =
-        parse::service(arguments, item, errors)?;
+    let Parsed { mut service, type_checks, builtin } = parse::service(arguments, item, errors)?;
     let no_mock = if testing { None } else { service.mock.take().as_ref().map(needs_testing) };
 
     let options = Options::default();
-    let types = message_names(&service, &declaration);
+    let types = message_names(&service);
     let mistakes = |service: &Service| validate::package(std::slice::from_ref(service), &types, options);
     // A misspelled call type can cause a name clash, so report clashes only if there are no other errors.
     if errors.all().is_empty() {
@@ -74,11 +73,10 @@ fn expand(
     for mistake in mistakes(&service) {
         // If the service's own name clashes, nothing can be generated.
         let method = service.methods.iter_mut().find(|method| method.place == mistake.place)?;
-        let signature = declaration.signatures.get_mut(&method.proto_name)?;
-        *signature = recovery::placeholder(method, &Outline::of_model(method, signature), &unknown);
+        recovery::make_placeholder(method, &Outline::of_model(method), &unknown);
     }
 
-    let mut code = emit::declared_service(&service, options, &codecs, &declaration);
+    let mut code = emit::service(&service, options);
     code.extend(type_checks);
     let mut code = errors.keep(builtin.apply(&service, code))?;
     code.extend(no_mock);
@@ -96,9 +94,9 @@ fn needs_testing(condition: &TokenStream) -> TokenStream {
 
 /// Maps each message type to its description in diagnostics. Types written without a path can clash with
 /// generated items.
-fn message_names(service: &Service, declaration: &Declaration) -> BTreeMap<String, String> {
+fn message_names(service: &Service) -> BTreeMap<String, String> {
     let types = service.methods.iter().flat_map(|method| [&method.request, &method.response]);
-    let arguments = declaration.signatures.values().flat_map(|signature| &signature.arguments);
+    let arguments = service.methods.iter().flat_map(|method| &method.signature.arguments);
     let names = types.chain(arguments.map(|(_, ty)| ty)).map(ToString::to_string);
     let described = names.map(|name| (name.clone(), format!("the message type `{name}`")));
     described.collect()

@@ -1,7 +1,6 @@
 //! Reads a trait into the model.
 
-use gorums_gen::emit::Codecs;
-use gorums_gen::model::{self, Declaration, Generics, Method, Service};
+use gorums_gen::model::{self, Generics, Method, Service};
 use heck::ToUpperCamelCase;
 use proc_macro2::TokenStream;
 use quote::{ToTokens, quote};
@@ -22,13 +21,11 @@ use crate::type_check;
 /// A parsed service, along with the code that checks the types the user wrote.
 pub(crate) struct Parsed {
     pub(crate) service: Service,
-    pub(crate) declaration: Declaration,
-    pub(crate) codecs: Codecs,
     pub(crate) type_checks: TokenStream,
     pub(crate) builtin: Builtin,
 }
 
-/// Parses a service trait. An invalid method becomes a [placeholder](recovery::placeholder). Returns `None`
+/// Parses a service trait. An invalid method becomes a [placeholder](recovery::make_placeholder). Returns `None`
 /// if the trait's type parameters are invalid, because any method may depend on them.
 pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut Errors) -> Option<Parsed> {
     let unknown = recovery::unknown_type(&item.ident);
@@ -41,11 +38,10 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
 
     let builtin = Builtin::take(&mut item);
     check_qualifiers(&item, errors);
-    let (mut declaration, has_valid_generics) = errors.watch(|errors| generics::declaration(&item, errors));
+    let ((generics, supertraits), has_valid_generics) = errors.watch(|errors| generics::parse(&item, errors));
     let common = attributes::of_service(&item.attrs, errors);
 
     let mut methods = Vec::new();
-    let mut codecs = Vec::new();
     let mut signatures = Vec::new();
     for item in &item.items {
         let TraitItem::Fn(function) = item else {
@@ -55,32 +51,27 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
 
         let ((attributes, signature), is_valid) = errors.watch(|errors| read(function, errors));
         let mut method = method(function, &attributes, errors);
-        let mut codec = None;
-        let declared = if let Some(signature) = signature.filter(|_| is_valid) {
+        if let Some(signature) = signature.filter(|_| is_valid) {
             method.request = signature.request.clone();
             method.response = signature.response.to_token_stream();
-            codec = custom_codec(&attributes, &arguments);
-            let declared = declared(function, &method, &signature, codec.as_ref(), &declaration.generics);
+            method.codec = custom_codec(&attributes, &arguments);
+            method.signature = declared(function, &method, &signature, &generics);
             signatures.push(signature);
-            declared
         } else {
-            recovery::placeholder(&mut method, &signature::outline(&function.sig), &unknown)
-        };
-        declaration.parallel.extend(attributes.parallel.then(|| method.proto_name.clone()));
-
-        // If two methods have the same name, only the first is generated.
-        declaration.signatures.entry(method.proto_name.clone()).or_insert(declared);
+            recovery::make_placeholder(&mut method, &signature::outline(&function.sig), &unknown);
+        }
         methods.push(method);
-        codecs.push(codec);
     }
 
     let name = wire_name(&item.ident, errors);
-    let type_checks = type_check::all(&arguments.runtime, &declaration.generics, &signatures);
+    let type_checks = type_check::all(&arguments.runtime, &generics, &signatures);
     let service = Service {
         proto_name: name.clone(),
         package: arguments.package,
         docs: common.docs,
         deprecated: common.deprecated,
+        generics,
+        supertraits,
         visibility: item.vis.to_token_stream(),
         runtime: arguments.runtime,
         codec: arguments.codec.builtin().unwrap_or_default(),
@@ -90,9 +81,7 @@ pub(crate) fn service(arguments: TokenStream, mut item: ItemTrait, errors: &mut 
         ident: item.ident,
     };
 
-    let codecs = service.methods.iter().zip(codecs);
-    let codecs = codecs.filter_map(|(method, codec)| Some((service.wire_name(method), codec?))).collect();
-    has_valid_generics.then_some(Parsed { service, declaration, codecs, type_checks, builtin })
+    has_valid_generics.then_some(Parsed { service, type_checks, builtin })
 }
 
 /// Rejects `unsafe` and `auto`, which are valid on a trait but not on a service.
@@ -117,7 +106,7 @@ fn read(function: &TraitItemFn, errors: &mut Errors) -> (attributes::MethodAttri
     (attributes, signature)
 }
 
-/// Builds the model of a method, leaving its request and response types empty.
+/// Builds the model of a method, leaving its message types, codec and signature empty.
 fn method(function: &TraitItemFn, attributes: &attributes::MethodAttributes, errors: &mut Errors) -> Method {
     let ident = function.sig.ident.clone();
     let written_name = ident.to_string();
@@ -140,10 +129,13 @@ fn method(function: &TraitItemFn, attributes: &attributes::MethodAttributes, err
         call_type: attributes.call_type,
         idempotent: attributes.idempotent,
         concurrent: attributes.concurrent,
+        parallel: attributes.parallel,
+        codec: None,
         docs: attributes.common.docs.clone(),
         deprecated: attributes.common.deprecated.clone(),
         request: TokenStream::new(),
         response: TokenStream::new(),
+        signature: model::Signature::default(),
         ident,
     }
 }
@@ -160,11 +152,10 @@ fn declared(
     function: &TraitItemFn,
     method: &Method,
     signature: &Signature,
-    codec: Option<&TokenStream>,
     generics: &Generics,
 ) -> model::Signature {
-    let Method { request, response, .. } = method;
-    let mut declared = model::Signature::plain(method);
+    let Method { request, response, codec, .. } = method;
+    let mut declared = model::Signature::plain(request);
     declared.has_context = signature.context.is_some();
     declared.arguments =
         signature.arguments.iter().map(|(name, ty)| (name.clone(), ty.to_token_stream())).collect();

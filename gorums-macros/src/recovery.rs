@@ -21,7 +21,8 @@ pub(crate) struct Outline {
 }
 
 impl Outline {
-    pub(crate) fn of_model(method: &Method, signature: &model::Signature) -> Self {
+    pub(crate) fn of_model(method: &Method) -> Self {
+        let signature = &method.signature;
         let has_updates = method.call_type.is_streaming();
         Self { has_context: signature.has_context, arguments: signature.arguments.len(), has_updates }
     }
@@ -41,11 +42,11 @@ pub(crate) fn module_with_errors(service: &Ident, errors: &TokenStream) -> Optio
     (!errors.is_empty()).then(|| quote!(#[allow(non_snake_case)] mod #module { #errors }))
 }
 
-/// Replaces an invalid method with a placeholder, and returns its signature. The placeholder has the same
-/// number of parameters, all of the unknown type.
+/// Replaces an invalid method with a placeholder that has the same number of parameters, all of the unknown
+/// type.
 ///
 /// It also has a default body, because the user may not have implemented a new method yet.
-pub(crate) fn placeholder(method: &mut Method, outline: &Outline, unknown: &TokenStream) -> model::Signature {
+pub(crate) fn make_placeholder(method: &mut Method, outline: &Outline, unknown: &TokenStream) {
     method.call_type = match (method.call_type.target(), outline.has_updates) {
         (Target::Node, false) => CallType::Rpc,
         (Target::Node, true) => CallType::StreamingRpc,
@@ -55,7 +56,7 @@ pub(crate) fn placeholder(method: &mut Method, outline: &Outline, unknown: &Toke
     method.request = unknown.clone();
     method.response = unknown.clone();
 
-    let mut signature = model::Signature::plain(method);
+    let mut signature = model::Signature::plain(unknown);
     signature.has_context = outline.has_context;
     let names =
         (1..=outline.arguments).map(|number| format_ident!("argument_{number}", span = Span::mixed_site()));
@@ -65,7 +66,7 @@ pub(crate) fn placeholder(method: &mut Method, outline: &Outline, unknown: &Toke
     let count = usize::from(outline.has_context) + outline.arguments + usize::from(outline.has_updates);
     let types = std::iter::repeat_n(unknown, count);
     signature.default = Some((quote!(&self #(, _: #types)*), quote!({ loop {} })));
-    signature
+    method.signature = signature;
 }
 
 /// Removes the methods whose names would cause errors elsewhere: duplicates, and those that would make a call

@@ -38,28 +38,28 @@ fn storage() -> (TokenStream, TokenStream) {
         pub trait Storage {
             /// ReadRPC reads the value of a key from one node.
             #[rpc(name = "ReadRPC")]
-            async fn read_rpc(&self, ctx: &ServerContext, req: ReadRequest) -> Result<ReadResponse, Status>;
+            async fn read_rpc(&self, ctx: &ServerContext, request: ReadRequest) -> Result<ReadResponse, Status>;
             /// WriteUnicast writes a value to one node.
             #[unicast]
-            async fn write_unicast(&self, ctx: &ServerContext, req: WriteRequest);
+            async fn write_unicast(&self, ctx: &ServerContext, request: WriteRequest);
             /// WriteMulticast writes a value to every node.
             #[multicast]
-            async fn write_multicast(&self, ctx: &ServerContext, req: WriteRequest) -> ();
+            async fn write_multicast(&self, ctx: &ServerContext, request: WriteRequest) -> ();
             /// ReadQC reads the newest value, see [the paper](<https://example.org>).
             #[quorumcall(idempotent, name = "ReadQC")]
-            async fn read_qc(&self, _: &gorums::ServerContext, _: ReadRequest) -> Result<ReadResponse, Status>;
+            async fn read_qc(&self, _: &gorums::ServerContext, request: ReadRequest) -> Result<ReadResponse, Status>;
             #[quorumcall(concurrent, name = "WriteQC")]
             async fn write_qc(
                 &self,
                 ctx: &ServerContext,
-                req: WriteRequest,
+                request: WriteRequest,
             ) -> ::core::result::Result<WriteResponse, gorums::Status>;
             /// Watch reads a value, and again whenever it changes.
             #[quorumcall(stream)]
             async fn watch(
                 &self,
                 ctx: &ServerContext,
-                req: ReadRequest,
+                request: ReadRequest,
                 out: Updates<ReadResponse>,
             ) -> Result<(), Status>;
         }

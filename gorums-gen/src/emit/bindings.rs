@@ -14,7 +14,7 @@ use proc_macro2::{Ident, Span, TokenStream, TokenTree};
 use quote::quote;
 
 use super::names::{Names, bounds, messages, unraw};
-use crate::model::{Declaration, Service, Signature};
+use crate::model::{Method, Service, Signature};
 
 /// The names that the functions in one block bind. The default renames nothing, which suits declarations
 /// without a body.
@@ -31,21 +31,22 @@ pub(super) struct Bindings {
 
 impl Bindings {
     /// Starts a block in which all of the user's types and bounds can appear.
-    pub(super) fn new(service: &Service, declaration: &Declaration) -> Self {
-        let mut bindings = Self::without_messages(service, declaration);
-        bindings.find_values(messages(service, declaration));
+    pub(super) fn new(service: &Service) -> Self {
+        let mut bindings = Self::without_messages(service);
+        bindings.find_values(messages(service));
         bindings
     }
 
     /// Starts a block in which only the bounds of the user's trait can appear.
-    pub(super) fn without_messages(service: &Service, declaration: &Declaration) -> Self {
-        let mut bindings = Self { names: Names::new(service, declaration), ..Self::default() };
-        bindings.find_values(bounds(declaration));
+    pub(super) fn without_messages(service: &Service) -> Self {
+        let mut bindings = Self { names: Names::new(service), ..Self::default() };
+        bindings.find_values(bounds(service));
         bindings
     }
 
     /// Binds a method's arguments, and returns its signature for use in a function with a body.
-    pub(super) fn signature(&mut self, mut signature: Signature) -> Signature {
+    pub(super) fn signature(&mut self, method: &Method) -> Signature {
+        let mut signature = method.signature.clone();
         let names: Vec<_> = signature.arguments.iter().map(|(name, _)| unraw(name)).collect();
         for (name, _) in &mut signature.arguments {
             // In a trait that `macro_rules!` generates, two argument names may differ only in hygiene. Such

@@ -6,15 +6,15 @@ use quote::quote;
 use super::bindings::Bindings;
 use super::names::Names;
 use super::{allow_lints, docs, docs_and, has_client, methods};
-use crate::model::{CallType, Declaration, Method, Service, Signature, Target};
+use crate::model::{CallType, Method, Service, Signature, Target};
 
-pub(super) fn items(service: &Service, declaration: &Declaration) -> TokenStream {
+pub(super) fn items(service: &Service) -> TokenStream {
     let targets = [Target::Configuration, Target::Node];
     let called = targets.into_iter().filter(|target| has_client(service, *target));
-    called.map(|target| client_trait(service, declaration, target)).collect()
+    called.map(|target| client_trait(service, target)).collect()
 }
 
-fn client_trait(service: &Service, declaration: &Declaration, target: Target) -> TokenStream {
+fn client_trait(service: &Service, target: Target) -> TokenStream {
     let Service { visibility, deprecated, runtime, .. } = service;
     let docs = docs(&[format!(
         " Calls `{}` methods on {}.",
@@ -29,7 +29,7 @@ fn client_trait(service: &Service, declaration: &Declaration, target: Target) ->
     let target_trait = target_trait(service, target);
 
     // This type parameter tracks whether the configuration already has a quorum.
-    let names = Names::new(service, declaration);
+    let names = Names::new(service);
     let quorum = names.prefixed("Quorum");
     let parameter = (target == Target::Configuration).then_some(&quorum);
     let declared = parameter.map(|quorum| quote!(<#quorum = #runtime::codegen::Undecided>));
@@ -37,19 +37,18 @@ fn client_trait(service: &Service, declaration: &Declaration, target: Target) ->
 
     // The trait cannot be declared inside the scope that `enclose` creates, so its method bodies are in the
     // blanket `impl`.
-    let mut bindings = Bindings::new(service, declaration);
+    let mut bindings = Bindings::new(service);
     let mut in_trait = TokenStream::new();
     let mut in_impl = TokenStream::new();
     for method in service.methods_on(target) {
-        let signature = declaration.signature(method);
         let docs = docs_and(&method.docs, &summary(service, method, target));
         let deprecated = &method.deprecated;
-        let declared_head = head(service, method, &signature, target, &quorum);
+        let declared_head = head(service, method, &method.signature, target, &quorum);
         in_trait.extend(quote!(#docs #deprecated #declared_head;));
 
-        let signature = bindings.signature(signature);
+        let signature = bindings.signature(method);
         let head = head(service, method, &signature, target, &quorum);
-        let body = body(service, declaration, method, &signature, target);
+        let body = body(service, method, &signature, target);
         in_impl.extend(quote!(#head { #body }));
     }
 
@@ -74,16 +73,10 @@ fn client_trait(service: &Service, declaration: &Declaration, target: Target) ->
 }
 
 /// Generates a method's body. It only describes the call; the returned runtime type performs it.
-fn body(
-    service: &Service,
-    declaration: &Declaration,
-    method: &Method,
-    signature: &Signature,
-    target: Target,
-) -> TokenStream {
+fn body(service: &Service, method: &Method, signature: &Signature, target: Target) -> TokenStream {
     let target_trait = target_trait(service, target);
     let (function, _) = runtime_call(method, target, None);
-    let constant = methods::path(service, declaration, method);
+    let constant = methods::path(service, method);
     let request = signature.request();
     quote!(#target_trait::#function(self, &#constant, #request))
 }

@@ -8,7 +8,8 @@ use super::docs_or;
 use crate::model::{Method, Service, Signature};
 
 /// Generates the method's declaration in the trait. Implementations write it as an `async fn`.
-pub(super) fn declaration(service: &Service, method: &Method, signature: &Signature) -> TokenStream {
+pub(super) fn declaration(service: &Service, method: &Method) -> TokenStream {
+    let signature = &method.signature;
     let Method { ident, deprecated, .. } = method;
     let docs = docs_or(
         &method.docs,

@@ -3,29 +3,28 @@
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
 
-use super::{Codecs, allow_lints, docs};
-use crate::model::{CallType, Codec, Declaration, Method, Service};
+use super::{allow_lints, docs};
+use crate::model::{CallType, Codec, Method, Service};
 
-pub(super) fn items(service: &Service, declaration: &Declaration, codecs: &Codecs) -> TokenStream {
+pub(super) fn items(service: &Service) -> TokenStream {
     let Service { visibility, deprecated, .. } = service;
     let docs = docs(&[format!(" Wire names and call types for the `{}` service.", service.full_name())]);
     let allow = allow_lints(service);
     let ident = service.methods_ident();
 
-    let constant = |method| constant(service, declaration, method, codecs);
-    let (fields, implementations) = if let Some(marker) = declaration.generics.marker() {
-        let names = declaration.generics.names();
+    let (fields, implementations) = if let Some(marker) = service.generics.marker() {
+        let names = service.generics.names();
         let implementations = service.methods.iter().map(|method| {
-            let method_generics = declaration.signature(method).generics;
+            let method_generics = &method.signature.generics;
             let generics = method_generics.list();
             let where_clause = method_generics.where_clause();
-            let owner = owner(service, declaration, method);
-            let constant = constant(method);
+            let owner = owner(service, method);
+            let constant = constant(service, method);
             quote!(#allow impl #generics #owner #where_clause { #constant })
         });
         (Some(quote!(<#(#names = ()),*>(#marker))), implementations.collect())
     } else {
-        let constants = service.methods.iter().map(constant);
+        let constants = service.methods.iter().map(|method| constant(service, method));
         (None, quote!(#allow impl #ident { #(#constants)* }))
     };
 
@@ -41,27 +40,27 @@ pub(super) fn items(service: &Service, declaration: &Declaration, codecs: &Codec
 }
 
 /// Returns the path of a method's constant, such as `StorageMethods::READ`.
-pub(super) fn path(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
-    let owner = owner(service, declaration, method);
+pub(super) fn path(service: &Service, method: &Method) -> TokenStream {
+    let owner = owner(service, method);
     let constant = method.const_ident();
     quote!(#owner::#constant)
 }
 
 /// Returns the type that defines a method's constant. Type parameters that the method does not use are set to
 /// `()`.
-fn owner(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
+fn owner(service: &Service, method: &Method) -> TokenStream {
     let ident = service.methods_ident();
-    let names = declaration.generics.names();
+    let names = service.generics.names();
     if names.is_empty() {
         return quote!(#ident);
     }
 
-    let used = declaration.signature(method).generics;
+    let used = &method.signature.generics;
     let types = names.iter().map(|name| if used.names().contains(name) { quote!(#name) } else { quote!(()) });
     quote!(#ident::<#(#types),*>)
 }
 
-fn constant(service: &Service, declaration: &Declaration, method: &Method, codecs: &Codecs) -> TokenStream {
+fn constant(service: &Service, method: &Method) -> TokenStream {
     let Service { runtime, .. } = service;
     let Method { request, response, deprecated, .. } = method;
     let wire_name = service.wire_name(method);
@@ -74,10 +73,10 @@ fn constant(service: &Service, declaration: &Declaration, method: &Method, codec
         if method.call_type.is_streaming() { CallType::StreamingQuorumCall } else { method.call_type };
     let call_type = Ident::new(&format!("{call_type:?}"), Span::call_site());
 
-    let custom = codecs.get(&wire_name);
+    let custom = method.codec.as_ref();
     // A one-way method sends no reply, so its codec need not support `()`.
     let reply_codec = custom.filter(|_| !method.call_type.is_one_way());
-    let has_several_arguments = declaration.signature(method).arguments.len() > 1;
+    let has_several_arguments = method.signature.arguments.len() > 1;
     let request_codec = if has_several_arguments { arguments_codec } else { codec };
     let codecs = [request_codec(service, custom, request), codec(service, reply_codec, &reply)];
 
@@ -92,7 +91,7 @@ fn constant(service: &Service, declaration: &Declaration, method: &Method, codec
     // A stream can be read only once, so an upload is never resent.
     let idempotent = (method.idempotent && !is_upload).then(|| quote!(.idempotent()));
     let concurrent = method.concurrent.then(|| quote!(.concurrent()));
-    let parallel = declaration.parallel.contains(&method.proto_name).then(|| quote!(.parallel()));
+    let parallel = method.parallel.then(|| quote!(.parallel()));
 
     quote! {
         #docs

@@ -7,38 +7,33 @@ use quote::quote;
 use super::bindings::Bindings;
 use super::names::Names;
 use super::{Options, allow_lints, docs, handler, methods, server};
-use crate::model::{CallType, Declaration, Method, Service};
+use crate::model::{CallType, Method, Service};
 
 /// Generates the mock's items, all of which are gated on `#[cfg(condition)]`.
-pub(super) fn items(
-    service: &Service,
-    declaration: &Declaration,
-    options: Options,
-    condition: &TokenStream,
-) -> TokenStream {
-    let structure = structure(service, declaration, condition);
+pub(super) fn items(service: &Service, options: Options, condition: &TokenStream) -> TokenStream {
+    let structure = structure(service, condition);
 
-    let generics = declaration.generics.list();
-    let mock = mock_type(service, declaration);
-    let mut bindings = Bindings::without_messages(service, declaration);
+    let generics = service.generics.list();
+    let mock = mock_type(service);
+    let mut bindings = Bindings::without_messages(service);
     let registry = bindings.variable("methods");
     let register = |Method { ident, .. }: &Method| quote!(self.#ident.register(#registry););
     let registration = server::registration(service, &quote!(#generics), &mock, &registry, register);
     let registration = bindings.enclose(&registration);
 
-    let implementation = options.server.then(|| implementation(service, declaration, condition));
+    let implementation = options.server.then(|| implementation(service, condition));
     quote!(#structure #[cfg(#condition)] #registration #implementation)
 }
 
 /// Returns the mock's type, followed by its `where` clause.
-fn mock_type(service: &Service, declaration: &Declaration) -> TokenStream {
+fn mock_type(service: &Service) -> TokenStream {
     let ident = service.mock_ident();
-    let generics = declaration.generics.list();
-    let where_clause = declaration.generics.where_clause();
+    let generics = service.generics.list();
+    let where_clause = service.generics.where_clause();
     quote!(#ident #generics #where_clause)
 }
 
-fn structure(service: &Service, declaration: &Declaration, condition: &TokenStream) -> TokenStream {
+fn structure(service: &Service, condition: &TokenStream) -> TokenStream {
     let Service { visibility, deprecated, runtime, .. } = service;
     let ident = service.mock_ident();
     let docs = docs(&[
@@ -49,10 +44,10 @@ fn structure(service: &Service, declaration: &Declaration, condition: &TokenStre
     let allow = allow_lints(service);
 
     let fields = service.methods.iter().map(|method| field(service, method));
-    let generics = declaration.generics.list();
-    let mock = mock_type(service, declaration);
-    let marker_name = Names::new(service, declaration).prefixed("types");
-    let marker_field = declaration.generics.marker().map(|marker| quote!(#marker_name: #marker,));
+    let generics = service.generics.list();
+    let mock = mock_type(service);
+    let marker_name = Names::new(service).prefixed("types");
+    let marker_field = service.generics.marker().map(|marker| quote!(#marker_name: #marker,));
     let marker = marker_field.as_ref().map(|_| quote!(#marker_name: ::core::marker::PhantomData,));
 
     // Deriving `Clone` would require every type parameter to be `Clone`, so generic mocks implement it by
@@ -74,14 +69,14 @@ fn structure(service: &Service, declaration: &Declaration, condition: &TokenStre
     let new = service.methods.iter().map(|method| {
         let ident = &method.ident;
         let fake = fake(method.call_type);
-        let constant = methods::path(service, declaration, method);
+        let constant = methods::path(service, method);
         let request = recorded(method);
         let new = if method.call_type.is_upload() { quote!(of_upload) } else { quote!(with_printer) };
         let printer = quote!(#runtime::codegen::Show::<#request>::NEW.printer());
         quote!(#ident: #runtime::codegen::#fake::#new(&#constant, #printer))
     });
 
-    let constructor = constructor(service, declaration);
+    let constructor = constructor(service);
     quote! {
         #[cfg(#condition)]
         #docs
@@ -109,13 +104,13 @@ fn structure(service: &Service, declaration: &Declaration, condition: &TokenStre
 }
 
 /// Generates the function that starts mock nodes.
-fn constructor(service: &Service, declaration: &Declaration) -> TokenStream {
+fn constructor(service: &Service) -> TokenStream {
     let runtime = &service.runtime;
     let allow = allow_lints(service);
-    let generics = declaration.generics.list();
-    let mock = mock_type(service, declaration);
+    let generics = service.generics.list();
+    let mock = mock_type(service);
 
-    let mut bindings = Bindings::without_messages(service, declaration);
+    let mut bindings = Bindings::without_messages(service);
     let size = bindings.variable("size");
     bindings.enclose(&quote! {
         #allow
@@ -165,14 +160,14 @@ fn fake(call_type: CallType) -> TokenStream {
 }
 
 /// Implements the service trait for the mock, so that it can stand in for a real implementation.
-fn implementation(service: &Service, declaration: &Declaration, condition: &TokenStream) -> TokenStream {
+fn implementation(service: &Service, condition: &TokenStream) -> TokenStream {
     let ident = &service.ident;
     let mock = service.mock_ident();
     let allow = allow_lints(service);
 
-    let Declaration { generics, supertraits, .. } = declaration;
+    let Service { generics, supertraits, .. } = service;
     let apostrophe = Punct::new('\'', Spacing::Joint);
-    let lifetime = Names::new(service, declaration).prefixed("mock");
+    let lifetime = Names::new(service).prefixed("mock");
     // `for<..>` stops the compiler from checking the bound right away. A mock that does not implement a
     // supertrait then still compiles; it just does not implement the service trait.
     let mut generics = generics.clone();
@@ -182,8 +177,8 @@ fn implementation(service: &Service, declaration: &Declaration, condition: &Toke
     let list = generics.list();
     let where_clause = generics.where_clause();
 
-    let mut bindings = Bindings::new(service, declaration);
-    let forward = |method| forward(service, declaration, method, &mut bindings);
+    let mut bindings = Bindings::new(service);
+    let forward = |method| forward(service, method, &mut bindings);
     let methods: TokenStream = service.methods.iter().map(forward).collect();
     let implementation = bindings.enclose(&quote! {
         #allow
@@ -195,15 +190,10 @@ fn implementation(service: &Service, declaration: &Declaration, condition: &Toke
 }
 
 /// Generates a trait method that delegates to the mock's field of the same name.
-fn forward(
-    service: &Service,
-    declaration: &Declaration,
-    method: &Method,
-    bindings: &mut Bindings,
-) -> TokenStream {
+fn forward(service: &Service, method: &Method, bindings: &mut Bindings) -> TokenStream {
     let runtime = &service.runtime;
     let ident = &method.ident;
-    let signature = &bindings.signature(declaration.signature(method));
+    let signature = &bindings.signature(method);
     let head = handler::head(service, method, signature, bindings);
     let request = signature.request();
 

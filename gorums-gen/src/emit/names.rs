@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::{format_ident, quote};
 
-use crate::model::{Declaration, Service};
+use crate::model::Service;
 
 /// The prefix of generated names, unless one of the user's names starts with it.
 const SHORTEST_PREFIX: &str = "__";
@@ -24,14 +24,14 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub(super) fn new(service: &Service, declaration: &Declaration) -> Self {
+    pub(super) fn new(service: &Service) -> Self {
         let Service { ident, runtime, .. } = service;
         let methods = service.methods.iter().map(|method| &method.ident);
-        let signatures = declaration.signatures.values();
+        let signatures = service.methods.iter().map(|method| &method.signature);
         let arguments = signatures.flat_map(|signature| &signature.arguments).map(|(name, _)| name);
-        let parameters = declaration.generics.names();
-        let bounds = bounds(declaration);
-        let messages = messages(service, declaration);
+        let parameters = service.generics.names();
+        let bounds = bounds(service);
+        let messages = messages(service);
 
         let mut taken = BTreeSet::new();
         let written = quote!(#ident #runtime #(#methods)* #(#arguments)* #(#parameters)* #bounds #messages);
@@ -56,15 +56,15 @@ impl Names {
 }
 
 /// Returns the bounds of the user's trait, as a comma-separated list.
-pub(super) fn bounds(declaration: &Declaration) -> TokenStream {
-    let bounds = declaration.generics.predicates.iter().chain(&declaration.supertraits);
+pub(super) fn bounds(service: &Service) -> TokenStream {
+    let bounds = service.generics.predicates.iter().chain(&service.supertraits);
     quote!(#(#bounds,)*)
 }
 
 /// Returns the types in the signatures of the user's methods, as a comma-separated list.
-pub(super) fn messages(service: &Service, declaration: &Declaration) -> TokenStream {
+pub(super) fn messages(service: &Service) -> TokenStream {
     let messages = service.methods.iter().flat_map(|method| [&method.request, &method.response]);
-    let outputs = declaration.signatures.values().filter_map(|signature| signature.output.as_ref());
+    let outputs = service.methods.iter().filter_map(|method| method.signature.output.as_ref());
     quote!(#(#messages,)* #(#outputs,)*)
 }
 

@@ -7,27 +7,26 @@ use quote::quote;
 use super::bindings::Bindings;
 use super::names::Names;
 use super::{allow_lints, docs, docs_or, handler, methods};
-use crate::model::{CallType, Declaration, Method, Service};
+use crate::model::{CallType, Method, Service};
 
-pub(super) fn items(service: &Service, declaration: &Declaration) -> TokenStream {
-    let service_trait = service_trait(service, declaration);
-    let inner = implementation(service, declaration);
-    let adapter = server(service, declaration, &inner);
-    let (bounded, served) = server_type(service, declaration, &inner);
-    let where_clause = declaration.generics.where_clause();
+pub(super) fn items(service: &Service) -> TokenStream {
+    let service_trait = service_trait(service);
+    let inner = implementation(service);
+    let adapter = server(service, &inner);
+    let (bounded, served) = server_type(service, &inner);
+    let where_clause = service.generics.where_clause();
 
-    let mut bindings = Bindings::new(service, declaration);
+    let mut bindings = Bindings::new(service);
     let registry = bindings.variable("methods");
-    let register = |method: &Method| register(service, declaration, method, &inner, &registry, &mut bindings);
+    let register = |method: &Method| register(service, method, &inner, &registry, &mut bindings);
     let registration = registration(service, &bounded, &quote!(#served #where_clause), &registry, register);
     let registration = bindings.enclose(&registration);
 
     quote!(#service_trait #adapter #registration)
 }
 
-fn service_trait(service: &Service, declaration: &Declaration) -> TokenStream {
-    let Service { ident, visibility, deprecated, .. } = service;
-    let Declaration { generics, supertraits, .. } = declaration;
+fn service_trait(service: &Service) -> TokenStream {
+    let Service { ident, visibility, deprecated, generics, supertraits, .. } = service;
     let docs = docs_or(
         &service.docs,
         &format!(" The `{}` service. Implement this trait to serve it.", service.full_name()),
@@ -39,10 +38,7 @@ fn service_trait(service: &Service, declaration: &Declaration) -> TokenStream {
     });
     let parameters = generics.list().map(|_| quote!(<#(#parameters),*>));
     let where_clause = generics.where_clause();
-    let methods = service
-        .methods
-        .iter()
-        .map(|method| handler::declaration(service, method, &declaration.signature(method)));
+    let methods = service.methods.iter().map(|method| handler::declaration(service, method));
 
     quote! {
         #docs
@@ -58,9 +54,9 @@ fn service_trait(service: &Service, declaration: &Declaration) -> TokenStream {
 
 /// Returns the name of the type parameter for the implementation. Next to a generic service's own parameters,
 /// `T` would be confusing.
-fn implementation(service: &Service, declaration: &Declaration) -> Ident {
-    let names = Names::new(service, declaration);
-    if declaration.generics.parameters.is_empty() {
+fn implementation(service: &Service) -> Ident {
+    let names = Names::new(service);
+    if service.generics.parameters.is_empty() {
         names.t_or_prefixed("Service")
     } else {
         names.prefixed("Service")
@@ -69,28 +65,28 @@ fn implementation(service: &Service, declaration: &Declaration) -> Ident {
 
 /// Returns the generics for the server's `impl` blocks, and the server's type: `<T: Storage>` and
 /// `StorageServer<T>`. `inner` is the type parameter for the implementation.
-fn server_type(service: &Service, declaration: &Declaration, inner: &Ident) -> (TokenStream, TokenStream) {
+fn server_type(service: &Service, inner: &Ident) -> (TokenStream, TokenStream) {
     let ident = &service.ident;
     let server = service.server_ident();
-    let names = declaration.generics.names();
-    let list = declaration.generics.list();
+    let names = service.generics.names();
+    let list = service.generics.list();
     (quote!(<#inner: #ident #list #(, #names)*>), quote!(#server<#inner #(, #names)*>))
 }
 
-fn server(service: &Service, declaration: &Declaration, inner: &Ident) -> TokenStream {
+fn server(service: &Service, inner: &Ident) -> TokenStream {
     let Service { ident, visibility, deprecated, .. } = service;
     let docs = docs(&[format!(" Serves a [`{ident}`]: pass it to `Server::builder().add_service(..)`.")]);
     let allow = allow_lints(service);
     let name = service.server_ident().to_string();
 
-    let names = declaration.generics.names();
+    let names = service.generics.names();
     let unbounded = quote!(<#inner #(, #names)*>);
-    let (bounded, server) = server_type(service, declaration, inner);
-    let where_clause = declaration.generics.where_clause();
-    let field = declaration.generics.marker().map(|marker| quote!(types: #marker,));
+    let (bounded, server) = server_type(service, inner);
+    let where_clause = service.generics.where_clause();
+    let field = service.generics.marker().map(|marker| quote!(types: #marker,));
     let marker = field.as_ref().map(|_| quote!(, types: ::core::marker::PhantomData));
 
-    let mut bindings = Bindings::without_messages(service, declaration);
+    let mut bindings = Bindings::without_messages(service);
     let owned = bindings.variable("service");
     let shared = bindings.variable("inner");
     let formatter = bindings.variable("f");
@@ -173,13 +169,12 @@ pub(super) fn registration(
 /// another method.
 fn register(
     service: &Service,
-    declaration: &Declaration,
     method: &Method,
     inner: &Ident,
     registry: &Ident,
     bindings: &mut Bindings,
 ) -> TokenStream {
-    let constant = methods::path(service, declaration, method);
+    let constant = methods::path(service, method);
     let function = match method.call_type {
         CallType::Unicast | CallType::Multicast => quote!(one_way),
         CallType::StreamingQuorumCall | CallType::StreamingRpc => quote!(streaming),
@@ -188,14 +183,14 @@ fn register(
     };
 
     let ident = &service.ident;
-    let list = declaration.generics.list();
+    let list = service.generics.list();
     let mut inner = quote!(#inner);
     // Qualify the call with the trait, because a supertrait may have a method of the same name.
-    if list.is_some() || !declaration.supertraits.is_empty() {
+    if list.is_some() || !service.supertraits.is_empty() {
         inner = quote!(<#inner as #ident #list>);
     }
 
-    let signature = bindings.signature(declaration.signature(method));
+    let signature = bindings.signature(method);
     let closure = handler::closure(service, method, &signature, &inner, bindings);
     let runtime = &service.runtime;
     let printers =

@@ -1,32 +1,10 @@
-//! The extensible part of the model: type parameters, supertraits, method signatures, and which methods are
-//! parallel.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! How a service and its methods are written in Rust: type parameters and signatures.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote;
 
-use super::Method;
-
-/// Details of a trait or `.proto` file that its [`Service`](super::Service) does not hold. A `.proto` file
-/// sets only [`parallel`](Self::parallel).
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Declaration {
-    /// The trait's type parameters.
-    pub generics: Generics,
-    /// The bounds on implementations, besides `Send + Sync + 'static`.
-    pub supertraits: Vec<TokenStream>,
-    /// Signatures keyed by [`Method::proto_name`]. A method without an entry has the
-    /// [plain](Signature::plain) signature.
-    pub signatures: BTreeMap<String, Signature>,
-    /// The [`Method::proto_name`] of each method whose handlers start in their own tasks.
-    pub parallel: BTreeSet<String>,
-}
-
 /// Type parameters and their bounds.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Generics {
     /// The parameters, each with its default type.
     pub parameters: Vec<(Ident, Option<TokenStream>)>,
@@ -35,13 +13,12 @@ pub struct Generics {
 }
 
 /// How a method is written in Rust.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
+#[derive(Debug, Clone, Default)]
 pub struct Signature {
     /// Whether the handler takes a `&ServerContext`.
     pub has_context: bool,
-    /// The names and types of the arguments. Unless there is exactly one, [`Method::request`] is a tuple of
-    /// them.
+    /// The names and types of the arguments. Unless there is exactly one, the method's
+    /// [request](super::Method::request) is a tuple of them.
     pub arguments: Vec<(Ident, TokenStream)>,
     /// The return type, if it is an alias or has a custom error type.
     pub output: Option<TokenStream>,
@@ -49,12 +26,6 @@ pub struct Signature {
     pub default: Option<(TokenStream, TokenStream)>,
     /// The trait's type parameters that are needed to call this method.
     pub generics: Generics,
-}
-
-impl Declaration {
-    pub(crate) fn signature(&self, method: &Method) -> Signature {
-        self.signatures.get(&method.proto_name).cloned().unwrap_or_else(|| Signature::plain(method))
-    }
 }
 
 impl Generics {
@@ -84,10 +55,10 @@ impl Generics {
 
 impl Signature {
     /// The signature with a context, one request, and `Status` as the error.
-    pub fn plain(method: &Method) -> Self {
+    pub fn plain(request: &TokenStream) -> Self {
         Self {
             has_context: true,
-            arguments: vec![(Ident::new("request", Span::call_site()), method.request.clone())],
+            arguments: vec![(Ident::new("request", Span::call_site()), request.clone())],
             output: None,
             default: None,
             generics: Generics::default(),
