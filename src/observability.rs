@@ -5,7 +5,7 @@
 //! Each call creates a `tracing` span at the `DEBUG` level. [`TraceHandlers`] adds spans for handlers, and a
 //! [`Propagator`] joins spans from several processes into one trace.
 //!
-//! With the `metrics` or `metrics-0-25` feature, the builders have a `metrics` method, which enables
+//! With the `metrics-0-25` feature, the builders have a `metrics` method, which enables
 //! reporting to the [metrics](https://docs.rs/metrics) crate's recorder.
 //!
 //! # Span fields
@@ -33,9 +33,8 @@
 //!
 //! # Metrics
 //!
-//! Metric and label names are stable across releases. With both features, gorums reports to both versions of
-//! the `metrics` crate. When a node is no longer in any configuration, or a server has stopped, its gauges
-//! are set to 0.
+//! Metric and label names are stable across releases. When a node is no longer in any configuration, or a
+//! server has stopped, its gauges are set to 0.
 //!
 //! ## Nodes
 //!
@@ -130,6 +129,6 @@ pub use gorums_core::{
     ConfigurationStats, NodeReport, NodeStats, Propagator, QueueCounts, ServerStats, TraceHandlers,
 };
 
-#[cfg(any(feature = "metrics", feature = "metrics-0-25"))]
-#[doc = feature_badge!("metrics")]
+#[cfg(feature = "metrics-0-25")]
+#[doc = feature_badge!("metrics-0-25")]
 pub use gorums_core::{MeasureHandlers, sample_histograms};

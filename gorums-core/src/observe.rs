@@ -3,7 +3,7 @@
 //! Observability costs nothing when it is unused: each call checks once whether it is observed, and carries
 //! no extra data otherwise.
 
-#[cfg(feature = "_metrics")]
+#[cfg(feature = "metrics-0-25")]
 pub(crate) mod metrics;
 mod outcome;
 mod propagator;

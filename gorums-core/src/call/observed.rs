@@ -27,7 +27,7 @@ pub(crate) struct CallTelemetry {
     failures: u64,
     /// Defaults to `Dropped` until another outcome is recorded.
     pub(super) outcome: CallOutcome,
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     /// The method's metrics, and the call's start time if its duration is sampled.
     metrics: Option<(Arc<crate::link::pool::metrics::MethodMetrics>, Option<Instant>)>,
 }
@@ -42,7 +42,7 @@ impl CallTelemetry {
     ) -> Option<Box<Self>> {
         let is_traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
         let is_observed = is_traced;
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         let is_observed = is_observed || targets.pool().is_some_and(|pool| pool.metrics().is_some());
         is_observed.then(|| Box::new(Self::new(targets, fallback_count, method, is_traced)))
     }
@@ -60,7 +60,7 @@ impl CallTelemetry {
             replies: 0,
             failures: 0,
             outcome: CallOutcome::Dropped,
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             metrics: targets.pool().and_then(|pool| {
                 let metrics = pool.metrics()?.for_method(method, call_type);
                 Some((metrics, crate::observe::metrics::sampled_start()))
@@ -109,7 +109,7 @@ impl CallTelemetry {
 
     /// Counts and logs a failed request that will be retried after `retry_delay`.
     pub(crate) fn record_retry(&self, error: &NodeError, retry_delay: Duration) {
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         if let Some((metrics, _)) = &self.metrics {
             metrics.record_retry();
         }
@@ -154,7 +154,7 @@ impl Drop for CallTelemetry {
             }
         }
 
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         if let Some((metrics, started)) = &self.metrics {
             metrics.record_call_end(outcome, *started);
         }

@@ -314,7 +314,7 @@ impl ConfigurationBuilder {
     /// in the `gorums::observability` module.
     ///
     /// Install the recorder before creating the configuration.
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub fn metrics(mut self, name: impl Into<String>, interval: Duration) -> Self {
         self.options.metrics = Some((name.into(), interval));
         self
@@ -384,7 +384,7 @@ impl ConfigurationBuilder {
             committee.pin(pins);
         }
 
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         directory.pool.publish_metrics();
         Ok(Configuration::from_directory(directory, nodes))
     }

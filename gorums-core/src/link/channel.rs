@@ -255,7 +255,7 @@ impl Channel {
     }
 }
 
-#[cfg(feature = "_metrics")]
+#[cfg(feature = "metrics-0-25")]
 impl Drop for Channel {
     /// Publishes the node's final counters, so that the counts since the last periodic update are not lost.
     fn drop(&mut self) {

@@ -2,7 +2,7 @@
 
 mod clock;
 pub(crate) mod drain;
-#[cfg(feature = "_metrics")]
+#[cfg(feature = "metrics-0-25")]
 pub(crate) mod metrics;
 mod sent_metadata;
 
@@ -24,7 +24,7 @@ use crate::link::backoff::Backoff;
 use crate::link::calls::options::CallOptions;
 use crate::link::calls::pending::PendingTable;
 use crate::link::ids::Ordinal;
-#[cfg(feature = "_metrics")]
+#[cfg(feature = "metrics-0-25")]
 use crate::link::pool::metrics::Metrics;
 use crate::link::queue;
 use crate::observe::Propagator;
@@ -60,7 +60,7 @@ pub(crate) struct PoolOptions {
     pub(crate) call_options: Option<Arc<CallOptions>>,
     pub(crate) propagator: Option<Arc<dyn Propagator>>,
     /// The name under which metrics are published, and the publishing interval.
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(crate) metrics: Option<(String, Duration)>,
 }
 
@@ -81,7 +81,7 @@ impl Default for PoolOptions {
             jitter_seed: None,
             call_options: None,
             propagator: None,
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             metrics: None,
         }
     }
@@ -106,19 +106,19 @@ pub(crate) struct Pool {
     pub(crate) losses: Losses,
     /// Raised when the pool is aborted: its tasks then stop without writing their queued requests.
     pub(crate) abort_signal: AbortSignal,
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     metrics: Option<Metrics>,
 }
 
 impl Pool {
     pub(crate) fn new(initiator: Initiator, options: PoolOptions) -> Arc<Self> {
         let pending = PendingTable::new(initiator);
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         let pending = if options.metrics.is_some() { pending.with_histograms() } else { pending };
 
         Arc::new(Self {
             pending_calls: pending,
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             metrics: options.metrics.as_ref().map(|(name, _)| Metrics::new(name.clone())),
             options,
             admission_gates: Gates::default(),
@@ -161,7 +161,7 @@ impl Pool {
     }
 
     /// Returns the pool's metrics, or `None` if the user has not enabled them.
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(crate) fn metrics(&self) -> Option<&Metrics> {
         self.metrics.as_ref()
     }
@@ -211,7 +211,7 @@ impl Pool {
         self.tasks.close();
         self.tasks.wait().await;
 
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         if let Some(metrics) = &self.metrics {
             metrics.publish(&self.pending_calls);
         }
@@ -226,7 +226,7 @@ impl Pool {
     }
 
     /// Spawns a task that publishes the metrics periodically, until the pool is closed or dropped.
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(crate) fn publish_metrics(self: &Arc<Self>) {
         let Some((_, interval)) = self.options.metrics else { return };
         let pool = Arc::downgrade(self);

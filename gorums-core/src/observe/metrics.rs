@@ -3,16 +3,15 @@
 //! Call events are recorded as they happen, using handles that are looked up once per method. A task
 //! periodically publishes the counters that queues and connections already maintain.
 
-pub(crate) mod facade;
 pub(crate) mod gauges;
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
+use metrics::Unit::{Bytes, Seconds};
+use metrics::{describe_counter, describe_gauge, describe_histogram};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
-
-use self::facade::for_each_version;
 
 /// Histograms record one in this many durations.
 static ONE_IN: AtomicU32 = AtomicU32::new(1);
@@ -68,9 +67,7 @@ impl PublishTimer {
 /// Returns whether a recorder is installed. This relies on the facade's default no-op recorder being
 /// zero-sized.
 fn is_recorded() -> bool {
-    let mut is_recorded = false;
-    for_each_version!(metrics => { is_recorded |= metrics::with_recorder(|recorder| size_of_val(recorder) > 0) });
-    is_recorded
+    metrics::with_recorder(|recorder| size_of_val(recorder) > 0)
 }
 
 /// Warns, once per process, that metrics are being discarded.
@@ -79,8 +76,7 @@ fn warn_about_loss() {
     WARNED.call_once(|| {
         tracing::warn!(
             "metrics are enabled, but no recorder is installed: install one before creating configurations \
-             and servers. Its exporter must use version 0.24 of the `metrics` crate with gorums' `metrics` \
-             feature, or version 0.25 with the `metrics-0-25` feature"
+             and servers. Its exporter must use version 0.25 of the `metrics` crate"
         );
     });
 }
@@ -109,7 +105,7 @@ pub(crate) fn describe() {
         ),
         ("gorums_server_refused_requests_total", "Requests rejected by per-peer limits"),
     ] {
-        for_each_version!(metrics => { metrics::describe_counter!(name, description) });
+        describe_counter!(name, description);
     }
 
     for (name, description) in [
@@ -134,26 +130,21 @@ pub(crate) fn describe() {
         ("gorums_server_grpc_calls", "In-flight calls to plain gRPC services"),
         ("gorums_server_named_clients", "Identified clients that have a stream or are waiting for one"),
     ] {
-        for_each_version!(metrics => { metrics::describe_gauge!(name, description) });
+        describe_gauge!(name, description);
     }
 
-    for_each_version!(metrics => {
-        use metrics::Unit::{Bytes, Seconds};
-        use metrics::{describe_gauge, describe_histogram};
-
-        describe_histogram!(
-            "gorums_client_call_duration_seconds",
-            Seconds,
-            "Call duration, regardless of outcome"
-        );
-        describe_histogram!(
-            "gorums_node_latency_seconds",
-            Seconds,
-            "Time from the start of a call to the node's reply"
-        );
-        describe_gauge!("gorums_node_queue_bytes", Bytes, "Bytes waiting to be sent");
-        describe_gauge!("gorums_node_window_bytes", Bytes, "The node's flow control window per stream");
-        describe_gauge!("gorums_node_ping_seconds", Seconds, "Round-trip time of the last keepalive ping");
-        describe_histogram!("gorums_server_handler_duration_seconds", Seconds, "How long handlers took");
-    });
+    describe_histogram!(
+        "gorums_client_call_duration_seconds",
+        Seconds,
+        "Call duration, regardless of outcome"
+    );
+    describe_histogram!(
+        "gorums_node_latency_seconds",
+        Seconds,
+        "Time from the start of a call to the node's reply"
+    );
+    describe_gauge!("gorums_node_queue_bytes", Bytes, "Bytes waiting to be sent");
+    describe_gauge!("gorums_node_window_bytes", Bytes, "The node's flow control window per stream");
+    describe_gauge!("gorums_node_ping_seconds", Seconds, "Round-trip time of the last keepalive ping");
+    describe_histogram!("gorums_server_handler_duration_seconds", Seconds, "How long handlers took");
 }

@@ -31,7 +31,7 @@ pub(crate) enum CallOutcome {
 }
 
 impl CallOutcome {
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(crate) const COUNT: usize = Self::LeftOut as usize + 1;
 
     /// Returns the label used in spans and metrics.

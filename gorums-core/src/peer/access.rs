@@ -158,12 +158,12 @@ impl Access {
         self.accounts.lock().memory()
     }
 
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(crate) fn banned_peers(&self) -> usize {
         self.accounts.lock().banned_peers(Instant::now())
     }
 
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(crate) fn take_counts(&self) -> Counts {
         std::mem::take(&mut self.accounts.lock().counts)
     }

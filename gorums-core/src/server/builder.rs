@@ -57,7 +57,7 @@ pub struct ServerBuilder {
     pub(crate) cluster_id: watch::Receiver<Option<ClusterId>>,
     pub(crate) security: ServerSecurity,
     pub(crate) hooks: Hooks,
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(crate) metrics: Option<(String, Duration)>,
     #[cfg(feature = "grpc")]
     pub(crate) grpc: GrpcServices,
@@ -86,7 +86,7 @@ impl ServerBuilder {
             cluster_id: watch::channel(None).1,
             security: ServerSecurity::default(),
             hooks: Hooks::default(),
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             metrics: None,
             #[cfg(feature = "grpc")]
             grpc: GrpcServices::default(),
@@ -182,7 +182,7 @@ impl ServerBuilder {
     /// lists the metrics; their names are stable.
     ///
     /// Install the recorder before you call this.
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     #[must_use]
     pub fn metrics(mut self, name: impl Into<String>, interval: Duration) -> Self {
         let name = name.into();

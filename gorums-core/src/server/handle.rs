@@ -1,7 +1,7 @@
 //! A handle to a running server.
 
 mod committee;
-#[cfg(feature = "_metrics")]
+#[cfg(feature = "metrics-0-25")]
 pub(super) mod gauges;
 
 use std::sync::Arc;

@@ -8,7 +8,7 @@ pub(crate) mod flow;
 mod intercepted;
 pub(crate) mod interceptor;
 pub(crate) mod limit;
-#[cfg(feature = "_metrics")]
+#[cfg(feature = "metrics-0-25")]
 pub(crate) mod measure;
 pub(crate) mod members_only;
 pub(crate) mod memory;

@@ -85,7 +85,7 @@ pub(crate) struct Serving {
     pub(super) hooks: Hooks,
     pub(crate) cluster_id: tokio::sync::watch::Receiver<Option<ClusterId>>,
     /// The server's name in metrics, and the publishing interval.
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(super) metrics: Option<(String, Duration)>,
 }
 

@@ -102,7 +102,7 @@ impl PendingTable {
         }
     }
 
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(crate) fn with_histograms(self) -> Self {
         Self { histogram_sampler: Some(crate::observe::metrics::is_sampled), ..self }
     }

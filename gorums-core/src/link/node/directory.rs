@@ -74,7 +74,7 @@ impl Directory {
         task_factory: Option<ChannelTaskFactory>,
         listing: Option<Arc<Listing>>,
     ) -> Node {
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         if let Some(metrics) = self.pool.metrics() {
             metrics.add_node(channel.ordinal(), channel.endpoint());
         }

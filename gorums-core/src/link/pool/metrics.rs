@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use metrics::{Counter, Histogram, counter, histogram};
 use tokio::time::Instant;
 
 use crate::link::calls::pending::PendingTable;
@@ -13,7 +14,6 @@ use crate::link::ids::Ordinal;
 use crate::method::CallType;
 use crate::method::cache::MethodCache;
 use crate::observe::metrics::describe;
-use crate::observe::metrics::facade::{Counter, Histogram, SharedString, counter, histogram};
 use crate::observe::metrics::gauges::{Gauges, Labels};
 use crate::observe::{CallOutcome, type_label};
 use crate::util::ordered::OrderedMap;
@@ -21,7 +21,7 @@ use crate::util::sync::Mutex;
 
 /// The metrics for a configuration and all configurations derived from it.
 pub(crate) struct Metrics {
-    configuration_name: SharedString,
+    configuration_name: Arc<str>,
     gauges: Arc<Gauges>,
     methods: MethodCache<Arc<MethodMetrics>>,
     /// Each live node's metrics, keyed by ordinal, so that if two nodes have the same labels, the newer one
@@ -53,7 +53,7 @@ pub(crate) struct MethodMetrics {
 impl Metrics {
     pub(crate) fn new(name: String) -> Self {
         describe();
-        let name = SharedString::from(name);
+        let name = Arc::<str>::from(name);
         let gauges = Gauges::of(vec![("configuration", name.clone())]);
         Self { configuration_name: name, gauges, methods: MethodCache::default(), nodes: Mutex::default() }
     }
@@ -143,7 +143,7 @@ impl NodeMetrics {
 }
 
 impl MethodMetrics {
-    fn new(configuration: SharedString, method: &'static str, call_type: &'static str) -> Self {
+    fn new(configuration: Arc<str>, method: &'static str, call_type: &'static str) -> Self {
         let labels =
             vec![("configuration", configuration), ("method", method.into()), ("type", call_type.into())];
         Self {

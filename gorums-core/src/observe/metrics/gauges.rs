@@ -3,10 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock, Weak};
 
-use crate::observe::metrics::facade::{SharedString, for_each_version};
 use crate::util::sync::Mutex;
 
-pub(crate) type Labels = Vec<(&'static str, SharedString)>;
+pub(crate) type Labels = Vec<(&'static str, Arc<str>)>;
 
 /// All gauges that are published in this process.
 static PUBLISHED: LazyLock<Mutex<HashMap<Labels, Weak<Gauges>>>> = LazyLock::new(Mutex::default);
@@ -41,7 +40,7 @@ impl Gauges {
     }
 
     fn record(&self, name: &'static str, value: f64) {
-        for_each_version!(metrics => { metrics::gauge!(name, &self.labels).set(value) });
+        metrics::gauge!(name, &self.labels).set(value);
     }
 }
 

@@ -88,7 +88,7 @@ impl Accounts {
         self.holders.total_bytes()
     }
 
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub(super) fn banned_peers(&self, now: Instant) -> usize {
         self.peers.values().filter_map(|account| account.remaining_ban(now)).count()
     }

@@ -21,7 +21,7 @@ use crate::server::accept::failures::AcceptFailures;
 use crate::server::accept::incoming::{Incoming, TcpIncoming};
 use crate::server::callbacks::{LOCAL, Offered};
 use crate::server::handle::ServerHandle;
-#[cfg(feature = "_metrics")]
+#[cfg(feature = "metrics-0-25")]
 use crate::server::handle::gauges;
 use crate::server::handler::Methods;
 use crate::server::serving::{Serving, Shared};
@@ -120,10 +120,10 @@ where
         let _aborted = AbortOnDrop(server);
 
         // Dropping `metrics` resets the gauges to 0, whether this future completes or is dropped.
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         let metrics = server.metrics.as_ref().map(|(name, every)| (gauges::for_server(name), *every));
         let publish = async {
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             if let Some((gauges, every)) = &metrics {
                 gauges::publish(gauges, ServerHandle { shared: server.shared.clone() }, *every).await;
             }

@@ -181,7 +181,7 @@ impl ServerBuilder {
             services,
             hooks: self.hooks,
             cluster_id: self.cluster_id,
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             metrics: self.metrics,
         };
 

@@ -5,8 +5,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metrics::counter;
+
 use crate::observe::metrics::PublishTimer;
-use crate::observe::metrics::facade::counter;
 use crate::observe::metrics::gauges::Gauges;
 use crate::server::handle::ServerHandle;
 

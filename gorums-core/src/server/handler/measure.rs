@@ -3,10 +3,10 @@
 use std::sync::{Arc, OnceLock};
 
 use dashmap::DashMap;
+use metrics::{Counter, Histogram, counter, histogram};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::observe::metrics::facade::{Counter, Histogram, SharedString, counter, histogram};
 use crate::observe::metrics::{describe, sampled_start};
 use crate::server::handler::Handler;
 use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
@@ -32,13 +32,13 @@ const CODES: usize = Code::Unauthenticated as usize + 1;
 /// ```
 #[derive(Debug)]
 pub struct MeasureHandlers {
-    name: SharedString,
+    name: Arc<str>,
     methods: DashMap<&'static str, Arc<HandlerMetrics>, foldhash::fast::RandomState>,
 }
 
 #[derive(Debug)]
 struct HandlerMetrics {
-    server: SharedString,
+    server: Arc<str>,
     method: &'static str,
     requests: [OnceLock<Counter>; CODES],
     duration: OnceLock<Histogram>,

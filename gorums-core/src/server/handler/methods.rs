@@ -203,7 +203,7 @@ impl Methods {
         });
 
         // If metrics are the only interceptor, measure the handlers directly instead of building a chain.
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         if let [only] = &*self.interceptors
             && let Some(measure) = (&**only as &dyn std::any::Any).downcast_ref::<crate::MeasureHandlers>()
         {
@@ -374,11 +374,11 @@ impl fmt::Debug for Methods {
 
 /// Whether this interceptor records metrics. Callers can invent the method names of a tonic service, so those
 /// must not become metric labels.
-#[cfg_attr(not(feature = "_metrics"), expect(unused_variables, reason = "there is no such interceptor"))]
+#[cfg_attr(not(feature = "metrics-0-25"), expect(unused_variables, reason = "there is no such interceptor"))]
 fn is_metrics(interceptor: &dyn AnyInterceptor) -> bool {
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     return (interceptor as &dyn std::any::Any).is::<crate::MeasureHandlers>();
-    #[cfg(not(feature = "_metrics"))]
+    #[cfg(not(feature = "metrics-0-25"))]
     false
 }
 

@@ -68,7 +68,7 @@ impl ConfigurationSetting {
             jitter_seed,
             call_options,
             propagator,
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             metrics,
         } = options;
 
@@ -94,7 +94,7 @@ impl ConfigurationSetting {
             (Self::JitterSeed, jitter_seed.is_some()),
             (Self::CallOptions, call_options.is_some()),
             (Self::Propagator, propagator.is_some()),
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             (Self::Metrics, metrics.is_some()),
         ])
     }
@@ -113,7 +113,7 @@ impl ServerSetting {
             cluster_id,
             security,
             hooks,
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             metrics,
             #[cfg(feature = "grpc")]
             grpc,
@@ -129,7 +129,7 @@ impl ServerSetting {
             (Self::ClusterId, cluster_id.borrow().is_some()),
             (Self::Tls, !security.is_plain()),
             (Self::OnConnect, !hooks.is_empty()),
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             (Self::Metrics, metrics.is_some()),
             #[cfg(feature = "grpc")]
             (Self::GrpcServices, !grpc.is_empty()),

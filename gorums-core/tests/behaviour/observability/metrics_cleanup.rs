@@ -135,15 +135,11 @@ async fn warns_once_if_no_recorder_is_installed() {
     tokio::time::sleep(120 * SECOND).await;
     let warnings = log.take_lines("no recorder is installed");
     assert_eq!(warnings.len(), 1, "{warnings:?}");
+
     let manifest = include_str!("../../../Cargo.toml");
-    let dependencies =
-        manifest.lines().filter(|line| line.starts_with("metrics") && line.contains("optional"));
-    let versions: Vec<_> = dependencies.map(|line| line.split("version = \"").nth(1).unwrap()).collect();
-    assert_eq!(versions.len(), 2);
-    for version in versions {
-        let version = version.split(['.', '"']).take(2).collect::<Vec<_>>().join(".");
-        assert!(warnings[0].contains(&format!("version {version} ")), "{warnings:?}");
-    }
+    let version = manifest.lines().find_map(|line| line.strip_prefix("metrics = { version = \"")).unwrap();
+    let (version, _) = version.split_once('"').unwrap();
+    assert!(warnings[0].contains(&format!("version {version} ")), "{warnings:?}");
 
     drop(both);
     cluster.finish().await;
