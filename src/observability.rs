@@ -13,18 +13,16 @@
 //! A call's span has the target `gorums::call`, and is a child of the span in which you made the call. To
 //! exclude the `h2` crate's many spans, filter by target: `RUST_LOG=gorums=debug`.
 //!
-//! The span has the fields `otel.name`, `otel.kind`, `rpc.system`, `rpc.service`, `rpc.method`, `type`
-//! and `nodes`. When the call ends, the span records `replies`, `failures`, `outcome`, `otel.status_code` and
-//! `rpc.system.name`. After a failure, `error.type` repeats the outcome. A call that its caller drops has
-//! neither a status code nor an error type. Each retry emits an event, but a
-//! node that has not responded by the end of the call produces none. [`TraceHandlers`] lists the fields of a
-//! handler's span.
+//! The span has the fields `otel.name`, `otel.kind`, `rpc.system.name`, `rpc.service`, `rpc.method`, `type`
+//! and `nodes`. When the call ends, the span records `replies`, `failures`, `outcome` and `otel.status_code`.
+//! After a failure, `error.type` repeats the outcome. A call that its caller drops has neither a status code
+//! nor an error type. Each retry emits an event, but a node that has not responded by the end of the call
+//! produces none. [`TraceHandlers`] lists the fields of a handler's span.
 //!
-//! The spans are modelled on OpenTelemetry's semantic conventions for RPC. Where versions 1.37 and 1.44 name
-//! a field differently, gorums sets both names. These differences remain:
+//! The spans follow version 1.44 of OpenTelemetry's semantic conventions for RPC, with these differences:
 //!
 //! - A span's name is `guide.Register.Read`, not `guide.Register/Read`.
-//! - `rpc.method` is `Read`, as in version 1.37. Newer versions use `guide.Register/Read`.
+//! - `rpc.method` is `Read`, not `guide.Register/Read`. The service's name is in `rpc.service`.
 //! - The status after a success is `Ok`, not unset.
 //! - `nodes`, `replies`, `failures`, `peer` and `network.peer.port` are unsigned integers, which
 //!   tracing-opentelemetry exports as strings. In the conventions, ports and counts are integers.

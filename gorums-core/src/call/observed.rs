@@ -76,7 +76,7 @@ impl CallTelemetry {
             "call",
             otel.name = method,
             otel.kind = "client",
-            rpc.system = "gorums",
+            rpc.system.name = "gorums",
             rpc.service = service,
             rpc.method = name,
             r#type = type_label(call_type),
@@ -85,9 +85,6 @@ impl CallTelemetry {
             failures = field::Empty,
             outcome = field::Empty,
             otel.status_code = field::Empty,
-            // This field is recorded when the call ends. Otherwise, the log line for each event would contain
-            // "gorums" twice.
-            rpc.system.name = field::Empty,
             "error.type" = field::Empty,
         )
     }
@@ -144,7 +141,6 @@ impl Drop for CallTelemetry {
             self.span.record("replies", self.replies);
             self.span.record("failures", self.failures);
             self.span.record("outcome", outcome.label());
-            self.span.record("rpc.system.name", "gorums");
 
             match outcome {
                 CallOutcome::Ok | CallOutcome::Ended => _ = self.span.record("otel.status_code", "OK"),

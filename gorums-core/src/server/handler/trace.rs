@@ -12,11 +12,10 @@ use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
 ///
 /// The span has the target `gorums::handler`, the level `DEBUG`, and these fields:
 ///
-/// - `otel.name`, `otel.kind`, `rpc.system.name`, `rpc.system`, `rpc.service` and `rpc.method`;
+/// - `otel.name`, `otel.kind`, `rpc.system.name`, `rpc.service` and `rpc.method`;
 /// - `peer`: the calling node's id, if it has one;
 /// - `network.peer.address` and `network.peer.port`;
-/// - once the handler has returned, its status code by name in `rpc.response.status_code`, and by number in
-///   `rpc.grpc.status_code`;
+/// - once the handler has returned, the name of its status code in `rpc.response.status_code`;
 /// - `otel.status_code`, which is `ERROR` if the handler failed. In that case, `error.type` also holds the
 ///   code's name.
 ///
@@ -55,14 +54,12 @@ impl Interceptor for TraceHandlers {
             "handler",
             otel.name = method,
             otel.kind = "server",
-            rpc.system = "gorums",
+            rpc.system.name = "gorums",
             rpc.service = service,
             rpc.method = name,
             peer = call.context().peer_id().map(crate::NodeId::get),
             network.peer.address = address.map(|address| field::display(address.ip())),
             network.peer.port = address.map(|address| address.port()),
-            rpc.system.name = "gorums",
-            rpc.grpc.status_code = field::Empty,
             rpc.response.status_code = field::Empty,
             "error.type" = field::Empty,
             otel.status_code = field::Empty,
@@ -78,7 +75,6 @@ impl Interceptor for TraceHandlers {
         let result = next.run(call).instrument(span.clone()).await;
 
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
-        span.record("rpc.grpc.status_code", code as i32);
         span.record("otel.status_code", if result.is_ok() { "OK" } else { "ERROR" });
         span.record("rpc.response.status_code", code_name(code));
         if result.is_err() {

@@ -229,7 +229,7 @@ async fn handler_spans_record_status_and_peer_address() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn spans_have_both_current_and_legacy_semantic_convention_attributes() {
+async fn spans_have_current_semantic_convention_attributes() {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let _guard = tracing::subscriber::set_default(exporting(&provider));
@@ -244,12 +244,9 @@ async fn spans_have_both_current_and_legacy_semantic_convention_attributes() {
 
     let spans = exporter.get_finished_spans().unwrap();
     for (kind, name, expected) in [
-        (SpanKind::Client, "rpc.system", ["gorums", "gorums"]),
         (SpanKind::Client, "rpc.system.name", ["gorums", "gorums"]),
         (SpanKind::Client, "error.type", ["unset", "incomplete"]),
-        (SpanKind::Server, "rpc.system", ["gorums", "gorums"]),
         (SpanKind::Server, "rpc.system.name", ["gorums", "gorums"]),
-        (SpanKind::Server, "rpc.grpc.status_code", ["0", "9"]),
         (SpanKind::Server, "rpc.response.status_code", ["OK", "FAILED_PRECONDITION"]),
         (SpanKind::Server, "error.type", ["unset", "FAILED_PRECONDITION"]),
     ] {

@@ -15,7 +15,7 @@ async fn quorum_call_has_one_span_with_an_event_per_node() {
 
     assert!(configuration.quorum_call(&ECHO, text("fail:2")).all().await.is_err());
     let lines = log.take_lines("gorums::call");
-    let span = r#"call{otel.name="test.Test.Echo" otel.kind="client" rpc.system="gorums" rpc.service="test.Test" rpc.method="Echo" type="quorum_call" nodes=3}"#;
+    let span = r#"call{otel.name="test.Test.Echo" otel.kind="client" rpc.system.name="gorums" rpc.service="test.Test" rpc.method="Echo" type="quorum_call" nodes=3}"#;
     assert!(lines.iter().all(|line| line.contains(span)), "{lines:#?}");
     let failed: Vec<_> = lines.iter().filter(|line| line.contains("failed node=2")).collect();
     assert_eq!(failed.len(), 1, "{lines:#?}");
