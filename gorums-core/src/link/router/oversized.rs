@@ -14,9 +14,6 @@ use crate::link::router::serving::{Request, RequestContent};
 use crate::transport::TransportOptions;
 use crate::wire::{self, FrameError, Message, signal};
 
-/// The router's submodules all log under one target, which users may rely on in their filters.
-const TRACING_TARGET: &str = "gorums_core::link::router";
-
 /// The size limits for a stream's incoming messages, in bytes. On a connection that a system has dialled, its
 /// server's limits apply to requests, and its configuration's limits apply to replies.
 pub(in crate::link) struct SizeLimits {
@@ -58,7 +55,7 @@ impl MessageRouter {
         let error = FrameError::TooLong { len, limit: max_message_size };
         let id = MessageId::from_wire(Message::id_from_head(head).ok_or(error)?);
         let peer = self.channel.address();
-        tracing::debug!(target: TRACING_TARGET, %peer, %error, "skipped a message");
+        tracing::debug!(%peer, %error, "skipped a message");
 
         if id.initiator() == self.local_end {
             let fault = || Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error)));
