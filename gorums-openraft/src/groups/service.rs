@@ -59,13 +59,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
 
         methods.two_way(RaftMethods::<C>::VOTE, replicas, |replicas, ctx, (to, request)| async move {
             let replica = replicas.find(&ctx, &to)?;
-            let request = request.for_voter(&replica.raft);
-            answer(&ctx, &to, replica.raft.vote(request)).await
+            answer(&ctx, &to, replica.raft.vote(request.into())).await
         });
         methods.two_way(RaftMethods::<C>::PRE_VOTE, replicas, |replicas, ctx, (to, request)| async move {
             let replica = replicas.find(&ctx, &to)?;
-            let request = request.for_voter(&replica.raft);
-            answer(&ctx, &to, replica.raft.pre_vote(request)).await
+            answer(&ctx, &to, replica.raft.pre_vote(request.into())).await
         });
         methods.two_way(
             RaftMethods::<C>::TRANSFER_VOTE,

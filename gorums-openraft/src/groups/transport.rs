@@ -20,7 +20,7 @@ use super::quarantine::Quarantine;
 use super::route::Route;
 use super::snapshot::SnapshotData;
 use super::wire::{Chunk, GroupId, RaftMethods, Recipient, SnapshotPart};
-use super::{append, packing, vote};
+use super::{append, packing};
 use crate::transport::{Call, Transport, rpc_error};
 
 /// Chunks are large enough to make the per-message overhead negligible, but small enough not to starve other
@@ -85,14 +85,11 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
     async fn vote(&self, request: VoteRequest<C>, call: Call) -> Result<VoteResponse<C>, RPCError<C>> {
         self.quarantine.check_vote(&request)?;
 
-        let connection = self.route.connection()?;
-        if let Some(result) =
-            vote::send_with_consent(&connection.node, &self.to, &request, connection.options(call)).await
-        {
-            return result.map_err(|error| rpc_error(&error));
+        if request.leadership_transfer_from.is_some() {
+            self.rpc(RaftMethods::TRANSFER_VOTE, request, call).await
+        } else {
+            self.rpc(RaftMethods::VOTE, request, call).await
         }
-
-        self.rpc(RaftMethods::VOTE, request, call).await
     }
 
     async fn pre_vote(&self, request: VoteRequest<C>, call: Call) -> Result<VoteResponse<C>, RPCError<C>> {

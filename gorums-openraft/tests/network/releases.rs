@@ -98,7 +98,7 @@ async fn conversation() -> String {
 
 /// Serves `groups` at the address of member `id` through a relay that has only the recorded methods. Returns
 /// the relay's message transcript.
-pub(crate) fn serve_as_release(network: &Network, id: u64, groups: &Groups) -> Arc<Mutex<String>> {
+fn serve_as_release(network: &Network, id: u64, groups: &Groups) -> Arc<Mutex<String>> {
     let inner = format!("inner{id}:1");
     tokio::spawn(Server::builder().add_service(groups.service()).serve_with_incoming(network.listen(&inner)));
 

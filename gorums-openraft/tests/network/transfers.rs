@@ -7,9 +7,8 @@ use openraft::RaftNetworkFactory;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
-use crate::cluster::{CLUSTER, Cluster, Groups, Replica, config, member};
+use crate::cluster::{Cluster, Groups, member};
 use crate::pipeline::append;
-use crate::releases::serve_as_release;
 use crate::store::{Store, Vote};
 use crate::{MS, SECOND};
 
@@ -53,19 +52,4 @@ async fn only_transfer_from_current_leader_overrides_lease() {
         *methods.lock().unwrap(),
         ["openraft.Raft.Vote", "openraft.Raft.TransferVote", "openraft.Raft.TransferVote"]
     );
-}
-
-#[tokio::test(start_paused = true)]
-async fn transfer_flag_overrides_lease_only_in_next_term() {
-    let network = gorums::testing::Network::new();
-    let serving = Groups::new(CLUSTER, |node| node.addr.clone());
-    // The relay lacks the `TransferVote` method, so the caller falls back to the flag.
-    serve_as_release(&network, 2, &serving);
-    let _voter = Replica::start(&serving, 7, 2, config(), Store::default()).await;
-    let calling =
-        Groups::with_connections(CLUSTER, |node| node.addr.clone(), move |b| b.connector(network.clone()));
-
-    assert!(!grants(&calling, 6, None).await);
-    assert!(!grants(&calling, 5, Some(Vote::new_committed(4, 1))).await);
-    assert!(grants(&calling, 6, Some(Vote::new_committed(5, 1))).await);
 }
