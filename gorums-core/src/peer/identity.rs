@@ -101,8 +101,8 @@ impl FromStr for Token {
 /// another address. If all servers report their identities, no call counts a server twice or mixes two
 /// clusters, even if a server moves to another address during the call. In detail:
 ///
-/// - A client with a cluster id does not use a server that has none, unless that server may still learn one,
-///   is a Go node, or runs gorums 0.1.
+/// - A client with a cluster id does not use a server that has none, unless that server may still learn one
+///   or is a Go node.
 /// - A client that has only a list of addresses numbers the nodes by position, and does not compare these
 ///   numbers with the servers' ids.
 /// - A non-member client without a cluster id may dial a member of a system under any id except another

@@ -1,5 +1,5 @@
 //! Lists the call kinds, call options and builder settings that gorums' own tests must cover. This module is
-//! not part of the public API, but the last release's tests are built against it.
+//! not part of the public API.
 //!
 //! Tests cannot match on the public types exhaustively, so these enums mirror them. Call kinds and options
 //! are derived from their declarations. A new setting causes a compile error until it is listed.

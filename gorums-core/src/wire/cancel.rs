@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use super::{CANCEL, Outline, encode};
 
-/// The payload for [`CancelReason::Superseded`]. Nodes before 0.1.10 ignore the payload, and send none.
+/// The payload for [`CancelReason::Superseded`].
 const SUPERSEDED: &[u8] = &[1];
 
 /// Why a caller cancels a request.

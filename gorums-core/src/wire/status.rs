@@ -195,8 +195,7 @@ pub(crate) const MAX_STATUS: usize = 64 << 10;
 /// An empty detail takes 2 bytes on the wire, but 32 in memory.
 const MAX_DETAILS: usize = MAX_STATUS / 2;
 
-/// The maximum size of a status's metadata. Older releases end the stream if they receive more than twice
-/// this much.
+/// The maximum size of a status's metadata. Callers accept this much even if their own limit is lower.
 pub(crate) const MAX_STATUS_METADATA: usize = 8 << 10;
 
 /// Truncates `text` to at most `len` bytes, at a character boundary.

@@ -29,8 +29,7 @@ async fn correctable_with_unreachable_level_fails() {
     within("a call that needs 4 of 3 nodes", correctable.done()).await.unwrap_err();
 }
 
-/// Regression test: the error used to omit nodes that had not replied when the final level became
-/// unreachable.
+/// The call fails as soon as the final level is unreachable, which can be before every node has replied.
 #[tokio::test]
 async fn correctable_error_lists_nodes_that_had_not_replied() {
     let cluster = Cluster::start(3).await;

@@ -47,8 +47,7 @@ fn waiting_for_room_at_down_node_does_not_spin() {
     assert_eq!(kind, QuorumErrorKind::DeadlineExceeded);
 }
 
-/// G3 regression test: a request used to be dropped after a day in the queue, without notifying a caller that
-/// had no deadline.
+/// G3: a request without a deadline stays queued, even for more than a day.
 #[tokio::test(start_paused = true)]
 async fn call_without_deadline_waits_indefinitely_for_node() {
     let server = |_| Server::builder().add_service(Test::new(1));
@@ -110,7 +109,7 @@ impl QuorumFunction<Text> for FailFast {
     }
 }
 
-/// Regression test: the error used to list only the first late node when several failures arrived together.
+/// The deadline fails several nodes together.
 #[tokio::test]
 async fn error_lists_every_late_node() {
     let cluster = Cluster::start(3).await;

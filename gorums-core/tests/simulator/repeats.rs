@@ -48,8 +48,7 @@ fn check_repeats_shows_where_two_runs_diverge() {
     assert!(failure.reason().contains(expected), "{failure}");
 }
 
-/// Regression test: random ids used to change the length of the compressed headers, and with it the transfer
-/// time.
+/// Random ids must not change the length of the compressed headers, and with it the transfer time.
 #[test]
 fn cluster_timing_is_reproducible_on_a_slow_link() {
     let run = || {

@@ -154,7 +154,6 @@ pub(crate) async fn callers<F: Future<Output = Result<(), String>> + Send>(
     succeeded.map(|result| result.unwrap_or_else(|error| panic!("{what}: {error}"))).sum()
 }
 
-/// Regression test: each of these loads used to cause rejected calls or lost requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs for a fixed time"]
 async fn ordinary_load_is_never_rejected_and_reaches_every_node() {
