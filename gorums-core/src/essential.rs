@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::pin::pin;
 
 thread_local! {
@@ -20,19 +21,10 @@ enum Scope {
     Overruled(&'static str),
 }
 
-/// Restores the outer scope when dropped, even during a panic.
-struct Restore(Scope);
-
-impl Drop for Restore {
-    fn drop(&mut self) {
-        SCOPE.set(self.0);
-    }
-}
-
 /// Invokes `run`, and marks the calls that it makes as essential. If admission control would otherwise have
 /// rejected one of those calls, invokes `overruled` with that call's method name.
 pub(crate) fn within<T>(overruled: &impl Fn(&'static str), run: impl FnOnce() -> T) -> T {
-    let _restore = Restore(SCOPE.replace(Scope::Inside));
+    let _restore = DropGuard::new(SCOPE.replace(Scope::Inside), |outer| SCOPE.set(outer));
     let output = run();
     if let Scope::Overruled(method) = SCOPE.get() {
         overruled(method);

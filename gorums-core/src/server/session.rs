@@ -310,19 +310,14 @@ impl Session {
 
     /// Reports to the caller that a request is waiting for `limit`, until the returned guard is dropped.
     pub(crate) fn report_long_wait(&self, limit: Delay) -> impl Drop {
-        struct Guard<'a>(&'a Session);
-
-        impl Drop for Guard<'_> {
-            fn drop(&mut self) {
-                self.0.long_waits_for_limit.fetch_sub(1, AcqRel);
-                self.0.wake();
-            }
-        }
-
         *self.last_reached_limit.lock() = Some(limit);
         self.long_waits_for_limit.fetch_add(1, AcqRel);
         self.wake();
-        Guard(self)
+
+        DropGuard::new(self, |session| {
+            session.long_waits_for_limit.fetch_sub(1, AcqRel);
+            session.wake();
+        })
     }
 
     pub(crate) fn has_long_wait_for_limit(&self) -> bool {

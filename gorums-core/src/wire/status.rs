@@ -200,7 +200,7 @@ pub(crate) const MAX_STATUS_METADATA: usize = 8 << 10;
 
 /// Truncates `text` to at most `len` bytes, at a character boundary.
 pub(crate) fn shorten(text: &str, len: usize) -> &str {
-    (0..=len.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+    &text[..text.floor_char_boundary(len)]
 }
 
 /// Returns the size of `metadata`, measured like an HTTP/2 header list.

@@ -1,5 +1,6 @@
 //! The channels that a node owns, and the tasks that serve them.
 
+use std::mem::DropGuard;
 use std::sync::{Arc, Weak};
 
 use tokio::runtime;
@@ -59,7 +60,12 @@ impl NodeChannels {
 
     fn spawn_channel_task(&self, channel: &Arc<Channel>) {
         let Some((factory, runtime)) = &self.task_factory else { return };
-        let guard = CloseChannelOnDrop(channel.clone());
+
+        // Close the channel when its task ends or is dropped, even if the task never ran.
+        let guard = DropGuard::new(channel.clone(), |channel| {
+            channel.on_task_dropped();
+            channel.close_and_fail_queued(None);
+        });
 
         // Do not upgrade the weak `factory` reference once the pool is closing. The upgraded reference could
         // be the last one, and dropping it would drop the user's connector and services under a lock.
@@ -72,16 +78,5 @@ impl NodeChannels {
             task.await;
             drop((factory, guard));
         });
-    }
-}
-
-/// Closes a channel and fails its queued requests when its task ends or is dropped, even if the task never
-/// ran.
-struct CloseChannelOnDrop(Arc<Channel>);
-
-impl Drop for CloseChannelOnDrop {
-    fn drop(&mut self) {
-        self.0.on_task_dropped();
-        self.0.close_and_fail_queued(None);
     }
 }

@@ -1,5 +1,7 @@
 //! A buffer that collects messages so that they can be written together.
 
+use std::mem::DropGuard;
+
 use bytes::BytesMut;
 
 /// A buffer up to this size is kept for the next batch. Larger ones are released, so that idle nodes hold
@@ -34,9 +36,10 @@ impl Buffer {
     /// Appends a message by calling `encode`. If `encode` panics, the partial message is removed.
     #[inline(always)]
     pub(crate) fn append(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        let guard = TruncateOnDrop { start: self.bytes.len(), buffer: self.reserve_for_append() };
-        encode(guard.buffer);
-        std::mem::forget(guard);
+        let start = self.bytes.len();
+        let mut buffer = DropGuard::new(self.reserve_for_append(), |buffer| buffer.truncate(start));
+        encode(&mut buffer);
+        DropGuard::dismiss(buffer);
     }
 
     /// Takes all messages.
@@ -69,18 +72,6 @@ impl Buffer {
 
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
-    }
-}
-
-/// A guard that removes a partly written message from the buffer if encoding panics.
-struct TruncateOnDrop<'a> {
-    buffer: &'a mut BytesMut,
-    start: usize,
-}
-
-impl Drop for TruncateOnDrop<'_> {
-    fn drop(&mut self) {
-        self.buffer.truncate(self.start);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -117,7 +118,12 @@ where
     pub(crate) async fn run_until(self, signal: impl Future<Output = ()>) {
         let Self { acceptor, incoming } = self;
         let server = &*acceptor.server;
-        let _aborted = AbortOnDrop(server);
+
+        // Abort all tasks if this future is dropped before a graceful shutdown.
+        let _aborted = DropGuard::new(server, |server| {
+            server.abort_tasks();
+            server.registry.clear();
+        });
 
         // Dropping `metrics` resets the gauges to 0, whether this future completes or is dropped.
         #[cfg(feature = "metrics-0-25")]
@@ -223,13 +229,3 @@ fn spawn_connection(
 }
 
 impl_debug! { BoundServer<S> }
-
-/// Aborts all of the server's tasks if the serving future is dropped before a graceful shutdown.
-struct AbortOnDrop<'a>(&'a Shared);
-
-impl Drop for AbortOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.abort_tasks();
-        self.0.registry.clear();
-    }
-}

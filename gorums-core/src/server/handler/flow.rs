@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -291,19 +292,12 @@ pub(crate) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
     request: &Arc<Active>,
     handler: F,
 ) -> impl Future<Output = F::Output> + use<T, F> {
-    struct Guard(Arc<Flow>);
-
-    impl Drop for Guard {
-        fn drop(&mut self) {
-            self.0.cancel();
-        }
-    }
-
-    let guard = request.session.outbox.flows().get(request.info.id.sequence()).map(Guard);
+    let flow = request.session.outbox.flows().get(request.info.id.sequence());
+    let flow = flow.map(|flow| DropGuard::new(flow, |flow| flow.cancel()));
     let request = request.clone();
 
     futures_util::FutureExt::map(handler, move |result| {
-        let last_read = guard.and_then(|guard| guard.0.state.lock().final_read_result.clone());
+        let last_read = flow.and_then(|flow| flow.state.lock().final_read_result.clone());
         let reply = result?;
         last_read.unwrap_or_else(|| interruption(&request)).map(|()| reply)
     })
