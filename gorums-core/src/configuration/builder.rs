@@ -157,9 +157,12 @@ impl ConfigurationBuilder {
     /// Sets whether calls stop waiting for a slow node sooner; off by default. Callers pause less, but
     /// replicas miss more writes, so enable this only if you repair your replicas.
     ///
+    /// A small [`queue_limit`](Self::queue_limit) is not a substitute. It starts the pause sooner, but does
+    /// not shorten it, so calls behind one slow link get a higher p99 latency instead of a lower one.
+    ///
     /// | | by default | with short pauses |
     /// |---|---|---|
-    /// | share of the offered load that a node must sustain | half | three quarters |
+    /// | share of the offered load that a node must sustain to miss nothing | 50% | 90% |
     /// | minimum wait when the backlog is full | 100 ms and three round trips | 20 ms |
     /// | time a running upload waits for a stalled node | 2 s | as long as other calls |
     pub fn short_pauses(mut self, enabled: bool) -> Self {

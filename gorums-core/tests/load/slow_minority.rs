@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use gorums_core::quorum::matching;
 use gorums_core::testing::Network;
-use gorums_core::{Configuration, Requests, Server, ServerContext, Status};
+use gorums_core::{Configuration, ConfigurationBuilder, Requests, Server, ServerContext, Status};
 use test_support::seeds;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -184,8 +184,7 @@ impl Scenario {
         }
 
         let builder = Configuration::builder().nodes(0..self.nodes).connector(network);
-        let builder =
-            self.queue_limit.into_iter().fold(builder, gorums_core::ConfigurationBuilder::queue_limit);
+        let builder = self.queue_limit.into_iter().fold(builder, ConfigurationBuilder::queue_limit);
         // At half speed, draining a full backlog takes longer than the default timeout.
         let builder =
             if !self.short_pauses && self.speed >= 0.5 { builder.timeout(60 * SECOND) } else { builder };
@@ -372,10 +371,10 @@ async fn repeatedly_lagging_node_does_not_get_fresh_budget() {
 }
 
 /// Sends steady writes over three high-latency links, one of which has too little bandwidth for them.
-async fn write_with_one_slow_link(short_pauses: bool) -> Log {
+async fn write_with_one_slow_link(configure: fn(ConfigurationBuilder) -> ConfigurationBuilder) -> Log {
     let world = World::linked([80; 3], 1_000);
     world.links[2].set_link(80 * MS, 10_000_000);
-    let nodes = world.builder().short_pauses(short_pauses).connect().await.unwrap();
+    let nodes = configure(world.builder()).connect().await.unwrap();
 
     let log = Log::new();
     log.offer(10e6 / 65_536.0, 30, None, || world::call(&nodes, &world::SERIAL, 0, 64 << 10)).await;
@@ -385,7 +384,7 @@ async fn write_with_one_slow_link(short_pauses: bool) -> Log {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn one_low_bandwidth_link_delays_calls_only_once() {
-    let log = write_with_one_slow_link(false).await;
+    let log = write_with_one_slow_link(|builder| builder).await;
     let slowest = |second| log.latencies(Outcome::Ok, second..second + 1).pop().unwrap_or_default();
     let slow: Vec<_> = (0..31).filter(|second| slowest(*second) >= 130 * MS).collect();
     // The queue is full after about 2.5 s.
@@ -396,10 +395,21 @@ async fn one_low_bandwidth_link_delays_calls_only_once() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow: minutes of load in virtual time"]
 async fn short_pauses_keep_one_low_bandwidth_link_from_raising_p99_latency() {
-    let log = write_with_one_slow_link(true).await;
+    let log = write_with_one_slow_link(|builder| builder.short_pauses(true)).await;
 
     let latencies = log.latencies(Outcome::Ok, WHOLE_RUN);
     let p99 = latencies[latencies.len() * 99 / 100];
     assert!(p99 < 130 * MS, "{p99:?}, {:?}", log.counts(WHOLE_RUN));
     log.assert_no_errors(WHOLE_RUN);
+}
+
+/// If this test fails, `short_pauses` may no longer be needed.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: minutes of load in virtual time"]
+async fn small_queue_limit_is_no_substitute_for_short_pauses() {
+    let log = write_with_one_slow_link(|builder| builder.queue_limit(1 << 20)).await;
+
+    let latencies = log.latencies(Outcome::Ok, WHOLE_RUN);
+    let p99 = latencies[latencies.len() * 99 / 100];
+    assert!(p99 >= 130 * MS, "{p99:?}");
 }
