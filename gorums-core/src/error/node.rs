@@ -167,6 +167,18 @@ impl NodeError {
         }
     }
 
+    /// The code of the [status](Self::status), or `None` if the call failed without one, for example because
+    /// the node was down or did not answer in time.
+    ///
+    /// ```
+    /// fn is_missing(error: &gorums::NodeError) -> bool {
+    ///     error.code() == Some(gorums::Code::NotFound)
+    /// }
+    /// ```
+    pub fn code(&self) -> Option<Code> {
+        self.status().map(Status::code)
+    }
+
     /// The status with which the node rejected or closed the whole stream, if that caused the failure. An
     /// example is an error from a [connect hook](crate::ServerBuilder::on_connect).
     pub fn stream_status(&self) -> Option<&Status> {
@@ -182,7 +194,7 @@ impl NodeError {
     /// ```
     /// # fn show(error: gorums::NodeError) {
     /// let mut all = error.earlier_errors().iter().chain([&error]);
-    /// let reason = all.find(|error| error.status().is_some_and(|status| status.code() == gorums::Code::Aborted));
+    /// let reason = all.find(|error| error.code() == Some(gorums::Code::Aborted));
     /// # }
     /// ```
     ///
@@ -341,6 +353,15 @@ mod tests {
         let status = Status::from(error);
         assert_eq!(status.code(), Code::Unavailable);
         assert_eq!(status.message(), with_cause.as_str());
+    }
+
+    #[test]
+    fn only_a_status_has_a_code() {
+        let rejected = error(Fault::sent(NodeErrorKind::Status(Status::not_found("")), None));
+        let timed_out = error(Fault::sent(NodeErrorKind::DeadlineExceeded, None));
+
+        assert_eq!(rejected.code(), Some(Code::NotFound));
+        assert_eq!(timed_out.code(), None);
     }
 
     #[test]

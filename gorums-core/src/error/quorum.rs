@@ -332,7 +332,7 @@ impl From<QuorumError> for Status {
 impl QuorumError {
     /// Returns a status with a matching code and this error's message. It does not record ambiguity.
     pub(super) fn summary(&self) -> Status {
-        let mut codes = self.nodes().iter().filter_map(|error| error.status().map(Status::code));
+        let mut codes = self.nodes().iter().filter_map(NodeError::code);
         // For example, one node answers `NOT_FOUND` while the node that has the value is down.
         let hides_outage = self.is_transient()
             && self

@@ -127,7 +127,7 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
             Ok(vote) => Ok(SnapshotResponse::new(vote)),
             Err(error) if is_too_long(&error) => Err(shorten(&connection, size, &error)),
             Err(error) => {
-                if append::has_code(&error, Code::DeadlineExceeded) {
+                if error.code() == Some(Code::DeadlineExceeded) {
                     tracing::warn!("sending the snapshot again: {error}");
                 }
                 Err(rpc_error(&error))
@@ -143,7 +143,7 @@ pub(super) fn chunk_size(connection: &Connection) -> usize {
 
 /// Returns whether a request or an upload chunk exceeded `max_message_size` at either end.
 pub(super) fn is_too_long(error: &NodeError) -> bool {
-    matches!(error.status().map(gorums::Status::code), Some(Code::OutOfRange | Code::DataLoss))
+    matches!(error.code(), Some(Code::OutOfRange | Code::DataLoss))
         || matches!(error.find_source(), Some(FrameError::TooLong { .. }))
 }
 
