@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::error::{Fault, NodeError, NodeErrorKind};
-use crate::id::NodeId;
+use crate::id::{AsNodeId, NodeId};
 use crate::quorum::absent::is_absent;
 use crate::quorum::rule::{QuorumRule, Reason, Verdict};
 use crate::quorum::table::NodeTable;
@@ -15,11 +15,21 @@ pub struct PerSet<R> {
     verdict: Verdict,
 }
 
-/// Runs a rule for each set of nodes, and returns their outputs in order. Sets may overlap.
+/// Runs a rule for each set of nodes, and returns their outputs in order. Sets may overlap. As in
+/// [`select`](crate::ConfigurationExt::select), an id is a [`NodeId`] or a plain number.
+///
+/// ```
+/// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+/// # async fn run(nodes: impl Register) -> Result<(), gorums::QuorumError> {
+/// use gorums::quorum::{majority, per_set};
+///
+/// nodes.write(7).decide(per_set([([1, 2, 3], majority()), ([3, 4, 5], majority())])).await?;
+/// # Ok(()) }
+/// ```
 ///
 /// The call fails as soon as one set does, with that set's reason. To get the results of the other sets
 /// instead, use [`partial`](PerSet::partial). A node that is in a set but not in the call counts as failed,
-/// so that it does not shrink the quorum.
+/// so that it does not shrink the quorum. A set that contains the invalid id 0 fails immediately.
 ///
 /// # Memory
 ///
@@ -27,14 +37,11 @@ pub struct PerSet<R> {
 /// set thus holds whole replies, and memory grows with the square of the number of keys. Make such replies
 /// cheap to clone: fetch them with [`each`](crate::ConfigurationExt::each), and wrap them in an
 /// [`Arc`](std::sync::Arc).
-pub fn per_set<N: IntoIterator<Item = NodeId>, R>(sets: impl IntoIterator<Item = (N, R)>) -> PerSet<R> {
-    let set = |(nodes, rule): (N, R)| {
-        let mut members = Vec::from_iter(nodes);
-        members.sort_unstable();
-        members.dedup();
-        Set { outstanding: members.len(), members, rule, verdict: Verdict::Undecided }
-    };
-    let sets: Vec<_> = sets.into_iter().map(set).collect();
+pub fn per_set<N, R>(sets: impl IntoIterator<Item = (N, R)>) -> PerSet<R>
+where
+    N: IntoIterator<Item: AsNodeId>,
+{
+    let sets: Vec<_> = sets.into_iter().map(|(ids, rule)| Set::new(ids, rule)).collect();
 
     let mut awaited = Vec::new();
     for (index, set) in sets.iter().enumerate() {
@@ -112,7 +119,7 @@ impl<Resp: Clone, R: QuorumRule<Resp>> QuorumRule<Resp> for PartialPerSet<R> {
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
         let in_call = NodeTable::new(nodes, |_| ());
         let mut missing = BTreeSet::new();
-        for set in &mut self.sets {
+        for set in self.sets.iter_mut().filter(|set| set.is_valid) {
             set.verdict = set.rule.begin(&set.members);
             missing.extend(set.members.iter().copied().filter(|node| in_call.get(*node).is_none()));
         }
@@ -164,6 +171,8 @@ fn not_in_call(node: NodeId) -> NodeError {
 
 #[derive(Clone, Debug)]
 struct Set<R> {
+    /// Whether all of the ids were valid. If not, the set has no members, and its rule never runs.
+    is_valid: bool,
     members: Vec<NodeId>,
     /// The number of members that have not answered.
     outstanding: usize,
@@ -172,6 +181,18 @@ struct Set<R> {
 }
 
 impl<R> Set<R> {
+    fn new(ids: impl IntoIterator<Item: AsNodeId>, rule: R) -> Self {
+        let members: Option<Vec<_>> = ids.into_iter().map(|id| NodeId::new(id.number())).collect();
+        let Some(mut members) = members else {
+            let verdict = Verdict::Impossible(Reason::Other("a set contains the invalid node id 0".into()));
+            return Self { is_valid: false, members: Vec::new(), outstanding: 0, rule, verdict };
+        };
+
+        members.sort_unstable();
+        members.dedup();
+        Self { is_valid: true, outstanding: members.len(), members, rule, verdict: Verdict::Undecided }
+    }
+
     /// Returns why the set's rule can no longer decide, or `None` if it has decided or still may.
     fn failure(&self) -> Option<Reason> {
         match &self.verdict {

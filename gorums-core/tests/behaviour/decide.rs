@@ -217,6 +217,18 @@ async fn per_set_fails_as_soon_as_one_set_does() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn per_set_takes_numbers_and_fails_a_set_with_id_zero() {
+    let (mut cluster, _) = faulty(Transport::Memory, 3).await;
+    let configuration = cluster.configuration();
+    let rule = quorum::per_set([(&[1, 2], quorum::all()), (&[3, 0], quorum::all())]).partial();
+
+    let results = configuration.quorum_call(&ECHO, text("x")).decide(rule).await.unwrap();
+
+    assert_eq!(results[0].as_ref().unwrap().len(), 2);
+    assert_eq!(results[1].as_ref().unwrap_err().to_string(), "a set contains the invalid node id 0");
+}
+
+#[tokio::test(start_paused = true)]
 async fn reply_helpers_filter_and_collect_replies() {
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configuration();
