@@ -25,7 +25,7 @@ use crate::server::handle::ServerHandle;
 #[cfg(feature = "metrics-0-25")]
 use crate::server::handle::gauges;
 use crate::server::handler::Methods;
-use crate::server::serving::{Serving, Shared};
+use crate::server::serving::Serving;
 use crate::server::tasks::Counted;
 
 /// A server that is bound to an address but not yet serving.
