@@ -86,6 +86,7 @@ pub struct Member {
     pub(super) members: Members,
     disk: Arc<BlockingMutex<Disk>>,
     may_block: bool,
+    /// Decides which requests this member handles.
     gate: Mutex<Gate>,
     /// The registry of peers connected to this node's server.
     registry: OnceLock<Arc<Registry>>,

@@ -51,6 +51,7 @@ const CHANGE_PATIENCE: Duration = Duration::from_secs(3);
 /// keep their connections and call order. Connections to removed members close.
 #[derive(Clone)]
 pub struct Members {
+    /// The newest view that this caller knows.
     current: Arc<watch::Sender<Current>>,
     shared: Arc<Shared>,
 }
@@ -62,9 +63,11 @@ struct Shared {
     owns_pool: bool,
     /// Whether a [`Member`](crate::membership::Member) keeps the view up to date.
     belongs_to_member: AtomicBool,
+    /// Limits how often a caller asks for the cluster id.
     id_lookups: Mutex<RateLimit>,
     /// The ids and addresses with which the handle was created.
     seeds: Nodes,
+    /// Limits how often a caller asks its seeds for a view.
     seed_probes: Mutex<RateLimit>,
 }
 

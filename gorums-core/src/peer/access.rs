@@ -67,6 +67,7 @@ pub(crate) struct Counts {
 pub(crate) struct Access {
     /// The server's limits on its peers; `None` for a configuration without a server.
     limits: Option<Limits>,
+    /// The streams, rates, memory and bans of all peers. If limits are set, every request locks this.
     accounts: Mutex<Accounts>,
     /// Notified when a peer's last stream ends, but its account must be kept because of a ban or rate limit.
     departure: Notify,

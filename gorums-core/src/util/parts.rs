@@ -55,6 +55,7 @@ pub(crate) struct Parts<const N: usize> {
 struct WakeState {
     /// One bit for each part that has been woken, plus the [`POLLING`] flag.
     due: AtomicUsize,
+    /// The waker of the task that polls the parts.
     task: Mutex<Option<Waker>>,
 }
 

@@ -131,6 +131,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
 
 pub(super) struct Replicas<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> {
     cluster: ClusterId,
+    /// The Raft groups in this process.
     by_group: RwLock<HashMap<GroupId, Arc<Replica<C, SM>>>>,
 }
 

@@ -90,6 +90,7 @@ struct Idle {
 
 /// The dispatcher's handle to a worker task.
 struct Worker {
+    /// The worker's next handler.
     inbox: Mutex<Inbox>,
     waker: Waker,
 }

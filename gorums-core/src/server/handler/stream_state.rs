@@ -18,6 +18,7 @@ thread_local! {
 /// The state that a streaming request shares with its `Updates`.
 #[derive(Default)]
 pub(super) struct StreamState {
+    /// Whether the stream's `Updates` has ended, and how.
     sender: Mutex<Sender>,
     /// Notified when the sender ends.
     changed: Notify,

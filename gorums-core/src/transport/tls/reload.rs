@@ -16,6 +16,7 @@ pub(super) struct Reloadable<M, T> {
     /// The chain that this end presents. The lock is held while a new configuration is built, so that the
     /// last change wins.
     changing: Mutex<Option<Chain>>,
+    /// The certificates in use.
     current: Mutex<(M, Arc<T>)>,
 }
 

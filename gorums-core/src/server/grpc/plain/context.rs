@@ -75,6 +75,7 @@ pub struct GrpcContext {
     reply_limit_like_tonic: Option<usize>,
     /// The call's final result.
     pub(super) ending: OnceLock<Result<(), Status>>,
+    /// The call's response metadata.
     slots: Mutex<Slots>,
 }
 
