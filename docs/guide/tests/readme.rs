@@ -19,17 +19,42 @@ fn blocks(page: &str, language: &str) -> Vec<String> {
 
 #[test]
 fn docs_match_example_files() {
-    for (page, language, file) in [
-        ("README.md", "proto", "proto/greeter.proto"),
-        ("README.md", "yaml", "buf.gen.yaml"),
-        ("docs/crate.md", "proto", "proto/greeter.proto"),
-    ] {
+    for (page, language, file) in
+        [("README.md", "proto", "proto/greeter.proto"), ("docs/crate.md", "proto", "proto/greeter.proto")]
+    {
         assert_eq!(blocks(page, language), [read(&format!("examples/protoc/{file}"))], "{page}: {file}");
     }
 
     // The excerpt is an `rs` block, because a `rust` block would run as a doctest and fail to find the stubs.
-    let [excerpt] = &blocks("README.md", "rs")[..] else { panic!("expected one excerpt of main.rs") };
+    let [_, excerpt] = &blocks("README.md", "rs")[..] else { panic!("expected two excerpts") };
     assert!(read("examples/protoc/src/main.rs").contains(excerpt), "{excerpt}");
+}
+
+/// The first excerpt in the README has no service definition, so it runs as a doctest in the guide.
+#[test]
+fn first_calls_in_readme_are_from_the_guide() {
+    let tested = blocks("docs/guide/src/introduction.md", "rust").concat();
+    let excerpt = &blocks("README.md", "rs")[0];
+
+    for line in excerpt.lines().filter(|line| !line.starts_with("//")) {
+        assert!(tested.contains(line), "{line}");
+    }
+}
+
+#[test]
+fn readme_figures_are_from_the_performance_page() {
+    let measured = read("docs/performance.md");
+    let readme = read("README.md");
+    let rows: Vec<_> = readme
+        .lines()
+        .filter(|line| line.contains("(docs/performance.md#") && line.starts_with('|'))
+        .collect();
+    assert!(!rows.is_empty());
+
+    for row in rows {
+        let (_label, figures) = row.split_once(") |").unwrap();
+        assert!(measured.contains(figures), "copy this row from the performance page again: {row}");
+    }
 }
 
 #[test]
