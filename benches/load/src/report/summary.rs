@@ -17,7 +17,7 @@ pub(super) struct Metric(&'static str, usize, fn(&Sample) -> f64);
 pub(super) const RATE: Metric = Metric("calls/s", 0, |sample| sample.calls_per_s);
 pub(super) const MEDIAN_US: Metric = Metric("median, µs", 0, |sample| sample.latency.p50);
 pub(super) const TAIL_US: Metric = Metric("p99, µs", 0, |sample| sample.latency.p99);
-pub(super) const TAIL_MS: Metric = Metric("p99, ms", 0, |sample| sample.latency.p99 / 1e3);
+pub(super) const TAIL_MS: Metric = Metric("p99, ms", 1, |sample| sample.latency.p99 / 1e3);
 pub(super) const SUCCESS_MS: Metric =
     Metric("median, ms", 0, |sample| if sample.calls == 0 { f64::NAN } else { sample.success_p50 / 1e3 });
 pub(super) const LONGEST_MS: Metric = Metric("longest call, ms", 0, |sample| sample.latency.max / 1e3);
@@ -40,7 +40,9 @@ pub(super) fn summary(rows: &[Row], figures: &[Metric]) -> String {
         }
     }
 
-    let heading = if let [Metric(name, ..)] = figures { *name } else { "" };
+    // A sole figure is named in the heading, unless that would leave the only row without a label.
+    let is_named_in_rows = figures.len() > 1 || cells.len() == 1;
+    let heading = figures.first().filter(|_| !is_named_in_rows).map_or("", |Metric(name, ..)| name);
     let mut table = format!("| {heading} |");
     for contender in &contenders {
         let _ = write!(table, " {contender} |");
@@ -50,7 +52,7 @@ pub(super) fn summary(rows: &[Row], figures: &[Metric]) -> String {
     for cell in cells {
         for Metric(name, digits, value) in figures {
             let mut label = differences(cell, rows);
-            label.extend((figures.len() > 1).then(|| (*name).to_owned()));
+            label.extend(is_named_in_rows.then(|| (*name).to_owned()));
             let _ = write!(table, "\n| {} |", label.join(", "));
 
             for contender in &contenders {
