@@ -4,6 +4,7 @@
 
 pub mod failures;
 pub mod first_day;
+pub mod first_reply;
 #[allow(dead_code, unused_imports, reason = "the example protocols use the rest")]
 #[path = "../../../../examples/protocols/tests/outages/harness/mod.rs"]
 mod harness;

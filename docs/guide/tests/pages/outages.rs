@@ -43,6 +43,7 @@ const NOT_RECIPES: &[&str] = &[
     "options.md#call-options",
     "options.md#failover",
     "options.md#rounds",
+    "options.md#skipping-nodes-that-lack-a-value",
     "ordering.md",
     "systems.md#callbacks",
     "services.md",

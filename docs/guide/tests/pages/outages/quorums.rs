@@ -166,6 +166,28 @@ fn zone_and_grid_quorums_survive_outages() {
 }
 
 #[test]
+fn stripes_and_coverage_quorums_survive_outages() {
+    harness::run(async |place| {
+        let cluster = Cluster::of_registers(6, place).await;
+        let nodes = &cluster.nodes;
+
+        let write_and_read = async |number| {
+            let stripes = [value("first half", number), value("second half", number)];
+            recipe!("quorums.md#replica-sets");
+
+            for (replies, shard) in by_shard.iter().zip(shards) {
+                assert!(shard.contains(&replies[0].0.get()));
+            }
+            assert_eq!(nodes.select(shards[0])?.read(()).newest().await?.text, "first half");
+            assert_eq!(nodes.select(shards[1])?.read(()).newest().await?.text, "second half");
+            Ok(())
+        };
+
+        cluster.check_all_outages(|| &write_and_read).await;
+    });
+}
+
+#[test]
 fn every_quorum_system_decides_calls() {
     use gorums::Quorum;
     use gorums::quorum::{
