@@ -32,7 +32,7 @@
 //! retries, and checks these bounds:
 //!
 //! - If all calls in a mix succeed without admission control, at least 99% of them succeed with it.
-//! - In nine out of ten overloads, goodput is at least 80% of the nodes' capacity.
+//! - Under overload, goodput reaches the share of capacity that the guide states in `load.md`.
 //! - If a stall causes a retry storm, the storm ends at most five timeouts after the stall.
 //!
 //! # Blind spots
