@@ -9,7 +9,7 @@ use crate::error::NodeError;
 use crate::essential;
 use crate::id::NodeId;
 use crate::method::reply_order::ReplyOrder;
-use crate::quorum::gather::{Gather, gather};
+use crate::quorum::gather::{Gather, Successes, gather};
 use crate::quorum::rule::{QuorumRule, Verdict};
 use crate::quorum::system::QuorumSystem;
 use crate::quorum::table::NodeTable;
@@ -43,8 +43,9 @@ use crate::quorum::tally::Quorum;
 /// # Ok(()) }
 /// ```
 ///
-/// Implement it for any reply type, including types generated from a `.proto` file. Different values must
-/// have different versions. If several writers may choose the same number, pair it with the writer's id.
+/// Implement it for any reply type that your crate defines, including types generated from a `.proto` file.
+/// For other types, use the [`newest`](crate::quorum::newest) rule. Different values must have different
+/// versions. If several writers may choose the same number, pair it with the writer's id.
 ///
 /// The counting terminals learn of the implementation from a service's generated code. They return the first
 /// reply instead in an [`each`](crate::ConfigurationExt::each) call, for a handwritten
@@ -53,8 +54,10 @@ use crate::quorum::tally::Quorum;
 #[diagnostic::on_unimplemented(
     message = "cannot tell which of two `{Self}` values is newer",
     label = "has no version",
-    note = "implement `gorums::Versioned` for it, for example with `type Version = u64;` and \
-            `fn version(&self) -> u64 {{ self.number }}`"
+    note = "if your crate defines this type, implement `gorums::Versioned` for it, for example with \
+            `type Version = u64;` and `fn version(&self) -> u64 {{ self.number }}`",
+    note = "for any other type, such as a tuple, replace `.newest()` with \
+            `.decide(gorums::quorum::newest(|reply: &YourReply| ..))`, whose closure returns the version"
 )]
 pub trait Versioned {
     /// The version type. The highest version is the newest.
@@ -209,45 +212,49 @@ where
 
 impl_debug! { NewestRule<R: Debug, W: Debug, F, Resp>, |rule| write = rule.write }
 
-type VersionOf<Resp> = fn(&Resp) -> <Resp as Versioned>::Version;
-
 /// The rule behind the [`newest`](crate::QuorumCall::newest) terminal. It outputs the newest reply from a
 /// quorum.
 #[derive(Clone, Debug)]
-pub struct NewestReply<Resp: Versioned> {
-    rule: NewestRule<Quorum, Quorum, VersionOf<Resp>, Resp>,
+pub struct NewestReply<Resp> {
+    gather: Gather<Quorum, Resp>,
+    /// Storing this function keeps the `Versioned` bound off the type and its rule. The compiler would
+    /// otherwise report a missing implementation three times.
+    pick_newest: fn(Successes<Resp>) -> Option<Resp>,
 }
 
 impl<Resp: Versioned> NewestReply<Resp> {
     pub(crate) fn new(read: Quorum) -> Self {
-        Self { rule: newest_of(read, Quorum::Majority, Resp::version) }
+        Self { gather: gather(read), pick_newest: Self::pick_newest }
     }
 
     /// Returns an equivalent rule that also reports which nodes hold the newest reply.
     pub(crate) fn with_holders(self) -> impl QuorumRule<Resp, Output = Newest<Resp>> {
-        self.rule
-    }
-}
-
-impl<Resp: Versioned> QuorumRule<Resp> for NewestReply<Resp> {
-    type Output = Resp;
-
-    fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
-        self.rule.begin(nodes)
+        NewestRule { gather: self.gather, write: Quorum::Majority, timestamp: Resp::version }
     }
 
-    fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
-        self.rule.reply(node, reply)
-    }
-
-    fn output(self) -> Option<Resp> {
-        let replies = self.rule.gather.output()?;
+    fn pick_newest(replies: Successes<Resp>) -> Option<Resp> {
         // `min_by_key` returns the first of several equal replies, whereas `max_by_key` would return the
         // last.
         replies.into_iter().map(|(_, reply)| reply).min_by_key(|reply| Reverse(reply.version()))
     }
+}
+
+impl<Resp> QuorumRule<Resp> for NewestReply<Resp> {
+    type Output = Resp;
+
+    fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
+        self.gather.begin(nodes)
+    }
+
+    fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
+        self.gather.reply(node, reply)
+    }
+
+    fn output(self) -> Option<Resp> {
+        self.gather.output().and_then(self.pick_newest)
+    }
 
     fn counts(&self) -> Option<Quorum> {
-        self.rule.counts()
+        self.gather.counts()
     }
 }
