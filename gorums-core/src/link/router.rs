@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::task::Context;
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -109,7 +109,9 @@ impl MessageRouter {
             if message.metadata_size() > limit && message.status_code().is_none() {
                 return Err(DecodeError::Metadata { limit });
             }
-            if self.route_reply(id, &message, now) {
+            if size == wire::PREFIX {
+                self.route_acceptance();
+            } else if self.route_reply(id, &message, now) {
                 *following = self.route_following_replies(&message, data, following);
             }
             self.batch_weight += 1;
@@ -130,6 +132,17 @@ impl MessageRouter {
             self.route_unserved_request(&message, now, cx);
         }
         Ok(())
+    }
+
+    /// Handles the empty message that a Go server sends in place of the [`wire::ACCEPTED`] header, if an
+    /// interceptor has already sent the response headers.
+    #[cold]
+    fn route_acceptance(&self) {
+        if let Some(dispatcher) = &self.dispatcher {
+            let mut headers = HeaderMap::new();
+            headers.insert(wire::ACCEPTED, HeaderValue::from(1));
+            dispatcher.apply_peer_headers(&headers);
+        }
     }
 
     /// Returns whether the message is a streamed reply, which more may follow.

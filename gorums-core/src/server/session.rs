@@ -45,7 +45,7 @@ use crate::server::tasks::{Counted, Tasks};
 use crate::transport::announces;
 use crate::util::sync::Mutex;
 use crate::util::task::Task;
-use crate::wire::{self, LoadReport};
+use crate::wire::{self, BinaryValues, LoadReport};
 
 /// Handlers that are waiting for nested calls do not count towards the handler limit. The total, including
 /// those handlers, is capped at this multiple of the limit.
@@ -98,6 +98,8 @@ pub(crate) struct Session {
     supports_short: AtomicBool,
     /// Whether the caller understands load reports.
     supports_load: AtomicBool,
+    /// Whether the caller sends binary metadata without encoding it.
+    sends_raw_binary: AtomicBool,
     is_closed: AtomicBool,
     /// Set while the dispatcher is starting requests. The dispatcher rechecks the turn when it clears this
     /// flag.
@@ -125,6 +127,7 @@ impl Session {
             supports_end: AtomicBool::new(false),
             supports_short: AtomicBool::new(false),
             supports_load: AtomicBool::new(channel.is_local()),
+            sends_raw_binary: AtomicBool::new(false),
             handler_limit: limits.max_concurrent_requests,
             outbox_limit: if channel.is_local() { 1 } else { MAX_REPLY_BYTES },
             drain: drain.and_then(|drain| drain.join(channel.pool(), &outbox)),
@@ -152,6 +155,12 @@ impl Session {
         self.supports_end.store(announces(headers, wire::FEATURE_END), Relaxed);
         self.supports_short.store(announces(headers, wire::FEATURE_SHORT), Relaxed);
         self.supports_load.store(announces(headers, wire::FEATURE_BACKLOG), Relaxed);
+        self.sends_raw_binary.store(wire::is_current_go(headers), Relaxed);
+    }
+
+    /// Returns how the caller writes binary metadata.
+    pub(crate) fn binary_values(&self) -> BinaryValues {
+        if self.sends_raw_binary.load(Relaxed) { BinaryValues::Raw } else { BinaryValues::Base64 }
     }
 
     /// Whether the peer's permit was revoked, in which case none of its requests may start.

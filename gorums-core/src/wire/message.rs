@@ -14,10 +14,10 @@ use prost::DecodeError as Malformed;
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field};
 use tokio::time::Instant;
 use tonic::Code;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
 use super::envelope::{self, DecodeError};
-use super::{RpcStatus, timeout};
+use super::{BinaryValues, RpcStatus, timeout};
 
 /// The overhead added to the size of each metadata entry, as for HTTP/2 headers (RFC 9113, 6.5.2).
 const PER_ENTRY: usize = 32;
@@ -202,7 +202,7 @@ impl<'a> Message<'a> {
     /// are invalid in HTTP are omitted.
     pub(crate) fn metadata(bytes: &[u8]) -> MetadataMap {
         let mut metadata = MetadataMap::new();
-        Self::read_metadata(bytes, &mut metadata);
+        Self::read_metadata(bytes, BinaryValues::Base64, &mut metadata);
         metadata
     }
 
@@ -210,13 +210,18 @@ impl<'a> Message<'a> {
     /// usually have the same keys, so the keys already in the map can often be reused.
     ///
     /// Returns the keys of the omitted entries.
-    pub(crate) fn read_metadata<'b>(bytes: &'b [u8], metadata: &mut MetadataMap) -> Vec<&'b [u8]> {
+    pub(crate) fn read_metadata<'b>(
+        bytes: &'b [u8],
+        binary: BinaryValues,
+        metadata: &mut MetadataMap,
+    ) -> Vec<&'b [u8]> {
         let headers: &mut HeaderMap = metadata.as_mut();
         let mut entries = Entry::all_of(bytes);
 
-        let reused_all_keys = headers
-            .iter_mut()
-            .all(|(key, value)| entries.next().is_some_and(|entry| entry.overwrite(key, value)));
+        let reused_all_keys = binary == BinaryValues::Base64
+            && headers
+                .iter_mut()
+                .all(|(key, value)| entries.next().is_some_and(|entry| entry.overwrite(key, value)));
         if !reused_all_keys {
             headers.clear();
             entries = Entry::all_of(bytes);
@@ -224,6 +229,11 @@ impl<'a> Message<'a> {
 
         let mut left_out = Vec::new();
         for Entry { key, value } in entries {
+            // A `MetadataMap` holds binary values in base64.
+            let is_raw = binary == BinaryValues::Raw && key.ends_with(b"-bin");
+            let encoded = is_raw.then(|| BinaryMetadataValue::from_bytes(value));
+            let value = encoded.as_ref().map_or(value, BinaryMetadataValue::as_encoded_bytes);
+
             if !envelope::append(headers, key, value) {
                 left_out.push(key);
             }

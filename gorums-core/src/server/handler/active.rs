@@ -118,7 +118,7 @@ impl Active {
         *map = match &self.info.metadata {
             Metadata::None => return map.clear(),
             Metadata::Encoded(message) => {
-                let invalid_keys = Message::read_metadata(message, map);
+                let invalid_keys = Message::read_metadata(message, self.session.binary_values(), map);
                 if !invalid_keys.is_empty() {
                     self.warn_about_lost_metadata(&invalid_keys);
                 }
@@ -149,7 +149,7 @@ impl Active {
                 keys = %OneLine(wire::shorten(&keys, MAX_LOGGED_KEYS)),
                 suppressed,
                 "omitted metadata that HTTP does not allow: use letters, digits and `-_.` in keys, and \
-                 encode binary values as base64"
+                 put binary values under keys that end in `-bin`"
             );
         }
     }

@@ -127,7 +127,7 @@ proptest! {
         for entries in requests {
             let entry = entries.into_iter().map(|(key, value)| wire::Entry { key: key.into(), value: value.into() });
             let envelope = Envelope { message_seq_no: 1, entry: entry.collect(), ..Envelope::default() };
-            Message::read_metadata(&envelope.encode_to_vec(), &mut metadata);
+            Message::read_metadata(&envelope.encode_to_vec(), BinaryValues::Base64, &mut metadata);
             prop_assert_eq!(metadata.clone().into_headers(), Envelope::metadata(&envelope.entry).into_headers());
             compare(&envelope.encode_to_vec().into())?;
         }
