@@ -13,6 +13,7 @@ use crate::peer::identity::ClusterId;
 use crate::server::handler::services::Services;
 use crate::server::hooks::Hooks;
 use crate::server::peers::fence::Fences;
+use crate::server::peers::numbering::NumberingCheck;
 use crate::server::peers::registry::Registry;
 use crate::server::peers::rejection_log::Refusals;
 use crate::server::tasks::Tasks;
@@ -109,6 +110,7 @@ pub(crate) struct Shared {
     pub(crate) fences: Arc<Fences>,
     pub(crate) security: ServerSecurity,
     pub(crate) refusals: Refusals,
+    pub(crate) numbering: NumberingCheck,
     /// Held while the committee is replaced, so that concurrent changes do not interleave.
     pub(super) changing_committee: Mutex<()>,
     /// Whether the user has [aborted](crate::ServerHandle::abort) the server.

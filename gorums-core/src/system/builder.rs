@@ -72,8 +72,11 @@ impl SystemBuilder {
         self
     }
 
-    /// Adds members by `host:port` address. They get consecutive ids, starting after the highest existing id,
-    /// or at 1.
+    /// Adds members by `host:port` or `unix:path` address. They get consecutive ids, starting after the
+    /// highest existing id, or at 1.
+    ///
+    /// Gorums for Go numbers a list in sorted order instead. If some members run Go, use
+    /// [`node_map`](Self::node_map).
     pub fn nodes<A: ToString>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         NodeSpec::append(&mut self.members, addresses);
         self
@@ -307,6 +310,9 @@ impl SystemBuilder {
             committee.pin(shared.security.pins());
             committee.pin(configuration.options.security.pins());
         }
+
+        let listed = members.iter().filter(|member| member.naming == Some(IdSource::Position));
+        shared.numbering.record_list(listed.map(|member| member.address.as_str()));
 
         configuration.options.access = shared.pool.options().access.clone();
         let drain = Drain::new();

@@ -17,6 +17,7 @@ use crate::server::accept::incoming::{Incoming, TcpIncoming};
 use crate::server::accept::listen::BoundServer;
 use crate::server::handler::Methods;
 use crate::server::handler::services::Services;
+use crate::server::peers::numbering::NumberingCheck;
 use crate::server::peers::registry::Registry;
 use crate::server::peers::rejection_log::Refusals;
 use crate::server::serving::{Serving, Shared};
@@ -172,6 +173,7 @@ impl ServerBuilder {
             fences: Arc::default(),
             security: self.security,
             refusals: Refusals::default(),
+            numbering: NumberingCheck::default(),
             changing_committee: Mutex::default(),
             is_aborted: false.into(),
         };
