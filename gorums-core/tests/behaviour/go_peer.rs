@@ -1,10 +1,13 @@
-//! Tests our client and server against peers that behave like Go nodes on the wire.
+//! Tests our client and server against peers that behave like Gorums for Go v0.15.0 on the wire. Where
+//! commit 3241d25b differs, they can imitate that too.
 //!
 //! The peers are written directly on top of HTTP/2, independently of the runtime's transport. The messages
 //! that they send and expect come from the recording in `vectors/recorded.txt`.
 
+mod binary_metadata;
 mod client;
 mod connections;
+mod members;
 mod numbered_streams;
 mod our_client;
 mod our_server;

@@ -22,21 +22,21 @@ fn unframe(vector: &Vector) -> Bytes {
 
 fn entries(vector: &Vector) -> Vec<Entry> {
     let entry =
-        |(key, value): &(String, String)| Entry { key: key.clone().into(), value: value.clone().into() };
+        |(key, value): &(String, Vec<u8>)| Entry { key: key.clone().into(), value: value.clone().into() };
     vector.entries.iter().map(entry).collect()
 }
 
 #[test]
 fn recording_is_complete() {
     let vectors = recorded();
-    assert_eq!(vectors.len(), 55);
+    assert_eq!(vectors.len(), 58);
 
     let mut sections: Vec<_> = vectors.iter().map(|vector| vector.section).collect();
     sections.dedup();
-    let without_messages = [1, 16, 17, 22, 24];
-    assert_eq!(sections, (1..=24).filter(|section| !without_messages.contains(section)).collect::<Vec<_>>());
+    let without_messages = [1, 16, 17, 22, 25];
+    assert_eq!(sections, (1..=26).filter(|section| !without_messages.contains(section)).collect::<Vec<_>>());
 
-    assert_eq!(vectors.iter().filter(|vector| vector.by_client).count(), 28);
+    assert_eq!(vectors.iter().filter(|vector| vector.by_client).count(), 29);
     assert_eq!(vectors.iter().map(|vector| vector.bytes.len()).max(), Some(40_049));
 }
 

@@ -56,8 +56,10 @@ impl GoClient {
         let mut request = Request::post(format!("http://{address}{path}"))
             .version(http::Version::HTTP_2)
             .header("content-type", "application/grpc")
-            .header("user-agent", "grpc-go/1.79.3")
             .header("te", "trailers");
+        if !headers.iter().any(|(name, _)| *name == "user-agent") {
+            request = request.header("user-agent", "grpc-go/1.86.0");
+        }
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
@@ -87,6 +89,11 @@ impl GoClient {
     /// Sends raw bytes, which do not have to form a valid message.
     pub(crate) async fn send_bytes(&mut self, bytes: Vec<u8>) {
         write(&mut self.sink, bytes.into()).await;
+    }
+
+    /// Closes this side of the stream, as in section 25 of the recording.
+    pub(crate) fn finish_sending(&mut self) {
+        self.sink.send_data(Bytes::new(), true).unwrap();
     }
 
     /// Waits until the server ends the stream, whether cleanly or not.

@@ -18,12 +18,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, HOUR, MINUTE, MS, NOTE, OnConfiguration, OnNode, SECOND, spawn, text};
 use crate::go_peer::ping_enforcement::{MIN_TIME, enforce};
+use crate::go_peer::server::Acceptance;
 use crate::go_peer::{FRAME, LIMIT, framed};
 
-/// A server that echoes two-way requests, counts one-way messages, and responds to the end of a stream with
-/// `UNKNOWN`.
+/// A server that echoes two-way requests, and counts one-way messages.
 #[derive(Default)]
 struct GoServer {
+    acceptance: Acceptance,
     /// The equivalent of grpc-go's `MaxConnectionAge`.
     max_age: Option<Duration>,
     /// Whether to end each stream as soon as it opens.
@@ -82,7 +83,11 @@ impl GoServer {
         let head = || Response::builder().header("content-type", "application/grpc").body(()).unwrap();
         let mut messages = Messages::new(LIMIT);
         let is_rejected = self.rejects_streams.load(Relaxed);
-        let mut replies = is_rejected.then(|| respond.send_response(head(), false).unwrap());
+        let mut replies = if is_rejected {
+            Some(respond.send_response(head(), false).unwrap())
+        } else {
+            self.acceptance.send(&mut respond)
+        };
 
         while !self.ends_streams
             && !is_rejected
@@ -101,8 +106,11 @@ impl GoServer {
             }
         }
 
+        // Section 25 of the recording shows a clean end. Commit 3241d25b reported it as an error.
+        let is_error = is_rejected || self.acceptance == Acceptance::Silent;
+        let ending = if is_error { Status::unknown("EOF") } else { Status::ok("") };
         let mut status = HeaderMap::new();
-        Status::unknown("EOF").add_header(&mut status).unwrap();
+        ending.add_header(&mut status).unwrap();
         // Sending fails if the client has disconnected.
         if let Some(mut replies) = replies {
             let _ = replies.send_trailers(status);
@@ -116,55 +124,66 @@ impl GoServer {
 
 #[tokio::test(start_paused = true)]
 async fn retiring_connections_loses_no_one_way_messages() {
-    for (key, age) in [(0, 8 * SECOND), (1, 8 * SECOND), (0, 1500 * MS)] {
-        let (server, nodes) = GoServer { max_age: Some(age), ..GoServer::default() }.start();
-        for _ in 0..1_000 {
-            nodes.multicast(&NOTE, text("x")).order_key(key).all().await.unwrap();
-            sleep(33 * MS).await;
-        }
+    for acceptance in Acceptance::ALL {
+        for (key, age) in [(0, 8 * SECOND), (1, 8 * SECOND), (0, 1500 * MS)] {
+            let (server, nodes) = GoServer { acceptance, max_age: Some(age), ..GoServer::default() }.start();
+            for _ in 0..1_000 {
+                nodes.multicast(&NOTE, text("x")).order_key(key).all().await.unwrap();
+                sleep(33 * MS).await;
+            }
 
-        assert_eq!(server.notes.load(Relaxed), 1_000);
-        assert!(server.dials.load(Relaxed) >= 5, "the server should have retired its connections");
+            assert_eq!(server.notes.load(Relaxed), 1_000);
+            assert!(server.dials.load(Relaxed) >= 5, "the server should have retired its connections");
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn timeout_after_goaway_reports_that_client_is_still_reconnecting() {
-    let server = GoServer { max_age: Some(8 * SECOND), ignores_redials: true, ..GoServer::default() };
-    let (_server, nodes) = server.start();
-    nodes.wait_connected().await.unwrap();
-    sleep(8500 * MS).await;
+    for acceptance in Acceptance::ALL {
+        let server =
+            GoServer { acceptance, max_age: Some(8 * SECOND), ignores_redials: true, ..GoServer::default() };
+        let (_server, nodes) = server.start();
+        nodes.wait_connected().await.unwrap();
+        sleep(8500 * MS).await;
 
-    let error = nodes.nodes()[0].rpc(&ECHO, text("x")).timeout(100 * MS).await.unwrap_err();
+        let error = nodes.nodes()[0].rpc(&ECHO, text("x")).timeout(100 * MS).await.unwrap_err();
 
-    assert_eq!(
-        format!("{error:#}"),
-        "node 1 (go:1): no reply before the deadline: the connection was not established yet (is the node \
+        assert_eq!(
+            format!("{error:#}"),
+            "node 1 (go:1): no reply before the deadline: the connection was not established yet (is the node \
          frozen or unreachable?)"
-    );
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn order_key_first_used_just_before_goaway_loses_no_messages() {
-    let (server, nodes) = GoServer { max_age: Some(8 * SECOND), ..GoServer::default() }.start();
-    nodes.wait_connected().await.unwrap();
-    sleep(7500 * MS).await;
+    for acceptance in Acceptance::ALL {
+        let (server, nodes) =
+            GoServer { acceptance, max_age: Some(8 * SECOND), ..GoServer::default() }.start();
+        nodes.wait_connected().await.unwrap();
+        sleep(7500 * MS).await;
 
-    for _ in 0..1_000 {
-        nodes.multicast(&NOTE, text("x")).order_key(1).all().await.unwrap();
-        sleep(MS).await;
+        for _ in 0..1_000 {
+            nodes.multicast(&NOTE, text("x")).order_key(1).all().await.unwrap();
+            sleep(MS).await;
+        }
+
+        assert_eq!(server.notes.load(Relaxed), 1_000);
+        assert_eq!(server.dials.load(Relaxed), 2);
     }
-
-    assert_eq!(server.notes.load(Relaxed), 1_000);
-    assert_eq!(server.dials.load(Relaxed), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn server_that_keeps_ending_streams_is_redialled_with_backoff() {
+    let silent = || GoServer { acceptance: Acceptance::Silent, ..GoServer::default() };
+
     for server in [
         GoServer { ends_streams: true, ..GoServer::default() },
-        GoServer { max_age: Some(MS), ..GoServer::default() },
-        GoServer { max_age: Some(100 * MS), ..GoServer::default() },
+        GoServer { ends_streams: true, ..silent() },
+        GoServer { max_age: Some(MS), ..silent() },
+        GoServer { max_age: Some(100 * MS), ..silent() },
     ] {
         let (server, nodes) = server.start();
         let _ = nodes.multicast(&NOTE, text("x")).all().await;
@@ -176,73 +195,94 @@ async fn server_that_keeps_ending_streams_is_redialled_with_backoff() {
     }
 }
 
+/// A server that accepts its streams and ends them cleanly is up, so the backoff does not grow.
+#[tokio::test(start_paused = true)]
+async fn server_that_keeps_retiring_streams_is_redialled_after_the_initial_backoff() {
+    let (server, nodes) = GoServer { max_age: Some(MS), ..GoServer::default() }.start();
+    let _ = nodes.multicast(&NOTE, text("x")).all().await;
+    sleep(10 * SECOND).await;
+
+    // The initial backoff is 100 ms, and jitter halves it on average.
+    let dials = server.dials.load(Relaxed);
+    assert!((100..300).contains(&dials), "{dials} dials");
+}
+
 #[tokio::test(start_paused = true)]
 async fn server_with_nothing_to_send_stays_connected() {
-    let (server, nodes) = GoServer::default().start();
-    let start = Instant::now();
-    nodes.wait_connected().await.unwrap();
-    assert!(start.elapsed() < 10 * MS, "{:?}", start.elapsed());
+    for acceptance in Acceptance::ALL {
+        let (server, nodes) = GoServer { acceptance, ..GoServer::default() }.start();
+        let start = Instant::now();
+        nodes.wait_connected().await.unwrap();
+        assert!(start.elapsed() < 10 * MS, "{:?}", start.elapsed());
 
-    sleep(HOUR).await;
+        sleep(HOUR).await;
 
-    assert_eq!(nodes.nodes()[0].state(), NodeState::Connected);
-    assert_eq!(server.dials.load(Relaxed), 1);
+        assert_eq!(nodes.nodes()[0].state(), NodeState::Connected);
+        assert_eq!(server.dials.load(Relaxed), 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn server_that_rejects_streams_after_its_headers_is_down_until_it_serves_one() {
-    let (server, nodes) = GoServer { rejects_streams: true.into(), ..GoServer::default() }.start();
-    let message = || nodes.nodes()[0].unicast(&NOTE, text("x"));
-    // The first stream may be used before its rejection arrives.
-    let _ = nodes.wait_connected().await;
-    sleep(MINUTE).await;
+    for acceptance in Acceptance::ALL {
+        let (server, nodes) =
+            GoServer { acceptance, rejects_streams: true.into(), ..GoServer::default() }.start();
+        let message = || nodes.nodes()[0].unicast(&NOTE, text("x"));
+        // The first stream may be used before its rejection arrives.
+        let _ = nodes.wait_connected().await;
+        sleep(MINUTE).await;
 
-    let error = message().await.unwrap_err();
-    assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error:#}");
-    assert_eq!(error.stream_status().map(Status::message), Some("EOF"), "{error:#}");
+        let error = message().await.unwrap_err();
+        assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error:#}");
+        assert_eq!(error.stream_status().map(Status::message), Some("EOF"), "{error:#}");
 
-    server.rejects_streams.store(false, Relaxed);
-    message().wait_for_ready(true).timeout(2 * SECOND).await.unwrap();
-    sleep(HOUR).await;
+        server.rejects_streams.store(false, Relaxed);
+        message().wait_for_ready(true).timeout(2 * SECOND).await.unwrap();
+        sleep(HOUR).await;
 
-    assert_eq!(server.notes.load(Relaxed), 1);
-    assert_eq!(nodes.nodes()[0].state(), NodeState::Connected);
+        assert_eq!(server.notes.load(Relaxed), 1);
+        assert_eq!(nodes.nodes()[0].state(), NodeState::Connected);
+    }
 }
 
 /// G7: after receiving data on an order key's stream, the client may ping the Go server again, just as it may
 /// after data on the main stream.
 #[tokio::test(start_paused = true)]
 async fn hung_server_is_detected_promptly_with_order_key() {
-    for silence in [Duration::ZERO, HOUR] {
-        let (server, nodes) = GoServer::default().start();
-        let call = || nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(1).no_timeout();
-        for _ in 0..60 {
-            call().await.unwrap();
-            sleep(SECOND).await;
-        }
-        sleep(silence).await;
+    for acceptance in Acceptance::ALL {
+        for silence in [Duration::ZERO, HOUR] {
+            let (server, nodes) = GoServer { acceptance, ..GoServer::default() }.start();
+            let call = || nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(1).no_timeout();
+            for _ in 0..60 {
+                call().await.unwrap();
+                sleep(SECOND).await;
+            }
+            sleep(silence).await;
 
-        server.hangs.notify_one();
-        let start = Instant::now();
-        let error = call().await.unwrap_err();
-        assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
-        assert!(start.elapsed() <= 13 * SECOND, "{:?} after a silence of {silence:?}", start.elapsed());
+            server.hangs.notify_one();
+            let start = Instant::now();
+            let error = call().await.unwrap_err();
+            assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
+            assert!(start.elapsed() <= 13 * SECOND, "{:?} after a silence of {silence:?}", start.elapsed());
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn order_key_traffic_does_not_exceed_ping_limit() {
-    let (server, nodes) = GoServer::default().start();
-    for pause in [SECOND, 11 * SECOND, MINUTE, 4 * MINUTE] {
-        for key in (0..3).cycle().take(30) {
-            nodes.multicast(&NOTE, text("x")).order_key(key).all().await.unwrap();
-            sleep(pause).await;
+    for acceptance in Acceptance::ALL {
+        let (server, nodes) = GoServer { acceptance, ..GoServer::default() }.start();
+        for pause in [SECOND, 11 * SECOND, MINUTE, 4 * MINUTE] {
+            for key in (0..3).cycle().take(30) {
+                nodes.multicast(&NOTE, text("x")).order_key(key).all().await.unwrap();
+                sleep(pause).await;
+            }
+            for key in (0..3).cycle().take(30) {
+                nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(key).await.unwrap();
+                sleep(pause).await;
+            }
         }
-        for key in (0..3).cycle().take(30) {
-            nodes.nodes()[0].rpc(&ECHO, text("x")).order_key(key).await.unwrap();
-            sleep(pause).await;
-        }
-    }
 
-    assert_eq!(server.dials.load(Relaxed), 1);
+        assert_eq!(server.dials.load(Relaxed), 1);
+    }
 }

@@ -1,4 +1,5 @@
-//! Newer Go clients number their streams, list the ones that are draining, and wait for `gorums-accepted`.
+//! A client may number its streams, and list the ones that are draining, as a draft specification of Gorums for
+//! Go proposes.
 
 use gorums_core::wire::Envelope;
 use prost::Message;

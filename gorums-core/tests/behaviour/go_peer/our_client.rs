@@ -11,7 +11,7 @@ use prost::Message;
 
 use crate::common::{OnConfiguration, OnNode, eventually, within};
 use crate::go_peer::ping_enforcement::MIN_TIME;
-use crate::go_peer::server::{GoServer, GoStream};
+use crate::go_peer::server::{Acceptance, GoServer, GoStream};
 use crate::go_peer::storage::{
     NO_SUCH_METHOD, NO_SUCH_NOTE, READ_CORRECTABLE, READ_QC, READ_RPC, WRITE_MULTICAST, WRITE_RPC,
     WRITE_UNICAST,
@@ -65,7 +65,12 @@ impl Script {
 
 #[tokio::test]
 async fn client_sends_recorded_requests_and_parses_recorded_replies() {
-    let server = GoServer::bind().await;
+    replay_recording(Acceptance::Header).await;
+    replay_recording(Acceptance::Silent).await;
+}
+
+async fn replay_recording(acceptance: Acceptance) {
+    let server = GoServer::accepting(acceptance).await;
     let configuration = server.configuration();
     let node = configuration.node(1).unwrap();
     let mut script = Script::new();
@@ -77,7 +82,7 @@ async fn client_sends_recorded_requests_and_parses_recorded_replies() {
 
     let call = node.rpc(&WRITE_RPC, write("v")).send();
     let peer = &mut server.accept().await;
-    assert!(!peer.has_answered());
+    assert_eq!(peer.has_answered(), acceptance != Acceptance::Silent);
     script.next(peer).await;
     assert_eq!(call.await.unwrap(), WriteResponse { new: true });
 
@@ -120,7 +125,7 @@ async fn client_sends_recorded_requests_and_parses_recorded_replies() {
     peer.send(&with_id(&refusal.bytes, id)).await;
     let (status_code, reason) = code(call.await);
     assert_eq!(status_code, Code::Unknown);
-    assert!(reason.starts_with("gorums: could not unmarshal request:"));
+    assert!(reason.starts_with("gorums: unmarshaling request:"));
 
     let mut metadata = MetadataMap::new();
     metadata.append("x-trace", "abc".parse().unwrap());
@@ -163,7 +168,7 @@ async fn stream_request_headers_match_go_client() {
 
 #[tokio::test]
 async fn one_way_calls_arrive_before_any_response_headers() {
-    let server = GoServer::bind().await;
+    let server = GoServer::accepting(Acceptance::Silent).await;
     let configuration = server.configuration();
     let recorded = conversation(&[4], "node1", true).remove(0);
 
@@ -247,6 +252,21 @@ async fn unsolicited_replies_are_dropped() {
 }
 
 #[tokio::test]
+async fn empty_message_accepts_the_stream_and_is_not_a_late_reply() {
+    let server = GoServer::accepting(Acceptance::EmptyMessage).await;
+    let configuration = server.configuration();
+    let node = configuration.node(1).unwrap();
+
+    let call = node.rpc(&READ_RPC, read("k")).send();
+    let mut peer = server.accept().await;
+    let id = peer.receive_after_probe().await.message_seq_no;
+    peer.send(&with_id(&conversation(&[2], "node1", false)[1].bytes, id)).await;
+
+    assert_eq!(call.await.unwrap(), found("val-A"));
+    assert_eq!(node.stats().late_replies, 0);
+}
+
+#[tokio::test]
 async fn long_request_is_split_into_frames() {
     let server = GoServer::bind().await;
     let configuration = server.configuration();
@@ -299,7 +319,7 @@ async fn streaming_call_to_go_node_ends_only_at_deadline() {
     let replies = call.send();
 
     let connection = within("a connection", listener.next()).await.unwrap().unwrap();
-    let mut peer = GoStream::accept(connection.into_io(), MIN_TIME, Arc::default()).await;
+    let mut peer = GoStream::accept(connection.into_io(), Acceptance::Header, MIN_TIME, Arc::default()).await;
     let id = expect(&mut peer, &conversation(&[8], "node1", true)[0]).await;
     for update in conversation(&[8], "node1", false) {
         peer.send(&with_id(&update.bytes, id)).await;
@@ -357,8 +377,13 @@ async fn client_reconnects_after_server_stops() {
 
 #[tokio::test]
 async fn closing_ends_the_stream_and_the_connection() {
-    for answers in [true, false] {
-        let server = GoServer::bind().await;
+    for (acceptance, answers) in [
+        (Acceptance::Header, true),
+        (Acceptance::Header, false),
+        (Acceptance::Silent, true),
+        (Acceptance::Silent, false),
+    ] {
+        let server = GoServer::accepting(acceptance).await;
         let configuration = server.configuration();
         let call = configuration.node(1).unwrap().rpc(&READ_RPC, read("k")).send();
         let mut peer = server.accept().await;
@@ -378,7 +403,7 @@ async fn closing_ends_the_stream_and_the_connection() {
 #[tokio::test]
 async fn malformed_server_message_ends_stream() {
     for (what, bytes) in bad_bytes() {
-        let server = GoServer::bind().await;
+        let server = GoServer::accepting(Acceptance::Silent).await;
         let configuration = server.configuration();
         let node = configuration.node(1).unwrap();
         let call = node.rpc(&READ_RPC, read("k")).send();

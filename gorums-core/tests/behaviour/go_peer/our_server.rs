@@ -191,6 +191,27 @@ async fn connection_survives_many_small_frames_while_handler_is_busy() {
     peer.close().await;
 }
 
+/// After a GOAWAY, a Go client closes its side of the stream without waiting for its replies.
+#[tokio::test]
+async fn client_that_has_finished_sending_still_gets_its_replies() {
+    let (storage, gate) = Storage::with_gate();
+    let (address, _handle) = serve(storage.clone()).await;
+    let mut peer = GoClient::open(address, &[]).await;
+
+    peer.send(&read_rpc(1, "gate")).await;
+    peer.send(&read_rpc(2, "k")).await;
+    peer.finish_sending();
+    eventually("started", || !storage.started.lock().unwrap().is_empty()).await;
+    gate.add_permits(1);
+
+    for id in [1, 2] {
+        let reply = peer.receive().await;
+        assert_eq!(reply.message_seq_no, id);
+        assert_eq!(reply.status, None);
+    }
+    assert_eq!(peer.trailers().await["grpc-status"], "0");
+}
+
 #[tokio::test]
 async fn closing_client_cancels_its_handlers() {
     let storage = Storage::default();

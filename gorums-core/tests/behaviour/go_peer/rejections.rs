@@ -6,7 +6,7 @@ use gorums_core::{Code, NodeErrorKind, Retry, Server, Status};
 use http::Response;
 
 use crate::common::{ECHO, OnNode, spawn, text, within};
-use crate::go_peer::server::GoServer;
+use crate::go_peer::server::{Acceptance, GoServer};
 use crate::go_peer::storage::{READ_RPC, WRITE_RPC};
 use crate::go_peer::with_id;
 use crate::vectors::{conversation, found, read, write};
@@ -24,7 +24,7 @@ fn answer(http: u16, code: Option<Code>, headers: &[(&str, &str)]) -> Response<(
     response.body(()).unwrap()
 }
 
-/// G5: a Go server sends no headers until its first message, so a status may arrive in their place after a
+/// G5: an older Go server sends no headers until its first message, so a status may arrive in their place after a
 /// handler has already received the request. The status can come from a failed stream, or from a proxy that
 /// timed out.
 #[tokio::test]
@@ -37,7 +37,7 @@ async fn status_after_request_is_ambiguous() {
         answer(502, Some(Code::Unimplemented), &[]),
     ] {
         let what = format!("{response:?}");
-        let server = GoServer::bind().await;
+        let server = GoServer::accepting(Acceptance::Silent).await;
         let configuration = server.configuration();
         let node = configuration.node(1).unwrap();
 
@@ -73,7 +73,7 @@ async fn stream_rejection_is_not_ambiguous() {
         answer(431, None, &[]),
     ] {
         let what = format!("{response:?}");
-        let server = GoServer::bind().await;
+        let server = GoServer::accepting(Acceptance::Silent).await;
         let configuration = server.configuration();
         let node = configuration.node(1).unwrap();
 
@@ -91,7 +91,7 @@ async fn stream_rejection_is_not_ambiguous() {
 /// Idempotent requests are resent in their original order, ahead of later requests.
 #[tokio::test]
 async fn idempotent_requests_are_resent_in_order() {
-    let server = GoServer::bind().await;
+    let server = GoServer::accepting(Acceptance::Silent).await;
     let configuration = server.configuration();
     let node = configuration.node(1).unwrap();
     let call = |number| {

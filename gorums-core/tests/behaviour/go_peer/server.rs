@@ -1,7 +1,7 @@
 //! A server that behaves like a Go server on the wire.
 //!
-//! It uses grpc-go's settings: 16 KiB frames and 64 KiB windows. It delays its response headers until its
-//! first message, sends each message in a separate DATA frame, and disconnects clients that ping too often.
+//! It uses grpc-go's settings: 16 KiB frames and 64 KiB windows. It sends each message in a separate DATA
+//! frame, and disconnects clients that ping too often.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,20 +16,58 @@ use http::{HeaderMap, Response};
 use prost::Message;
 use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::common::{spawn, within};
 use crate::go_peer::ping_enforcement::{self, enforce};
 use crate::go_peer::{FRAME, LIMIT, framed};
+use crate::vectors::conversation;
+
+/// How a server tells its client that it has accepted a stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Acceptance {
+    /// With `gorums-accepted`, as in section 1 of the recording.
+    #[default]
+    Header,
+    /// With an empty message after an interceptor's headers, as in section 26.
+    EmptyMessage,
+    /// Not at all, like commit 3241d25b. The response headers come with the first reply.
+    Silent,
+}
+
+impl Acceptance {
+    pub(crate) const ALL: [Self; 3] = [Self::Header, Self::EmptyMessage, Self::Silent];
+
+    /// Accepts a stream, and returns its sending half if that has sent the response headers.
+    pub(crate) fn send(self, respond: &mut SendResponse<Bytes>) -> Option<SendStream<Bytes>> {
+        let response = Response::builder().header("content-type", "application/grpc");
+        let response = match self {
+            Self::Header => response.header("gorums-accepted", "1"),
+            Self::EmptyMessage => response.header("x-early", "1"),
+            Self::Silent => return None,
+        };
+
+        let mut sink = respond.send_response(response.body(()).unwrap(), false).unwrap();
+        if self == Self::EmptyMessage {
+            sink.send_data(conversation(&[26], "node3", false)[0].framed().into(), false).unwrap();
+        }
+        Some(sink)
+    }
+}
 
 pub(crate) struct GoServer {
     listener: TcpListener,
+    acceptance: Acceptance,
 }
 
 impl GoServer {
     pub(crate) async fn bind() -> Self {
-        Self { listener: TcpListener::bind("127.0.0.1:0").await.unwrap() }
+        Self::accepting(Acceptance::default()).await
+    }
+
+    pub(crate) async fn accepting(acceptance: Acceptance) -> Self {
+        Self { listener: TcpListener::bind("127.0.0.1:0").await.unwrap(), acceptance }
     }
 
     pub(crate) fn address(&self) -> String {
@@ -49,7 +87,7 @@ impl GoServer {
     pub(crate) async fn accept(&self) -> GoStream {
         within("a stream", async {
             let (io, _) = self.listener.accept().await.unwrap();
-            GoStream::accept(io, ping_enforcement::MIN_TIME, Arc::default()).await
+            GoStream::accept(io, self.acceptance, ping_enforcement::MIN_TIME, Arc::default()).await
         })
         .await
     }
@@ -69,13 +107,19 @@ pub(crate) struct GoStream {
     /// The length of each DATA frame received so far.
     pub(crate) frames: Vec<usize>,
     answer: Answer,
+    second_stream: oneshot::Receiver<http::request::Parts>,
     io: JoinHandle<()>,
 }
 
 impl GoStream {
     /// Accepts a stream on a connection whose client may ping once per `min_time`. The server stops
     /// responding once `hangs` is notified.
-    pub(crate) async fn accept(io: impl Io, min_time: Duration, hangs: Arc<Notify>) -> Self {
+    pub(crate) async fn accept(
+        io: impl Io,
+        acceptance: Acceptance,
+        min_time: Duration,
+        hangs: Arc<Notify>,
+    ) -> Self {
         let mut connection: Connection<DuplexStream, Bytes> = h2::server::Builder::new()
             .initial_window_size(64 << 10)
             .max_frame_size(FRAME as u32)
@@ -83,15 +127,26 @@ impl GoStream {
             .await
             .unwrap();
 
-        let (request, respond) = connection.accept().await.unwrap().unwrap();
+        let (request, mut respond) = connection.accept().await.unwrap().unwrap();
         let (head, body) = request.into_parts();
+        let answer = acceptance.send(&mut respond).map_or(Answer::Owed(respond), Answer::Sent);
+
+        let (opened, second_stream) = oneshot::channel();
         let io = spawn(async move {
-            let another = connection.accept().await;
-            assert!(!matches!(another, Some(Ok(_))), "a second stream on the connection");
+            if let Some(Ok((request, _respond))) = connection.accept().await {
+                let _ = opened.send(request.into_parts().0);
+                let another = connection.accept().await;
+                assert!(!matches!(another, Some(Ok(_))), "a third stream on the connection");
+            }
         });
 
         let messages = Messages::new(LIMIT);
-        Self { head, body, messages, frames: Vec::new(), answer: Answer::Owed(respond), io }
+        Self { head, body, messages, frames: Vec::new(), answer, second_stream, io }
+    }
+
+    /// Waits for the client to open a second stream on the connection, and returns its headers.
+    pub(crate) async fn next_stream(&mut self) -> http::request::Parts {
+        within("a second stream", &mut self.second_stream).await.unwrap()
     }
 
     /// Returns the next message without decoding it, or `None` if the client has ended the stream.
@@ -113,6 +168,13 @@ impl GoStream {
     /// Receives and decodes the next message.
     pub(crate) async fn receive(&mut self) -> Envelope {
         Envelope::from_message(self.next().await.unwrap()).unwrap()
+    }
+
+    /// Like [`receive`](Self::receive), but skips the probe that a client sends if the headers arrive without
+    /// the empty message that follows them.
+    pub(crate) async fn receive_after_probe(&mut self) -> Envelope {
+        let first = self.receive().await;
+        if first.method == PROBE { self.receive().await } else { first }
     }
 
     /// Receives the probe that follows a rejected stream, and answers it like any unknown method.
@@ -170,6 +232,7 @@ impl GoStream {
 
         drop((self.body, self.answer));
         within("the connection ends", self.io).await.unwrap();
+        assert!(self.second_stream.try_recv().is_err(), "a second stream on the connection");
     }
 }
 

@@ -61,7 +61,7 @@ async fn dropped_metadata_is_logged_without_its_value() {
     for (key, value, logged_key) in [
         ("example.org/tenant", "secret", "example.org/tenant"),
         ("proof", "secret\nlines", "proof"),
-        ("ballot-bin", "secret\0", "ballot-bin"),
+        ("ballot", "secret\0", "ballot"),
         ("forged\nline", "secret", "forged\\nline"),
     ] {
         assert_eq!(count(&mut peer, &[("tenant", "a"), (key, value)]).await, 1);

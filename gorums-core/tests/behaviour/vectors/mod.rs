@@ -18,7 +18,7 @@ pub(crate) struct Vector {
     pub(crate) seq: u64,
     pub(crate) method: String,
     pub(crate) status: Option<(i32, String)>,
-    pub(crate) entries: Vec<(String, String)>,
+    pub(crate) entries: Vec<(String, Vec<u8>)>,
     /// The payload, formatted as Go prints it.
     pub(crate) payload: Option<String>,
 }
@@ -81,7 +81,8 @@ fn set(vector: &mut Vector, key: &str, value: &str) {
         }
         "entry" => {
             let (key, value) = value.split_once(' ').unwrap();
-            vector.entries.push((key.into(), value.into()));
+            let value = if key.ends_with("-bin") { hex(value) } else { value.into() };
+            vector.entries.push((key.into(), value));
         }
         "payload" => vector.payload = Some(value.replace("x*40000", &"x".repeat(40_000))),
         _ => panic!("no such field: {key}"),
@@ -194,7 +195,7 @@ impl ReadRequest {
 impl ReadResponse {
     fn print(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let fields =
-            [("OK", flag(self.ok)), ("value", quoted(&self.value)), ("time", time(self.time.as_ref()))];
+            [("found", flag(self.ok)), ("value", quoted(&self.value)), ("time", time(self.time.as_ref()))];
         print(f, "ReadResponse", &fields)
     }
 }
