@@ -133,6 +133,7 @@ impl TestContext {
             turn: session.turn(),
             method: "test.Test.Test",
             call_type: CallType::Rpc,
+            received: Instant::now(),
             deadline: settings.deadline,
             metadata: Metadata::Local(Arc::new(settings.metadata.clone())),
             size: 0,

@@ -17,6 +17,7 @@ mod vectors;
 mod abandoned_handlers;
 mod accept_errors;
 mod address_changes;
+mod arrival;
 mod attempts;
 mod blocking_callers;
 mod call_cleanup;

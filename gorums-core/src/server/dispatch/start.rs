@@ -94,7 +94,7 @@ impl Dispatcher {
         if handler.reached_limit().is_some() {
             copy_if_small(&mut payload, &mut metadata, size);
         }
-        let info = RequestInfo { id, turn, method, call_type, deadline, metadata, size };
+        let info = RequestInfo { id, turn, method, call_type, received, deadline, metadata, size };
         let request = self.memory.request.start(&self.session, info);
         let replier = Replier::new(request.clone());
 
@@ -116,7 +116,7 @@ impl Dispatcher {
 
         let is_waiting = running.is_some();
         match running {
-            Some(running) => self.hand_to_worker(index, request, received, running),
+            Some(running) => self.hand_to_worker(index, request, running),
             None => self.memory.request.end(request),
         }
         self.slice.ran(now);
@@ -125,7 +125,7 @@ impl Dispatcher {
 
     /// Moves a pending handler to a worker task. `index` is its position in the method table.
     #[inline(never)]
-    fn hand_to_worker(&mut self, index: usize, request: Arc<Active>, received: Instant, handler: Running) {
+    fn hand_to_worker(&mut self, index: usize, request: Arc<Active>, handler: Running) {
         let info = &request.info;
         self.session.handler_begins(info.call_type);
         let is_only_attempt = self.session.cancellations.insert(info.id, info.turn);
@@ -134,7 +134,7 @@ impl Dispatcher {
         let load = self.methods.table.as_ref().and_then(|methods| methods.handler(index).load.as_ref());
         let measurement = load
             .filter(|_| is_only_attempt)
-            .map(|load| Measurement::begin(load, &self.methods.services.overloads, received));
+            .map(|load| Measurement::begin(load, &self.methods.services.overloads, info.received));
         self.sweeper.record_waiting_handler(&request);
 
         let permit = self.session.peer.permit.as_ref();

@@ -142,6 +142,7 @@ impl PlainGrpc {
             turn: 0,
             method: handler.name(),
             call_type: handler.call_type(),
+            received: arrived,
             // tonic stops enforcing the deadline once the response has begun. A streaming response begins as
             // soon as its handler starts, so streaming calls get no deadline when imitating tonic.
             deadline: deadline.filter(|_| like_tonic.is_none() || exchange != Exchange::ReplyStream),

@@ -94,6 +94,7 @@ pub(crate) struct RequestInfo {
     pub(crate) turn: u64,
     pub(crate) method: &'static str,
     pub(crate) call_type: CallType,
+    pub(crate) received: Instant,
     pub(crate) deadline: Option<Instant>,
     pub(crate) metadata: Metadata,
     /// The encoded size on a node stream, in bytes, or 0 for a plain gRPC call.

@@ -221,6 +221,15 @@ impl ServerContext {
         self.request.info.method
     }
 
+    /// Returns the time at which this node received the request. When a handler starts,
+    /// `ctx.received_at().elapsed()` is how long the request has waited here, for example for its turn.
+    ///
+    /// Time in the sender's queue or in the network does not count, and under backpressure a request may spend
+    /// most of its wait there.
+    pub fn received_at(&self) -> Instant {
+        self.request.info.received
+    }
+
     /// Returns the caller's deadline, if it sent one. Go clients never do.
     pub fn deadline(&self) -> Option<Instant> {
         self.request.info.deadline

@@ -153,6 +153,7 @@ impl InterceptedService {
             turn: 0,
             method,
             call_type: CallType::Rpc,
+            received: *arrived,
             deadline: deadline(&head.headers, *arrived).ok().flatten(),
             metadata: Metadata::OfConnection,
             size: 0,
