@@ -20,6 +20,7 @@ pub(crate) mod serving;
 pub(crate) mod session;
 pub(crate) mod tasks;
 
+pub(crate) use self::accept::incoming::Listener;
 pub use self::accept::incoming::{Incoming, TcpIncoming};
 pub use self::accept::listen::BoundServer;
 pub use self::builder::ServerBuilder;

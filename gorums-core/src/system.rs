@@ -17,7 +17,7 @@ pub use self::builder::SystemBuilder;
 use crate::configuration::{Committee, Configuration};
 use crate::error::{ConfigError, SystemError};
 use crate::id::NodeId;
-use crate::server::{ServerHandle, TcpIncoming};
+use crate::server::{Listener, ServerHandle, TcpIncoming};
 
 /// One member of a system of nodes that call each other: a server, its listener, and a configuration of all
 /// members.
@@ -82,12 +82,12 @@ impl System {
         for id in 1..=size {
             let incoming = TcpIncoming::bind(ANY_PORT, ANY_PORT).await?;
             members.push((id, incoming.address()));
-            listeners.push((id, incoming));
+            listeners.push((id, Listener::from(incoming)));
         }
 
-        let system = |(id, incoming)| {
+        let system = |(id, listener)| {
             let builder = Self::builder().own(id).node_map(members.iter().copied());
-            options(builder).over_tcp(incoming)
+            options(builder).listen_on(listener)
         };
         listeners.into_iter().map(system).collect()
     }

@@ -37,6 +37,7 @@ fn connections() -> Empty<io::Result<TcpStream>> {
 
 has_traits! {
     ServerBuilder::bind(any(), "") => Send + Sync;
+    ServerBuilder::bind_address(any(), "") => Send;
     ServerBuilder::serve(any(), "") => Send + Sync;
     ServerBuilder::serve_with_incoming(any(), connections()) => Send + Sync;
     ServerBuilder::serve_with_shutdown(any(), "", ready(())) => Send + Sync;

@@ -12,6 +12,7 @@ use crate::link::dial::ChannelTaskFactory;
 use crate::link::dial::claims::IdSource;
 use crate::link::node::Node;
 use crate::link::node::directory::Directory;
+use crate::transport::unix;
 use crate::util::ordered::OrderedMap;
 
 const NO_PORT: &str = "it has no port";
@@ -146,9 +147,15 @@ pub(super) fn check_distinct<'a>(
     Ok(())
 }
 
-/// Checks that an address has the form `host:port`.
+/// Checks that an address has the form `host:port`, or names a Unix socket.
 fn check_address(address: &str) -> Result<(), ConfigError> {
-    check_host_and_port(address).map_err(|reason| {
+    let checked = if unix::is_address(address) && !is_list(address) {
+        unix::path(address).map(drop)
+    } else {
+        check_host_and_port(address)
+    };
+
+    checked.map_err(|reason| {
         let reason = if is_list(address) { LIST } else { reason };
         ConfigError::BadAddress { address: address.to_owned(), reason }
     })
@@ -256,6 +263,7 @@ mod tests {
             ["[::1]:8081", "b:2"],
             ["::1:8081", "::1:8082"],
             ["http://a:1", "http://b:2"],
+            ["unix:/run/a.sock", "unix:/run/b.sock"],
         ] {
             for separator in [",", ", ", ";", " ", "\n"] {
                 assert_rejected(&addresses.join(separator), LIST);

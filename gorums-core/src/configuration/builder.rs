@@ -58,7 +58,8 @@ impl ConfigurationBuilder {
     /// Adds nodes by `host:port` address. Ids are assigned sequentially (1, 2, 3, ...), continuing from the
     /// highest so far. They are only list positions, and may differ from the servers' own ids.
     ///
-    /// An IPv6 address needs brackets, and may have a zone: `[fe80::1%eth0]:8080`.
+    /// An IPv6 address needs brackets, and may have a zone: `[fe80::1%eth0]:8080`. A Unix socket is
+    /// `unix:path` or `unix:///absolute/path`, as in gRPC. With TLS, its host name is `localhost`.
     ///
     /// ```
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {

@@ -51,10 +51,10 @@ pub enum ConfigError {
         /// The second node with this address.
         second: NodeId,
     },
-    /// An address is not of the form `host:port`.
+    /// An address is not of the form `host:port`, and does not name a Unix socket.
     #[error(
         "bad address {address:?}: {reason}; use the form \"host:port\", such as \"10.0.0.1:8080\" or \
-         \"[::1]:80\""
+         \"[::1]:80\", or \"unix:path\""
     )]
     BadAddress {
         /// The invalid address.

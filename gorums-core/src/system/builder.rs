@@ -12,13 +12,12 @@ use crate::id::AsNodeId;
 use crate::link::dial::claims::{ClusterSource, IdSource};
 use crate::server::peers::registry::member;
 use crate::server::session::drain::Drain;
-use crate::server::{BoundServer, Incoming, Server, ServerBuilder, TcpIncoming};
+use crate::server::{BoundServer, Incoming, Listener, Server, ServerBuilder, TcpIncoming};
 use crate::system::bound::{BoundSystem, SystemParts};
 use crate::system::current::Current;
 use crate::system::loopback;
 #[cfg(feature = "testing")]
 use crate::transport::Connector;
-use crate::transport::TcpConnector;
 #[cfg(feature = "_tls")]
 use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, ServerTls};
 #[cfg(feature = "_tls")]
@@ -142,7 +141,7 @@ impl SystemBuilder {
     }
 
     /// Binds to the address in the member list, or the one passed to [`listen`](Self::listen), without
-    /// serving yet.
+    /// serving yet. The address may be a Unix socket, as for [`ServerBuilder::bind_address`].
     ///
     /// Some systems, such as Debian, resolve their own host name to a loopback address, which other machines
     /// cannot reach. gorums logs a warning, once per process; use `listen` to fix this.
@@ -153,13 +152,11 @@ impl SystemBuilder {
     pub async fn bind(self) -> Result<BoundSystem, SystemError> {
         let own = self.own_member()?;
         let address = self.listen.as_ref().unwrap_or(&own.address).clone();
-        let resolved =
-            TcpConnector::resolve(&address).await.map_err(|error| ServerError::bind(&address, error))?;
-        let incoming = TcpIncoming::bind(resolved.as_slice(), &address).await?;
-        if self.listen.is_none() {
-            loopback::warn_if_unintended(&address, incoming.address());
+        let listener = Listener::bind(&address).await?;
+        if let (None, Some(local_addr)) = (&self.listen, listener.local_addr) {
+            loopback::warn_if_unintended(&address, local_addr);
         }
-        self.over_tcp(incoming)
+        self.listen_on(listener)
     }
 
     /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use this to pick a free
@@ -173,15 +170,15 @@ impl SystemBuilder {
         self,
         listener: impl TryInto<TcpIncoming, Error = io::Error>,
     ) -> Result<BoundSystem, SystemError> {
-        self.over_tcp(TcpIncoming::of(listener)?)
+        self.listen_on(TcpIncoming::of(listener)?.into())
     }
 
-    pub(super) fn over_tcp(self, incoming: TcpIncoming) -> Result<BoundSystem, SystemError> {
+    pub(super) fn listen_on(self, listener: Listener) -> Result<BoundSystem, SystemError> {
         #[cfg(feature = "_tls")]
         self.check_proof_of_ids()?;
-        let local_addr = incoming.address();
-        let mut bound = self.with_incoming(incoming)?;
-        bound.parts.local_addr = Some(local_addr);
+        let is_mounted = false;
+        let mut bound = self.assemble(listener.connections, is_mounted)?;
+        bound.parts.local_addr = listener.local_addr;
         Ok(bound)
     }
 
@@ -248,8 +245,8 @@ impl SystemBuilder {
         Ok(Self { server, configuration, ..self })
     }
 
-    /// Fails if the members cannot prove their ids to one another. This applies only to TCP, because a custom
-    /// transport may [vouch](Incoming::verified_as) for its peers.
+    /// Fails if the members cannot prove their ids to one another. This does not apply to a custom transport,
+    /// which may [vouch](Incoming::verified_as) for its peers.
     #[cfg(feature = "_tls")]
     fn check_proof_of_ids(&self) -> Result<(), SystemError> {
         let id = self.own_member()?.id;

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use self::lookup::{Lookup, ask_system_resolver};
 use crate::id::NodeId;
-use crate::transport::{TransportError, TransportOptions};
+use crate::transport::{TransportError, TransportOptions, unix};
 use crate::util::ordered::sort_by_key;
 use crate::util::task::boxed;
 
@@ -32,7 +32,8 @@ pub type BoxedIo = Box<dyn Io>;
 /// Opens byte streams to nodes: over TCP by default, or over any other network.
 ///
 /// Any closure whose future resolves to a byte stream is a connector. Node addresses can then be anything the
-/// closure understands. This example uses Unix socket paths:
+/// closure understands. This example uses bare paths to Unix sockets, although `unix:` addresses need no
+/// connector:
 ///
 /// ```
 /// # #[cfg(unix)]
@@ -89,7 +90,8 @@ where
 }
 
 /// Connects over TCP with `TCP_NODELAY` set. Host names are resolved on each attempt. The operating system
-/// closes the connection when the node's host has been silent for 13 s.
+/// closes the connection when the node's host has been silent for 13 s. A `unix:` address leads to a Unix
+/// socket instead.
 ///
 /// A configuration without a connector behaves the same way, but lets a slow DNS lookup outlast the connect
 /// timeout. It also tries another resolved address if the first hangs or reaches the wrong node. A custom
@@ -142,7 +144,7 @@ impl Connector for TcpConnector {
     }
 }
 
-/// Connects to one node over TCP, keeping state between attempts.
+/// Connects to one node over TCP or a Unix socket, keeping state between attempts.
 #[derive(Default)]
 pub(crate) struct TcpDialler {
     lookup: Lookup,
@@ -164,6 +166,10 @@ impl TcpDialler {
         options: &'a TransportOptions,
     ) -> BoxFuture<'a, io::Result<BoxedIo>> {
         Box::pin(async move {
+            if unix::is_address(address) {
+                return unix::connect(address).await;
+            }
+
             let mut addresses = self.lookup.resolve(address).await?;
             self.suspects.retain(|suspect| addresses.contains(suspect));
             sort_by_key(&mut addresses, |address| {

@@ -80,6 +80,7 @@ mod tls;
 mod unanswered_dials;
 mod uncancellable;
 mod unix;
+mod unix_addresses;
 mod unsendable_replies;
 mod waiting_handlers;
 mod wire;

@@ -1,18 +1,18 @@
-//! Incoming connections, and the TCP listener that accepts them.
+//! Incoming connections, and the listeners that accept them.
 
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, ToSocketAddrs, lookup_host};
 use tokio::runtime::Handle;
 
 use crate::error::ServerError;
 use crate::id::NodeId;
-use crate::transport::{BoxedIo, Io, PeerCertificates, send_promptly};
+use crate::transport::{BoxedIo, Io, PeerCertificates, TcpConnector, send_promptly, unix};
 
 /// The listen backlog, which the kernel clamps to its own limit (`net.core.somaxconn` on Linux). Tokio and
 /// the standard library ask for only 128, and each client beyond that would be delayed by a second or more.
@@ -77,6 +77,48 @@ impl From<tokio::net::UnixStream> for Incoming {
 impl From<tokio::io::DuplexStream> for Incoming {
     fn from(stream: tokio::io::DuplexStream) -> Self {
         Self::new(stream, None)
+    }
+}
+
+/// A listener on an address in the form that a configuration accepts: `host:port` or `unix:path`.
+pub(crate) struct Listener {
+    pub(crate) connections: Pin<Box<dyn Stream<Item = io::Result<Incoming>> + Send + Sync>>,
+    /// `None` for a Unix socket.
+    pub(crate) local_addr: Option<SocketAddr>,
+}
+
+impl Listener {
+    pub(crate) async fn bind(address: &str) -> Result<Self, ServerError> {
+        let cannot_listen = |error| ServerError::bind(address, error);
+        if unix::is_address(address) {
+            return Self::bind_unix(address).await.map_err(cannot_listen);
+        }
+
+        let resolved = TcpConnector::resolve(address).await.map_err(cannot_listen)?;
+        Ok(TcpIncoming::bind(resolved.as_slice(), address).await?.into())
+    }
+
+    #[cfg(unix)]
+    async fn bind_unix(address: &str) -> io::Result<Self> {
+        let listener = unix::listen(address).await?;
+        // If this fails, the listener keeps its current backlog.
+        let _ = SockRef::from(&listener).listen(BACKLOG);
+
+        let accept =
+            move |cx: &mut Context<'_>| listener.poll_accept(cx).map_ok(|(io, _)| io.into()).map(Some);
+        Ok(Self { connections: Box::pin(futures_util::stream::poll_fn(accept)), local_addr: None })
+    }
+
+    #[cfg(not(unix))]
+    fn bind_unix(_: &str) -> impl Future<Output = io::Result<Self>> {
+        std::future::ready(Err(io::Error::new(io::ErrorKind::Unsupported, unix::UNSUPPORTED)))
+    }
+}
+
+impl From<TcpIncoming> for Listener {
+    fn from(incoming: TcpIncoming) -> Self {
+        let local_addr = Some(incoming.address);
+        Self { connections: Box::pin(incoming.map(|io| io.map(Into::into))), local_addr }
     }
 }
 

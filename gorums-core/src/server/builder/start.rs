@@ -13,7 +13,7 @@ use crate::link::pool::{Pool, PoolOptions};
 use crate::peer::access::Access;
 use crate::peer::identity::NodeName;
 use crate::server::accept::connection::Acceptor;
-use crate::server::accept::incoming::{Incoming, TcpIncoming};
+use crate::server::accept::incoming::{Incoming, Listener, TcpIncoming};
 use crate::server::accept::listen::BoundServer;
 use crate::server::handler::Methods;
 use crate::server::handler::services::Services;
@@ -36,8 +36,8 @@ impl ServerBuilder {
     /// # Ok(()) }
     /// ```
     ///
-    /// If the address may have an IPv6 zone that is an interface name, pass the result of
-    /// [`TcpConnector::resolve`](crate::TcpConnector::resolve).
+    /// If the address may be a Unix socket, or have an IPv6 zone that is an interface name, use
+    /// [`bind_address`](Self::bind_address).
     ///
     /// # Errors
     ///
@@ -46,6 +46,32 @@ impl ServerBuilder {
     pub async fn bind(self, address: impl ToSocketAddrs) -> Result<BoundServer<TcpIncoming>, ServerError> {
         self.methods.check_settings()?;
         Ok(self.with_incoming(TcpIncoming::bind(address, "the given address").await?))
+    }
+
+    /// Binds to any address that a [`Configuration`](crate::Configuration) can dial, without serving yet:
+    /// `host:port`, or a Unix socket as `unix:path` or `unix:///absolute/path`.
+    ///
+    /// ```
+    /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
+    /// let server = gorums::Server::builder().add_service(storage);
+    /// server.bind_address("unix:///run/storage.sock").await?.serve().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The socket file stays when the server stops. The next server replaces it, unless something still
+    /// listens on it.
+    ///
+    /// # Errors
+    ///
+    /// See [`bind`](Self::bind).
+    pub async fn bind_address(
+        self,
+        address: &str,
+    ) -> Result<BoundServer<impl Stream<Item = io::Result<Incoming>> + Send + Sync + use<>>, ServerError>
+    {
+        self.methods.check_settings()?;
+        let listener = Listener::bind(address).await?;
+        Ok(self.with_incoming(listener.connections))
     }
 
     /// Accepts connections from an existing Tokio or standard library `TcpListener`. Use this to pick a free

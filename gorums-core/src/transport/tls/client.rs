@@ -23,7 +23,7 @@ use crate::transport::tls::verify::NodeVerifier;
 use crate::transport::tls::{
     ALPN, Identify, NEEDS_TLS13, PinnedKeys, PrivateKey, ServerTls, TlsError, VERSIONS, provider, shown,
 };
-use crate::transport::{BoxedIo, PeerCertificates, TransportError};
+use crate::transport::{BoxedIo, PeerCertificates, TransportError, unix};
 
 /// A client's TLS settings: which servers it trusts, and its own certificate.
 ///
@@ -373,6 +373,10 @@ fn parse_name(name: &str) -> Result<ServerName<'static>, TlsError> {
 
 /// Returns the host part of a `host:port` address, without an IPv6 zone, which no certificate contains.
 fn host(address: &str) -> &str {
+    if unix::is_address(address) {
+        return unix::HOST;
+    }
+
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     host.split_once('%').map_or(host, |(ip, _)| ip)
@@ -389,6 +393,7 @@ mod tests {
             ("[::1]:80", "::1"),
             ("[::1%lo]:80", "::1"),
             ("node.example.org:1", "node.example.org"),
+            ("unix:///run/node.sock", "localhost"),
         ] {
             assert_eq!(host(address), expected);
             assert!(parse_name(host(address)).is_ok(), "{address}");
