@@ -17,6 +17,7 @@ pub mod paxos;
 pub mod repair;
 pub mod snapshot;
 pub mod tonic_clients;
+pub mod tree;
 pub mod wal;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -13,6 +13,7 @@ mod log;
 mod paxos;
 mod planted;
 mod scripted;
+mod tree;
 
 use std::time::Duration;
 
