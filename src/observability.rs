@@ -109,7 +109,7 @@
 //! | warn | a node cannot keep up | when it starts lagging |
 //! | warn | a full queue dropped messages, or a node rejected one-way messages | at most once every 30 s per node and order key |
 //! | warn | a handler does not return | once per handler |
-//! | warn | a Go caller sent metadata that HTTP does not allow | at most 20 lines in 10 minutes |
+//! | warn | a Go caller sent metadata that HTTP does not allow, or a Go member may disagree on the node ids | at most 20 lines in 10 minutes |
 //! | warn | a client was rejected | at most 20 lines in 10 s |
 //! | warn | a connection could not be accepted | at most 20 lines in 10 s for per-connection errors; every 100 ms while the listener keeps failing |
 //! | warn | the certificate in use has expired or is invalid | on each `reload()` |

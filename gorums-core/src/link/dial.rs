@@ -193,7 +193,7 @@ impl Dialler {
 
         let network = stream.driver.transport();
         let error = match &served {
-            // A Go server sends an error status once this side has finished sending, which is not a rejection.
+            // An older Go server sends an error status once this side has finished sending. It is not a rejection.
             Err(End::Lost(TransportError::Status(_))) if network.has_output_ended() => None,
             Err(End::Lost(error)) => Some(error),
             Ok(()) | Err(End::Closed) => None,

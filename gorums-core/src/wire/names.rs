@@ -70,10 +70,10 @@ pub const GO_AWAY: &str = "gorums.GoAway";
 /// A method that no server implements, requested with id 0. The error reply confirms that a node has accepted
 /// the stream.
 ///
-/// A Go server sends no response headers before its first message. If the server's HTTP/2 settings match
-/// grpc-go's, the client treats the stream as accepted once the server answers a ping. If they match neither
-/// grpc-go nor a Rust node, a proxy may have answered the ping, so the client calls this method. It also does
-/// so after headers that do not accept the stream, and after the server has rejected an earlier stream.
+/// An older Go server sends no response headers before its first message. If the server's HTTP/2 settings
+/// match grpc-go's, the client treats the stream as accepted once the server answers a ping. If they match
+/// neither grpc-go nor a Rust node, a proxy may have answered the ping, so the client calls this method. It also
+/// does so after headers that do not accept the stream, and after the server has rejected an earlier stream.
 pub const PROBE: &str = "gorums.Probe";
 
 /// The header that a server sets to `1` when it accepts a stream.

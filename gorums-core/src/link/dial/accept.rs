@@ -3,7 +3,8 @@
 //! A server proves that it is a node by accepting the stream in its headers, or by sending a gorums message.
 //! A ping response or a status of 200 proves nothing, because proxies and other servers send those too.
 //!
-//! A Go server may have nothing to send, so a silent stream gets the benefit of the doubt:
+//! An older Go server, such as commit 3241d25b, does neither until it has a request to answer, so a silent
+//! stream gets the benefit of the doubt:
 //!
 //! | the next hop | without proof, the stream is used |
 //! |---|---|

@@ -316,9 +316,9 @@ impl Opener {
         if let Some(headers) = headers {
             network.apply_peer_headers(&mut router, &headers);
         } else if network.is_next_hop_rust_node() {
-            // Requests are held back for an unconfirmed token only if the peer is a Rust node. A Go server
-            // sends no headers until it has a request to answer, so holding its requests would stall the
-            // stream.
+            // Requests are held back for an unconfirmed token only if the peer is a Rust node. An older Go
+            // server sends no headers until it has a request to answer, so holding its requests would stall
+            // the stream.
             network.set_unconfirmed_metadata(self.sent_metadata.clone());
         }
 

@@ -97,7 +97,7 @@ impl DialledStream {
 
     /// Treats a status as a normal close if the node sent it after this side had finished sending.
     ///
-    /// When the client closes its side of the stream, a Go server responds with `UNKNOWN`. If that server has
+    /// When the client closes its side of the stream, an older Go server responds with `UNKNOWN`. If it has
     /// not sent any reply yet, the status arrives in place of the headers, so it looks like a rejection.
     pub(super) fn ignore_status_after_close(&mut self, end: End) -> End {
         match end {
@@ -138,8 +138,8 @@ impl DialledStream {
         }
     }
 
-    /// Closes the stream once no call is waiting on it. If the stream were closed earlier, a Go server would
-    /// drop its replies.
+    /// Closes the stream once no call is waiting on it. If the stream were closed earlier, an older Go server
+    /// would drop its replies.
     async fn close_when_answered(&mut self) -> End {
         if let Err(end) = self.run_until_calls_answered(|_| true).await {
             return end;

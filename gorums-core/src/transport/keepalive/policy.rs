@@ -5,7 +5,7 @@
 //! and reset the count whenever they send something.
 //!
 //! Rust servers accept any number of pings, and identify themselves in their first headers. A Go server does
-//! not identify itself, and sends its headers only with its first message.
+//! not identify itself, and an older one sends its headers only with its first message.
 
 use std::time::Duration;
 

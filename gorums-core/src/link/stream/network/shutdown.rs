@@ -41,7 +41,7 @@ impl Network {
     }
 
     /// Returns whether `ending` proves that the server read this client's last request before it ended the
-    /// stream. A Rust server confirms that with `OK`. A Go server reports the end of its input as `UNKNOWN`.
+    /// stream. Servers confirm that with `OK`, except for older Go servers, which report `UNKNOWN`.
     pub(super) fn confirms_requests(&self, router: &MessageRouter, ending: &TransportError) -> bool {
         match ending {
             TransportError::Ended => self.has_output_ended || router.is_retired(),
@@ -141,7 +141,7 @@ impl Network {
             router.send_go_away();
         }
 
-        // A Go server drops its replies as soon as the client closes its side.
+        // An older Go server drops its replies as soon as the client closes its side.
         let would_lose_replies =
             || !router.retirement.peer_can_retire && self.channel.awaits_replies_on(router.outbox().epoch());
         self.closes_when_idle || (is_closed && !may_be_called && !would_lose_replies())
