@@ -159,7 +159,7 @@ impl ConfigurationBuilder {
     /// replicas miss more writes, so enable this only if you repair your replicas.
     ///
     /// A small [`queue_limit`](Self::queue_limit) is not a substitute. It starts the pause sooner, but does
-    /// not shorten it, so calls behind one slow link get a higher p99 latency instead of a lower one.
+    /// not lower the minimum wait. Behind a slow link with a long round trip, it even raises the p99 latency.
     ///
     /// | | by default | with short pauses |
     /// |---|---|---|
