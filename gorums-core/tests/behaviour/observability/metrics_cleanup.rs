@@ -138,7 +138,7 @@ async fn warns_once_if_no_recorder_is_installed() {
 
     let manifest = include_str!("../../../Cargo.toml");
     let version = manifest.lines().find_map(|line| line.strip_prefix("metrics = { version = \"")).unwrap();
-    let (version, _) = version.split_once('"').unwrap();
+    let version = version.split(['.', '"']).take(2).collect::<Vec<_>>().join(".");
     assert!(warnings[0].contains(&format!("version {version} ")), "{warnings:?}");
 
     drop(both);
