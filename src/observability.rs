@@ -5,7 +5,7 @@
 //! Each call creates a `tracing` span at the `DEBUG` level. [`TraceHandlers`] adds spans for handlers, and a
 //! [`Propagator`] joins spans from several processes into one trace.
 //!
-//! With the `metrics` or `metrics-0-25` feature, the builders have a `metrics` method, which enables
+//! With the `metrics-0-25` feature, the builders have a `metrics` method, which enables
 //! reporting to the [metrics](https://docs.rs/metrics) crate's recorder.
 //!
 //! # Span fields
@@ -13,18 +13,16 @@
 //! A call's span has the target `gorums::call`, and is a child of the span in which you made the call. To
 //! exclude the `h2` crate's many spans, filter by target: `RUST_LOG=gorums=debug`.
 //!
-//! The span has the fields `otel.name`, `otel.kind`, `rpc.system`, `rpc.service`, `rpc.method`, `type`
-//! and `nodes`. When the call ends, the span records `replies`, `failures`, `outcome`, `otel.status_code` and
-//! `rpc.system.name`. After a failure, `error.type` repeats the outcome. A call that its caller drops has
-//! neither a status code nor an error type. Each retry emits an event, but a
-//! node that has not responded by the end of the call produces none. [`TraceHandlers`] lists the fields of a
-//! handler's span.
+//! The span has the fields `otel.name`, `otel.kind`, `rpc.system.name`, `rpc.service`, `rpc.method`, `type`
+//! and `nodes`. When the call ends, the span records `replies`, `failures`, `outcome` and `otel.status_code`.
+//! After a failure, `error.type` repeats the outcome. A call that its caller drops has neither a status code
+//! nor an error type. Each retry emits an event, but a node that has not responded by the end of the call
+//! produces none. [`TraceHandlers`] lists the fields of a handler's span.
 //!
-//! The spans are modelled on OpenTelemetry's semantic conventions for RPC. Where versions 1.37 and 1.44 name
-//! a field differently, gorums sets both names. These differences remain:
+//! The spans follow version 1.44 of OpenTelemetry's semantic conventions for RPC, with these differences:
 //!
 //! - A span's name is `guide.Register.Read`, not `guide.Register/Read`.
-//! - `rpc.method` is `Read`, as in version 1.37. Newer versions use `guide.Register/Read`.
+//! - `rpc.method` is `Read`, not `guide.Register/Read`. The service's name is in `rpc.service`.
 //! - The status after a success is `Ok`, not unset.
 //! - `nodes`, `replies`, `failures`, `peer` and `network.peer.port` are unsigned integers, which
 //!   tracing-opentelemetry exports as strings. In the conventions, ports and counts are integers.
@@ -33,9 +31,8 @@
 //!
 //! # Metrics
 //!
-//! Metric and label names are stable across releases. With both features, gorums reports to both versions of
-//! the `metrics` crate. When a node is no longer in any configuration, or a server has stopped, its gauges
-//! are set to 0.
+//! Metric and label names are stable across releases. When a node is no longer in any configuration, or a
+//! server has stopped, its gauges are set to 0.
 //!
 //! ## Nodes
 //!
@@ -112,7 +109,7 @@
 //! | warn | a node cannot keep up | when it starts lagging |
 //! | warn | a full queue dropped messages, or a node rejected one-way messages | at most once every 30 s per node and order key |
 //! | warn | a handler does not return | once per handler |
-//! | warn | a Go caller sent metadata that HTTP does not allow | at most 20 lines in 10 minutes |
+//! | warn | a Go caller sent metadata that HTTP does not allow, or a Go member may disagree on the node ids | at most 20 lines in 10 minutes |
 //! | warn | a client was rejected | at most 20 lines in 10 s |
 //! | warn | a connection could not be accepted | at most 20 lines in 10 s for per-connection errors; every 100 ms while the listener keeps failing |
 //! | warn | the certificate in use has expired or is invalid | on each `reload()` |
@@ -130,6 +127,6 @@ pub use gorums_core::{
     ConfigurationStats, NodeReport, NodeStats, Propagator, QueueCounts, ServerStats, TraceHandlers,
 };
 
-#[cfg(any(feature = "metrics", feature = "metrics-0-25"))]
-#[doc = feature_badge!("metrics")]
+#[cfg(feature = "metrics-0-25")]
+#[doc = feature_badge!("metrics-0-25")]
 pub use gorums_core::{MeasureHandlers, sample_histograms};

@@ -27,7 +27,7 @@ pub(crate) struct CallTelemetry {
     failures: u64,
     /// Defaults to `Dropped` until another outcome is recorded.
     pub(super) outcome: CallOutcome,
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     /// The method's metrics, and the call's start time if its duration is sampled.
     metrics: Option<(Arc<crate::link::pool::metrics::MethodMetrics>, Option<Instant>)>,
 }
@@ -42,7 +42,7 @@ impl CallTelemetry {
     ) -> Option<Box<Self>> {
         let is_traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
         let is_observed = is_traced;
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         let is_observed = is_observed || targets.pool().is_some_and(|pool| pool.metrics().is_some());
         is_observed.then(|| Box::new(Self::new(targets, fallback_count, method, is_traced)))
     }
@@ -60,7 +60,7 @@ impl CallTelemetry {
             replies: 0,
             failures: 0,
             outcome: CallOutcome::Dropped,
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             metrics: targets.pool().and_then(|pool| {
                 let metrics = pool.metrics()?.for_method(method, call_type);
                 Some((metrics, crate::observe::metrics::sampled_start()))
@@ -76,7 +76,7 @@ impl CallTelemetry {
             "call",
             otel.name = method,
             otel.kind = "client",
-            rpc.system = "gorums",
+            rpc.system.name = "gorums",
             rpc.service = service,
             rpc.method = name,
             r#type = type_label(call_type),
@@ -85,9 +85,6 @@ impl CallTelemetry {
             failures = field::Empty,
             outcome = field::Empty,
             otel.status_code = field::Empty,
-            // This field is recorded when the call ends. Otherwise, the log line for each event would contain
-            // "gorums" twice.
-            rpc.system.name = field::Empty,
             "error.type" = field::Empty,
         )
     }
@@ -109,7 +106,7 @@ impl CallTelemetry {
 
     /// Counts and logs a failed request that will be retried after `retry_delay`.
     pub(crate) fn record_retry(&self, error: &NodeError, retry_delay: Duration) {
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         if let Some((metrics, _)) = &self.metrics {
             metrics.record_retry();
         }
@@ -144,7 +141,6 @@ impl Drop for CallTelemetry {
             self.span.record("replies", self.replies);
             self.span.record("failures", self.failures);
             self.span.record("outcome", outcome.label());
-            self.span.record("rpc.system.name", "gorums");
 
             match outcome {
                 CallOutcome::Ok | CallOutcome::Ended => _ = self.span.record("otel.status_code", "OK"),
@@ -154,7 +150,7 @@ impl Drop for CallTelemetry {
             }
         }
 
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         if let Some((metrics, started)) = &self.metrics {
             metrics.record_call_end(outcome, *started);
         }

@@ -58,7 +58,8 @@ impl ConfigurationBuilder {
     /// Adds nodes by `host:port` address. Ids are assigned sequentially (1, 2, 3, ...), continuing from the
     /// highest so far. They are only list positions, and may differ from the servers' own ids.
     ///
-    /// An IPv6 address needs brackets, and may have a zone: `[fe80::1%eth0]:8080`.
+    /// An IPv6 address needs brackets, and may have a zone: `[fe80::1%eth0]:8080`. A Unix socket is
+    /// `unix:path` or `unix:///absolute/path`, as in gRPC. With TLS, its host name is `localhost`.
     ///
     /// ```
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -157,9 +158,12 @@ impl ConfigurationBuilder {
     /// Sets whether calls stop waiting for a slow node sooner; off by default. Callers pause less, but
     /// replicas miss more writes, so enable this only if you repair your replicas.
     ///
+    /// A small [`queue_limit`](Self::queue_limit) is not a substitute. It starts the pause sooner, but does
+    /// not lower the minimum wait. Behind a slow link with a long round trip, it even raises the p99 latency.
+    ///
     /// | | by default | with short pauses |
     /// |---|---|---|
-    /// | share of the offered load that a node must sustain | half | three quarters |
+    /// | share of the offered load that a node must sustain to miss nothing | 50% | 90% |
     /// | minimum wait when the backlog is full | 100 ms and three round trips | 20 ms |
     /// | time a running upload waits for a stalled node | 2 s | as long as other calls |
     pub fn short_pauses(mut self, enabled: bool) -> Self {
@@ -314,7 +318,7 @@ impl ConfigurationBuilder {
     /// in the `gorums::observability` module.
     ///
     /// Install the recorder before creating the configuration.
-    #[cfg(feature = "_metrics")]
+    #[cfg(feature = "metrics-0-25")]
     pub fn metrics(mut self, name: impl Into<String>, interval: Duration) -> Self {
         self.options.metrics = Some((name.into(), interval));
         self
@@ -384,7 +388,7 @@ impl ConfigurationBuilder {
             committee.pin(pins);
         }
 
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         directory.pool.publish_metrics();
         Ok(Configuration::from_directory(directory, nodes))
     }

@@ -195,13 +195,12 @@ pub(crate) const MAX_STATUS: usize = 64 << 10;
 /// An empty detail takes 2 bytes on the wire, but 32 in memory.
 const MAX_DETAILS: usize = MAX_STATUS / 2;
 
-/// The maximum size of a status's metadata. Older releases end the stream if they receive more than twice
-/// this much.
+/// The maximum size of a status's metadata. Callers accept this much even if their own limit is lower.
 pub(crate) const MAX_STATUS_METADATA: usize = 8 << 10;
 
 /// Truncates `text` to at most `len` bytes, at a character boundary.
 pub(crate) fn shorten(text: &str, len: usize) -> &str {
-    (0..=len.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+    &text[..text.floor_char_boundary(len)]
 }
 
 /// Returns the size of `metadata`, measured like an HTTP/2 header list.

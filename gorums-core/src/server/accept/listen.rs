@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use crate::server::accept::failures::AcceptFailures;
 use crate::server::accept::incoming::{Incoming, TcpIncoming};
 use crate::server::callbacks::{LOCAL, Offered};
 use crate::server::handle::ServerHandle;
-#[cfg(feature = "_metrics")]
+#[cfg(feature = "metrics-0-25")]
 use crate::server::handle::gauges;
 use crate::server::handler::Methods;
-use crate::server::serving::{Serving, Shared};
+use crate::server::serving::Serving;
 use crate::server::tasks::Counted;
 
 /// A server that is bound to an address but not yet serving.
@@ -117,13 +118,18 @@ where
     pub(crate) async fn run_until(self, signal: impl Future<Output = ()>) {
         let Self { acceptor, incoming } = self;
         let server = &*acceptor.server;
-        let _aborted = AbortOnDrop(server);
+
+        // Abort all tasks if this future is dropped before a graceful shutdown.
+        let _aborted = DropGuard::new(server, |server| {
+            server.abort_tasks();
+            server.registry.clear();
+        });
 
         // Dropping `metrics` resets the gauges to 0, whether this future completes or is dropped.
-        #[cfg(feature = "_metrics")]
+        #[cfg(feature = "metrics-0-25")]
         let metrics = server.metrics.as_ref().map(|(name, every)| (gauges::for_server(name), *every));
         let publish = async {
-            #[cfg(feature = "_metrics")]
+            #[cfg(feature = "metrics-0-25")]
             if let Some((gauges, every)) = &metrics {
                 gauges::publish(gauges, ServerHandle { shared: server.shared.clone() }, *every).await;
             }
@@ -223,13 +229,3 @@ fn spawn_connection(
 }
 
 impl_debug! { BoundServer<S> }
-
-/// Aborts all of the server's tasks if the serving future is dropped before a graceful shutdown.
-struct AbortOnDrop<'a>(&'a Shared);
-
-impl Drop for AbortOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.abort_tasks();
-        self.0.registry.clear();
-    }
-}
