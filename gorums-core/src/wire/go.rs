@@ -41,6 +41,8 @@ fn grpc_go_version(headers: &HeaderMap) -> Option<(u32, u32)> {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+
     use super::*;
 
     #[test]
@@ -58,8 +60,12 @@ mod tests {
             (&[(ACCEPTED, "1"), (FEATURES, "cancel")], false),
             (&[], false),
         ] {
-            let map = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-            assert_eq!(is_current_go(&map.collect()), expected, "{headers:?}");
+            let mut map = HeaderMap::new();
+            for (name, value) in headers {
+                map.insert(*name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
+            }
+
+            assert_eq!(is_current_go(&map), expected, "{headers:?}");
         }
     }
 }
