@@ -22,6 +22,9 @@ pub(super) struct Checkpoint {
     /// Whether this was learned from a node other than its owner.
     #[prost(bool, tag = "5")]
     pub(super) is_hearsay: bool,
+    /// Whether `run` is from the node's history. Release 0.2.0 keeps none, and reports its current run.
+    #[prost(bool, tag = "6")]
+    pub(super) is_from_history: bool,
 }
 
 impl Checkpoint {
@@ -74,12 +77,31 @@ impl History {
 
     /// Returns whether another copy of the directory wrote `checkpoint`.
     pub(super) fn has_lost(&self, checkpoint: &Checkpoint) -> bool {
-        self.run_that_wrote(checkpoint.number).is_some_and(|run| run != checkpoint.run)
+        let is_after_start = self.runs.last().is_some_and(|run| run.start < checkpoint.number);
+        (checkpoint.is_from_history || is_after_start)
+            && self.run_that_wrote(checkpoint.number).is_some_and(|run| run != checkpoint.run)
     }
 
     /// Returns whether `checkpoint` is lost, and clients have been served without it.
     pub(super) fn supersedes(&self, checkpoint: &Checkpoint) -> bool {
         let since_rollback = self.runs.iter().rposition(|run| run.start < checkpoint.number).unwrap_or(0);
         self.has_lost(checkpoint) && self.runs[since_rollback..].iter().any(|run| run.is_established)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_of_a_release_without_a_history_are_lost_only_if_the_disk_lacks_them() {
+        let mut history = History::default();
+        history.begin_run(1, 0);
+        history.begin_run(3, 20);
+        let from_run_2 = |number| Checkpoint { run: 2, number, ..Checkpoint::default() };
+
+        assert!(!history.has_lost(&from_run_2(20)));
+        assert!(history.has_lost(&from_run_2(21)));
+        assert!(history.has_lost(&Checkpoint { is_from_history: true, ..from_run_2(20) }));
     }
 }
