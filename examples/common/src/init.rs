@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The reason why `init` rejects a directory.
 pub const ALREADY_USED: &str = "a node has already used this directory, and is not waiting for `init`: start \
-    it with `serve`. Remove `init` from any script, unit file or manifest, where it would let a node that has \
+    it with `serve`, and follow its log. Remove `init` from any script, unit file or manifest, where it would let a node that has \
     lost its data start a second cluster";
 
 /// The reason why a node that is known to have run with another disk cannot be declared new.

@@ -308,7 +308,11 @@ fn io_error(status: Status) -> io::Error {
 impl Registers for Replica {
     async fn read(&self, ctx: &ServerContext, request: ReadRequest) -> Result<Held, Status> {
         self.wait_until_serving(ctx).await?;
-        self.note_client();
+        // Only a put asks for just the version, from which it derives its own.
+        if request.version_only {
+            self.note_change();
+        }
+
         self.inner.reads.fetch_add(1, Relaxed);
         self.inner.disk.read(|disk| tables::get(disk, &request.key, !request.version_only))
     }
@@ -316,6 +320,9 @@ impl Registers for Replica {
     async fn write(&self, ctx: &ServerContext, request: WriteRequest) -> Result<(), Status> {
         self.wait_until_serving(ctx).await?;
         request.entries.iter().try_for_each(validate)?;
+        if request.entries.iter().any(|entry| entry.value.is_none()) {
+            self.note_change();
+        }
 
         let is_write_back = ctx.metadata().contains_key(WRITE_BACK);
         let _room = self.reserve_room(&request.entries, is_write_back)?;
@@ -328,7 +335,6 @@ impl Registers for Replica {
 
     async fn list(&self, ctx: &ServerContext, range: Range) -> Result<Part, Status> {
         self.wait_until_serving(ctx).await?;
-        self.note_client();
         self.inner.reads.fetch_add(1, Relaxed);
         self.inner.disk.read(|disk| tables::newer(disk, &range, &[]))
     }

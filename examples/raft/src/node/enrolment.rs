@@ -81,7 +81,7 @@ impl Node {
         };
         let is_rejected =
             answers.take_until(changed).any(|(_, reply)| ready(check(reply) == Err(Loss::Proven)));
-        if is_rejected.await { Err(Loss::Proven) } else { Ok(()) }
+        if is_rejected.await { Err(Loss::TooLate) } else { Ok(()) }
     }
 
     /// Keeps the advice for a node without a declaration up to date. Returns only if a peer rejects the node.

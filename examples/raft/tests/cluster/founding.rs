@@ -140,7 +140,19 @@ async fn late_member_rejects_a_wiped_majority_despite_init() {
         for id in [1, 2] {
             let reason =
                 timeout(20 * SECOND, cluster.node(id).failed()).await.expect("the loss was not detected");
-            assert!(reason.contains("its data is gone"), "{reason}");
+            let expected =
+                if is_up { "its data is gone" } else { "If you meant to start over, stop that node" };
+            assert!(reason.contains(expected), "{reason}");
+        }
+
+        if !is_up {
+            for id in [3, 2, 1] {
+                cluster.kill(id).await;
+            }
+            for id in [1, 2] {
+                cluster.found(id, &[1, 2, 3]).await;
+            }
+            cluster.client_of([1, 2]).put("k", "new").await.unwrap();
         }
     }
 }

@@ -30,6 +30,10 @@ use crate::cli::{metrics, output};
 /// Moves a stopped node's data to a separate store, at the addresses in `--nodes`.
 pub(crate) fn relocate(id: u32, data: &Path, connection: &Connection) -> Result<ExitCode, Failure> {
     let id = node_id(id)?;
+    if !Disk::FILES.iter().all(|file| data.join(file).exists()) {
+        return Err(SetupError::Failed(format!("{} has no node's data: check --data", data.display())).into());
+    }
+
     let nodes = View::first(connection.members());
     Disk::open(data, id)?
         .relocate(id, &nodes)

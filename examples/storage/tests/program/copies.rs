@@ -177,6 +177,7 @@ fn copied_directory_needs_relocate_even_at_addresses_the_original_vacated() {
 #[test]
 fn relocate_fails_if_it_cannot_create_a_separate_store() {
     let (mut cluster, [_first, _second, third]) = start_cluster("inseparable");
+    wait_for_cluster_id(&cluster.addresses[2]);
     drop(third);
     let before = cluster.addresses.join(",");
     let new = other_addresses(&cluster, 1).remove(0);

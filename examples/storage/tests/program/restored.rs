@@ -188,8 +188,9 @@ async fn rolled_back_unnoticed() -> World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_copy_that_has_not_served_stops_when_the_holder_returns() {
+async fn old_copy_that_has_accepted_no_write_stops_when_the_holder_returns() {
     let mut world = rolled_back_unnoticed().await;
+    assert_eq!(world.client(1).get("k").await.unwrap().unwrap(), "old");
 
     world.start_node(1);
 
@@ -225,15 +226,14 @@ async fn returning_holder_stops_instead_of_undoing_later_writes() {
     }
 }
 
-/// The copy's last run had served clients, but that was before the rollback.
+/// The copy's last run had accepted writes, but that was before the rollback.
 #[tokio::test(start_paused = true)]
-async fn old_copy_of_a_node_that_had_only_served_reads_stops() {
+async fn old_copy_of_a_node_that_had_accepted_writes_stops() {
     let mut world = World::start(3, Options::default()).await;
     put(&world, "old").await;
     world.restart(2).await;
     sleep(5 * SECOND).await;
-    world.client(1).read_quorum(Quorum::All).get("k").await.unwrap();
-    sleep(SECOND).await;
+    put(&world, "older").await;
     let copy = world.copy_disk(2);
 
     put(&world, "acknowledged").await;
@@ -243,6 +243,42 @@ async fn old_copy_of_a_node_that_had_only_served_reads_stops() {
 
     assert_rollback_detected(&world).await;
     assert_eq!(world.client(1).get("k").await.unwrap().unwrap(), "acknowledged");
+}
+
+#[tokio::test(start_paused = true)]
+async fn original_directory_stops_once_the_store_has_continued_from_its_copy() {
+    let mut world = World::start(3, Options::default()).await;
+    put(&world, "old").await;
+    let copy = world.copy_disk(2);
+    world.kill(3).await;
+    for _ in 0..5 {
+        put(&world, "lost").await;
+    }
+    world.kill_all().await;
+    let original = world.copy_disk(2);
+
+    world.set_disk(2, copy);
+    (2..=3).for_each(|node| world.start_node(node));
+    sleep(5 * SECOND).await;
+    put(&world, "later").await;
+
+    world.kill(2).await;
+    world.set_disk(2, original);
+    world.start_node(2);
+
+    assert_rollback_detected(&world).await;
+    timeout(10 * SECOND, world.node(3).failed()).await.expect_err("node 3 has the latest write");
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_holder_stops_instead_of_undoing_a_deletion() {
+    let mut world = rolled_back_unnoticed().await;
+    world.client(1).delete("k").await.unwrap();
+
+    world.start_node(1);
+
+    timeout(10 * SECOND, world.node(1).failed()).await.expect("node 1 should stop");
+    assert_eq!(world.client(1).get("k").await.unwrap(), None);
 }
 
 /// Node 3 joined later, so it has no record of the initial members' disk numbers.

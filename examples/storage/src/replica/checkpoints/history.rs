@@ -44,7 +44,7 @@ pub(super) struct History {
     runs: Vec<Run>,
 }
 
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 struct Run {
     /// A random number chosen at startup.
     #[prost(fixed64, tag = "1")]
@@ -52,22 +52,35 @@ struct Run {
     /// The checkpoint that was on disk at startup.
     #[prost(uint64, tag = "2")]
     start: u64,
-    /// Whether the run has served clients, with the consent of a majority.
+    /// Whether the run has accepted writes, and a majority has confirmed it.
     #[prost(bool, tag = "3")]
     is_established: bool,
+    /// The peers that have found nothing missing in this run.
+    #[prost(uint32, repeated, tag = "4")]
+    confirmed_by: Vec<u32>,
 }
 
 impl History {
     pub(super) fn begin_run(&mut self, id: u64, start: u64) {
         // Replace a run that wrote nothing, so that a crash loop does not push out the others.
         self.runs.pop_if(|last| last.start == start);
-        self.runs.push(Run { id, start, is_established: false });
+        self.runs.push(Run { id, start, ..Run::default() });
         self.runs.drain(..self.runs.len().saturating_sub(REMEMBERED_RUNS));
     }
 
-    /// Marks the current run as established. Returns whether that is a change.
-    pub(super) fn establish_run(&mut self) -> bool {
-        self.runs.last_mut().is_some_and(|run| !std::mem::replace(&mut run.is_established, true))
+    /// Records that `peer` has confirmed the current run. Returns whether that is a change.
+    pub(super) fn confirm_run(&mut self, peer: u32) -> bool {
+        let run = self.runs.last_mut().filter(|run| !run.confirmed_by.contains(&peer));
+        run.map(|run| run.confirmed_by.push(peer)).is_some()
+    }
+
+    /// Marks the current run as established if its node and the peers that have confirmed it are a majority of
+    /// `members`. Returns whether that is a change.
+    pub(super) fn establish_run(&mut self, members: &[u32]) -> bool {
+        let Some(run) = self.runs.last_mut().filter(|run| !run.is_established) else { return false };
+        let peers = members.iter().filter(|member| run.confirmed_by.contains(member)).count();
+        run.is_established = 2 * (peers + 1) > members.len();
+        run.is_established
     }
 
     /// Returns the run that wrote checkpoint `number`, or that will write it.
@@ -82,10 +95,15 @@ impl History {
             && self.run_that_wrote(checkpoint.number).is_some_and(|run| run != checkpoint.run)
     }
 
-    /// Returns whether `checkpoint` is lost, and clients have been served without it.
-    pub(super) fn supersedes(&self, checkpoint: &Checkpoint) -> bool {
+    /// Returns whether `checkpoint` is lost, and writes have been accepted without it.
+    ///
+    /// A run that its `holder` has confirmed does not count. The holder then learned the checkpoint after that
+    /// run, so the store has moved on from this directory.
+    pub(super) fn supersedes(&self, checkpoint: &Checkpoint, holder: Option<u32>) -> bool {
         let since_rollback = self.runs.iter().rposition(|run| run.start < checkpoint.number).unwrap_or(0);
-        self.has_lost(checkpoint) && self.runs[since_rollback..].iter().any(|run| run.is_established)
+        let prevails =
+            |run: &Run| run.is_established && holder.is_none_or(|id| !run.confirmed_by.contains(&id));
+        self.has_lost(checkpoint) && self.runs[since_rollback..].iter().any(prevails)
     }
 }
 
