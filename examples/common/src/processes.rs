@@ -179,7 +179,7 @@ pub fn arguments(id: u32, nodes: &[(u32, String)], data: &Directory) -> Vec<OsSt
         .into()
 }
 
-/// Runs [`init`](crate::init) for `nodes`, unless one of them has already used its subdirectory of `data`. The
+/// Runs [`init`] for `nodes`, unless one of them has already used its subdirectory of `data`. The
 /// program keeps its data in `files`.
 ///
 /// # Errors
