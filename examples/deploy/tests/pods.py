@@ -51,10 +51,10 @@ class Pods:
         options = [*self._options(copy, pod), "--network=none", f"--entrypoint={program}"]
         run(*self.podman, "run", *options, IMAGE, *arguments)
 
-    def start_all(self) -> None:
+    def start_all(self, options: Sequence[str] = ()) -> None:
         """Starts all pods. The first time, also initializes them with the README's command."""
         for pod in self.manifest.names():
-            self.start(pod)
+            self.start(pod, options)
         if not self.is_initialized:
             command = readme_line("kubectl exec storage-$pod").partition(" -- ")[2].removesuffix("; done")
             for pod in self.manifest.names():

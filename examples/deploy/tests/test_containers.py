@@ -93,10 +93,8 @@ def test_a_cluster_starts_on_a_kernel_without_ipv6(pods: Pods, tmp_path: Path) -
     profile = tmp_path / "no-ipv6.json"
     profile.write_text(json.dumps({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]}))
 
-    for pod in pods.manifest.names():
-        pods.start(pod, [f"--security-opt=seccomp={profile}"])
+    pods.start_all([f"--security-opt=seccomp={profile}"])
 
-    pods.wait_until_ready()
     assert "listening on 0.0.0.0:8080" in pods.logs("storage-0")
 
 

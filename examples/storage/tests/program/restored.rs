@@ -294,12 +294,17 @@ async fn wiped_initial_members_do_not_become_members_of_their_old_store() {
             world.kill(node).await;
             world.lose_disk(node);
         }
+
+        // Node 3 reaches them before they can agree on an id of their own.
+        world.between(1, 2, Traffic::Hold);
         for node in [1, 2] {
             if is_declared {
                 world.init(node);
             }
             world.start_node(node);
         }
+        sleep(30 * SECOND).await;
+        world.between(1, 2, Traffic::Forward);
         sleep(60 * SECOND).await;
 
         let old_store = world.node(3).members().view().cluster_id();
