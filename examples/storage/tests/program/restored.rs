@@ -251,6 +251,9 @@ async fn original_directory_stops_once_the_store_has_continued_from_its_copy() {
     put(&world, "old").await;
     let copy = world.copy_disk(2);
     world.kill(3).await;
+    // Node 3 never hears of the run that writes these.
+    world.restart(2).await;
+    sleep(5 * SECOND).await;
     for _ in 0..5 {
         put(&world, "lost").await;
     }

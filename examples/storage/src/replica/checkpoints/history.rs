@@ -97,10 +97,16 @@ impl History {
 
     /// Returns whether `checkpoint` is lost, and writes have been accepted without it.
     ///
-    /// A run that its `holder` has confirmed does not count. The holder then learned the checkpoint after that
-    /// run, so the store has moved on from this directory.
-    pub(super) fn supersedes(&self, checkpoint: &Checkpoint, holder: Option<u32>) -> bool {
-        let since_rollback = self.runs.iter().rposition(|run| run.start < checkpoint.number).unwrap_or(0);
+    /// The store may instead have moved on from this directory. A run therefore does not count if the `holder`
+    /// has confirmed it, and only the current run counts unless the holder `is_returning`.
+    pub(super) fn supersedes(
+        &self,
+        checkpoint: &Checkpoint,
+        holder: Option<u32>,
+        is_returning: bool,
+    ) -> bool {
+        let is_first = |run: &Run| !is_returning || run.start < checkpoint.number;
+        let since_rollback = self.runs.iter().rposition(is_first).unwrap_or(0);
         let prevails =
             |run: &Run| run.is_established && holder.is_none_or(|id| !run.confirmed_by.contains(&id));
         self.has_lost(checkpoint) && self.runs[since_rollback..].iter().any(prevails)
