@@ -196,7 +196,7 @@ fn with_tls(Pages { health, ready, metrics }: Pages, checks: &Checks) -> Pages {
     }
 }
 
-/// Sets up logging to stderr, for the crate `program`. By default, the log shows leader changes and problems.
+/// Sets up logging to stderr for the `program` crate. By default, the log shows leader changes and problems.
 ///
 /// openraft gets a lower level than other crates, because it warns about every unanswered message, which is
 /// just noise while a peer is down.

@@ -156,7 +156,8 @@ impl Storage {
             application,
         )?;
 
-        Ok((log.clone(), machine.reading_from(&log)))
+        let machine = machine.reading_from(&log);
+        Ok((log, machine))
     }
 }
 

@@ -288,7 +288,7 @@ async fn reject(replica: &Replica, reason: String) -> Result<(), Status> {
     closed.map_err(unwritable)
 }
 
-/// What an initial member that has not started yet has heard from the nodes in its list.
+/// The peers' answers to one round of a waiting initial member's queries.
 struct Survey {
     /// The lists of the peers that are initial members of some store.
     founders: Vec<Founders>,

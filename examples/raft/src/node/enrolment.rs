@@ -202,10 +202,7 @@ impl Node {
                 match call.wait_for_ready(true).timeout(options.election_timeout).await {
                     Ok(reply) => return (id, reply),
                     Err(error) if is_refusal(&error) && may_warn => {
-                        has_objection.fetch_or(
-                            error.status().is_some_and(|status| status.code() == OTHER_IDS),
-                            Relaxed,
-                        );
+                        has_objection.fetch_or(error.code() == Some(OTHER_IDS), Relaxed);
                         may_warn = false;
                         tracing::warn!("node {id} rejected this node as an initial member: {error:#}");
                     }
@@ -229,10 +226,8 @@ fn check(reply: EnrolReply) -> Result<(), Loss> {
 
 /// Returns whether the peer replied with an error that only an operator can fix.
 fn is_refusal(error: &NodeError) -> bool {
-    error.status().is_some_and(|status| {
-        matches!(
-            status.code(),
-            OTHER_IDS | Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated
-        )
-    })
+    matches!(
+        error.code(),
+        Some(OTHER_IDS | Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated)
+    )
 }
