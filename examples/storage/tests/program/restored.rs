@@ -226,6 +226,23 @@ async fn returning_holder_stops_instead_of_undoing_later_writes() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn holder_stops_if_it_returns_while_the_old_copy_is_restarting() {
+    let mut world = rolled_back_unnoticed().await;
+    put(&world, "later").await;
+    world.kill(2).await;
+
+    // Node 2 is still waiting for node 3's checkpoints when node 1 asks for its own.
+    world.between(2, 3, Traffic::Hold);
+    world.start_node(2);
+    world.start_node(1);
+
+    let reason = timeout(10 * SECOND, world.node(1).failed()).await.expect("node 1 should stop");
+    assert!(reason.contains("node 2 was started from an old copy"), "{reason}");
+    world.between(2, 3, Traffic::Forward);
+    assert_eq!(world.client(1).get("k").await.unwrap().unwrap(), "later");
+}
+
 /// The copy's last run had accepted writes, but that was before the rollback.
 #[tokio::test(start_paused = true)]
 async fn old_copy_of_a_node_that_had_accepted_writes_stops() {
