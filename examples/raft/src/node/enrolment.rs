@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
+use std::mem;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -201,10 +202,11 @@ impl Node {
                 let call = peer.nodes()[0].enrol(request.clone()).metadata(metadata.clone());
                 match call.wait_for_ready(true).timeout(options.election_timeout).await {
                     Ok(reply) => return (id, reply),
-                    Err(error) if is_refusal(&error) && may_warn => {
+                    Err(error) if is_refusal(&error) => {
                         has_objection.fetch_or(error.code() == Some(OTHER_IDS), Relaxed);
-                        may_warn = false;
-                        tracing::warn!("node {id} rejected this node as an initial member: {error:#}");
+                        if mem::take(&mut may_warn) {
+                            tracing::warn!("node {id} rejected this node as an initial member: {error:#}");
+                        }
                     }
                     Err(error) => tracing::debug!("node {id} has not enrolled this node: {error:#}"),
                 }
