@@ -94,7 +94,8 @@ pub(crate) async fn serve(acceptor: &Acceptor, incoming: Incoming, id: Connectio
                 is_pinned: server.security.pins().is_some(),
                 connection: Some(id),
                 hop: connection.hop.clone(),
-                ..Origin::default()
+                #[cfg(feature = "_mount")]
+                extensions: http::Extensions::new(),
             };
 
             let linger = Linger::new(&server.pool, &own, connection.activity());
