@@ -32,18 +32,22 @@ async fn call_over_tcp() {
     assert_eq!(nodes.nodes()[0].echo(7).await.unwrap(), 7);
 }
 
-#[test]
-#[ignore = "needs strace"]
-fn rejected_option_affects_neither_the_connection_nor_the_other_option() {
-    let is_for_latency = |option: &String| OPTIONS.contains(&option.as_str());
-    let calls = traced_options(None);
-    let first = calls.iter().position(is_for_latency).unwrap();
+mod needs_root {
+    use super::*;
 
-    // Either end may configure its socket first, so reject each of the remaining calls in turn.
-    for rejected in first..calls.len() {
-        let mut tried = traced_options(Some(rejected));
-        tried.retain(is_for_latency);
-        assert_eq!(tried, OPTIONS.repeat(2), "each end should try each option if call {rejected} fails");
+    #[test]
+    #[ignore = "needs strace"]
+    fn rejected_option_affects_neither_the_connection_nor_the_other_option() {
+        let is_for_latency = |option: &String| OPTIONS.contains(&option.as_str());
+        let calls = traced_options(None);
+        let first = calls.iter().position(is_for_latency).unwrap();
+
+        // Either end may configure its socket first, so reject each of the remaining calls in turn.
+        for rejected in first..calls.len() {
+            let mut tried = traced_options(Some(rejected));
+            tried.retain(is_for_latency);
+            assert_eq!(tried, OPTIONS.repeat(2), "each end should try each option if call {rejected} fails");
+        }
     }
 }
 

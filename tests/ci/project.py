@@ -78,7 +78,7 @@ class Project:
         self.control.mkdir()
         (self.control / "calls").touch()
         (self.tree / ".ci").mkdir(parents=True)
-        for name in (".gitignore", ".ci/runner", ".ci/by-name", ".ci/sweep"):
+        for name in (".gitignore", ".ci/runner", ".ci/sweep"):
             shutil.copy(REPOSITORY / name, self.tree / name)
         self.write_program("fake", FAKE)
 

@@ -8,7 +8,9 @@ mod changes;
 mod formats;
 mod limits;
 mod metrics;
-mod openssl;
+mod needs_unix_tools {
+    mod openssl;
+}
 mod pem;
 mod pinned;
 mod proofs;

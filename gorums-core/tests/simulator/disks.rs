@@ -277,43 +277,52 @@ fn report_says_when_shrinking_gave_up() {
     }
 }
 
-#[test]
-#[ignore = "needs taskset"]
-fn shrinking_has_the_same_result_on_one_core() {
-    const NAME: &str = "disks::shrinking_has_the_same_result_on_one_core";
-    const CHILD: &str = "GORUMS_ON_ONE_CORE";
+mod needs_unix_tools {
+    use super::*;
 
-    let failure = failure_after_crashes(3);
-    let outcome = format!("{} {:?}", failure.trace().fingerprint(), failure.faults());
-    if std::env::var_os(CHILD).is_some() {
-        assert_eq!(std::thread::available_parallelism().unwrap().get(), 1);
-        return eprintln!("{outcome}");
+    #[test]
+    #[ignore = "needs taskset"]
+    fn shrinking_has_the_same_result_on_one_core() {
+        const NAME: &str = "disks::needs_unix_tools::shrinking_has_the_same_result_on_one_core";
+        const CHILD: &str = "GORUMS_ON_ONE_CORE";
+
+        let failure = failure_after_crashes(3);
+        let outcome = format!("{} {:?}", failure.trace().fingerprint(), failure.faults());
+        if std::env::var_os(CHILD).is_some() {
+            assert_eq!(std::thread::available_parallelism().unwrap().get(), 1);
+            return eprintln!("{outcome}");
+        }
+
+        let mut child = Command::new("taskset");
+        child.args(["--cpu-list", "0"]).arg(std::env::current_exe().unwrap());
+        let output =
+            child.args(["--include-ignored", "--nocapture", "--exact", NAME]).env(CHILD, "1").output();
+
+        let stderr = String::from_utf8(output.unwrap().stderr).unwrap();
+        assert!(stderr.contains(&outcome), "expected {outcome} in the child's output: {stderr}");
     }
 
-    let mut child = Command::new("taskset");
-    child.args(["--cpu-list", "0"]).arg(std::env::current_exe().unwrap());
-    let output = child.args(["--include-ignored", "--nocapture", "--exact", NAME]).env(CHILD, "1").output();
+    #[test]
+    #[ignore = "needs script"]
+    fn long_sweep_shows_progress_on_a_terminal_despite_output_capture() {
+        const NAME: &str =
+            "disks::needs_unix_tools::long_sweep_shows_progress_on_a_terminal_despite_output_capture";
+        const CHILD: &str = "GORUMS_ON_A_TERMINAL";
 
-    let stderr = String::from_utf8(output.unwrap().stderr).unwrap();
-    assert!(stderr.contains(&outcome), "expected {outcome} in the child's output: {stderr}");
-}
+        if std::env::var_os(CHILD).is_some() {
+            one_seed().run(async |_| std::thread::sleep(5 * SECOND));
+            return;
+        }
 
-#[test]
-#[ignore = "needs script"]
-fn long_sweep_shows_progress_on_a_terminal_despite_output_capture() {
-    const NAME: &str = "disks::long_sweep_shows_progress_on_a_terminal_despite_output_capture";
-    const CHILD: &str = "GORUMS_ON_A_TERMINAL";
+        // The `script` utility runs the child process on a pseudo-terminal.
+        let test =
+            format!("'{}' --include-ignored --exact {NAME}", std::env::current_exe().unwrap().display());
+        let output = Command::new("script")
+            .args(["--quiet", "--command", &test, "/dev/null"])
+            .env(CHILD, "1")
+            .output();
 
-    if std::env::var_os(CHILD).is_some() {
-        one_seed().run(async |_| std::thread::sleep(5 * SECOND));
-        return;
+        let stdout = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert!(stdout.contains(&format!("{NAME}: 0 of 1 seeds passed after")), "{stdout}");
     }
-
-    // The `script` utility runs the child process on a pseudo-terminal.
-    let test = format!("'{}' --include-ignored --exact {NAME}", std::env::current_exe().unwrap().display());
-    let output =
-        Command::new("script").args(["--quiet", "--command", &test, "/dev/null"]).env(CHILD, "1").output();
-
-    let stdout = String::from_utf8(output.unwrap().stdout).unwrap();
-    assert!(stdout.contains(&format!("{NAME}: 0 of 1 seeds passed after")), "{stdout}");
 }

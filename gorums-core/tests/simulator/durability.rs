@@ -103,62 +103,66 @@ fn the_store_passes_reproducibly_without_planted_bugs() {
     sweep(&Simulation::new().seeds(1).check_repeats(), None).unwrap();
 }
 
-/// Prints the first seed that finds each bug.
-#[test]
-#[ignore = "slow: up to 150 seeds for each of ten bugs"]
-fn most_of_the_ten_bugs_are_found() {
-    let simulation = Simulation::new().fixed_seeds(1..151).shrink(false);
-    let first_seed = |bug| {
-        let failure = sweep(&simulation, Some(bug)).err();
-        assert!(
-            failure.iter().all(|failure| failure.reason().contains("not linearizable")),
-            "{bug:?}: {failure:?}"
-        );
+mod planted {
+    use super::*;
 
-        let seed = failure.and_then(|failure| failure.seed());
-        eprintln!("{bug:?}: first found by seed {seed:?}");
-        seed
-    };
+    /// Prints the first seed that finds each bug.
+    #[test]
+    #[ignore = "slow: up to 150 seeds for each of ten bugs"]
+    fn most_of_the_ten_bugs_are_found() {
+        let simulation = Simulation::new().fixed_seeds(1..151).shrink(false);
+        let first_seed = |bug| {
+            let failure = sweep(&simulation, Some(bug)).err();
+            assert!(
+                failure.iter().all(|failure| failure.reason().contains("not linearizable")),
+                "{bug:?}: {failure:?}"
+            );
 
-    let seeds = BUGS.map(first_seed);
-    let [found_by_20, found_by_150] =
-        [20, 150].map(|last| seeds.iter().flatten().filter(|seed| **seed <= last).count());
-    eprintln!("of {} bugs, 20 seeds find {found_by_20}, and 150 seeds find {found_by_150}", BUGS.len());
+            let seed = failure.and_then(|failure| failure.seed());
+            eprintln!("{bug:?}: first found by seed {seed:?}");
+            seed
+        };
 
-    assert!(found_by_20 >= 7);
-    assert!(found_by_150 >= 9);
-}
+        let seeds = BUGS.map(first_seed);
+        let [found_by_20, found_by_150] =
+            [20, 150].map(|last| seeds.iter().flatten().filter(|seed| **seed <= last).count());
+        eprintln!("of {} bugs, 20 seeds find {found_by_20}, and 150 seeds find {found_by_150}", BUGS.len());
 
-#[test]
-#[ignore = "slow: an exploring sweep for each of ten bugs"]
-fn default_exploring_sweep_finds_most_of_the_ten_bugs() {
-    let simulation = Simulation::new().explore().fixed_seeds(1..21).shrink(false);
-    let is_found = |bug: &&Bug| {
-        let Err(failure) = sweep(&simulation, Some(**bug)) else { return false };
-        assert!(failure.reason().contains("not linearizable"), "{bug:?}: {failure}");
-        eprintln!("{bug:?}: first found by seed {:?}", failure.seed());
-        true
-    };
+        assert!(found_by_20 >= 7);
+        assert!(found_by_150 >= 9);
+    }
 
-    assert!(BUGS.iter().filter(is_found).count() >= 8);
-}
+    #[test]
+    #[ignore = "slow: an exploring sweep for each of ten bugs"]
+    fn default_exploring_sweep_finds_most_of_the_ten_bugs() {
+        let simulation = Simulation::new().explore().fixed_seeds(1..21).shrink(false);
+        let is_found = |bug: &&Bug| {
+            let Err(failure) = sweep(&simulation, Some(**bug)) else { return false };
+            assert!(failure.reason().contains("not linearizable"), "{bug:?}: {failure}");
+            eprintln!("{bug:?}: first found by seed {:?}", failure.seed());
+            true
+        };
 
-#[test]
-#[ignore = "slow: two sweeps for each of ten bugs"]
-fn bug_rates() {
-    let is_wrong = |_, reason: &str| reason.contains("not linearizable");
+        assert!(BUGS.iter().filter(is_found).count() >= 8);
+    }
 
-    let mut rates = BugRates::default();
-    rates.measure(&Simulation::new(), &BUGS, is_wrong, script);
-    rates.print("durability bugs");
-}
+    #[test]
+    #[ignore = "slow: two sweeps for each of ten bugs"]
+    fn bug_rates() {
+        let is_wrong = |_, reason: &str| reason.contains("not linearizable");
 
-#[test]
-#[ignore = "slow: finds and shrinks two failures"]
-fn torn_write_failure_shrinks_to_few_faults() {
-    for bug in [Bug::NoChecksum, Bug::TornTailStays] {
-        let failure = sweep(&Simulation::new().fixed_seeds(1..151), Some(bug)).unwrap_err();
-        assert!(failure.faults().len() <= 10, "{failure}");
-        eprintln!("{failure}");
+        let mut rates = BugRates::default();
+        rates.measure(&Simulation::new(), &BUGS, is_wrong, script);
+        rates.print("durability bugs");
+    }
+
+    #[test]
+    #[ignore = "slow: finds and shrinks two failures"]
+    fn torn_write_failure_shrinks_to_few_faults() {
+        for bug in [Bug::NoChecksum, Bug::TornTailStays] {
+            let failure = sweep(&Simulation::new().fixed_seeds(1..151), Some(bug)).unwrap_err();
+            assert!(failure.faults().len() <= 10, "{failure}");
+            eprintln!("{failure}");
+        }
     }
 }

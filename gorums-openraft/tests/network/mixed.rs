@@ -14,7 +14,7 @@ use crate::store::Store;
 /// The environment variable that passes a node's id to its process.
 const NODE: &str = "GORUMS_OPENRAFT_NODE";
 
-mod driver {
+mod needs_last_release {
     use std::io::{BufRead, BufReader};
     use std::path::Path;
     use std::process::{Child, Command, Stdio};

@@ -23,35 +23,40 @@ use crate::{MS, SECOND};
 const NODE: &str = "GORUMS_OPENRAFT_NODE";
 const SNAPSHOT_SIZE: usize = 256 << 20;
 
-#[tokio::test]
-#[ignore = "slow: takes three minutes and needs an idle machine"]
-async fn thousand_groups_run_without_elections() {
-    for (groups, quiet) in [(100, 20 * SECOND), (1000, 120 * SECOND)] {
-        let processes = Processes::spawn();
-        let addresses: Vec<_> = processes.0.iter().map(|(_, address)| address.clone()).collect();
-        let nodes = Configuration::builder().nodes(&addresses).timeout(120 * SECOND).connect().await.unwrap();
-        let baseline_kib = processes.sum(resident_kib);
+mod timed {
+    use super::*;
 
-        nodes.all().start(groups).await.unwrap();
-        nodes.all().lead(addresses.clone()).await.unwrap();
-        sleep(5 * SECOND).await;
+    #[tokio::test]
+    #[ignore = "slow: takes three minutes and needs an idle machine"]
+    async fn thousand_groups_run_without_elections() {
+        for (groups, quiet) in [(100, 20 * SECOND), (1000, 120 * SECOND)] {
+            let processes = Processes::spawn();
+            let addresses: Vec<_> = processes.0.iter().map(|(_, address)| address.clone()).collect();
+            let nodes =
+                Configuration::builder().nodes(&addresses).timeout(120 * SECOND).connect().await.unwrap();
+            let baseline_kib = processes.sum(resident_kib);
 
-        let before = terms(&nodes).await;
-        let ticks = processes.sum(cpu_ticks);
-        let begun = Instant::now();
-        sleep(quiet).await;
+            nodes.all().start(groups).await.unwrap();
+            nodes.all().lead(addresses.clone()).await.unwrap();
+            sleep(5 * SECOND).await;
 
-        let replicas = 3.0 * groups as f64;
-        // A tick is 10 ms, so ticks per second equal the percentage of one core.
-        let cpu = (processes.sum(cpu_ticks) - ticks) as f64 / begun.elapsed().as_secs_f64() / replicas;
-        let memory = (processes.sum(resident_kib) - baseline_kib) as f64 / replicas;
-        println!("{groups} groups, per replica: {memory:.0} KiB, {cpu:.4} % of a core");
+            let before = terms(&nodes).await;
+            let ticks = processes.sum(cpu_ticks);
+            let begun = Instant::now();
+            sleep(quiet).await;
 
-        assert!(terms(&nodes).await == before, "an election occurred during {quiet:?} of idle time");
+            let replicas = 3.0 * groups as f64;
+            // A tick is 10 ms, so ticks per second equal the percentage of one core.
+            let cpu = (processes.sum(cpu_ticks) - ticks) as f64 / begun.elapsed().as_secs_f64() / replicas;
+            let memory = (processes.sum(resident_kib) - baseline_kib) as f64 / replicas;
+            println!("{groups} groups, per replica: {memory:.0} KiB, {cpu:.4} % of a core");
 
-        if groups == 1000 {
-            send_snapshots(&nodes, &addresses).await;
-            assert!(terms(&nodes).await == before, "an election occurred during the snapshots");
+            assert!(terms(&nodes).await == before, "an election occurred during {quiet:?} of idle time");
+
+            if groups == 1000 {
+                send_snapshots(&nodes, &addresses).await;
+                assert!(terms(&nodes).await == before, "an election occurred during the snapshots");
+            }
         }
     }
 }

@@ -16,10 +16,14 @@ use tokio::time::{sleep, timeout};
 macro_rules! behind_each_proxy {
     ($($test:ident,)*) => {$(
         mod $test {
-            behind_each_proxy!(@ $test nginx Nginx "needs nginx");
-            behind_each_proxy!(@ $test haproxy Haproxy "needs haproxy");
-            behind_each_proxy!(@ $test pooling_haproxy PoolingHaproxy "needs haproxy");
-            behind_each_proxy!(@ $test traefik Traefik "needs Traefik");
+            mod needs_proxies {
+                behind_each_proxy!(@ $test nginx Nginx "needs nginx");
+                behind_each_proxy!(@ $test haproxy Haproxy "needs haproxy");
+                behind_each_proxy!(@ $test pooling_haproxy PoolingHaproxy "needs haproxy");
+            }
+            mod needs_traefik {
+                behind_each_proxy!(@ $test traefik Traefik "needs Traefik");
+            }
         }
     )*};
     (@ $test:ident $name:ident $kind:ident $reason:literal) => {

@@ -65,32 +65,36 @@ mod program {
 /// arguments. This avoids building a separate binary.
 const ARGUMENTS: &str = "FIRST_DAY_ARGUMENTS";
 
-#[test]
-#[ignore = "needs OpenSSL 3"]
-fn three_processes_with_tls_survive_the_loss_of_one() {
-    if let Ok(args) = env::var(ARGUMENTS) {
-        return program::run_with(&args);
+mod needs_unix_tools {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs OpenSSL 3"]
+    fn three_processes_with_tls_survive_the_loss_of_one() {
+        if let Ok(args) = env::var(ARGUMENTS) {
+            return program::run_with(&args);
+        }
+
+        let version = Command::new("openssl").arg("version").output();
+        assert!(version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")), "install OpenSSL 3");
+
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        let script = concat!(env!("OUT_DIR"), "/first_day/certificates.sh");
+        output_of(Command::new("sh").args(["-e", script]).current_dir(directory));
+        let _ports = list_free_addresses(&directory.join("nodes.txt"));
+        let mut nodes = Vec::from([1, 2, 3].map(|id| Node::start(directory, id)));
+
+        for text in ["hello", "still here"] {
+            output_of(&mut command(directory, &format!("write,{text}")));
+            let read = output_of(&mut command(directory, "read"));
+            assert!(read.lines().any(|line| line == text), "{read}");
+            drop(nodes.remove(0));
+        }
+
+        let error = String::from_utf8(command(directory, "read").output().unwrap().stderr).unwrap();
+        assert!(error.contains("error: example.Register.Read: quorum out of reach"), "{error}");
     }
-
-    let version = Command::new("openssl").arg("version").output();
-    assert!(version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")), "install OpenSSL 3");
-
-    let directory = tempfile::tempdir().unwrap();
-    let directory = directory.path();
-    let script = concat!(env!("OUT_DIR"), "/first_day/certificates.sh");
-    output_of(Command::new("sh").args(["-e", script]).current_dir(directory));
-    let _ports = list_free_addresses(&directory.join("nodes.txt"));
-    let mut nodes = Vec::from([1, 2, 3].map(|id| Node::start(directory, id)));
-
-    for text in ["hello", "still here"] {
-        output_of(&mut command(directory, &format!("write,{text}")));
-        let read = output_of(&mut command(directory, "read"));
-        assert!(read.lines().any(|line| line == text), "{read}");
-        drop(nodes.remove(0));
-    }
-
-    let error = String::from_utf8(command(directory, "read").output().unwrap().stderr).unwrap();
-    assert!(error.contains("error: example.Register.Read: quorum out of reach"), "{error}");
 }
 
 /// A node's process, which is killed on drop.

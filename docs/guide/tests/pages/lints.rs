@@ -39,43 +39,47 @@ fn forbidden(path: &str) -> String {
     format!("drop({path}({arguments}));")
 }
 
-#[test]
-#[ignore = "needs clippy"]
-fn clippy_rejects_real_files_clocks_and_threads() {
-    let blocks = include_str!("../../src/testing.md").split("```toml\n").skip(1);
-    let mut blocks = blocks.map(|rest| rest.split_once("```").unwrap().0);
-    let settings = blocks.find(|block| block.contains("disallowed-methods")).unwrap();
-    let paths: Vec<_> = settings.split('"').skip(1).step_by(2).collect();
-    let uses: Vec<_> = paths.iter().map(|path| forbidden(path)).collect();
+mod needs_unix_tools {
+    use super::*;
 
-    let directory = tempfile::tempdir().unwrap();
-    let clippy = |code: &str| {
-        for (name, text) in [("Cargo.toml", MANIFEST), ("clippy.toml", settings), ("lib.rs", code)] {
-            fs::write(directory.path().join(name), text).unwrap();
+    #[test]
+    #[ignore = "needs clippy"]
+    fn clippy_rejects_real_files_clocks_and_threads() {
+        let blocks = include_str!("../../src/testing.md").split("```toml\n").skip(1);
+        let mut blocks = blocks.map(|rest| rest.split_once("```").unwrap().0);
+        let settings = blocks.find(|block| block.contains("disallowed-methods")).unwrap();
+        let paths: Vec<_> = settings.split('"').skip(1).step_by(2).collect();
+        let uses: Vec<_> = paths.iter().map(|path| forbidden(path)).collect();
+
+        let directory = tempfile::tempdir().unwrap();
+        let clippy = |code: &str| {
+            for (name, text) in [("Cargo.toml", MANIFEST), ("clippy.toml", settings), ("lib.rs", code)] {
+                fs::write(directory.path().join(name), text).unwrap();
+            }
+
+            let mut command = Command::new(env!("CARGO"));
+            command
+                .args(["clippy", "--offline", "--target-dir=target", "--", "-D", "warnings"])
+                .current_dir(&directory);
+            for variable in ["CLIPPY_CONF_DIR", "RUSTC_WRAPPER", "RUSTC_WORKSPACE_WRAPPER"] {
+                command.env_remove(variable);
+            }
+
+            let output = command.output().unwrap();
+            (output.status.success(), String::from_utf8(output.stderr).unwrap())
+        };
+
+        let (passes, output) = clippy(ALLOWED);
+        assert!(passes, "{output}");
+        assert!(!output.contains("warning"), "{output}");
+
+        let (_, output) = clippy(&format!("pub fn forbidden() {{ {} }}", uses.join("\n")));
+
+        assert!(paths.len() > 10);
+        for path in paths {
+            let is_rejected =
+                |line: &str| line.contains("use of a disallowed") && line.contains(&format!("`{path}`"));
+            assert!(output.lines().any(is_rejected), "{path}: {output}");
         }
-
-        let mut command = Command::new(env!("CARGO"));
-        command
-            .args(["clippy", "--offline", "--target-dir=target", "--", "-D", "warnings"])
-            .current_dir(&directory);
-        for variable in ["CLIPPY_CONF_DIR", "RUSTC_WRAPPER", "RUSTC_WORKSPACE_WRAPPER"] {
-            command.env_remove(variable);
-        }
-
-        let output = command.output().unwrap();
-        (output.status.success(), String::from_utf8(output.stderr).unwrap())
-    };
-
-    let (passes, output) = clippy(ALLOWED);
-    assert!(passes, "{output}");
-    assert!(!output.contains("warning"), "{output}");
-
-    let (_, output) = clippy(&format!("pub fn forbidden() {{ {} }}", uses.join("\n")));
-
-    assert!(paths.len() > 10);
-    for path in paths {
-        let is_rejected =
-            |line: &str| line.contains("use of a disallowed") && line.contains(&format!("`{path}`"));
-        assert!(output.lines().any(is_rejected), "{path}: {output}");
     }
 }

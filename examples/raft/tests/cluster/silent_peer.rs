@@ -2,7 +2,7 @@
 //! open.
 //!
 //! A leader that waits for one peer before it contacts the next stops sending heartbeats to its healthy
-//! followers, too. `faults/sustained/black_hole.rs` tests this in real time and under load.
+//! followers, too. `faults/sustained/timed/black_hole.rs` tests this in real time and under load.
 
 use std::time::Duration;
 

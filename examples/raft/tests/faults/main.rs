@@ -12,8 +12,10 @@ mod load;
 mod operation;
 
 mod sustained {
-    mod black_hole;
     mod kills;
-    mod packets;
     mod partitions;
+    mod timed {
+        mod black_hole;
+        mod packets;
+    }
 }

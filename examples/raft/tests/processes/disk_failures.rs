@@ -222,11 +222,14 @@ mod sustained {
     }
 }
 
-/// Mounts a small, dedicated file system and fills it.
-#[test]
-#[ignore = "needs root, to mount a file system"]
-fn deleting_and_restarting_frees_space_on_a_real_disk() {
-    let script = r#"mount -t tmpfs -o size=64m none "$1" || exit 1
+mod needs_root {
+    use super::*;
+
+    /// Mounts a small, dedicated file system and fills it.
+    #[test]
+    #[ignore = "needs root, to mount a file system"]
+    fn deleting_and_restarting_frees_space_on_a_real_disk() {
+        let script = r#"mount -t tmpfs -o size=64m none "$1" || exit 1
         exec 3<&0; serve() { "$0" serve --until-stdin-closes --id 1 --data "$1" <&3 & }
         put() { head -c 600000 /dev/zero | "$0" put-file "$1" -; }
         "$0" init --data "$1"; serve "$1"
@@ -237,14 +240,15 @@ fn deleting_and_restarting_frees_space_on_a_real_disk() {
         kill $!; wait; serve "$1"
         put again && put and-again && [ "$("$0" get 9 | wc -c)" -gt 600000 ]"#;
 
-    let directory = ::common::Directory::new(None, "raft-small-disk");
-    let mut shell = Command::new("unshare");
-    std::fs::create_dir_all(directory.path()).unwrap();
-    shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_raft")]).arg(directory.path());
-    shell.env("RAFT_NODES", format!("1={}", free_addresses(1)[0])).env("RAFT_TIMEOUT", "30s");
+        let directory = ::common::Directory::new(None, "raft-small-disk");
+        let mut shell = Command::new("unshare");
+        std::fs::create_dir_all(directory.path()).unwrap();
+        shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_raft")]).arg(directory.path());
+        shell.env("RAFT_NODES", format!("1={}", free_addresses(1)[0])).env("RAFT_TIMEOUT", "30s");
 
-    let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    // The node exits when its stdin closes, so keep the pipe open.
-    let _stdin = shell.stdin.take();
-    assert_eq!(shell.wait().unwrap().code(), Some(0));
+        let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        // The node exits when its stdin closes, so keep the pipe open.
+        let _stdin = shell.stdin.take();
+        assert_eq!(shell.wait().unwrap().code(), Some(0));
+    }
 }

@@ -24,10 +24,14 @@ fn status_and_metrics_report_rejected_tls_files() {
     diagnostics::check_rejected_files(program, "storage");
 }
 
-#[test]
-#[ignore = "needs strace"]
-fn node_answers_while_stat_hangs_on_a_real_disk() {
-    SingleNode::start(program, &[]).hang_file_system();
+mod needs_root {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs strace"]
+    fn node_answers_while_stat_hangs_on_a_real_disk() {
+        SingleNode::start(program, &[]).hang_file_system();
+    }
 }
 
 #[test]

@@ -56,11 +56,14 @@ async fn delete_succeeds_when_full_disks_prevent_write_back() {
     assert_eq!(store.get("k").await.unwrap(), None);
 }
 
-/// Runs the node on its own small tmpfs.
-#[test]
-#[ignore = "needs root, to mount a file system"]
-fn deleting_keys_and_restarting_frees_space_on_a_real_disk() {
-    let script = r#"mount -t tmpfs -o size=40m none "$1" || exit 1
+mod needs_root {
+    use super::*;
+
+    /// Runs the node on its own small tmpfs.
+    #[test]
+    #[ignore = "needs root, to mount a file system"]
+    fn deleting_keys_and_restarting_frees_space_on_a_real_disk() {
+        let script = r#"mount -t tmpfs -o size=40m none "$1" || exit 1
         exec 3<&0; serve() { "$0" serve -qq --until-stdin-closes --id 1 --data "$1" <&3 >/dev/null & }
         until_up() { until "$0" health 2>/dev/null; do kill -0 $! || exit 1; sleep 0.1; done; }
         put() { head -c 1000000 /dev/zero | "$0" put-file "$1" -; }
@@ -72,15 +75,16 @@ fn deleting_keys_and_restarting_frees_space_on_a_real_disk() {
         kill $!; wait; serve "$1"; until_up
         put again && put and-again && [ "$("$0" get 9 | wc -c)" = 1000001 ]"#;
 
-    let directory = tempfile::tempdir().unwrap();
-    let mut shell = Command::new("unshare");
-    shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_storage")]).arg(directory.path());
-    shell.env("STORAGE_NODES", &free_addresses(1)[0]).env("STORAGE_TIMEOUT", "20s");
-    let mut shell = Process::spawn_piped(&mut shell);
+        let directory = tempfile::tempdir().unwrap();
+        let mut shell = Command::new("unshare");
+        shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_storage")]).arg(directory.path());
+        shell.env("STORAGE_NODES", &free_addresses(1)[0]).env("STORAGE_TIMEOUT", "20s");
+        let mut shell = Process::spawn_piped(&mut shell);
 
-    // Keep stdin open, because the node exits when it closes.
-    let _stdin = shell.child.stdin.take();
-    assert_eq!(shell.wait().code(), Some(0));
+        // Keep stdin open, because the node exits when it closes.
+        let _stdin = shell.child.stdin.take();
+        assert_eq!(shell.wait().code(), Some(0));
+    }
 }
 
 #[test]

@@ -14,23 +14,27 @@ use tonic::Request;
 use crate::common::{Run, Server, run_on};
 use crate::world::World;
 
-#[test]
-#[ignore = "needs Python with grpcio"]
-fn python_client_reads_and_writes() {
-    let python = || {
-        let mut python = Command::new(env::var_os("PYTHON").unwrap_or_else(|| "python3".into()));
-        python.current_dir(env!("CARGO_MANIFEST_DIR")).env("PYTHONPATH", "proto");
-        python
-    };
-    let found = python().args(["-c", "import grpc, grpc_tools"]).output();
-    assert!(found.is_ok_and(|found| found.status.success()), "run `pip install grpcio grpcio-tools`");
+mod needs_grpcio {
+    use super::*;
 
-    let servers = Server::cluster(3);
-    let run = Run::from(python().args(["client.py", &servers[1].address]).output().unwrap());
+    #[test]
+    #[ignore = "needs Python with grpcio"]
+    fn python_client_reads_and_writes() {
+        let python = || {
+            let mut python = Command::new(env::var_os("PYTHON").unwrap_or_else(|| "python3".into()));
+            python.current_dir(env!("CARGO_MANIFEST_DIR")).env("PYTHONPATH", "proto");
+            python
+        };
+        let found = python().args(["-c", "import grpc, grpc_tools"]).output();
+        assert!(found.is_ok_and(|found| found.status.success()), "run `pip install grpcio grpcio-tools`");
 
-    assert_eq!(run.out, "blue\ncolor = blue\nFalse\n", "{run:?}");
-    assert_eq!(run.code, Some(0), "{run:?}");
-    assert_eq!(run_on(&[&servers[0].address, &servers[2].address], "get color").code, Some(4));
+        let servers = Server::cluster(3);
+        let run = Run::from(python().args(["client.py", &servers[1].address]).output().unwrap());
+
+        assert_eq!(run.out, "blue\ncolor = blue\nFalse\n", "{run:?}");
+        assert_eq!(run.code, Some(0), "{run:?}");
+        assert_eq!(run_on(&[&servers[0].address, &servers[2].address], "get color").code, Some(4));
+    }
 }
 
 /// The code must not be `UNAVAILABLE`, because clients usually retry those calls.

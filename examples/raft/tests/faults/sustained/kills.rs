@@ -95,99 +95,103 @@ fn processor_time(process: &Process) -> f64 {
     [fields[11], fields[12]].iter().map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
 }
 
-/// Sends 200 gets per second to a leader whose followers are stopped, and checks its CPU use and backlog.
 #[cfg(target_os = "linux")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: runs for a fixed time"]
-async fn unconfirmed_gets_use_little_cpu() {
-    const RATE: u32 = 200;
+mod timed {
+    use super::*;
 
-    let _alone = alone().await;
-    let cluster = Processes::start("hang", 3, 0, |_| Vec::new());
-    let store = client(&cluster, 20 * SECOND);
-    store.put("k", "v").await.unwrap();
-    let leader = tokio::task::block_in_place(|| cluster.leader());
-    let followers: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
+    /// Sends 200 gets per second to a leader whose followers are stopped, and checks its CPU use and backlog.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow: runs for a fixed time"]
+    async fn unconfirmed_gets_use_little_cpu() {
+        const RATE: u32 = 200;
 
-    let process = |id: usize| cluster.running[id - 1].as_ref().unwrap();
-    let health =
-        || crate::cluster::http(&cluster.http_addresses[leader - 1], "/health").map(|(code, _)| code);
-    let waiting = || {
-        let metrics = crate::cluster::http(&cluster.http_addresses[leader - 1], "/metrics").unwrap().1;
-        let line = metrics.lines().find_map(|line| line.strip_prefix("raft_waiting_calls ")).unwrap();
-        line.parse::<u32>().unwrap()
-    };
+        let _alone = alone().await;
+        let cluster = Processes::start("hang", 3, 0, |_| Vec::new());
+        let store = client(&cluster, 20 * SECOND);
+        store.put("k", "v").await.unwrap();
+        let leader = tokio::task::block_in_place(|| cluster.leader());
+        let followers: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
 
-    for id in &followers {
-        process(*id).signal("STOP");
-    }
-    let stopped = Instant::now();
-    tokio::task::block_in_place(|| {
-        crate::cluster::eventually("not healthy", || health().filter(|code| *code == 503))
-    });
-    let noticed = stopped.elapsed();
-    assert!((700 * MS..2 * SECOND).contains(&noticed), "{noticed:?}");
+        let process = |id: usize| cluster.running[id - 1].as_ref().unwrap();
+        let health =
+            || crate::cluster::http(&cluster.http_addresses[leader - 1], "/health").map(|(code, _)| code);
+        let waiting = || {
+            let metrics = crate::cluster::http(&cluster.http_addresses[leader - 1], "/metrics").unwrap().1;
+            let line = metrics.lines().find_map(|line| line.strip_prefix("raft_waiting_calls ")).unwrap();
+            line.parse::<u32>().unwrap()
+        };
 
-    // Use a long client timeout, so that the node's own 5 s limit is what ends these gets.
-    let connections = gorums::Configuration::builder().timeout(20 * SECOND);
-    let to_leader =
-        connections.node(leader as u32, cluster.addresses[leader - 1].clone()).connect().await.unwrap();
-
-    let time = length(6 * SECOND, 30 * SECOND);
-    let started = Instant::now();
-    let cpu_before = processor_time(process(leader));
-    let mut ticks = tokio::time::interval(SECOND / RATE);
-    let mut gets = tokio::task::JoinSet::new();
-    let mut most_waiting = 0;
-    for number in 0.. {
-        ticks.tick().await;
-        if started.elapsed() > time {
-            break;
+        for id in &followers {
+            process(*id).signal("STOP");
         }
-
-        let get = to_leader.nodes()[0].get(GetRequest { key: "k".into(), ..GetRequest::default() });
-        let started = Instant::now();
-        let get = get.timeout(5 * SECOND).send();
-        gets.spawn(async move {
-            let failed = get.await.unwrap_err();
-            (failed.class(), started.elapsed())
+        let stopped = Instant::now();
+        tokio::task::block_in_place(|| {
+            crate::cluster::eventually("not healthy", || health().filter(|code| *code == 503))
         });
+        let noticed = stopped.elapsed();
+        assert!((700 * MS..2 * SECOND).contains(&noticed), "{noticed:?}");
 
-        if number % RATE == 0 {
-            most_waiting = most_waiting.max(tokio::task::block_in_place(waiting));
+        // Use a long client timeout, so that the node's own 5 s limit is what ends these gets.
+        let connections = gorums::Configuration::builder().timeout(20 * SECOND);
+        let to_leader =
+            connections.node(leader as u32, cluster.addresses[leader - 1].clone()).connect().await.unwrap();
+
+        let time = length(6 * SECOND, 30 * SECOND);
+        let started = Instant::now();
+        let cpu_before = processor_time(process(leader));
+        let mut ticks = tokio::time::interval(SECOND / RATE);
+        let mut gets = tokio::task::JoinSet::new();
+        let mut most_waiting = 0;
+        for number in 0.. {
+            ticks.tick().await;
+            if started.elapsed() > time {
+                break;
+            }
+
+            let get = to_leader.nodes()[0].get(GetRequest { key: "k".into(), ..GetRequest::default() });
+            let started = Instant::now();
+            let get = get.timeout(5 * SECOND).send();
+            gets.spawn(async move {
+                let failed = get.await.unwrap_err();
+                (failed.class(), started.elapsed())
+            });
+
+            if number % RATE == 0 {
+                most_waiting = most_waiting.max(tokio::task::block_in_place(waiting));
+            }
         }
-    }
-    let cpu_share = (processor_time(process(leader)) - cpu_before) / started.elapsed().as_secs_f64();
+        let cpu_share = (processor_time(process(leader)) - cpu_before) / started.elapsed().as_secs_f64();
 
-    while let Some(ended) = gets.join_next().await {
-        let (class, took) = ended.unwrap();
-        assert_eq!(class, ErrorClass::Transient);
-        assert!((4_800 * MS..5_200 * MS).contains(&took), "{took:?}");
-    }
-    assert!(
-        (RATE * 4..=RATE * 5 * 11 / 10).contains(&most_waiting),
-        "{most_waiting} calls waited concurrently"
-    );
-    assert!(cpu_share < 1.0, "{cpu_share} of a core");
+        while let Some(ended) = gets.join_next().await {
+            let (class, took) = ended.unwrap();
+            assert_eq!(class, ErrorClass::Transient);
+            assert!((4_800 * MS..5_200 * MS).contains(&took), "{took:?}");
+        }
+        assert!(
+            (RATE * 4..=RATE * 5 * 11 / 10).contains(&most_waiting),
+            "{most_waiting} calls waited concurrently"
+        );
+        assert!(cpu_share < 1.0, "{cpu_share} of a core");
 
-    for id in &followers {
-        process(*id).signal("CONT");
-    }
-    let healed = Instant::now();
-    tokio::task::block_in_place(|| {
-        crate::cluster::eventually("no calls are waiting", || (waiting() == 0).then_some(()));
-    });
-    store.get("k", Consistency::Linearizable).await.unwrap();
-    assert!(healed.elapsed() < 5 * SECOND, "{:?}", healed.elapsed());
+        for id in &followers {
+            process(*id).signal("CONT");
+        }
+        let healed = Instant::now();
+        tokio::task::block_in_place(|| {
+            crate::cluster::eventually("no calls are waiting", || (waiting() == 0).then_some(()));
+        });
+        store.get("k", Consistency::Linearizable).await.unwrap();
+        assert!(healed.elapsed() < 5 * SECOND, "{:?}", healed.elapsed());
 
-    report(
-        "gets without a quorum",
-        &format!(
-            "{RATE}/s for {time:?}: noticed after {noticed:?}; at most {most_waiting} waited; {cpu_share:.3} of a core; well \
+        report(
+            "gets without a quorum",
+            &format!(
+                "{RATE}/s for {time:?}: noticed after {noticed:?}; at most {most_waiting} waited; {cpu_share:.3} of a core; well \
              {:?} after the followers",
-            healed.elapsed()
-        ),
-    );
+                healed.elapsed()
+            ),
+        );
+    }
 }
 
 /// Kills, pauses and restarts leaders and followers at random, and checks the clients' history.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 #[test]
 #[ignore = "slow: runs for a fixed time, and needs root"]
 fn black_holed_follower_does_not_disturb_cluster() {
-    namespace::run("sustained::packets::black_holed_follower_does_not_disturb_cluster", black_hole());
+    namespace::run("sustained::timed::packets::black_holed_follower_does_not_disturb_cluster", black_hole());
 }
 
 /// Waits for a confirmed leader, and returns its status.
