@@ -263,8 +263,7 @@ impl Configuration {
 
 impl ConfigurationExt {
     /// Returns the nodes with the given ids, in configuration order. Use it to call a replica set, such as
-    /// the nodes of one shard. On a server's peers, it also accepts members that are not connected, which
-    /// still count towards the size of a majority.
+    /// the nodes of one shard.
     ///
     /// ```
     /// # fn run(nodes: gorums::Configuration) -> Result<(), gorums::ConfigError> {
@@ -277,6 +276,9 @@ impl ConfigurationExt {
     ///
     /// [`ConfigError::UnknownNodes`] if an id is not in the configuration.
     /// [`intersection`](Configuration::intersection) ignores such ids, which shrinks the majority.
+    ///
+    /// A server's [peers](crate::ServerHandle::peers) contain only the connected members, so selecting any other
+    /// member fails too. To tolerate members that are down, select from the system's configuration.
     pub fn select<I: AsNodeId>(
         &self,
         ids: impl IntoIterator<Item = I>,
@@ -284,7 +286,8 @@ impl ConfigurationExt {
         let mut indices = Indices::new();
         let mut unknown = Vec::new();
         for id in ids {
-            match self.members.index_of(id.number()) {
+            // `all()` would leave out an absent member, although the caller has named it.
+            match self.members.index_of(id.number()).filter(|index| *index < self.members.nodes().len()) {
                 Some(index) => indices.push(index),
                 None => unknown.push(id.number()),
             }

@@ -109,6 +109,15 @@ async fn all_and_multicasts_count_only_connected_members() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn select_rejects_members_that_are_not_connected() {
+    let (_cluster, peers) = partitioned(2).await;
+
+    let error = peers.select([1, 2, 5]).unwrap_err();
+
+    assert!(matches!(&error, gorums_core::ConfigError::UnknownNodes(ids) if ids == &[5]), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn derived_sets_count_the_members_that_were_not_removed() {
     let (_cluster, peers) = partitioned(2).await;
     let error = echo(&peers).majority().await.unwrap_err();
@@ -118,7 +127,6 @@ async fn derived_sets_count_the_members_that_were_not_removed() {
         ("without absent members", peers.without([4, 5]), 3),
         ("intersection", peers.intersection([2, 3, 4, 9]), 3),
         ("select", peers.select([2]).unwrap(), 1),
-        ("select with absent members", peers.select([1, 2, 5]).unwrap(), 3),
         ("difference", peers.difference(&peers.intersection([2, 3])), 3),
         ("union", peers.intersection([1, 3]).union(&peers.intersection([2, 3, 4])).unwrap(), 4),
         ("without errors", peers.without_errors(&error), 5),
