@@ -18,6 +18,7 @@ use tonic::Status;
 
 use crate::configuration::{Configuration, QuorumTarget};
 use crate::error::NodeError;
+use crate::link::calls::entry::Entry;
 use crate::link::calls::options::Retry;
 use crate::link::endpoint::state::NodeState;
 use crate::link::node::Node;
@@ -83,7 +84,7 @@ impl Member {
         self.learn_if_newer(self.members.view()).await
     }
 
-    /// Asks `peer` for its view. Returns `None` without calling it if it has never been used and is down.
+    /// Asks `peer` for its view. Returns `None` if it does not answer in time, or has never been used and is down.
     async fn ask_peer(&self, nodes: &Configuration, peer: &Node) -> Option<Result<View, NodeError>> {
         // A failed dial would start the peer's backoff, and fail the application's first calls to a member
         // that has merely started later. A system dials its members regardless.
@@ -95,12 +96,16 @@ impl Member {
         // The request carries no epoch, so that it has no effect on the peer, which may be in another cluster.
         let target = Configuration::from_nodes(nodes.pool().clone(), vec![peer.clone()]);
         let options = peer.call_options().map_or_default(|options| (**options).clone());
-        let options = options.timeout(PATIENCE).wait_for_ready(false).retry(Retry::up_to(1));
+        let options = options.timeout(2 * PATIENCE).wait_for_ready(false).retry(Retry::up_to(1));
 
         // Nobody waits for a poll, so keep it from counting as a failed call while the peer is down.
         let mut replies = QuorumTarget::quorum_call(&target.with_options(options), &VIEW, ()).send();
         replies.flight_mut().record_outcome(CallOutcome::Ended);
-        Some(replies.next().await?.result)
+        replies.flight_mut().with_entry(Entry::exclude_from_node_health);
+
+        // Give up before the deadline, which would count as the peer's error. The poll may only be waiting behind
+        // one of the application's requests.
+        Some(timeout(PATIENCE, replies.next()).await.ok()??.result)
     }
 
     /// Learns `view` if it is a later view of this node's cluster.

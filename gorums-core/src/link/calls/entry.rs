@@ -470,7 +470,9 @@ impl Entry {
         }
 
         self.records[target.index()].mark_ambiguous_if_in_doubt(fault);
-        self.target_channels()[target.index()].endpoint.counters.record_failure(fault.kind.clone());
+        if self.start_times.records_errors {
+            self.target_channels()[target.index()].endpoint.counters.record_failure(fault.kind.clone());
+        }
         if fault.is_missed() { Progress::Undelivered } else { Progress::Failed }
     }
 }

@@ -11,9 +11,8 @@ use crate::membership::departure::stream_until_departure;
 use crate::membership::gate::{Caller, Running};
 use crate::peer::access::PeerId;
 use crate::server::handler::interceptor::{Next, Reply, ServerCall};
-use crate::util::task::Task;
 
-/// The timeout for an attempt to agree on the cluster id. A graceful shutdown waits for the attempt.
+/// The timeout for an attempt to agree on the cluster id.
 const NAMING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The guards that an admitted request holds while it runs.
@@ -85,10 +84,10 @@ impl Member {
         if is_behind {
             // Fetch the newer view from the other members, because the caller may not be authorized to send a
             // view to this node.
-            drop(call.context().detach::<_, Task>(Duration::MAX, Box::pin(self.clone().catch_up())));
+            call.context().detach_until_closing(Duration::MAX, Box::pin(self.clone().catch_up()));
         }
         if needs_id {
-            drop(call.context().detach::<_, Task>(NAMING_TIMEOUT, Box::pin(self.clone().name_cluster())));
+            call.context().detach_until_closing(NAMING_TIMEOUT, Box::pin(self.clone().name_cluster()));
         }
         if is_lost && let Some(notify) = &self.on_lost_storage {
             notify();

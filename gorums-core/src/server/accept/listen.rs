@@ -103,7 +103,7 @@ where
     /// [`ServerError::Drain`] if the [drain timeout](crate::ServerBuilder::drain_timeout) was too short for the
     /// work that the server had accepted: it dropped requests or handlers, or closed a connection before its
     /// replies were known to have arrived. Ending an open-ended stream is not an error, nor is a reply to a
-    /// client that is dead.
+    /// client that has been silent for the [keepalive](crate::ServerBuilder::keepalive) timeout.
     ///
     /// # Cancel safety
     ///

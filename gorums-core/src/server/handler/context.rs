@@ -225,7 +225,8 @@ impl ServerContext {
     /// `ctx.received_at().elapsed()` is how long the request has waited here, for example for its turn.
     ///
     /// Time in the sender's queue or in the network does not count, and under backpressure a request may spend
-    /// most of its wait there.
+    /// most of its wait there. Neither does time in the socket's buffer, for example while a handler blocks the
+    /// thread.
     pub fn received_at(&self) -> Instant {
         self.request.info.received
     }
@@ -304,6 +305,13 @@ impl ServerContext {
                 Err(error) => error.try_into_panic().map_or(None, |panic| resume_unwind(panic)),
             }
         }
+    }
+
+    /// Detaches gorums' own `work`. A stop cancels it, and does not count it as lost.
+    pub(crate) fn detach_until_closing(&self, limit: Duration, work: Task) {
+        let closing = self.session().closing(self.request.info.turn).clone();
+        let work: Task = Box::pin(async move { _ = closing.run_until_cancelled(work).await });
+        drop(self.detach(limit, work));
     }
 
     /// Attaches the current span and the request's trace context to `work`.

@@ -12,7 +12,7 @@ use gorums_core::testing::{Network, Traffic};
 use gorums_core::{Code, Configuration, Connector, Next, Server, ServerCall, ServerHandle, Status};
 use tokio::time::sleep;
 
-use super::systems::{Host, PUBLIC_FEED, connect, dialler};
+use super::systems::{Host, PUBLIC_FEED, connect, dialler, stateless_hosts};
 use super::world::{address, caller, create_or_open, initial_view};
 use crate::common::{ECHO, MS, NOTE, OnConfiguration, OnNode, SECOND, Test, spawn_at, text};
 
@@ -303,4 +303,41 @@ async fn permanently_dead_peers_cost_about_one_dial_per_second_each() {
         assert!(dials <= 2 * 62, "{dials} dials; restarts: {restarts}");
         assert!(cluster.serves(1).await);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn polls_affect_neither_the_latency_nor_the_last_error_of_a_peer() {
+    let hosts = stateless_hosts(&Network::new(), 3);
+    let peer = hosts[0].system.configuration().node(2).unwrap();
+
+    // Polls wait behind this request for longer than their patience.
+    peer.rpc(&ECHO, text("sleep:20000")).timeout(MINUTE).await.unwrap();
+    sleep(MINUTE).await;
+
+    assert_eq!(peer.latency(), Some(20 * SECOND));
+    assert!(peer.last_error().is_none(), "{:?}", peer.last_error());
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_is_still_catching_up_stops_without_an_error() {
+    let network = Network::new();
+    let mut hosts = stateless_hosts(&network, 4);
+    let client = Members::new(connect(dialler(&network, "client"), [2, 3]));
+    client.refresh().await.unwrap();
+    sleep(3 * SECOND).await;
+
+    for peer in 2..=4 {
+        network.between(&address(1), &address(peer)).set_both(Traffic::Hold);
+    }
+    hosts[1].members.change(Change::join(4, address(4)), MINUTE).await.unwrap();
+
+    // This call tells node 1 that it is behind, but its peers cannot answer.
+    let to_first = network.between("client", &address(1));
+    to_first.set_both(Traffic::Hold);
+    client.refresh().await.unwrap();
+    to_first.set_both(Traffic::Forward);
+    let first = client.configuration().select([1]).unwrap();
+    first.quorum_call(&ECHO, text("newer")).all().await.unwrap_err();
+
+    hosts.remove(0).system.stop().await.unwrap();
 }
