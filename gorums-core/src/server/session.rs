@@ -155,7 +155,11 @@ impl Session {
         self.supports_end.store(announces(headers, wire::FEATURE_END), Relaxed);
         self.supports_short.store(announces(headers, wire::FEATURE_SHORT), Relaxed);
         self.supports_load.store(announces(headers, wire::FEATURE_BACKLOG), Relaxed);
-        self.sends_raw_binary.store(wire::is_current_go(headers), Relaxed);
+
+        let is_client = self.channel.pool().is_inbound();
+        let binary =
+            if is_client { BinaryValues::of_client(headers) } else { BinaryValues::of_server(headers) };
+        self.sends_raw_binary.store(binary == BinaryValues::Raw, Relaxed);
     }
 
     /// Returns how the caller writes binary metadata.

@@ -17,20 +17,41 @@ pub(crate) enum BinaryValues {
     Raw,
 }
 
-/// Returns whether a peer's headers may come from Gorums for Go v0.15.0 or later. Such a peer never fails this
-/// check, but an older one can pass it: Go states no version of its own.
+impl BinaryValues {
+    /// Returns how a client writes them, given its request headers.
+    ///
+    /// A proxy may have replaced the user agent, so an unknown client counts as raw. If that is wrong, the
+    /// handler gets the base64 text, whereas the opposite mistake would corrupt the value.
+    pub(crate) fn of_client(headers: &HeaderMap) -> Self {
+        let is_library = |product: &[u8]| product.starts_with(b"grpc-") || product.starts_with(b"tonic/");
+        let is_unknown = !headers.contains_key(FEATURES) && !products(headers).any(is_library);
+        if is_unknown || is_current_go(headers) { Self::Raw } else { Self::Base64 }
+    }
+
+    /// Returns how a server writes them in its callbacks, given its response headers.
+    pub(crate) fn of_server(headers: &HeaderMap) -> Self {
+        if is_current_go(headers) { Self::Raw } else { Self::Base64 }
+    }
+}
+
+/// Returns whether a peer's headers look like those of Gorums for Go v0.15.0 or later. An older peer can pass
+/// this check, because Go states no version of its own.
 pub(crate) fn is_current_go(headers: &HeaderMap) -> bool {
     if headers.contains_key(FEATURES) {
         return false;
     }
 
     let is_current_server = headers.contains_key(ACCEPTED);
-    is_current_server || grpc_go_version(headers).is_some_and(|version| version >= MIN_GRPC_GO)
+    is_current_server || products(headers).filter_map(grpc_go_version).any(|version| version >= MIN_GRPC_GO)
 }
 
-/// Returns the major and minor version of a grpc-go client, which ends its user agent with `grpc-go/1.86.0`.
-fn grpc_go_version(headers: &HeaderMap) -> Option<(u32, u32)> {
-    let product = headers.get(USER_AGENT)?.as_bytes().rsplit(|&byte| byte == b' ').next()?;
+/// Returns the products in the user agent, such as `grpc-go/1.86.0`.
+fn products(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    headers.get_all(USER_AGENT).iter().flat_map(|value| value.as_bytes().split(|&byte| byte == b' '))
+}
+
+/// Returns the major and minor version of a product, if it is grpc-go.
+fn grpc_go_version(product: &[u8]) -> Option<(u32, u32)> {
     let version = std::str::from_utf8(product.strip_prefix(b"grpc-go/")?).ok()?;
 
     let mut numbers = version.split('.');

@@ -53,12 +53,24 @@ async fn raw_values_from_go_client_reach_the_handler_unchanged() {
 }
 
 #[tokio::test]
+async fn raw_values_survive_a_proxy_that_changes_the_user_agent() {
+    let (address, _handle) = spawn_tcp(Server::builder().add_service(service())).await;
+
+    for user_agent in ["", "proxy/2", "grpc-go/1.86.0 proxy/2"] {
+        let mut peer = GoClient::open(address, &[("user-agent", user_agent)]).await;
+        peer.send(&raw_request()).await;
+        assert_eq!(values_in(peer.receive().await), VALUES, "{user_agent:?}");
+    }
+}
+
+#[tokio::test]
 async fn values_from_other_clients_are_base64() {
     let (address, _handle) = spawn_tcp(Server::builder().add_service(service())).await;
 
     for header in [
         ("user-agent", "grpc-go/1.79.3"),
         ("user-agent", "grpc-python/1.90.0"),
+        ("user-agent", "tonic/0.14.11"),
         ("gorums-features", "cancel"),
     ] {
         let mut peer = GoClient::open(address, &[header]).await;
