@@ -176,6 +176,17 @@ impl Flight {
         asked.peek().is_some() && asked.all(|record| record.progress != Progress::Replied)
     }
 
+    /// Returns whether a node's reply stream is still open, or has ended normally. Such a stream can have errors
+    /// too, for replies that were rejected or could not be decoded.
+    pub(in crate::call) fn has_unbroken_stream(&self) -> bool {
+        let has_ended = |record: &Record| record.progress == Progress::Replied;
+        self.kind == Kind::Streaming
+            && match &self.phase {
+                Phase::Closed(summary) => summary.records.iter().any(has_ended),
+                _ => self.has_unfinished_requests() || self.records().iter().any(has_ended),
+            }
+    }
+
     /// Records the outcome of a call that has failed as a whole.
     pub(in crate::call) fn record_failure(&mut self, kind: QuorumErrorKind) {
         let outcome = if self.was_refused_as_overloaded() { CallOutcome::Overloaded } else { kind.into() };
@@ -326,7 +337,10 @@ impl Flight {
             matches!(call.ending, Ending::Failure { counts_missed_on_success: true });
         let may_count_missed_later =
             counts_missed_on_success && records.iter().any(|record| record.progress != Progress::Replied);
-        if removal == Removal::Close || may_count_missed_later {
+        // A stream's outcome is recorded from these records once the caller has read to its end.
+        let has_stream_ended =
+            self.kind == Kind::Streaming && records.iter().all(|record| !record.progress.is_unfinished());
+        if removal == Removal::Close || may_count_missed_later || has_stream_ended {
             self.phase = Phase::Closed(Box::new(FinalRecords { records, counts_missed_on_success }));
         }
     }

@@ -171,6 +171,10 @@ async fn call_without_a_quorum_is_a_failure_only_if_every_node_has_failed() {
             if request.text == "hang" {
                 ctx.cancelled().await;
             }
+            if request.text == "healthy" {
+                tokio::time::sleep(SECOND).await;
+                return rows.send(text("last")).await;
+            }
             Err(gorums_core::Status::data_loss("a bad sector"))
         });
     });
@@ -190,6 +194,19 @@ async fn call_without_a_quorum_is_a_failure_only_if_every_node_has_failed() {
     tokio::time::sleep(SECOND).await;
     drop(unread);
     assert_eq!(take_outcome(), ("incomplete".to_owned(), true));
+
+    // A rejected reply does not end its stream.
+    let reject = |row: Result<Text, _>, node: &_| match row {
+        Ok(row) if row.text == "row" => {
+            Err(gorums_core::NodeError::from_status(node, gorums_core::Status::aborted("bad")))
+        }
+        other => other,
+    };
+    let mut rows = table.streaming_call(&SCAN, text("healthy")).map_reply(reject).send();
+    rows.next().await.unwrap().result.unwrap_err();
+    assert!(exporter.get_finished_spans().unwrap().is_empty());
+    while rows.next().await.is_some() {}
+    assert_eq!(take_outcome(), ("ended".to_owned(), false));
 
     // A caller usually stops reading at the error, before it has seen the end of the stream.
     let mut rows = table.streaming_call(&SCAN, text("x")).send();
