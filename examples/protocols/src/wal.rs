@@ -25,7 +25,7 @@ use tokio::task::spawn_blocking;
 pub trait LogFile: Send + Sync + 'static {
     /// Returns the whole contents.
     fn read_all(&self) -> io::Result<Vec<u8>>;
-    /// Writes at `offset`, which is at most the file's length.
+    /// Writes at `offset`, which is at most the file's length. A file in append mode cannot do this.
     fn write_from(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Shortens the file to `len` bytes.
     fn truncate(&self, len: u64) -> io::Result<()>;
@@ -162,19 +162,23 @@ fn checksum(bytes: &[u8]) -> [u8; 8] {
     bytes.iter().fold(OFFSET_BASIS, step).to_le_bytes()
 }
 
+/// A file from [`open_real`]. An arbitrary [`File`] would not do, because it might be in append mode.
+#[derive(Debug)]
+pub struct RealFile(File);
+
 /// Opens or creates a file named `log` in `directory`. This works only on Unix.
-pub fn open_real(directory: &Path) -> io::Result<File> {
+pub fn open_real(directory: &Path) -> io::Result<RealFile> {
     let file =
         File::options().read(true).write(true).create(true).truncate(false).open(directory.join("log"))?;
 
     // A new file survives a power failure only if its directory has been synced.
     File::open(directory)?.sync_all()?;
-    Ok(file)
+    Ok(RealFile(file))
 }
 
-impl LogFile for File {
+impl LogFile for RealFile {
     fn read_all(&self) -> io::Result<Vec<u8>> {
-        let mut file = self;
+        let mut file = &self.0;
         file.rewind()?;
 
         let mut bytes = Vec::new();
@@ -183,17 +187,17 @@ impl LogFile for File {
     }
 
     fn write_from(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut file = self;
+        let mut file = &self.0;
         file.seek(SeekFrom::Start(offset))?;
         file.write_all(bytes)
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.set_len(len)
+        self.0.set_len(len)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        self.0.sync_data()
     }
 }
 

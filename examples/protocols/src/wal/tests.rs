@@ -89,6 +89,6 @@ async fn real_file_keeps_records_and_discards_trailing_zeros() {
         expected.push(record);
 
         // Simulate a torn write, which the next recovery must discard.
-        open().write_from(open().metadata().unwrap().len(), &[0; 30]).unwrap();
+        open().write_from(open().0.metadata().unwrap().len(), &[0; 30]).unwrap();
     }
 }
