@@ -43,7 +43,8 @@
 //! - An adopted node can receive an announcement twice, and different rounds can overtake one another. The
 //!   `answer` function must be safe to repeat. A tally still counts each node at most once.
 //! - A node that is missing from a tally may have received the announcement all the same.
-//! - A hung relay holds up the round until its timeout, which doubles with each level below it.
+//! - A hung relay holds up the round until its timeout, which doubles with each level below it. Inside a
+//!   handler, calls inherit its deadline, so that has to be longer than the root's timeout and the round together.
 //! - Relays are trusted. If nodes may lie, aggregate signatures instead of numbers.
 //! - The tree saves messages, not connections: every member still connects to every other.
 
