@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
-use crate::call::flight::Flight;
+use crate::call::flight::{Flight, Places};
 use crate::call::request::{CallRequests, Override, Template, Timing, offer};
 use crate::codec::MessageError;
 use crate::codec::message::AnyMessage;
@@ -117,7 +117,7 @@ impl PreparedRequests {
         }
 
         if flight.queue_places.is_empty() {
-            flight.queue_places = smallvec::from_elem(None, flight.node_count());
+            flight.queue_places = Places::from_elem(None, flight.node_count());
         }
         flight.queue_places[target.index()] = request.place;
         request.body.recycle();

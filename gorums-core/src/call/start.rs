@@ -427,7 +427,7 @@ impl Setup {
             // For a small number of nodes, initializing a fixed-size array is faster than the `memset` that a
             // variable length needs.
             len @ ..=INLINE_PLACES => Places::inline_with_length([None; INLINE_PLACES], len),
-            len => smallvec::from_elem(None, len),
+            len => Places::from_elem(None, len),
         };
         let nodes = targets.nodes();
         let slots = &mut places[..];
