@@ -9,7 +9,10 @@ fn protoc_output_matches_builder_output() {
     let project = Project::new(&[("test.proto", STORAGE)]);
     assert_success(&run(&mut protoc, &project, &["--gorums_out=out", "test.proto"]));
     assert_eq!(project.outputs(), ["storage.rs"]);
-    assert_eq!(without_insertion_point(&project.output("storage.rs")), include_str!("../golden/storage.rs"));
+    assert_eq!(
+        without_insertion_point(&project.output("storage.rs")),
+        include_str!("../../golden/storage.rs")
+    );
 }
 
 #[test]
@@ -48,7 +51,7 @@ fn protoc_descriptor_sets_keep_call_types() {
 
     let set = fs::read(project.path().join("set.bin")).unwrap();
     gorums_gen::configure().out_dir(project.out_dir()).compile_fds(&set).unwrap();
-    assert_eq!(project.output("storage.rs"), include_str!("../golden/storage.rs"));
+    assert_eq!(project.output("storage.rs"), include_str!("../../golden/storage.rs"));
 }
 
 #[test]
