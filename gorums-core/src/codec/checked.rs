@@ -49,6 +49,7 @@ impl Variant {
 #[derive(Clone, Copy)]
 pub(super) enum OnVariant<'a> {
     /// Called for every value.
+    #[cfg_attr(not(feature = "postcard"), expect(dead_code, reason = "only postcard needs it"))]
     Every(&'a dyn Fn(Variant)),
     /// Called at least once for each variant, which is much cheaper for a long list.
     Distinct(&'a dyn Fn(Variant)),
