@@ -106,8 +106,12 @@ async fn false_node_id_claims_do_not_disturb_other_members() {
     second.assert_served().await;
     assert_eq!(peers(&fixture), [1, 2, 3]);
 
+    // The older peer has not announced its last request, so the server cannot confirm that it has read them all.
     let end = first.end().await;
-    assert!(matches!(&end, Ended::Status(status) if status.code() == Code::Ok), "the older stream: {end:?}");
+    assert!(
+        matches!(&end, Ended::Status(status) if status.code() == Code::Unavailable),
+        "the older stream: {end:?}"
+    );
     within("the call on the older stream", call).await.unwrap_err();
 
     // Closing the older connection does not affect the newer one.
