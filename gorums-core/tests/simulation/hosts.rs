@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use gorums::testing::catalog::{ConfigurationSetting, ServerSetting, SystemSetting};
 use gorums::testing::sim::{self, Host, Sim};
-use gorums::{CallType, Connector, Method, QuorumTarget, ServerHandle, System};
+use gorums::{CallType, Connector, Method, QuorumTarget, ServerError, ServerHandle, System};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
@@ -91,7 +91,11 @@ async fn serve(
 
     let server = server.with_incoming(host.listen());
     handle.replace(Some(server.handle()));
-    Ok(server.serve().await?)
+    match server.serve().await {
+        // The drawn drain timeout can be too short for the accepted work. `stops.rs` checks this error.
+        Ok(()) | Err(ServerError::Drain(_)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 async fn serve_as_member(
