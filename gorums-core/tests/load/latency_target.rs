@@ -244,6 +244,30 @@ async fn failovers_are_shed_by_the_queue_of_the_node_that_answers_them() {
     assert!(latency < Duration::from_millis(200) + 2 * TARGET, "{latency:?}");
 }
 
+/// Only the other client's calls have failed at the first node, so the new client cannot know that it is broken.
+#[tokio::test(start_paused = true)]
+async fn node_that_fails_slowly_does_not_get_a_new_clients_failovers_rejected() {
+    let failover = |nodes: &Configuration| {
+        let rpc = NodeTarget::rpc(&nodes.nodes()[0], &IDEMPOTENT, Work { millis: 20, ..Work::default() });
+        let failover = rpc.failover(nodes);
+        async move { failover.await.is_ok() }
+    };
+    let world = world(&IDEMPOTENT);
+    let busy = world.client().await;
+    offer(30, || failover(&busy)).await;
+
+    world.nodes[0].slowdown.store(20, Relaxed);
+    world.nodes[0].failures_in_ten.store(10, Relaxed);
+    offer(30, || failover(&busy)).await;
+
+    let new = world.client().await;
+    let (goodput, successes) = tokio::join!(async { offer(30, || failover(&busy)).await.0 }, async {
+        sleep(SECOND).await;
+        futures_util::future::join_all([(); 5].map(|()| failover(&new))).await
+    });
+    assert_eq!((goodput, successes), (30, vec![true; 5]));
+}
+
 #[tokio::test(start_paused = true)]
 async fn stuck_requests_do_not_prolong_an_overload() {
     let world = world(&SHARED);

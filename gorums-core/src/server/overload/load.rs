@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use crate::balance::{EndedRequest, SlowRequests, Slowness};
+use crate::error::ErrorClass;
 use crate::link::outbox::Outbox;
 use crate::overload::admission::meter::{Meter, Outcome, Sample};
 use crate::server::overload::running::{Running, Slot};
@@ -189,6 +190,8 @@ impl Measurement {
             Sample { arrived, ended, deadline, requests_ahead: Some(self.ahead), outcome }
         });
 
+        let sample = sample.filter(|sample| !is_slow_failure(sample, code, running.latency_target));
+
         running.remove(self.slot, sample.as_ref());
         if let Some(sample) = &sample {
             meter.record(sample, running.latency_target, running.count(ended));
@@ -202,4 +205,14 @@ impl Measurement {
             self.overloads.add(self.load, has_become_overloaded);
         }
     }
+}
+
+/// Returns whether a request has missed only its latency target, with an error after which a failover asks the
+/// next node.
+///
+/// Such a request is no evidence of a queue, because a broken node may take long to fail. If the node reported a
+/// wait, callers would reject the failovers that begin there, and so never learn that the next node serves them.
+fn is_slow_failure(sample: &Sample, code: Code, latency_target: Option<Duration>) -> bool {
+    latency_target.is_some_and(|target| sample.outcome == Outcome::InTime && !sample.meets(target))
+        && matches!(ErrorClass::of_code(code), ErrorClass::Transient | ErrorClass::SteppedDown)
 }
